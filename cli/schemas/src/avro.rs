@@ -3,10 +3,10 @@
 //! A union is its value, without the name of its branch. Decimals are exact numbers, dates and timestamps are ISO 8601, and bytes
 //! are Base64.
 
+use odradek_formats::avro::{AvroSchema, AvroType, BytesLayout, TimeStyle};
 use uuid::Uuid;
 
 use super::Malformed;
-use super::avro_schema::{AvroSchema, AvroType, BytesLayout, TimeStyle};
 use super::input::ByteInput;
 use super::output::{JsonOutput, Written, timestamp};
 
@@ -14,42 +14,40 @@ use super::output::{JsonOutput, Written, timestamp};
 const DECIMAL_BYTES_MAX: usize = 128;
 const SCALE_MAX: usize = 1000;
 
-impl AvroSchema {
-    pub fn decode(&self, bytes: &[u8]) -> Result<String, Malformed> {
-        let mut input = ByteInput(bytes);
-        let mut out = JsonOutput::new(bytes.len());
-        self.value(&self.root, &mut input, &mut out)?;
-        input.finish()?;
-        Ok(out.finish())
-    }
+pub fn decode(avro: &AvroSchema, bytes: &[u8]) -> Result<String, Malformed> {
+    let mut input = ByteInput(bytes);
+    let mut out = JsonOutput::new(bytes.len());
+    value(avro, &avro.root, &mut input, &mut out)?;
+    input.finish()?;
+    Ok(out.finish())
+}
 
-    fn value(&self, schema: &AvroType, input: &mut ByteInput<'_>, out: &mut JsonOutput) -> Written {
-        match self.resolve(schema) {
-            AvroType::Record(record) => {
-                out.open('{')?;
-                for field in &record.fields {
-                    out.name(&field.name)?;
-                    self.value(&field.schema, input, out)?;
-                }
-                out.close('}')
+fn value(avro: &AvroSchema, schema: &AvroType, input: &mut ByteInput<'_>, out: &mut JsonOutput) -> Written {
+    match avro.resolve(schema) {
+        AvroType::Record(record) => {
+            out.open('{')?;
+            for field in &record.fields {
+                out.name(&field.name)?;
+                value(avro, &field.schema, input, out)?;
             }
-            AvroType::Array(items) => {
-                out.open('[')?;
-                blocks(input, |input| self.value(items, input, out))?;
-                out.close(']')
-            }
-            AvroType::Map(values) => {
-                out.open('{')?;
-                blocks(input, |input| {
-                    out.name_from(|out| out.utf8(sized(input)?))?;
-                    self.value(values, input, out)
-                })?;
-                out.close('}')
-            }
-            // No union contains a union, so this recursion ends at the next bracket.
-            AvroType::Union(branches) => self.value(chosen(branches, input)?, input, out),
-            other => scalar(other, input, out),
+            out.close('}')
         }
+        AvroType::Array(items) => {
+            out.open('[')?;
+            blocks(input, |input| value(avro, items, input, out))?;
+            out.close(']')
+        }
+        AvroType::Map(values) => {
+            out.open('{')?;
+            blocks(input, |input| {
+                out.name_from(|out| out.utf8(sized(input)?))?;
+                value(avro, values, input, out)
+            })?;
+            out.close('}')
+        }
+        // No union contains a union, so this recursion ends at the next bracket.
+        AvroType::Union(branches) => value(avro, chosen(branches, input)?, input, out),
+        other => scalar(other, input, out),
     }
 }
 

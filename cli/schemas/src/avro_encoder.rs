@@ -1,26 +1,33 @@
 //! Encodes JSON in Avro's binary encoding. The JSON has the form that `avro` writes, so a shown value can be changed and sent.
 //!
-//! A union takes the first branch that accepts the value. A missing field takes its default.
+//! A union takes the first branch that accepts the value. If none does, the value may name its branch, as in Avro's own JSON:
+//! `{"string": "hi"}`. A missing field takes its default.
 
 use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use odradek_filter::field::unquoted;
+use odradek_formats::avro::{AvroRecord, AvroSchema, AvroType, BytesLayout, TimeStyle};
+use odradek_formats::{JsonValue, NESTING_MAX};
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::EncodeError;
-use super::avro_schema::{AvroRecord, AvroSchema, AvroType, BytesLayout, TimeStyle};
 use super::input::write_zigzag;
-use super::output::{DECODED_BYTES_MAX, NESTING_MAX};
+use super::output::{DECODED_BYTES_MAX, timestamp};
+
+/// The units of timestamps, with their nanoseconds.
+const TIME_UNITS: [(&str, i64); 4] =
+    [("seconds", 1_000_000_000), ("milliseconds", 1_000_000), ("microseconds", 1000), ("nanoseconds", 1)];
+const YEAR_NANOSECONDS: i128 = 365 * 86_400 * 1_000_000_000;
 
 type Encoded = Result<(), EncodeError>;
 type JsonMembers<'a> = BTreeMap<String, &'a RawValue>;
 
 pub fn encode(schema: &AvroSchema, json: &str, out: &mut Vec<u8>) -> Encoded {
     let work_left = json.len().saturating_mul(NESTING_MAX).saturating_add(1 << 20);
-    AvroEncoder { schema, out, work_left }.value(&schema.root, json, "$", 0)
+    AvroEncoder { schema, out, work_left, is_in_default: false }.value(&schema.root, json, "$", 0)
 }
 
 struct AvroEncoder<'a> {
@@ -28,6 +35,7 @@ struct AvroEncoder<'a> {
     out: &'a mut Vec<u8>,
     /// The bytes of JSON that may still be parsed. Nested unions would otherwise try exponentially many branches.
     work_left: usize,
+    is_in_default: bool,
 }
 
 impl AvroEncoder<'_> {
@@ -61,22 +69,37 @@ impl AvroEncoder<'_> {
                 self.out.push(0);
                 Ok(())
             }
-            AvroType::Union(branches) => {
-                let start = self.out.len();
-                let mut problem = mismatch();
-                for (index, branch) in (0..).zip(branches) {
-                    write_zigzag(self.out, index);
-                    match self.value(branch, json, path, depth) {
-                        Ok(()) => return Ok(()),
-                        Err(_) if matches!(branch, AvroType::Null) => {}
-                        Err(found) => problem = found,
-                    }
-                    self.out.truncate(start);
+            AvroType::Union(branches) => self.union(branches, json, path, depth),
+            AvroType::Time(unit, style @ (TimeStyle::Utc | TimeStyle::Local)) if !self.is_in_default => {
+                match json.parse().ok().and_then(|number| wrong_time_unit(number, *unit, *style, path)) {
+                    Some(error) => Err(error),
+                    None => scalar(schema, json, self.out).ok_or_else(mismatch),
                 }
-                Err(problem)
             }
             _ => scalar(schema, json, self.out).ok_or_else(mismatch),
         }
+    }
+
+    fn union(&mut self, branches: &[AvroType], json: &str, path: &str, depth: usize) -> Encoded {
+        let start = self.out.len();
+        let mut problem = EncodeError::Mismatch { path: path.to_owned(), expected: "null".to_owned() };
+        for (index, branch) in (0..).zip(branches) {
+            write_zigzag(self.out, index);
+            match self.value(branch, json, path, depth) {
+                outcome @ (Ok(()) | Err(EncodeError::WrongTimeUnit { .. })) => return outcome,
+                Err(_) if matches!(branch, AvroType::Null) => {}
+                Err(found) => problem = found,
+            }
+            self.out.truncate(start);
+        }
+        let members: JsonMembers<'_> = serde_json::from_str(json).unwrap_or_default();
+        let (1, Some((name, inner))) = (members.len(), members.first_key_value()) else { return Err(problem) };
+        let names = || branches.iter().map(|branch| self.schema.name(branch));
+        let index = names().position(|full_name| full_name == name);
+        let index = index.or_else(|| names().position(|full_name| full_name.rsplit('.').next() == Some(name)));
+        let Some(index) = index else { return Err(problem) };
+        write_zigzag(self.out, index as i64);
+        self.native(&branches[index], inner.get(), path, depth)
     }
 
     fn begin_block(&mut self, count: usize) {
@@ -105,17 +128,42 @@ impl AvroEncoder<'_> {
         Ok(())
     }
 
-    /// A schema writes the default of bytes as a string with one character for each byte.
-    fn default(&mut self, schema: &AvroType, default: &serde_json::Value, path: &str, depth: usize) -> Encoded {
-        let bytes = default.as_str().map(|text| text.chars().map(|letter| letter as u8).collect::<Vec<u8>>());
-        match (self.schema.resolve(schema), bytes) {
-            (AvroType::Bytes(layout) | AvroType::Decimal { layout, .. }, Some(bytes)) => {
-                write_bytes(self.out, *layout, &bytes)
-                    .ok_or_else(|| EncodeError::MissingField { path: path.to_owned() })
-            }
-            _ => self.value(schema, &default.to_string(), path, depth),
-        }
+    fn default(&mut self, schema: &AvroType, default: &JsonValue, path: &str, depth: usize) -> Encoded {
+        let was_in_default = std::mem::replace(&mut self.is_in_default, true);
+        let outcome = self.native(schema, &default.to_string(), path, depth);
+        self.is_in_default = was_in_default;
+        outcome
     }
+
+    /// Encodes a value of Avro's own JSON, in which bytes are a string with one character for each byte.
+    fn native(&mut self, schema: &AvroType, json: &str, path: &str, depth: usize) -> Encoded {
+        let (AvroType::Bytes(layout) | AvroType::Decimal { layout, .. }) = self.schema.resolve(schema) else {
+            return self.value(schema, json, path, depth);
+        };
+        if !json.starts_with('"') {
+            return self.value(schema, json, path, depth);
+        }
+        let bytes: Option<Vec<u8>> = unquoted(json).chars().map(|letter| letter.try_into().ok()).collect();
+        bytes.and_then(|bytes| write_bytes(self.out, *layout, &bytes)).ok_or_else(|| EncodeError::Mismatch {
+            path: path.to_owned(),
+            expected: r"a string with one character from \u0000 to \u00ff for each of its bytes".to_owned(),
+        })
+    }
+}
+
+/// The error for a number that is a time in 1970 in the field's unit, and a time since 1973 in a coarser one.
+fn wrong_time_unit(number: i64, unit_nanoseconds: i128, style: TimeStyle, path: &str) -> Option<EncodeError> {
+    let nanoseconds = i128::from(number) * unit_nanoseconds;
+    if nanoseconds >= YEAR_NANOSECONDS {
+        return None;
+    }
+    let (unit, length) = TIME_UNITS.into_iter().find(|(_, length)| i128::from(*length) == unit_nanoseconds)?;
+    let is_likely = |(_, length): &(&str, i64)| i128::from(number) * i128::from(*length) >= 3 * YEAR_NANOSECONDS;
+    let (likely_unit, likely_length) = TIME_UNITS.into_iter().rfind(is_likely)?;
+    let time = timestamp(nanoseconds)?.to_string();
+    let time = if style == TimeStyle::Local { time.replace('Z', "") } else { time };
+    let factor = likely_length / length;
+    Some(EncodeError::WrongTimeUnit { path: path.to_owned(), number, unit, likely_unit, factor, time })
 }
 
 fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
@@ -134,6 +182,7 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
             let name = string?;
             write_zigzag(out, symbols.iter().position(|symbol| *symbol == name)? as i64);
         }
+        AvroType::Time(_, TimeStyle::Date) if string.is_none() => write_zigzag(out, json.parse::<i32>().ok()?.into()),
         AvroType::Time(unit, style) => {
             write_zigzag(out, string.map_or_else(|| json.parse().ok(), |text| time(&text, *unit, *style))?);
         }

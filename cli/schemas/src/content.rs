@@ -7,39 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_filter::field::unquoted;
-use odradek_records::Record;
+use odradek_formats::{RecordPart, SchemaFrame};
 use serde_json::value::RawValue;
 
-use crate::framing::SchemaFrame;
 use crate::internal::InternalTopic;
-use crate::protobuf_schema::split_indexes;
 use crate::{Malformed, Schema, SchemaId, message_pack, protobuf};
 
 /// Most keys of eight bytes begin like a schema id. After this many failed requests they cause no further ones.
 const GUESSES_MAX: usize = 4;
-
-/// The part of a record that a schema describes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum RecordPart {
-    Key,
-    #[default]
-    Value,
-}
-
-impl RecordPart {
-    pub fn name(self) -> &'static str {
-        if self == Self::Key { "key" } else { "value" }
-    }
-
-    /// The header in which Confluent's serializers can name the schema.
-    pub fn id_header(self) -> &'static str {
-        if self == Self::Key { "__key_schema_id" } else { "__value_schema_id" }
-    }
-
-    pub fn of(self, record: &Record) -> Option<&[u8]> {
-        if self == Self::Key { record.key.as_deref() } else { record.value.as_deref() }
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ContentFormat {
@@ -309,7 +284,7 @@ impl ContentDecoder {
         let guessed = match (self.file(), self.format) {
             (Some(schema), _) => Some(framed(schema)),
             (None, ContentFormat::Protobuf) => {
-                let json = split_indexes(frame).and_then(|(_, data)| protobuf::decode(None, data));
+                let json = frame.message_indexes().and_then(|(_, data)| protobuf::decode(None, data));
                 Some(Content::of(raw, self.format, json))
             }
             (None, ContentFormat::Json) => Some(framed(&Schema::json())),

@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use crate::protobuf_schema::imports;
-use crate::schema::{REFERENCES_MAX, TEXT_BYTES_MAX};
+use odradek_formats::{REFERENCES_MAX, TEXT_BYTES_MAX, protobuf_imports};
+
 use crate::{Schema, SchemaError, SchemaLanguage, SchemaSource};
 
 /// `FILE`, or `FILE#MESSAGE` for Protobuf.
@@ -33,7 +33,7 @@ impl FromStr for SchemaFile {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SchemaFileError {
-    #[error("the name must end in .avsc for Avro, or in .proto for Protobuf")]
+    #[error("the name must end in .avsc for Avro, in .proto for Protobuf, or in .json for JSON Schema")]
     Extension,
     #[error(transparent)]
     Read(#[from] io::Error),
@@ -48,16 +48,23 @@ pub enum SchemaFileError {
 }
 
 impl SchemaFile {
-    pub(crate) fn compile(&self) -> Result<Schema, SchemaFileError> {
+    pub fn compile(&self) -> Result<Schema, SchemaFileError> {
+        Ok(Schema::compile(&self.source(None)?, self.message.as_deref())?)
+    }
+
+    /// The text, with all files that it imports. Without a language, the extension decides, and for `.json` the content.
+    pub fn source(&self, language: Option<SchemaLanguage>) -> Result<SchemaSource, SchemaFileError> {
         let extension = self.path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
-        let language = match extension.as_deref() {
-            Some("avsc" | "json") => SchemaLanguage::Avro,
-            Some("proto") => SchemaLanguage::Protobuf,
+        let language = match (language, extension.as_deref()) {
+            (Some(_), _) | (None, Some("json")) => language,
+            (None, Some("avsc")) => Some(SchemaLanguage::Avro),
+            (None, Some("proto")) => Some(SchemaLanguage::Protobuf),
             _ => return Err(SchemaFileError::Extension),
         };
         let text = read_text(&self.path)?;
+        let language = language.unwrap_or_else(|| SchemaLanguage::of_json(&text));
         let mut references = BTreeMap::new();
-        let mut open = if language == SchemaLanguage::Protobuf { imports(&text) } else { Vec::new() };
+        let mut open = if language == SchemaLanguage::Protobuf { protobuf_imports(&text) } else { Vec::new() };
         while let Some(import) = open.pop() {
             if references.len() > REFERENCES_MAX {
                 return Err(SchemaFileError::TooManyImports);
@@ -65,15 +72,14 @@ impl SchemaFile {
             if let Entry::Vacant(entry) = references.entry(import) {
                 let path = self.path.with_file_name(entry.key());
                 let text = read_text(&path).map_err(|error| SchemaFileError::Import { path, error })?;
-                open.extend(imports(entry.insert(text)));
+                open.extend(protobuf_imports(entry.insert(text)));
             }
         }
-        let source = SchemaSource { language, text, references: references.into_iter().collect() };
-        Ok(Schema::compile(&source, self.message.as_deref())?)
+        Ok(SchemaSource { language, text, references: references.into_iter().collect() })
     }
 }
 
-fn read_text(path: &Path) -> io::Result<String> {
+pub fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > TEXT_BYTES_MAX {

@@ -7,12 +7,10 @@ use std::fmt::{Display, Write};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Malformed;
+use super::{Malformed, NESTING_MAX};
 
 /// The longest JSON of one key or value.
 pub const DECODED_BYTES_MAX: usize = 32 << 20;
-/// The deepest nesting of objects and lists.
-pub const NESTING_MAX: usize = 64;
 /// Names come from the schema, so JSON may be this many times as long as its input, plus `BASE_BYTES`.
 const GROWTH_MAX: usize = 256;
 const BASE_BYTES: usize = 64 << 10;

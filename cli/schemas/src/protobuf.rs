@@ -5,9 +5,9 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use super::Malformed;
 use super::input::{ByteInput, signed};
-use super::output::{JsonOutput, NESTING_MAX, TOO_DEEP, TOO_LARGE, Written};
+use super::output::{JsonOutput, TOO_DEEP, TOO_LARGE, Written};
+use super::{Malformed, NESTING_MAX};
 
 /// The most fields in one value, at 32 bytes each. Packed numbers count as one field.
 const FIELDS_MAX: usize = 1 << 20;

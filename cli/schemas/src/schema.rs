@@ -1,44 +1,12 @@
 //! A compiled schema of Avro, Protobuf or JSON, which decodes data to JSON and encodes JSON as data.
 
-use super::avro_schema::{AvroSchema, AvroSchemaError};
-use super::framing::SchemaFrame;
+use odradek_formats::SchemaFrame;
+use odradek_formats::avro::AvroSchema;
+
 use super::protobuf_schema::ProtobufSchema;
-use super::{ContentFormat, Malformed, avro_encoder, is_json, protobuf};
-
-pub const TEXT_BYTES_MAX: usize = 1 << 20;
-/// The schemas that one schema may refer to, also through others.
-pub const REFERENCES_MAX: usize = 64;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SchemaLanguage {
-    Avro,
-    Protobuf,
-    /// Data of a JSON Schema is JSON already. It is not validated.
-    Json,
-}
-
-#[derive(Clone, Debug)]
-pub struct SchemaSource {
-    pub language: SchemaLanguage,
-    pub text: String,
-    /// The names and texts of all schemas that `text` refers to, also through others. For Protobuf a name is an import's path.
-    pub references: Vec<(String, String)>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum SchemaError {
-    #[error(transparent)]
-    Avro(#[from] AvroSchemaError),
-    /// Only the library's debug format names the line.
-    #[error("{0:?}")]
-    Protobuf(#[from] protox::Error),
-    #[error("the schema defines no message")]
-    NoMessage,
-    #[error("only a Protobuf schema has messages")]
-    NoProtobuf,
-    #[error("the schema has no message {name}; its messages are {}", known.join(", "))]
-    UnknownMessage { name: String, known: Vec<String> },
-}
+use super::{
+    ContentFormat, Malformed, SchemaError, SchemaLanguage, SchemaSource, avro, avro_encoder, is_json, protobuf,
+};
 
 /// The reason why a text cannot be encoded. A `path` has the form `$.items[0].price`.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +27,18 @@ pub enum EncodeError {
     UnknownField { path: String, record: String },
     #[error("{path} is missing")]
     MissingField { path: String },
+    #[error(
+        "{path} counts {unit}, so {number} is a time in 1970; if it counts {likely_unit}, multiply it by {factor}, \
+         and if that time is meant, write it as \"{time}\""
+    )]
+    WrongTimeUnit {
+        path: String,
+        number: i64,
+        unit: &'static str,
+        likely_unit: &'static str,
+        factor: i64,
+        time: String,
+    },
 }
 
 pub struct Schema(CompiledSchema);
@@ -66,18 +46,16 @@ pub struct Schema(CompiledSchema);
 enum CompiledSchema {
     Avro(Box<AvroSchema>),
     Protobuf(ProtobufSchema),
+    /// Data of a JSON Schema is JSON already. It is not validated.
     Json,
 }
 
 impl Schema {
     /// `message` names the Protobuf message of data without framing. The default is the file's first message.
     pub fn compile(source: &SchemaSource, message: Option<&str>) -> Result<Self, SchemaError> {
-        let clean = |text: &str| text.trim_start_matches('\u{feff}').to_owned();
-        let text = clean(&source.text);
-        let references: Vec<_> = source.references.iter().map(|(name, text)| (name.clone(), clean(text))).collect();
         let schema = Self(match source.language {
-            SchemaLanguage::Avro => CompiledSchema::Avro(Box::new(AvroSchema::compile(&text, &references)?)),
-            SchemaLanguage::Protobuf => CompiledSchema::Protobuf(ProtobufSchema::compile(text, references)?),
+            SchemaLanguage::Avro => CompiledSchema::Avro(Box::new(AvroSchema::parse(source)?)),
+            SchemaLanguage::Protobuf => CompiledSchema::Protobuf(ProtobufSchema::compile(source)?),
             SchemaLanguage::Json => CompiledSchema::Json,
         });
         match message {
@@ -117,7 +95,7 @@ impl Schema {
 
     pub fn decode(&self, bytes: &[u8]) -> Result<String, Malformed> {
         match &self.0 {
-            CompiledSchema::Avro(schema) => schema.decode(bytes),
+            CompiledSchema::Avro(schema) => avro::decode(schema, bytes),
             CompiledSchema::Protobuf(schema) => protobuf::decode(Some(&schema.message), bytes),
             CompiledSchema::Json => {
                 let json = std::str::from_utf8(bytes).ok().filter(|text| is_json(text));

@@ -64,6 +64,52 @@ fn avro_has_references_logical_types_and_clear_errors() {
 }
 
 #[test]
+fn a_value_of_a_union_may_name_its_branch() {
+    let schema = avro(
+        r#"["null", "string", "long", "double", "bytes", {"type": "map", "values": "int"},
+        {"type": "record", "name": "a.R", "fields": [{"name": "n", "type": ["null", "int"]}]}]"#,
+    );
+    for (json, bytes) in [
+        (r#"{"string": "hi"}"#, &b"\x02\x04hi"[..]),
+        (r#"{"double": 0.5}"#, b"\x06\0\0\0\0\0\0\xe0\x3f"),
+        (r#"{"bytes": "\u00ffa"}"#, b"\x08\x04\xffa"),
+        (r#"{"map": {"k": 1}}"#, b"\x0a\x02\x02k\x02\0"),
+        (r#"{"a.R": {"n": {"int": 1}}}"#, b"\x0c\x02\x02"),
+        (r#"{"R": {"n": null}}"#, b"\x0c\0"),
+        // The decoder shows a map like this.
+        (r#"{"long": 1}"#, b"\x0a\x02\x08long\x02\0"),
+    ] {
+        assert_eq!(schema.encode(json, None).unwrap(), bytes, "{json}");
+    }
+    assert_eq!(schema.encode(r#"{"string": true}"#, None).unwrap_err().to_string(), "$ must be a string");
+}
+
+#[test]
+fn a_timestamp_in_a_coarser_unit_is_refused() {
+    for (logical, number, remedy) in [
+        ("timestamp-millis", 1_769_860_800_i64, "seconds, multiply it by 1000,"),
+        ("local-timestamp-millis", 1_769_860_800, "seconds, multiply it by 1000,"),
+        ("timestamp-micros", 1_769_860_800, "seconds, multiply it by 1000000,"),
+        ("timestamp-micros", 1_769_860_800_000, "milliseconds, multiply it by 1000,"),
+        ("local-timestamp-nanos", 1_769_860_800_000_000, "microseconds, multiply it by 1000,"),
+    ] {
+        let schema = avro(&format!(
+            r#"{{"type": "record", "name": "R", "fields": [{{"name": "at", "default": {number},
+            "type": [{{"type": "long", "logicalType": "{logical}"}}, "null"]}}]}}"#
+        ));
+        let encode = |at: &str| schema.encode(&format!(r#"{{"at": {at}}}"#), None).map_err(|error| error.to_string());
+        let problem = encode(&number.to_string()).unwrap_err();
+        assert!(problem.contains(&format!("if it counts {remedy}")), "{problem}");
+        assert_eq!(encode(&format!(r#"{{"long": {number}}}"#)).unwrap_err(), problem);
+        // The message ends with the string that means this number.
+        assert_eq!(encode(problem.rsplit(' ').next().unwrap()).unwrap(), schema.encode("{}", None).unwrap());
+        for harmless in ["0", "-1769860800", "86400000", "1769860800000000000"] {
+            encode(harmless).unwrap();
+        }
+    }
+}
+
+#[test]
 fn the_framing_selects_the_schema_and_the_message() {
     let encoded = proto(Some("Order.Line")).encode(r#"{"sku": "YQ=="}"#, Some(7)).unwrap();
     let raw = b"\0\0\0\0\x07\x04\0\x02\x0a\x01a";

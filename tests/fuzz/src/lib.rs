@@ -15,6 +15,7 @@ mod files;
 mod mirrors;
 mod remote;
 mod sasl;
+mod schemas;
 mod shares;
 mod streams;
 mod telemetry;
@@ -43,6 +44,9 @@ pub const TARGETS: &[Target] = &[
     target("pushed_metrics", telemetry::pushed_metrics, telemetry::pushed_metrics_seeds),
     target("due_times", shares::due_times, shares::due_times_seeds),
     target("topologies", streams::topologies, streams::topologies_seeds),
+    target("avro_schemas", schemas::avro, schemas::avro_seeds),
+    target("protobuf_schemas", schemas::protobuf, schemas::protobuf_seeds),
+    target("json_schemas", schemas::json, schemas::json_seeds),
     // From the source of a mirror.
     target("source_batches", mirrors::source_batches, mirrors::source_batches_seeds),
     // From the disks of brokers.

@@ -7,11 +7,36 @@
 
 use std::fmt;
 
+use odradek_records::Record;
 use uuid::Uuid;
 
-use crate::RecordPart;
+use crate::input::ByteInput;
+use crate::{Malformed, NESTING_MAX};
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// The part of a record that a schema describes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum RecordPart {
+    Key,
+    #[default]
+    Value,
+}
+
+impl RecordPart {
+    pub fn name(self) -> &'static str {
+        if self == Self::Key { "key" } else { "value" }
+    }
+
+    /// The header in which Confluent's serializers can name the schema.
+    pub fn id_header(self) -> &'static str {
+        if self == Self::Key { "__key_schema_id" } else { "__value_schema_id" }
+    }
+
+    pub fn of(self, record: &Record) -> Option<&[u8]> {
+        if self == Self::Key { record.key.as_deref() } else { record.value.as_deref() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum SchemaId {
     Number(u32),
     Guid(Uuid),
@@ -36,6 +61,7 @@ pub struct SchemaFrame<'a> {
 }
 
 impl<'a> SchemaFrame<'a> {
+    #[inline]
     pub fn in_prefix(raw: &'a [u8]) -> Option<Self> {
         numbered(raw).map(|(id, body)| Self { id, header_rest: None, body })
     }
@@ -54,9 +80,26 @@ impl<'a> SchemaFrame<'a> {
         })?;
         Some(Self { id, header_rest: Some(rest), body: raw })
     }
+
+    /// The position of a Protobuf message in its file and in each enclosing message, and the message's data.
+    pub fn message_indexes(self) -> Result<(Vec<usize>, &'a [u8]), Malformed> {
+        const INVALID: Malformed = "the schema lacks the message that the data names";
+        if self.header_rest.is_some_and(<[u8]>::is_empty) {
+            return Ok((vec![0], self.body));
+        }
+        let mut input = ByteInput(self.header_rest.unwrap_or(self.body));
+        let mut number = || usize::try_from(input.zigzag()?).map_err(|_| INVALID);
+        let indexes = match number()? {
+            0 => vec![0],
+            count @ ..=NESTING_MAX => (0..count).map(|_| number()).collect::<Result<_, _>>()?,
+            _ => return Err(INVALID),
+        };
+        Ok((indexes, if self.header_rest.is_some() { self.body } else { input.0 }))
+    }
 }
 
 /// Registries count their ids from 1.
+#[inline]
 fn numbered(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
     let (id, rest) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
     let id = u32::from_be_bytes(*id);

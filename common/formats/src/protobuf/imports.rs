@@ -92,12 +92,13 @@ pub fn text(path: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protobuf_schema::ProtobufSchema;
+    use crate::{ParsedSchema, SchemaLanguage, SchemaSource};
 
     #[test]
     fn all_files_compile_together() {
         let imports = FILES.map(|(name, _)| format!("import \"{name}.proto\";")).concat();
         let text = format!("syntax = \"proto3\"; {imports} message M {{ confluent.type.Decimal d = 1; }}");
-        assert_eq!(ProtobufSchema::compile(text, Vec::new()).expect("compiled").message.name(), "M");
+        let source = SchemaSource { language: SchemaLanguage::Protobuf, text, references: Vec::new() };
+        assert_eq!(ParsedSchema::parse(&source).expect("compiled").record_names(), ["M"]);
     }
 }

@@ -1,0 +1,71 @@
+//! Checks that the default of each field of an Avro schema is a value of the field's type.
+//!
+//! The default of a union may belong to any branch, as in Avro 1.12.
+
+use super::{AvroKind, AvroSchema, AvroType};
+use crate::{JsonValue, SchemaError};
+
+/// Unions of records within each other would otherwise take exponential time.
+const STEPS_MAX: usize = 1_000_000;
+
+impl AvroSchema {
+    pub(super) fn check_defaults(&self) -> Result<(), SchemaError> {
+        let mut steps_left = STEPS_MAX;
+        for schema in &self.named[..self.own_count] {
+            let AvroType::Record(record) = schema else { continue };
+            for field in &record.fields {
+                let Some(default) = &field.default else { continue };
+                if self.is_value(&field.schema, default, &mut steps_left) {
+                    continue;
+                }
+                if steps_left == 0 {
+                    return Err(SchemaError::TooMany { what: "alternatives in its defaults", limit: STEPS_MAX });
+                }
+                let remedy = match default {
+                    JsonValue::Null => "to allow null, make the type a union with \"null\"",
+                    _ => "change the default or the type",
+                };
+                let problem = format!("the default {default:.60} is no {}; {remedy}", self.describe(&field.schema));
+                return Err(SchemaError::invalid(&format!("{}.{}", record.name, field.name), problem));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_value(&self, schema: &AvroType, json: &JsonValue, steps_left: &mut usize) -> bool {
+        *steps_left = steps_left.saturating_sub(1);
+        match (self.resolve(schema), json) {
+            _ if *steps_left == 0 => false,
+            (AvroType::Union(branches), _) => branches.iter().any(|branch| self.is_value(branch, json, steps_left)),
+            (AvroType::Array(of_items), JsonValue::Array(items)) => {
+                items.iter().all(|item| self.is_value(of_items, item, steps_left))
+            }
+            (AvroType::Map(of_values), JsonValue::Object(members)) => {
+                members.iter().all(|member| self.is_value(of_values, &member.value, steps_left))
+            }
+            (AvroType::Record(record), JsonValue::Object(_)) => {
+                *steps_left = steps_left.saturating_sub(record.fields.len());
+                record.fields.iter().all(|field| match json.get(&field.name) {
+                    Some(value) => self.is_value(&field.schema, value, steps_left),
+                    None => field.default.is_some(),
+                })
+            }
+            (AvroType::Enum(symbols), JsonValue::String(symbol)) => {
+                *steps_left = steps_left.saturating_sub(symbols.len() / 64);
+                symbols.contains(symbol)
+            }
+            (other, _) => match (other.kind(), json) {
+                (AvroKind::Int, JsonValue::Number(text)) => text.parse::<i32>().is_ok(),
+                (AvroKind::Long, JsonValue::Number(text)) => text.parse::<i64>().is_ok(),
+                // JSON has no other spelling for "NaN".
+                (AvroKind::Float | AvroKind::Double, JsonValue::Number(text) | JsonValue::String(text)) => {
+                    text.parse::<f64>().is_ok()
+                }
+                (AvroKind::Null, JsonValue::Null)
+                | (AvroKind::Boolean, JsonValue::Bool(_))
+                | (AvroKind::String | AvroKind::Bytes | AvroKind::Fixed, JsonValue::String(_)) => true,
+                _ => false,
+            },
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! A JSON Schema of the drafts 4 to 2020-12, as a graph of rules.
+//!
+//! The drafts' spellings become one, annotations vanish, and a `$ref` becomes a link, so the graph may have cycles. Each value of
+//! an `enum` becomes a rule that only this value satisfies. `format` is an annotation, as the drafts since 2019 define it.
+
+mod compiler;
+mod inclusion;
+mod references;
+mod sameness;
+mod structures;
+
+use std::collections::BTreeSet;
+
+pub(crate) use self::inclusion::compare;
+use crate::JsonValue;
+use crate::schema::FirstFlaw;
+
+type RuleId = usize;
+/// The schemas `true`, `false` and `{"type": "string"}`.
+const ANY: RuleId = 0;
+const NOTHING: RuleId = 1;
+const ANY_STRING: RuleId = 2;
+
+/// A set of the kinds of values. Each value has one kind.
+type Kinds = u8;
+const NULL: Kinds = 1;
+const FALSE: Kinds = 2;
+const TRUE: Kinds = 4;
+const INTEGER: Kinds = 8;
+const FRACTION: Kinds = 16;
+const STRING: Kinds = 32;
+const ARRAY: Kinds = 64;
+const OBJECT: Kinds = 128;
+const TYPES: [(&str, Kinds); 7] = [
+    ("null", NULL),
+    ("boolean", FALSE | TRUE),
+    ("integer", INTEGER),
+    ("number", INTEGER | FRACTION),
+    ("string", STRING),
+    ("array", ARRAY),
+    ("object", OBJECT),
+];
+/// The keywords that limit the size of a value, with the kinds that they apply to. The size of a number is its value.
+const LIMITS: [(Kinds, [&str; 2]); 4] = [
+    (INTEGER | FRACTION, ["minimum", "maximum"]),
+    (STRING, ["minLength", "maxLength"]),
+    (ARRAY, ["minItems", "maxItems"]),
+    (OBJECT, ["minProperties", "maxProperties"]),
+];
+const UNLIMITED: [f64; 2] = [f64::NEG_INFINITY, f64::INFINITY];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Keyword {
+    /// Also `$ref`.
+    AllOf,
+    AnyOf,
+    OneOf,
+    /// Also `const`. The link's name is the value's text.
+    Enum,
+    Not,
+    If,
+    Then,
+    Else,
+    PrefixItems,
+    Items,
+    Contains,
+    Properties,
+    PatternProperties,
+    AdditionalProperties,
+    PropertyNames,
+    /// The rule for an object that has the property of the link's name.
+    Dependencies,
+    UnevaluatedProperties,
+    UnevaluatedItems,
+    /// A `$dynamicRef` that may lead to another rule than this one.
+    DynamicRef,
+}
+
+#[derive(Clone)]
+struct Link {
+    keyword: Keyword,
+    name: String,
+    target: RuleId,
+}
+
+/// What a rule says without other rules.
+#[derive(Clone, PartialEq)]
+struct Facts {
+    kinds: Kinds,
+    /// The least and the greatest size for each of `LIMITS`. An exclusive limit is the next number.
+    limits: [[f64; 2]; 4],
+    multiple_of: Option<f64>,
+    pattern: Option<String>,
+    is_unique: bool,
+    contains: [f64; 2],
+    required: BTreeSet<String>,
+    /// The JSON of the only value that satisfies the rule.
+    literal: Option<String>,
+    /// A `$ref` that leads to no document.
+    unresolved: Option<String>,
+}
+
+#[derive(Clone)]
+struct Rule {
+    facts: Facts,
+    /// Invariant: sorted by keyword and name. The items of a list have no name, and keep their order.
+    links: Vec<Link>,
+}
+
+impl Rule {
+    fn of(kinds: Kinds) -> Self {
+        let facts = Facts {
+            kinds,
+            limits: [UNLIMITED; 4],
+            multiple_of: None,
+            pattern: None,
+            is_unique: false,
+            contains: [1.0, f64::INFINITY],
+            required: BTreeSet::new(),
+            literal: None,
+            unresolved: None,
+        };
+        Self { facts, links: Vec::new() }
+    }
+
+    fn all(&self, keyword: Keyword) -> &[Link] {
+        let start = self.links.partition_point(|link| link.keyword < keyword);
+        &self.links[start..self.links.partition_point(|link| link.keyword <= keyword)]
+    }
+
+    fn named(&self, keyword: Keyword, name: &str) -> Option<RuleId> {
+        let links = self.all(keyword);
+        links.binary_search_by(|link| link.name.as_str().cmp(name)).ok().map(|index| links[index].target)
+    }
+
+    fn one(&self, keyword: Keyword) -> Option<RuleId> {
+        self.all(keyword).first().map(|link| link.target)
+    }
+
+    fn link(&mut self, keyword: Keyword, name: &str, target: RuleId) {
+        self.links.push(Link { keyword, name: name.to_owned(), target });
+    }
+
+    fn sorted(mut self) -> Self {
+        self.links.sort_by(|a, b| (a.keyword, &a.name).cmp(&(b.keyword, &b.name)));
+        self
+    }
+}
+
+pub(crate) struct JsonSchema {
+    pub json: JsonValue,
+    pub flaw: FirstFlaw,
+    rules: Vec<Rule>,
+    root: RuleId,
+}

@@ -1,0 +1,327 @@
+//! Compiles the JSON of a schema into rules. A keyword with an invalid value is ignored, and noted as a flaw.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::references::{Documents, Located};
+use super::{
+    ANY, ARRAY, FALSE, FRACTION, Facts, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, NOTHING, NULL, OBJECT, Rule,
+    RuleId, STRING, TRUE, TYPES, UNLIMITED,
+};
+use crate::compatibility::path_to;
+use crate::json::{JsonStyle, JsonValue};
+use crate::schema::FirstFlaw;
+use crate::{SchemaError, SchemaSource};
+
+const RULES_MAX: usize = 100_000;
+/// Equal values have equal texts.
+const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
+
+impl JsonSchema {
+    pub fn parse(source: &SchemaSource) -> Result<Self, SchemaError> {
+        source.check_size()?;
+        let json = JsonValue::parse(&source.text)?;
+        let mut referenced = Vec::new();
+        for (name, text) in &source.references {
+            referenced.push((name.as_str(), JsonValue::parse(text).map_err(|error| error.of_reference(name))?));
+        }
+        let mut compiler = RuleCompiler {
+            documents: Documents::new(&json, &referenced),
+            rules: [Kinds::MAX, 0, STRING].map(Rule::of).into(),
+            ids: BTreeMap::new(),
+            open: Vec::new(),
+            size: 0,
+            flaw: FirstFlaw::default(),
+            document: 0,
+            place: "#".to_owned(),
+        };
+        let root = compiler.schema(&json, "");
+        while let Some((id, located, place)) = compiler.open.pop() {
+            compiler.document = located.document;
+            compiler.place = place;
+            compiler.rules[id] = compiler.rule(located.json).sorted();
+        }
+        (0..compiler.rules.len()).for_each(|id| compiler.close(id));
+        if compiler.size > RULES_MAX {
+            return Err(SchemaError::TooMany { what: "subschemas and values", limit: RULES_MAX });
+        }
+        let RuleCompiler { rules, flaw, .. } = compiler;
+        Ok(Self { json, flaw, rules, root })
+    }
+}
+
+struct RuleCompiler<'a> {
+    documents: Documents<'a>,
+    rules: Vec<Rule>,
+    ids: BTreeMap<*const JsonValue, RuleId>,
+    /// The rules that have an id and no content yet, with their places.
+    open: Vec<(RuleId, Located<'a>, String)>,
+    /// The rules so far, and other work in the same unit. Beyond the limit nothing is added.
+    size: usize,
+    flaw: FirstFlaw,
+    /// Those of the rule that is being compiled.
+    document: usize,
+    place: String,
+}
+
+impl<'a> RuleCompiler<'a> {
+    fn add(&mut self, rule: Rule) -> RuleId {
+        self.size += 1;
+        if self.size > RULES_MAX {
+            return ANY;
+        }
+        self.rules.push(rule.sorted());
+        self.rules.len() - 1
+    }
+
+    fn schema(&mut self, json: &'a JsonValue, step: &str) -> RuleId {
+        let place = path_to(&self.place, if step.is_empty() { "" } else { "/" }, step);
+        self.located(Located { document: self.document, json }, place)
+    }
+
+    fn located(&mut self, located: Located<'a>, place: String) -> RuleId {
+        match (located.json, self.ids.get(&std::ptr::from_ref(located.json))) {
+            (JsonValue::Bool(false), _) => NOTHING,
+            (JsonValue::Bool(true), _) => ANY,
+            (JsonValue::Object(_), Some(id)) => *id,
+            (JsonValue::Object(_), None) => {
+                let id = self.add(Rule::of(Kinds::MAX));
+                if id != ANY {
+                    self.ids.insert(located.json, id);
+                    self.open.push((id, located, place));
+                }
+                id
+            }
+            (other, _) => {
+                if self.document == 0 {
+                    self.flaw.note(&place, format_args!("{other:.60} is no schema; write an object, true or false"));
+                }
+                ANY
+            }
+        }
+    }
+
+    /// The value of a keyword, if `read` accepts it.
+    fn read<T>(
+        &mut self,
+        json: &'a JsonValue,
+        keyword: &str,
+        expected: &str,
+        read: impl FnOnce(&'a JsonValue) -> Option<T>,
+    ) -> Option<T> {
+        let value = read(json.get(keyword)?);
+        if value.is_none() && self.document == 0 {
+            self.flaw.note(&self.place, format_args!("\"{keyword}\" must be {expected}, not {:.60}", json[keyword]));
+        }
+        value
+    }
+
+    fn rule(&mut self, json: &'a JsonValue) -> Rule {
+        let mut rule = Rule::of(Kinds::MAX);
+        for keyword in ["definitions", "$defs"] {
+            self.members(json, keyword);
+        }
+        self.references(json, &mut rule);
+        if json.get("$ref").is_none() || !self.documents.ignores_siblings(self.document) {
+            self.facts(json, &mut rule.facts);
+            self.values(json, &mut rule);
+            self.subschemas(json, &mut rule);
+            self.dependencies(json, &mut rule);
+        }
+        rule
+    }
+
+    fn references(&mut self, json: &'a JsonValue, rule: &mut Rule) {
+        for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
+            let Some(uri) = self.read(json, keyword, "a string", JsonValue::as_str) else { continue };
+            if let Some(target) = self.documents.resolve(Located { document: self.document, json }, uri) {
+                let is_static = keyword == "$ref" || self.documents.is_single();
+                let target = self.located(target, path_to("", "", uri));
+                rule.link(if is_static { Keyword::AllOf } else { Keyword::DynamicRef }, "", target);
+                continue;
+            }
+            rule.facts.unresolved = Some(uri.to_owned());
+            // Validators know the schemas of the drafts.
+            if self.document == 0 && !uri.contains("://json-schema.org/") {
+                let remedy = "correct it, or register that schema and list it among the references under this name";
+                self.flaw.note(&self.place, format_args!("the $ref {uri:.200} leads to no schema; {remedy}"));
+            }
+        }
+    }
+
+    fn facts(&mut self, json: &'a JsonValue, facts: &mut Facts) {
+        let expected = "null, boolean, integer, number, string, array, object or a list of these";
+        facts.kinds = self.read(json, "type", expected, kinds_of).unwrap_or(Kinds::MAX);
+        let count = |json: &JsonValue| json.as_f64().filter(|number| *number >= 0.0 && number.fract() == 0.0);
+        for (limits, (_, keywords)) in facts.limits.iter_mut().zip(LIMITS).skip(1) {
+            *limits = [0, 1].map(|end| self.read(json, keywords[end], "a count", count).unwrap_or(limits[end]));
+        }
+        for (limit, keyword) in facts.contains.iter_mut().zip(["minContains", "maxContains"]) {
+            *limit = self.read(json, keyword, "a count", count).unwrap_or(*limit);
+        }
+        let low = self.bound(json, "minimum", "exclusiveMinimum", 1.0);
+        facts.limits[0] = [low, -self.bound(json, "maximum", "exclusiveMaximum", -1.0)];
+        facts.multiple_of = self.read(json, "multipleOf", "above 0", |it| it.as_f64().filter(|number| *number > 0.0));
+        if facts.multiple_of.is_some_and(|factor| factor.fract() == 0.0) {
+            facts.kinds &= !FRACTION;
+        }
+        facts.pattern = self.read(json, "pattern", "a string", JsonValue::as_str).map(str::to_owned);
+        let truth = |json: &JsonValue| if let JsonValue::Bool(truth) = json { Some(*truth) } else { None };
+        facts.is_unique = self.read(json, "uniqueItems", "true or false", truth).unwrap_or_default();
+        let required = self.read(json, "required", "a list of the names of properties", JsonValue::as_strings);
+        facts.required = required.into_iter().flatten().map(str::to_owned).collect();
+    }
+
+    /// The least value of a number times `sign`. In draft 4, `exclusive` is a flag.
+    fn bound(&mut self, json: &'a JsonValue, inclusive: &str, exclusive: &str, sign: f64) -> f64 {
+        let least = self.read(json, inclusive, "a number", JsonValue::as_f64).map_or(UNLIMITED[0], |it| it * sign);
+        match json[exclusive] {
+            JsonValue::Bool(true) if least.is_finite() => least.next_up(),
+            JsonValue::Bool(_) => least,
+            _ => self
+                .read(json, exclusive, "a number", JsonValue::as_f64)
+                .map_or(least, |it| least.max((it * sign).next_up())),
+        }
+    }
+
+    fn values(&mut self, json: &'a JsonValue, rule: &mut Rule) {
+        let listed = self.read(json, "enum", "a list", JsonValue::as_array);
+        let Some(values) = listed.or(json.get("const").map(std::slice::from_ref)) else { return };
+        let mut values: BTreeMap<_, _> = values.iter().map(|value| (value.text(VALUE_STYLE), value)).collect();
+        if let Some(only) = json.get("const").map(|only| only.text(VALUE_STYLE)) {
+            values.retain(|text, _| *text == only);
+        }
+        if values.is_empty() {
+            rule.facts.kinds = 0;
+        }
+        for (text, value) in values {
+            rule.link(Keyword::Enum, &text, self.literal(value));
+        }
+    }
+
+    fn literal(&mut self, value: &JsonValue) -> RuleId {
+        if self.size > RULES_MAX {
+            return ANY;
+        }
+        let mut rule = Rule::of(0);
+        let (kinds, size) = match value {
+            JsonValue::Null => (NULL, 0.0),
+            JsonValue::Bool(truth) => (if *truth { TRUE } else { FALSE }, 0.0),
+            JsonValue::Number(_) => {
+                let number = value.as_f64().unwrap_or_default();
+                rule.facts.multiple_of = Some(number);
+                (if number.fract() == 0.0 { INTEGER } else { FRACTION }, number)
+            }
+            JsonValue::String(text) => (STRING, text.chars().count() as f64),
+            JsonValue::Array(items) => {
+                items.iter().for_each(|item| rule.link(Keyword::PrefixItems, "", self.literal(item)));
+                let distinct: BTreeSet<_> = items.iter().map(|item| item.text(VALUE_STYLE)).collect();
+                rule.facts.is_unique = distinct.len() == items.len();
+                (ARRAY, items.len() as f64)
+            }
+            JsonValue::Object(members) => {
+                members.iter().for_each(|it| rule.link(Keyword::Properties, &it.name, self.literal(&it.value)));
+                rule.link(Keyword::AdditionalProperties, "", NOTHING);
+                rule.facts.required = members.iter().map(|member| member.name.clone()).collect();
+                (OBJECT, members.len() as f64)
+            }
+        };
+        let text = value.text(VALUE_STYLE);
+        self.size += text.len() / 256;
+        rule.facts = Facts { kinds, limits: [[size; 2]; 4], literal: Some(text), ..rule.facts };
+        self.add(rule)
+    }
+
+    fn subschemas(&mut self, json: &'a JsonValue, rule: &mut Rule) {
+        let is_tuple = json["items"].as_array().is_some();
+        let [prefix, rest] = if is_tuple { ["items", "additionalItems"] } else { ["prefixItems", "items"] };
+        for (keyword, name) in [
+            (Keyword::AllOf, "allOf"),
+            (Keyword::AnyOf, "anyOf"),
+            (Keyword::OneOf, "oneOf"),
+            (Keyword::PrefixItems, prefix),
+        ] {
+            let list = |json: &'a JsonValue| json.as_array().filter(|items| !items.is_empty() || name == prefix);
+            for (index, item) in self.read(json, name, "a list of schemas", list).into_iter().flatten().enumerate() {
+                rule.link(keyword, "", self.schema(item, &format!("{name}/{index}")));
+            }
+        }
+        for (keyword, name) in [
+            (Keyword::Not, "not"),
+            (Keyword::If, "if"),
+            (Keyword::Then, "then"),
+            (Keyword::Else, "else"),
+            (Keyword::Items, rest),
+            (Keyword::Contains, "contains"),
+            (Keyword::AdditionalProperties, "additionalProperties"),
+            (Keyword::PropertyNames, "propertyNames"),
+            (Keyword::UnevaluatedProperties, "unevaluatedProperties"),
+            (Keyword::UnevaluatedItems, "unevaluatedItems"),
+        ] {
+            if let Some(inner) = json.get(name) {
+                rule.link(keyword, "", self.schema(inner, name));
+            }
+        }
+        for (keyword, name) in [(Keyword::Properties, "properties"), (Keyword::PatternProperties, "patternProperties")]
+        {
+            self.members(json, name).into_iter().for_each(|(name, target)| rule.link(keyword, name, target));
+        }
+    }
+
+    fn members(&mut self, json: &'a JsonValue, keyword: &str) -> Vec<(&'a str, RuleId)> {
+        let members = self.read(json, keyword, "an object", JsonValue::as_object).unwrap_or_default();
+        members.iter().map(|it| (it.name.as_str(), self.schema(&it.value, &path_to(keyword, "/", &it.name)))).collect()
+    }
+
+    fn dependencies(&mut self, json: &'a JsonValue, rule: &mut Rule) {
+        for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
+            for member in self.read(json, keyword, "an object", JsonValue::as_object).unwrap_or_default() {
+                let target = match member.value.as_strings() {
+                    Some(names) => {
+                        let mut requirement = Rule::of(Kinds::MAX);
+                        requirement.facts.required = names.into_iter().map(str::to_owned).collect();
+                        self.add(requirement)
+                    }
+                    None => self.schema(&member.value, &path_to(keyword, "/", &member.name)),
+                };
+                rule.link(Keyword::Dependencies, &member.name, target);
+            }
+        }
+    }
+
+    /// Turns `unevaluatedProperties` into `additionalProperties` where no alternative decides which properties are evaluated.
+    fn close(&mut self, id: RuleId) {
+        use Keyword::{AdditionalProperties, AnyOf, Dependencies, DynamicRef, If, OneOf, UnevaluatedProperties};
+        let Some(rest) = self.rules[id].one(UnevaluatedProperties) else { return };
+        let mut evaluated = BTreeSet::new();
+        let mut is_rest_evaluated = false;
+        let mut seen = BTreeSet::from([id]);
+        let mut open = vec![id];
+        while let Some(part) = open.pop() {
+            let rule = &self.rules[part];
+            self.size += 1 + rule.links.iter().map(|link| 64 + link.name.len()).sum::<usize>() / 256;
+            let is_conditional = [AnyOf, OneOf, If, Dependencies, DynamicRef].iter().any(|it| rule.one(*it).is_some());
+            if is_conditional || rule.facts.unresolved.is_some() || self.size > RULES_MAX {
+                return;
+            }
+            is_rest_evaluated |= rule.one(AdditionalProperties).is_some();
+            is_rest_evaluated |= part != id && rule.one(UnevaluatedProperties).is_some();
+            for link in [Keyword::Properties, Keyword::PatternProperties].iter().flat_map(|it| rule.all(*it)) {
+                evaluated.insert((link.keyword, link.name.clone()));
+            }
+            open.extend(rule.all(Keyword::AllOf).iter().map(|link| link.target).filter(|target| seen.insert(*target)));
+        }
+        let mut closed = self.rules[id].clone();
+        closed.links.retain(|link| link.keyword != UnevaluatedProperties);
+        if !is_rest_evaluated {
+            evaluated.retain(|(keyword, name)| closed.named(*keyword, name).is_none());
+            evaluated.iter().for_each(|(keyword, name)| closed.link(*keyword, name, ANY));
+            closed.link(AdditionalProperties, "", rest);
+        }
+        self.rules[id] = closed.sorted();
+    }
+}
+
+fn kinds_of(json: &JsonValue) -> Option<Kinds> {
+    let names = json.as_strings().or_else(|| Some(vec![json.as_str()?]))?;
+    names.iter().try_fold(0, |all, name| Some(all | TYPES.iter().find(|(known, _)| known == name)?.1))
+}

@@ -1,0 +1,442 @@
+//! Decides whether every value that is valid for the writer's JSON Schema is valid for the reader's.
+//!
+//! The writer's schema is split into cases, each with one kind of value and one branch of each alternative. Each keyword of the
+//! reader must then follow from the case. A keyword of the writer that is not understood only widens a case, so "compatible" is
+//! always proved, and what cannot be proved is incompatible.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use regex::{Regex, RegexBuilder};
+
+use super::{
+    ANY, ARRAY, FALSE, FRACTION, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, Link, NOTHING, NULL, OBJECT, Rule,
+    RuleId, STRING, TRUE, TYPES,
+};
+use crate::compatibility::{Findings, Sides};
+
+/// Of the recursion through rules.
+const DEPTH_MAX: usize = 200;
+/// The depth of the properties that can tell two objects apart.
+const DISCRIMINATOR_DEPTH_MAX: usize = 3;
+const REGEX_BYTES_MAX: usize = 256 << 10;
+const CHOICES: [Keyword; 3] = [Keyword::Enum, Keyword::OneOf, Keyword::AnyOf];
+
+pub(crate) fn compare(reader: &JsonSchema, writer: &JsonSchema, findings: &mut Findings) {
+    let mut inclusion = Inclusion {
+        reader: &reader.rules,
+        writer: &writer.rules,
+        findings,
+        same: BTreeMap::new(),
+        assumed: BTreeSet::new(),
+        assumed_order: Vec::new(),
+        refuted: BTreeSet::new(),
+        regexes: BTreeMap::new(),
+        is_trial: false,
+        depth: 0,
+    };
+    if !inclusion.includes(&[writer.root], reader.root, "$") && inclusion.findings.is_empty() {
+        inclusion.undecided("$", "the changed part");
+    }
+}
+
+/// The values of one kind that satisfy all of some rules of the writer.
+pub(super) struct Case {
+    pub rules: Vec<RuleId>,
+    pub kind: Kinds,
+}
+
+/// The writer's rules, and the reader's rule.
+type Question = (Vec<RuleId>, RuleId);
+
+pub(super) struct Inclusion<'a> {
+    pub reader: &'a [Rule],
+    pub writer: &'a [Rule],
+    pub findings: &'a mut Findings,
+    /// By the writer's rule and the reader's.
+    pub same: BTreeMap<(RuleId, RuleId), bool>,
+    /// What is proved or being proved. A cycle ends at its own assumption.
+    assumed: BTreeSet<Question>,
+    assumed_order: Vec<Question>,
+    /// With the value of `is_trial`, as a trial has reported nothing.
+    refuted: BTreeSet<(Question, bool)>,
+    regexes: BTreeMap<&'a str, Option<Regex>>,
+    /// A failure is no finding, because another alternative may hold.
+    pub is_trial: bool,
+    depth: usize,
+}
+
+impl<'a> Inclusion<'a> {
+    /// Whether each value that satisfies all of `written` satisfies `read`.
+    pub fn includes(&mut self, written: &[RuleId], read: RuleId, path: &str) -> bool {
+        if read == ANY || written.iter().any(|id| self.is_same(*id, read)) {
+            return true;
+        }
+        let written = &Vec::from_iter(written.iter().map(|id| referent(self.writer, *id)));
+        let read = referent(self.reader, read);
+        let question = (written.clone(), read);
+        if self.assumed.contains(&question) {
+            return true;
+        }
+        if !self.findings.spend(8 + written.len()) || self.refuted.contains(&(question.clone(), self.is_trial)) {
+            return false;
+        }
+        let mark = self.assumed_order.len();
+        self.assumed.insert(question.clone());
+        self.assumed_order.push(question.clone());
+        let cases = self.cases(written);
+        let holds = self.each(&cases, |this, case| this.fits(case, read, path));
+        if !holds {
+            // What was proved meanwhile may rest on this assumption.
+            for later in self.assumed_order.split_off(mark) {
+                self.assumed.remove(&later);
+            }
+            self.refuted.insert((question, self.is_trial));
+        }
+        holds
+    }
+
+    pub fn cases(&mut self, written: &[RuleId]) -> Vec<Case> {
+        let writer = self.writer;
+        let mut cases = Vec::new();
+        // The rules so far, those to add, and the number of alternatives that are decided.
+        let mut open = vec![(Vec::new(), written.to_vec(), 0)];
+        while let Some((mut rules, mut added, decided)) = open.pop() {
+            while let Some(id) = added.pop() {
+                if !self.findings.spend(4 + rules.len()) {
+                    return Vec::new();
+                }
+                if !rules.contains(&id) {
+                    rules.push(id);
+                    added.extend(writer[id].all(Keyword::AllOf).iter().map(|link| link.target));
+                }
+            }
+            let kinds = rules.iter().fold(Kinds::MAX, |kinds, id| kinds & writer[*id].facts.kinds);
+            let mut literals = rules.iter().filter_map(|id| writer[*id].facts.literal.as_ref());
+            if kinds == 0 || literals.next().is_some_and(|first| literals.any(|other| other != first)) {
+                continue;
+            }
+            let branches = |slot: usize| writer[rules[slot / CHOICES.len()]].all(CHOICES[slot % CHOICES.len()]);
+            match (decided..rules.len() * CHOICES.len()).find(|slot| !branches(*slot).is_empty()) {
+                Some(slot) if self.findings.spend(branches(slot).len() * rules.len()) => {
+                    open.extend(branches(slot).iter().rev().map(|link| (rules.clone(), vec![link.target], slot + 1)));
+                }
+                Some(_) => return Vec::new(),
+                None => {
+                    self.findings.spend(kinds.count_ones() as usize * rules.len());
+                    let each = (0..Kinds::BITS).map(|bit| 1 << bit).filter(|kind| kinds & kind != 0);
+                    cases.extend(each.map(|kind| Case { rules: rules.clone(), kind }));
+                }
+            }
+        }
+        cases
+    }
+
+    fn fits(&mut self, case: &Case, read: RuleId, path: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        if !self.findings.spend(2 + case.rules.len()) || self.depth == DEPTH_MAX {
+            return self.undecided(path, "a nesting of this depth");
+        }
+        if case.rules.iter().any(|id| self.is_same(*id, read)) {
+            return true;
+        }
+        let rule = &self.reader[read];
+        if rule.facts.kinds & case.kind == 0 {
+            let remedy = self.findings.remedy("keep the type, or list both under \"type\"", "keep the type");
+            let found = type_name(case.kind);
+            return self.fail(path, format_args!("{reader} refuses the type {found}, which {writer} allows"), remedy);
+        }
+        self.depth += 1;
+        let checks = [Self::values, Self::limits, Self::content, Self::alternatives, Self::conditions];
+        let holds = self.each(rule.all(Keyword::AllOf), |this, link| this.fits(case, link.target, path))
+            & self.each(checks, |this, check| check(this, case, rule, path));
+        self.depth -= 1;
+        holds
+    }
+
+    fn values(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        let literal = self.literal(case);
+        if rule.one(Keyword::Enum).is_none() || literal.is_some_and(|text| rule.named(Keyword::Enum, text).is_some()) {
+            return true;
+        }
+        let remedy = self.findings.remedy("keep all values that were allowed", "allow no new values");
+        match literal {
+            Some(text) => {
+                self.fail(path, format_args!("{reader} refuses the value {text:.80}, which {writer} allows"), remedy)
+            }
+            None => {
+                self.fail(path, format_args!("{reader} allows only listed values, and {writer} allows others"), remedy)
+            }
+        }
+    }
+
+    fn limits(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        let Some(index) = LIMITS.iter().position(|(kinds, _)| kinds & case.kind != 0) else { return true };
+        let [least, greatest] = self.sizes(case, index);
+        let [low, high] = rule.facts.limits[index];
+        let [minimum, maximum] = LIMITS[index].1;
+        (least >= low || self.stricter(path, minimum)) & (greatest <= high || self.stricter(path, maximum))
+    }
+
+    fn content(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        let mut written = self.rules(case).map(|rule| &rule.facts);
+        match (case.kind, rule.facts.multiple_of, &rule.facts.pattern) {
+            (INTEGER | FRACTION, Some(factor), _) => {
+                let mut known = written.filter_map(|it| it.multiple_of).chain((case.kind == INTEGER).then_some(1.0));
+                known.any(|number| is_multiple(number, factor)) || self.stricter(path, "multipleOf")
+            }
+            (STRING, _, Some(pattern)) => {
+                written.any(|facts| facts.pattern.as_ref() == Some(pattern))
+                    || self.literal_matches(case, pattern) == Some(true)
+                    || self.undecided(path, "a new or changed \"pattern\"")
+            }
+            (ARRAY, ..) => self.array(case, rule, path),
+            (OBJECT, ..) => self.object(case, rule, path),
+            _ => true,
+        }
+    }
+
+    fn alternatives(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        self.each([Keyword::AnyOf, Keyword::OneOf], |this, keyword| {
+            let branches = rule.all(keyword);
+            let Some(chosen) = branches.iter().position(|it| this.trial(|this| this.fits(case, it.target, path))) else {
+                return branches.is_empty() || this.no_branch(case, branches, path);
+            };
+            let mut others = branches.iter().enumerate().filter(|(index, _)| *index != chosen);
+            match others.find(|(_, it)| keyword == Keyword::OneOf && !this.excludes(case, it.target, 0)) {
+                Some((other, _)) => this.fail(
+                    path,
+                    format_args!("a value of {writer} may match both branch {chosen} and branch {other} of the \"oneOf\" of {reader}, which then refuses it"),
+                    "use \"anyOf\", or give each branch a required property with a \"const\" of its own",
+                ),
+                None => true,
+            }
+        })
+    }
+
+    /// Reports the details if only one branch can be meant.
+    fn no_branch(&mut self, case: &Case, branches: &[Link], path: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        if self.is_trial {
+            return false;
+        }
+        let near: Vec<_> = branches.iter().filter(|link| !self.excludes(case, link.target, 0)).collect();
+        if let [only] = near.as_slice() {
+            return self.fits(case, only.target, path);
+        }
+        let remedy = self.findings.remedy("keep a branch for each earlier one", "add no branch, and widen none");
+        let found = type_name(case.kind);
+        self.fail(path, format_args!("no branch of {reader} accepts every {found} that {writer} allows"), remedy)
+    }
+
+    fn conditions(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        let unevaluated = match case.kind {
+            OBJECT => rule.one(Keyword::UnevaluatedProperties),
+            ARRAY => rule.one(Keyword::UnevaluatedItems),
+            _ => None,
+        };
+        if unevaluated.is_some_and(|id| id != ANY) {
+            return self.undecided(path, "a change beside \"unevaluatedProperties\" or \"unevaluatedItems\"");
+        }
+        if rule.facts.unresolved.is_some() || rule.one(Keyword::DynamicRef).is_some() {
+            return self.undecided(path, "a change at a reference whose target is unknown");
+        }
+        if rule.one(Keyword::Not).is_some_and(|refused| !self.excludes(case, refused, 0)) {
+            return self.undecided(path, "a new or changed \"not\"");
+        }
+        let Some(condition) = rule.one(Keyword::If) else { return true };
+        let twin = self.rules(case).find(|it| it.one(Keyword::If).is_some_and(|id| self.is_same(id, condition)));
+        self.each([Keyword::Then, Keyword::Else], |this, keyword| {
+            let Some(consequence) = rule.one(keyword) else { return true };
+            let is_irrelevant = match keyword {
+                Keyword::Then => this.excludes(case, condition, 0),
+                _ => this.trial(|this| this.fits(case, condition, path)),
+            };
+            is_irrelevant || this.fits_with(case, twin.and_then(|twin| twin.one(keyword)), consequence, path)
+        })
+    }
+
+    /// Whether a case fits where a further rule of the writer holds too.
+    pub fn fits_with(&mut self, case: &Case, more: impl IntoIterator<Item = RuleId>, read: RuleId, path: &str) -> bool {
+        let more: Vec<_> = more.into_iter().collect();
+        let narrowed = self.cases(&more).into_iter().filter(|other| other.kind == case.kind);
+        self.each(narrowed, |this, other| {
+            this.fits(&Case { rules: [&case.rules[..], &other.rules].concat(), kind: case.kind }, read, path)
+        })
+    }
+
+    /// Whether it is certain that no value of a case satisfies a rule of the reader.
+    fn excludes(&mut self, case: &Case, read: RuleId, level: usize) -> bool {
+        let rule = &self.reader[read];
+        if rule.facts.kinds & case.kind == 0 {
+            return true;
+        }
+        if !self.findings.spend(2 + case.rules.len()) || self.depth == DEPTH_MAX {
+            return false;
+        }
+        self.depth += 1;
+        let is_excluded = self.contradicts(case, rule)
+            || rule.all(Keyword::AllOf).iter().any(|link| self.excludes(case, link.target, level))
+            || [Keyword::AnyOf, Keyword::OneOf].map(|keyword| rule.all(keyword)).iter().any(|branches| {
+                !branches.is_empty() && branches.iter().all(|link| self.excludes(case, link.target, level))
+            })
+            || (case.kind == OBJECT && level < DISCRIMINATOR_DEPTH_MAX && self.is_told_apart(case, rule, level))
+            || rule.one(Keyword::Not).is_some_and(|refused| self.trial(|this| this.fits(case, refused, "")))
+            || self.rules(case).any(|written| {
+                let others = written.all(Keyword::OneOf).iter().filter(|link| !case.rules.contains(&link.target));
+                others.chain(written.all(Keyword::Not)).any(|link| self.is_same(link.target, read))
+            });
+        self.depth -= 1;
+        is_excluded
+    }
+
+    fn contradicts(&mut self, case: &Case, rule: &'a Rule) -> bool {
+        let values = rule.all(Keyword::Enum);
+        self.findings.spend(values.len() / 16);
+        let is_unlisted = match self.literal(case) {
+            Some(text) => rule.named(Keyword::Enum, text).is_none(),
+            None => values.iter().all(|link| self.reader[link.target].facts.kinds != case.kind),
+        };
+        (is_unlisted && !values.is_empty())
+            || LIMITS.iter().position(|(kinds, _)| kinds & case.kind != 0).is_some_and(|index| {
+                let [least, greatest] = self.sizes(case, index);
+                let [low, high] = rule.facts.limits[index];
+                greatest < low || least > high
+            })
+            || rule.facts.pattern.as_ref().is_some_and(|pattern| self.literal_matches(case, pattern) == Some(false))
+    }
+
+    /// Whether one side requires a property, and no value of it suits both.
+    fn is_told_apart(&mut self, case: &Case, rule: &'a Rule, level: usize) -> bool {
+        let required = self.rules(case).chain([rule]).flat_map(|rule| &rule.facts.required);
+        required.into_iter().any(|name| {
+            let written = self.written_property(case, name);
+            let read = self.property(rule, name).certain;
+            self.findings.spend(1)
+                && self.cases(&written).iter().all(|inner| read.iter().any(|id| self.excludes(inner, *id, level + 1)))
+        })
+    }
+
+    pub fn rules<'c>(&self, case: &'c Case) -> impl Iterator<Item = &'a Rule> + use<'a, 'c> {
+        let writer = self.writer;
+        case.rules.iter().map(move |id| &writer[*id])
+    }
+
+    /// The JSON of the case's only value.
+    fn literal(&self, case: &Case) -> Option<&'a str> {
+        match case.kind {
+            NULL => Some("null"),
+            FALSE => Some("false"),
+            TRUE => Some("true"),
+            _ => self.rules(case).find_map(|rule| rule.facts.literal.as_deref()),
+        }
+    }
+
+    /// The least and the greatest size of the case's values, for one of `LIMITS`.
+    pub fn sizes(&self, case: &Case, index: usize) -> [f64; 2] {
+        let mut least = if index == 0 { f64::NEG_INFINITY } else { 0.0 };
+        let mut greatest = f64::INFINITY;
+        for rule in self.rules(case) {
+            least = least.max(rule.facts.limits[index][0]);
+            greatest = greatest.min(rule.facts.limits[index][1]);
+            let (listed, rest) = match case.kind {
+                ARRAY => (Keyword::PrefixItems, Keyword::Items),
+                OBJECT if rule.one(Keyword::PatternProperties).is_none() => {
+                    (Keyword::Properties, Keyword::AdditionalProperties)
+                }
+                _ => continue,
+            };
+            if rule.one(rest) == Some(NOTHING) {
+                greatest = greatest.min(rule.all(listed).len() as f64);
+            }
+            if case.kind == OBJECT {
+                least = least.max(rule.facts.required.len() as f64);
+            }
+        }
+        if case.kind == INTEGER { [least.ceil(), greatest.floor()] } else { [least, greatest] }
+    }
+
+    fn literal_matches(&mut self, case: &Case, pattern: &'a str) -> Option<bool> {
+        let text: String = serde_json::from_str(self.literal(case)?).ok()?;
+        self.matches(pattern, &text)
+    }
+
+    /// `None` for a pattern that is too large, or that needs backtracking.
+    pub fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
+        let compiling = if self.regexes.contains_key(pattern) { 0 } else { 2000 + 16 * pattern.len() };
+        if !self.findings.spend(1 + compiling + text.len() * (1 + pattern.len() / 16)) {
+            return None;
+        }
+        // In ECMAScript these classes have only ASCII, which also keeps the automaton small.
+        let compile = || {
+            let ascii = pattern.replace(r"\\", r"\x5c").replace(r"\d", "[0-9]").replace(r"\w", "[0-9A-Za-z_]");
+            RegexBuilder::new(&ascii).size_limit(REGEX_BYTES_MAX).nest_limit(32).build().ok()
+        };
+        self.regexes.entry(pattern).or_insert_with(compile).as_ref().map(|regex| regex.is_match(text))
+    }
+
+    /// Whether a check holds for all items. Outside a trial it goes on after a failure, to report each.
+    pub fn each<T>(&mut self, items: impl IntoIterator<Item = T>, mut check: impl FnMut(&mut Self, T) -> bool) -> bool {
+        let mut holds = true;
+        for item in items {
+            holds &= check(self, item);
+            if !self.findings.spend(1) || (self.is_trial && !holds) {
+                return false;
+            }
+        }
+        holds
+    }
+
+    pub fn trial(&mut self, check: impl FnOnce(&mut Self) -> bool) -> bool {
+        let was_trial = std::mem::replace(&mut self.is_trial, true);
+        let holds = check(self);
+        self.is_trial = was_trial;
+        holds
+    }
+
+    /// Reports a finding, and returns `false`.
+    pub fn fail(&mut self, path: &str, problem: fmt::Arguments<'_>, remedy: &str) -> bool {
+        if !self.is_trial {
+            self.findings.add(path, problem, remedy);
+        }
+        false
+    }
+
+    pub fn stricter(&mut self, path: &str, keyword: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        let remedy =
+            self.findings.remedy("keep the earlier limit, or widen it", "keep the earlier limit, or narrow it");
+        self.fail(path, format_args!("the \"{keyword}\" of {reader} refuses values that {writer} allows"), remedy)
+    }
+
+    pub fn undecided(&mut self, path: &str, what: &str) -> bool {
+        let Sides { reader, writer } = self.findings.sides;
+        let problem = format_args!("{reader} may refuse values that {writer} allows, as {what} cannot be compared");
+        self.fail(
+            path,
+            problem,
+            "leave this part as it was, or compare it yourself and set the subject's level to NONE",
+        )
+    }
+}
+
+/// The target of a rule that is only a `$ref`, so that a definition is compared once for all its uses.
+fn referent(rules: &[Rule], id: RuleId) -> RuleId {
+    let target = |id: &RuleId| match rules[*id].links.as_slice() {
+        [link] if link.keyword == Keyword::AllOf && rules[*id].facts == rules[ANY].facts => Some(link.target),
+        _ => None,
+    };
+    std::iter::successors(Some(id), target).take(8).last().unwrap_or(id)
+}
+
+fn type_name(kind: Kinds) -> &'static str {
+    TYPES.iter().find(|(_, kinds)| kinds & kind != 0).map_or("", |(name, _)| name)
+}
+
+/// Decimal fractions such as 0.01 are not exact in binary.
+fn is_multiple(number: f64, factor: f64) -> bool {
+    let quotient = number / factor;
+    (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
+}

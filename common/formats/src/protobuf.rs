@@ -1,0 +1,214 @@
+//! Compiles a Protobuf file in memory, from its text or from its descriptor in Base64.
+//!
+//! Both become one descriptor, from which the stored text is printed, so each finds the other in a registry. The order of
+//! messages never changes, because a record names its message by position.
+
+mod evolution;
+mod imports;
+mod limits;
+mod text;
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use prost::encoding::string;
+use prost_reflect::prost_types::FileDescriptorProto;
+use prost_reflect::{FileDescriptor, MessageDescriptor};
+use protox::file::{File, FileResolver, GoogleFileResolver};
+
+pub(crate) use self::evolution::compare;
+use self::text::{MapStyle, print};
+use crate::json::without_comments;
+use crate::{SchemaError, SchemaSource};
+
+/// The name of the compiled text in errors.
+const ROOT_FILE: &str = "(schema)";
+/// The library takes quadratic time for the positions in a text, so errors in a longer one name no line.
+const LOCATED_BYTES_MAX: usize = 64 << 10;
+/// The library follows each path through these, and so takes exponential time.
+const PUBLIC_IMPORTS_MAX: usize = 40;
+const NAME_FIELD: u32 = 1;
+const SYNTAX_FIELD: u32 = 12;
+
+pub struct ProtobufFile {
+    pub descriptor: FileDescriptor,
+    source: SchemaSource,
+    /// The way in which the source writes maps.
+    maps: MapStyle,
+}
+
+/// Serves files by their import paths. Opens none.
+struct ParsedFiles(BTreeMap<String, File>);
+
+impl FileResolver for ParsedFiles {
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        self.0.get(name).cloned().map_or_else(|| GoogleFileResolver::new().open_file(name), Ok)
+    }
+}
+
+/// The paths that a text imports, without the built-in ones. Empty if the text is invalid.
+pub fn protobuf_imports(text: &str) -> Vec<String> {
+    let all = parse_file(ROOT_FILE, text).map(|file| FileDescriptorProto::from(file).dependency).unwrap_or_default();
+    all.into_iter().filter(|path| !imports::is_built_in(path)).collect()
+}
+
+impl ProtobufFile {
+    pub fn parse(source: &SchemaSource) -> Result<Self, SchemaError> {
+        source.check_size()?;
+        let root = parse_file(ROOT_FILE, &source.text)?;
+        let is_spelled = root.source().is_none() || limits::spells_entries(&root.file_descriptor_proto().message_type);
+        let imported = imported_files(&root, source)?;
+        let descriptor = compile(without_positions(root.clone()), &imported).map_err(|error| {
+            let located = if source.text.len() <= LOCATED_BYTES_MAX { compile(root, &imported).err() } else { None };
+            located.unwrap_or(error)
+        })?;
+        Ok(Self {
+            descriptor,
+            source: source.clone(),
+            maps: if is_spelled { MapStyle::Spelled } else { MapStyle::InPlace },
+        })
+    }
+
+    /// A descriptor can hold what no text can, such as a required field in proto3.
+    pub(crate) fn validate(&self) -> Result<(), SchemaError> {
+        let printed = print(&self.descriptor, self.maps, false);
+        if printed.is_complete {
+            from_text(ROOT_FILE, &printed.text)?;
+        }
+        Ok(())
+    }
+
+    /// The messages that a record can name.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = MessageDescriptor> {
+        let all = self.descriptor.parent_pool().all_messages();
+        all.filter(|message| message.parent_file() == self.descriptor && !message.is_map_entry())
+    }
+
+    /// The message at a frame's indexes. Each `map` field has a generated message, which some serializers count and some do not.
+    pub fn message_at(&self, indexes: &[usize], counts_maps: bool) -> Option<MessageDescriptor> {
+        let (first, nested) = indexes.split_first()?;
+        let outermost = self.descriptor.messages().nth(*first)?;
+        nested.iter().try_fold(outermost, |outer, index| {
+            let inner = outer.child_messages().filter(|inner| counts_maps || !inner.is_map_entry()).nth(*index);
+            inner.filter(|inner| !inner.is_map_entry())
+        })
+    }
+
+    /// A file that cannot be printed without loss is stored as it came.
+    pub(crate) fn stored_text(&self, normalize: bool) -> String {
+        self.checked_text(self.maps, normalize)
+            .unwrap_or_else(|| self.source.text.trim_start_matches('\u{feff}').into())
+    }
+
+    pub(crate) fn other_stored_text(&self, normalize: bool) -> Option<String> {
+        let other = if self.maps == MapStyle::Spelled { MapStyle::InPlace } else { MapStyle::Spelled };
+        let [own_text, other_text] = [self.maps, other].map(|maps| print(&self.descriptor, maps, normalize).text);
+        if own_text == other_text { None } else { self.checked_text(other, normalize) }
+    }
+
+    pub(crate) fn equality_key(&self, normalize: bool) -> String {
+        print(&self.descriptor, if normalize { MapStyle::Unplaced } else { MapStyle::InPlace }, normalize).text
+    }
+
+    /// A text that does not compile would make its id unreadable for ever, so it is compiled before it is stored.
+    fn checked_text(&self, maps: MapStyle, normalize: bool) -> Option<String> {
+        let printed = print(&self.descriptor, maps, normalize);
+        let source = SchemaSource { text: printed.text, ..self.source.clone() };
+        let compiles = printed.is_complete && (source.text == self.source.text || Self::parse(&source).is_ok());
+        compiles.then_some(source.text)
+    }
+
+    pub(crate) fn serialized(&self) -> String {
+        let bytes = self.descriptor.encode_to_vec();
+        let rest = bytes.strip_prefix(string_field(NAME_FIELD, ROOT_FILE).as_slice()).unwrap_or(&bytes);
+        STANDARD.encode([&string_field(NAME_FIELD, "default"), rest].concat())
+    }
+}
+
+fn compile(root: File, imported: &BTreeMap<String, File>) -> Result<FileDescriptor, SchemaError> {
+    let mut files = imported.clone();
+    files.insert(ROOT_FILE.to_owned(), root);
+    let mut compiler = protox::Compiler::with_file_resolver(ParsedFiles(files));
+    compiler.open_file(ROOT_FILE)?;
+    compiler.descriptor_pool().get_file_by_name(ROOT_FILE).ok_or(SchemaError::NoMessage)
+}
+
+/// All that a file imports, also through others, except the files that the library has.
+fn imported_files(root: &File, source: &SchemaSource) -> Result<BTreeMap<String, File>, SchemaError> {
+    let mut files = BTreeMap::new();
+    let mut open = root.file_descriptor_proto().dependency.clone();
+    let mut public_count = root.file_descriptor_proto().public_dependency.len();
+    while let Some(path) = open.pop() {
+        if files.contains_key(&path) || GoogleFileResolver::new().open_file(&path).is_ok() {
+            continue;
+        }
+        let referenced = source.references.iter().find(|(name, _)| *name == path).map(|(_, text)| text.clone());
+        let Some(text) = referenced.or_else(|| imports::text(&path)) else {
+            return Err(SchemaError::MissingImport(path));
+        };
+        let file = parse_file(&path, &text).map_err(|error| error.of_reference(&path))?;
+        open.extend_from_slice(&file.file_descriptor_proto().dependency);
+        public_count += file.file_descriptor_proto().public_dependency.len();
+        files.insert(path, without_positions(file));
+    }
+    if public_count > PUBLIC_IMPORTS_MAX {
+        return Err(SchemaError::TooMany { what: "public imports, with its references", limit: PUBLIC_IMPORTS_MAX });
+    }
+    Ok(files)
+}
+
+fn parse_file(name: &str, text: &str) -> Result<File, SchemaError> {
+    // Python's and .NET's serializers register a descriptor in Base64, and some registries return it so.
+    let bytes = STANDARD.decode(text.trim_start_matches('\u{feff}').trim()).unwrap_or_default();
+    limits::check_bytes(&bytes, 0)?;
+    let file = match decode_descriptor(name, bytes) {
+        Some(file) => file,
+        None => {
+            let text = without_comments(text, &['"', '\'']);
+            if text.trim_start().starts_with("edition") {
+                return Err(SchemaError::Edition);
+            }
+            if text.trim().is_empty() {
+                return Err(SchemaError::NoMessage);
+            }
+            from_text(name, &text)?
+        }
+    };
+    limits::check(file.file_descriptor_proto(), file.source().is_none())?;
+    Ok(file)
+}
+
+/// Without optimisation, the library's lexer takes a frame of the stack for each letter beyond ASCII. Only a string can have
+/// such letters, and there their bytes can be escaped.
+fn from_text(name: &str, text: &str) -> Result<File, protox::Error> {
+    let mut ascii = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        let _ = if byte.is_ascii() { ascii.write_char(byte.into()) } else { write!(ascii, "\\{byte:o}") };
+    }
+    File::from_source(name, &ascii)
+}
+
+fn decode_descriptor(name: &str, mut bytes: Vec<u8>) -> Option<File> {
+    if bytes.is_empty() {
+        return None;
+    }
+    // A field that follows replaces an earlier one. Encoding the descriptor again would lose its custom options.
+    if FileDescriptorProto::decode(bytes.as_slice()).ok()?.syntax().is_empty() {
+        bytes.extend(string_field(SYNTAX_FIELD, "proto2"));
+    }
+    bytes.extend(string_field(NAME_FIELD, name));
+    File::decode_file_descriptor_proto(bytes.as_slice()).ok()
+}
+
+fn without_positions(file: File) -> File {
+    if file.source().is_none() { file } else { FileDescriptorProto { source_code_info: None, ..file.into() }.into() }
+}
+
+fn string_field(number: u32, text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    string::encode(number, &text.to_owned(), &mut bytes);
+    bytes
+}

@@ -1,0 +1,221 @@
+use apache_avro::schema_compatibility::{Compatibility, SchemaCompatibility};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+
+use super::{check_refusal, check_verdicts, parse, valid};
+use crate::SchemaLanguage::Avro;
+use crate::{CompatibilityLevel, ParsedSchema};
+
+fn record(fields: &str) -> String {
+    format!(r#"{{"type": "record", "name": "R", "fields": [{fields}]}}"#)
+}
+
+fn avro(text: &str) -> ParsedSchema {
+    valid(Avro, text, &[])
+}
+
+#[test]
+fn the_stored_text_is_that_of_the_java_library() {
+    for (text, expected) in [
+        ("\u{feff}{\"type\":\r\n \"string\"} // a comment", r#""string""#),
+        (
+            r#"{"z": 1.50, "type": "long", "a": {"y": 1e3, "x": "\u00e9"}}"#,
+            r#"{"type":"long","z":1.50,"a":{"y":1e3,"x":"é"}}"#,
+        ),
+        (
+            r#"{"aliases": ["a.Old", "b.Old"], "p": 1, "fields": [
+                {"q": 2, "default": "A", "doc": "", "order": "ascending", "name": "e", "type":
+                    {"default": "A", "symbols": ["A"], "type": "enum", "namespace": "a", "name": "E"}},
+                {"name": "f", "type": ["null", {"type": "a.E"}, {"type": "fixed", "size": 1, "name": "F", "namespace": ""}]}
+            ], "doc": "d", "name": "a.R", "type": "record"}"#,
+            concat!(
+                r#"{"type":"record","name":"R","namespace":"a","doc":"d","fields":[{"name":"e","type":{"type":"enum","#,
+                r#""name":"E","symbols":["A"],"default":"A"},"doc":"","default":"A","q":2},{"name":"f","type":["null","#,
+                r#""E",{"type":"fixed","name":"F","namespace":"","size":1}]}],"p":1,"aliases":["Old","b.Old"]}"#
+            ),
+        ),
+    ] {
+        assert_eq!(avro(text).stored_text(false), expected);
+        assert_eq!(avro(expected).stored_text(false), expected);
+        apache_avro::Schema::parse_str(expected).expect("the library parses it");
+    }
+}
+
+#[test]
+fn docs_and_defaults_make_another_schema_and_spellings_do_not() {
+    let key = |rest: &str, normalize| {
+        avro(&record(&format!(r#"{{"name": "a", "type": "double", {rest}}}"#))).equality_key(normalize)
+    };
+    assert_eq!(key(r#""default": 0"#, false), key(r#""default": 0.0"#, false));
+    assert_ne!(key(r#""default": 0"#, true), key(r#""default": 1"#, true));
+    assert_ne!(key(r#""doc": "a""#, true), key(r#""doc": "b""#, true));
+    assert_eq!(key(r#""x": 1, "y": 2"#, false), key(r#""y": 2, "x": 1"#, false));
+}
+
+#[test]
+fn an_invalid_schema_loads_and_is_not_registered() {
+    let kind = r#"{"type": "enum", "name": "E", "symbols": ["A"]}"#;
+    for (fields, problem) in [
+        (r#"{"name": "a-b", "type": "int"}"#, r#"R: "a-b" is no valid name of a field"#),
+        (r#"{"name": "a", "type": "int"}, {"name": "a", "type": "int"}"#, "R: it has the field a twice"),
+        (r#"{"name": "a", "type": "string", "default": null}"#, "R.a: the default null is no string; to allow null"),
+        (r#"{"name": "a", "type": "int", "default": 3000000000}"#, "R.a: the default 3000000000 is no int"),
+        (
+            r#"{"name": "a", "type": ["int", {"type": "int", "logicalType": "date"}]}"#,
+            "int: a union has this type twice",
+        ),
+        (r#"{"name": "a", "type": "int", "order": "up"}"#, "a: \"order\" must be"),
+        (&format!(r#"{{"name": "a", "type": {kind}, "default": "B"}}"#), "the default \"B\" is no enum E"),
+        (
+            &format!(r#"{{"name": "a", "type": {kind}}}, {{"name": "b", "type": {kind}}}"#),
+            "E: the type is defined twice",
+        ),
+        (&format!(r#"{{"name": "a", "type": "E"}}, {{"name": "b", "type": {kind}}}"#), "used before its definition"),
+    ] {
+        parse(Avro, &record(fields), &[]).expect("it loads");
+        check_refusal(Avro, &record(fields), problem);
+    }
+    check_refusal(Avro, "{\n\"type\": }", "it is not JSON: expected value at line 2");
+}
+
+#[test]
+fn verdicts_follow_the_rules_of_resolution() {
+    let field = |schema: &str| record(&format!(r#"{{"name": "a", "type": {schema}}}"#));
+    let decimal = |digits, scale| {
+        format!(r#"{{"type": "bytes", "logicalType": "decimal", "precision": {digits}, "scale": {scale}}}"#)
+    };
+    let list =
+        |id: &str| record(&format!(r#"{{"name": "next", "type": ["null", "R"]}}, {{"name": "id", "type": "{id}"}}"#));
+    let named = |rest: &str| format!(r#"{{"type": "fixed", "size": 2, {rest}}}"#);
+    let symbols = |rest: &str| format!(r#"{{"type": "enum", "name": "E", "symbols": {rest}}}"#);
+    for (earlier, new, expected) in [
+        (
+            record(""),
+            field(r#""int""#),
+            [
+                "R.a: the new schema has this field without a default, and data of the earlier schema lacks it; give the field a default",
+                "",
+            ],
+        ),
+        (record(""), field(r#"["null", "int"], "default": null"#), ["", ""]),
+        (
+            field(r#""int""#),
+            record(r#"{"name": "b", "aliases": ["a"], "type": "long"}"#),
+            ["", "R.a: the earlier schema has"],
+        ),
+        (
+            field(r#""string""#),
+            field(r#"["null", "bytes"]"#),
+            ["", "R.a: the earlier schema reads string, and the new schema can write null"],
+        ),
+        (list("int"), list("double"), ["", "R.id: the earlier schema reads int"]),
+        (symbols(r#"["A", "B"]"#), symbols(r#"["A"]"#), ["E: the enum of the new schema lacks B", ""]),
+        (
+            symbols(r#"["A", "B"]"#),
+            symbols(r#"["A", "C"], "default": "C""#),
+            ["", "E: the enum of the earlier schema lacks C"],
+        ),
+        (named(r#""name": "a.F""#), named(r#""name": "b.F""#), ["", ""]),
+        (
+            named(r#""name": "a.F""#),
+            named(r#""name": "a.G", "aliases": ["F"]"#),
+            ["", "F: the earlier schema reads fixed a.F"],
+        ),
+        (named(r#""name": "a.F""#), named(r#""name": "b.G", "aliases": ["a.F"]"#), ["", "F: "]),
+        (named(r#""name": "a.F""#), named(r#""name": "b.G", "aliases": ["F"]"#), ["G: ", "F: "]),
+        (decimal(8, 2), decimal(9, 2), ["", "$: the earlier schema reads decimal(8, 2)"]),
+        (decimal(8, 2), decimal(8, 3), ["$: ", "$: "]),
+    ] {
+        check_verdicts(&avro(&earlier), &avro(&new), expected);
+    }
+}
+
+#[test]
+fn a_change_in_a_reference_is_found() {
+    let root = r#"["a.Paid", "a.Sent"]"#;
+    let [earlier, new] = ["long", "int"].map(|id| {
+        let paid = format!(r#"{{"type": "record", "name": "a.Paid", "fields": [{{"name": "id", "type": "{id}"}}]}}"#);
+        let sent = r#"{"type": "record", "name": "a.Sent", "fields": [{"name": "after", "type": "Paid"}]}"#;
+        valid(Avro, root, &[("a.Sent", sent), ("a.Paid", &paid)])
+    });
+    check_verdicts(&earlier, &new, ["$.id: the new schema reads int", ""]);
+    assert_eq!(new.record_names(), ["a.Paid", "a.Sent"]);
+}
+
+/// Draws a schema from `shape`, and changes a few of the draws by `noise`.
+struct Generator {
+    noise: SmallRng,
+    changes: f64,
+}
+
+impl Generator {
+    fn draw(&mut self, shape: &mut SmallRng, count: usize) -> usize {
+        let drawn = shape.random_range(0..count);
+        if self.noise.random_bool(self.changes) { self.noise.random_range(0..count) } else { drawn }
+    }
+
+    /// Each definition has a name of its own, because the library compares the uses of a name only by that name.
+    fn schema(&mut self, seed: u64, name: &str, is_branch: bool) -> Value {
+        let shape = &mut SmallRng::seed_from_u64(seed);
+        let [first, second, third]: [u64; 3] = shape.random();
+        let inner = |this: &mut Self, seed, step: &str| this.schema(seed, &format!("{name}{step}"), false);
+        match self.draw(shape, if name.len() > 3 { 11 } else { 20 }) {
+            kind @ 0..7 => json!(["boolean", "int", "long", "float", "double", "string", "bytes"][kind]),
+            7 => json!({"type": "int", "logicalType": "date"}),
+            8 => json!({"type": "long", "logicalType": (["timestamp-millis", "time-micros"][self.draw(shape, 2)])}),
+            9 => json!({"type": "fixed", "name": name, "size": 1 + self.draw(shape, 2)}),
+            10 => {
+                let mut schema =
+                    json!({"type": "enum", "name": name, "symbols": (["A", "B", "C"][..=self.draw(shape, 3)])});
+                if self.draw(shape, 3) == 0 {
+                    schema["default"] = json!("A");
+                }
+                schema
+            }
+            11 => json!({"type": "array", "items": inner(self, first, "i")}),
+            12 => json!({"type": "map", "values": inner(self, first, "v")}),
+            13..16 if !is_branch => {
+                let branch = self.schema(first, name, true);
+                let other = json!({"type": "fixed", "name": format!("{name}_"), "size": 9});
+                json!([branch, json!("null"), other][..=self.draw(shape, 3)])
+            }
+            _ => {
+                let mut fields = Vec::new();
+                for (step, seed) in [("a", first), ("b", second), ("c", third)] {
+                    let schema = inner(self, seed, step);
+                    fields.extend(match self.draw(shape, 6) {
+                        0 => None,
+                        1 => Some(json!({"name": step, "type": ["null", "long"], "default": null})),
+                        2 => Some(json!({"name": step.repeat(2), "aliases": [step], "type": schema})),
+                        _ => Some(json!({"name": step, "type": schema})),
+                    });
+                }
+                json!({"type": "record", "name": name, "fields": fields})
+            }
+        }
+    }
+}
+
+#[test]
+fn apaches_library_gives_the_same_verdicts() {
+    let mut counts = [0; 2];
+    for seed in 0..2500 {
+        let texts = [0.0, 0.2].map(|changes| {
+            Generator { noise: SmallRng::seed_from_u64(!seed), changes }.schema(seed, "N", false).to_string()
+        });
+        let ours = texts.each_ref().map(|text| avro(text));
+        let theirs = texts.each_ref().map(|text| apache_avro::Schema::parse_str(text).expect("the library parses it"));
+        for (reader, writer) in [(0, 1), (1, 0)] {
+            let found = CompatibilityLevel::Backward.check(&ours[reader], &ours[writer]);
+            let judged = SchemaCompatibility::can_read(&theirs[writer], &theirs[reader]);
+            assert_eq!(
+                found.is_empty(),
+                matches!(judged, Ok(Compatibility::Full)),
+                "{found:?}, {judged:?}: {texts:#?}"
+            );
+            counts[usize::from(found.is_empty())] += usize::from(texts[0] != texts[1]);
+        }
+    }
+    assert!(counts.iter().all(|count| *count > 200), "{counts:?} of different schemas are refused and accepted");
+}

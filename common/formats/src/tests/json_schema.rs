@@ -1,0 +1,267 @@
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+
+use super::{check_refusal, check_verdicts, parse, valid};
+use crate::SchemaLanguage::Json;
+use crate::{CompatibilityLevel, ParsedSchema};
+
+fn schema(json: &Value) -> ParsedSchema {
+    valid(Json, &json.to_string(), &[])
+}
+
+#[test]
+fn the_stored_text_keeps_the_order_unless_it_is_normalised() {
+    let schema = valid(Json, "{\"title\": \"Order\",\r\n \"maximum\": 1.50, \"enum\": [2, 1]}", &[]);
+    assert_eq!(schema.stored_text(false), r#"{"title":"Order","maximum":1.50,"enum":[2,1]}"#);
+    assert_eq!(schema.stored_text(true), r#"{"enum":[2,1],"maximum":1.50,"title":"Order"}"#);
+    assert_eq!(schema.equality_key(false), valid(Json, &schema.stored_text(true), &[]).equality_key(false));
+    assert_eq!(schema.record_name().as_deref(), Some("Order"));
+}
+
+#[test]
+fn an_invalid_schema_loads_and_is_not_registered() {
+    for (text, problem) in [
+        (r#"{"type": "record"}"#, r#"#: "type" must be null, boolean"#),
+        (r#"{"properties": {"a": {"required": true}}}"#, r#"#/properties/a: "required" must be a list"#),
+        (r#"{"properties": {"a": "string"}}"#, r#"#/properties/a: "string" is no schema"#),
+        (r#"{"minLength": -1}"#, r#""minLength" must be a count, not -1"#),
+        (r#"{"$ref": "https://example.com/a.json"}"#, "the $ref https://example.com/a.json leads to no schema"),
+        (r##"{"$defs": {"a": {"$ref": "#/$defs/b"}}}"##, "#/$defs/a: the $ref #/$defs/b leads to no schema"),
+    ] {
+        let loaded = parse(Json, text, &[]).expect("it loads");
+        check_verdicts(&loaded, &loaded, ["", ""]);
+        check_refusal(Json, text, problem);
+    }
+}
+
+#[test]
+fn a_property_is_added_to_a_closed_object_and_removed_from_an_open_one() {
+    let open = "$.b: the new schema restricts this property, and the object of the earlier schema is open, so its data can have \
+        any value there; a property can be added only to an object that had \"additionalProperties\": false";
+    let closed = "$.b: the new schema has this property, and the closed object of the earlier schema refuses it";
+    for (rest, expected) in [
+        (json!({}), [open, ""]),
+        (json!({"additionalProperties": {}}), [open, ""]),
+        (json!({"additionalProperties": false}), ["", closed]),
+        (json!({"unevaluatedProperties": false, "allOf": [{"properties": {"c": {}}}]}), ["", closed]),
+        (json!({"additionalProperties": {"type": "string"}}), ["", ""]),
+        (
+            json!({"additionalProperties": {"type": "integer"}}),
+            ["$.b: the new schema refuses the type integer", "$.b: "],
+        ),
+        (json!({"additionalProperties": false, "patternProperties": {"^b\\d*$": {"type": "string"}}}), ["", ""]),
+    ] {
+        let mut object = rest;
+        object["properties"] = json!({"a": {"type": "integer"}});
+        let earlier = schema(&object);
+        object["properties"]["b"] = json!({"type": "string"});
+        check_verdicts(&earlier, &schema(&object), expected);
+    }
+}
+
+#[test]
+fn a_wider_schema_reads_a_narrower_one() {
+    let tree = |kind| json!({"$ref": "#/$defs/a%20b", "$defs": {"a b": {"properties": {"id": {"type": kind}, "children": {"items": {"$ref": "#"}}}}}});
+    let event = |name, kind| json!({"type": "object", "required": ["is"], "properties": {"is": {"const": name}, "n": {"type": kind}}});
+    let patterns = |patterns| json!({"additionalProperties": false, "patternProperties": patterns});
+    let conditional = |names| json!({"if": {"required": ["a"]}, "then": {"required": names}});
+    for (narrow, wide, finding) in [
+        (json!({"type": "integer"}), json!({"type": "number"}), "$: the earlier schema refuses the type number"),
+        (
+            json!({"type": "string"}),
+            json!({"oneOf": [{"type": "null"}, {"type": "string"}]}),
+            "$: the earlier schema refuses the type null",
+        ),
+        (json!({"required": ["a"]}), json!({}), "$.a: the earlier schema requires this property"),
+        (json!({"enum": ["a", 1.0]}), json!({"enum": [1, "b", "a"]}), "$: the earlier schema refuses the value \"b\""),
+        (
+            json!({"const": "ab"}),
+            json!({"type": "string", "pattern": "^a", "maxLength": 2}),
+            "$: the earlier schema allows only",
+        ),
+        (
+            json!({"minimum": 0, "exclusiveMinimum": true}),
+            json!({"minimum": 0}),
+            "$: the \"minimum\" of the earlier schema",
+        ),
+        (json!({"type": "integer", "exclusiveMaximum": 5}), json!({"maximum": 4}), "$: "),
+        (json!({"multipleOf": 0.3}), json!({"multipleOf": 0.1}), "$: the \"multipleOf\""),
+        (json!({"pattern": "^a"}), json!({"format": "email"}), "$: the earlier schema may refuse values"),
+        (
+            json!({"items": [{"type": "null"}], "additionalItems": false}),
+            json!({"prefixItems": [{}], "items": {"type": "string"}}),
+            "$[0]: ",
+        ),
+        (json!({"uniqueItems": true}), json!({}), "$: the \"uniqueItems\""),
+        (tree("integer"), tree("number"), "$.id: "),
+        (
+            json!({"oneOf": [event("a", "integer")]}),
+            json!({"oneOf": [event("b", "null"), event("a", "number")]}),
+            "$: no branch",
+        ),
+        (
+            json!({"oneOf": [event("a", "integer"), event("b", "null")]}),
+            json!({"oneOf": [event("b", "null"), event("a", "number")]}),
+            "$.n: ",
+        ),
+        (
+            patterns(json!({"^s_": {"type": "string"}})),
+            patterns(json!({"^s_": {"type": "string"}, "^i_": {"type": "integer"}})),
+            "$.*: ",
+        ),
+        (json!({"dependencies": {"a": ["b", "c"]}}), json!({"dependentRequired": {"a": ["b"]}}), "$.c: "),
+        (conditional(json!(["b", "c"])), conditional(json!(["b"])), "$.c: "),
+        (
+            json!({"not": {"pattern": "a"}, "maxItems": 1}),
+            json!({"not": {"pattern": "a"}, "title": "t"}),
+            "$: the \"maxItems\"",
+        ),
+    ] {
+        check_verdicts(&schema(&narrow), &schema(&wide), ["", finding]);
+    }
+}
+
+#[test]
+fn a_branch_that_overlaps_another_breaks_a_one_of() {
+    let branch = |name: &str| json!({"type": "object", "required": [name]});
+    let [one, two, three] =
+        [1, 2, 3].map(|count| json!({"oneOf": Vec::from_iter(["a", "b", "c"][..count].iter().map(|it| branch(it)))}));
+    check_verdicts(
+        &schema(&one),
+        &schema(&two),
+        ["$: a value of the earlier schema may match both branch 0 and branch 1", "$: no branch"],
+    );
+    check_verdicts(&schema(&three), &schema(&json!({"oneOf": [branch("c"), branch("a"), branch("b")]})), ["", ""]);
+}
+
+#[test]
+fn a_change_in_a_reference_is_found() {
+    for (id, uri, name) in [
+        ("", "to.json#/definitions/city", "to.json"),
+        ("https://example.com/a/order.json", "../b/to.json#town", "https://example.com/b/to.json"),
+        ("https://example.com/order.json", "to.json#/definitions/city", "to.json"),
+        ("", "urn:to#town", "any name"),
+    ] {
+        let root = json!({"$id": id, "properties": {"city": {"$ref": uri}}}).to_string();
+        let [earlier, new] = [10, 20].map(|length| {
+            let mut to = json!({"definitions": {"city": {"$anchor": "town", "maxLength": length}}});
+            if uri.starts_with("urn") {
+                to["$id"] = json!("urn:to");
+            }
+            valid(Json, &root, &[(name, &to.to_string())])
+        });
+        check_verdicts(&earlier, &new, ["", "$.city: the \"maxLength\""]);
+    }
+}
+
+/// Draws a schema from its seed, and changes a few of the draws by `noise`.
+fn generated(seed: u64, noise: &mut SmallRng, changes: f64, depth: usize) -> Value {
+    let mut shape = SmallRng::seed_from_u64(seed);
+    let mut schema = json!({});
+    for _ in 0..shape.random_range(1..4) {
+        let [first, second] = shape.random::<[u64; 2]>().map(|seed| match depth {
+            0 => json!(seed % 2 == 0),
+            _ => generated(seed, noise, changes, depth - 1),
+        });
+        let [keyword, choice] = [22, 3].map(|count| {
+            let drawn = shape.random_range(0..count);
+            if noise.random_bool(changes) { noise.random_range(0..count) } else { drawn }
+        });
+        let name = ["a", "b", "c"][choice];
+        let (keyword, value) = match keyword {
+            0 => ("type", json!(["integer", "number", "string"][choice])),
+            1 => ("type", json!([(["null", "array", "boolean"][choice]), "object"])),
+            2 => ("enum", json!([json!(1), json!("a"), json!({"a": 1}), json!([1])][choice..])),
+            3..9 => (
+                ["minimum", "exclusiveMaximum", "maxLength", "minItems", "maxItems", "maxProperties"][keyword - 3],
+                json!(choice),
+            ),
+            9 => ("required", json!([name])),
+            10 | 11 => ("properties", json!({name: first})),
+            12 => ("patternProperties", json!({format!("^{name}"): first})),
+            13 => ("dependentSchemas", json!({name: first})),
+            14..18 => (["allOf", "anyOf", "oneOf", "prefixItems"][keyword - 14], json!([first, second])),
+            18 => {
+                schema[["then", "else", "then"][choice]] = second;
+                ("if", first)
+            }
+            _ => {
+                (["not", "items", "additionalProperties"][keyword - 19], if choice == 0 { json!(false) } else { first })
+            }
+        };
+        schema[keyword] = value;
+    }
+    schema
+}
+
+/// A validator for the keywords of `generated`.
+fn accepts(schema: &Value, value: &Value) -> bool {
+    let Value::Object(keywords) = schema else { return *schema != json!(false) };
+    let items = || value.as_array().into_iter().flatten();
+    let members = || value.as_object().into_iter().flatten();
+    let pattern = |name| &schema["patternProperties"][format!("^{name}")];
+    keywords.iter().all(|(keyword, rule)| {
+        let list = rule.as_array().map_or(std::slice::from_ref(rule), Vec::as_slice);
+        let matching = || list.iter().filter(|branch| accepts(branch, value)).count();
+        let count = rule.as_u64().unwrap_or_default() as usize;
+        match keyword.as_str() {
+            "type" => list.iter().any(|name| match value {
+                Value::Number(number) => name == "number" || (name == "integer" && number.is_i64()),
+                Value::Null => name == "null",
+                Value::Bool(_) => name == "boolean",
+                Value::String(_) => name == "string",
+                Value::Array(_) => name == "array",
+                Value::Object(_) => name == "object",
+            }),
+            "enum" => list.contains(value),
+            "minimum" => value.as_f64().is_none_or(|number| number >= count as f64),
+            "exclusiveMaximum" => value.as_f64().is_none_or(|number| number < count as f64),
+            "maxLength" => value.as_str().is_none_or(|text| text.len() <= count),
+            "minItems" => !value.is_array() || items().count() >= count,
+            "maxItems" => items().count() <= count,
+            "maxProperties" => members().count() <= count,
+            "required" => !value.is_object() || members().any(|(name, _)| list[0] == *name),
+            "properties" => members().all(|(name, member)| accepts(&rule[name], member)),
+            "patternProperties" => members().all(|(name, member)| accepts(pattern(name), member)),
+            "additionalProperties" => members().all(|(name, member)| {
+                !schema["properties"][name].is_null() || !pattern(name).is_null() || accepts(rule, member)
+            }),
+            "dependentSchemas" => members().all(|(name, _)| accepts(&rule[name], value)),
+            "prefixItems" => items().zip(list).all(|(item, rule)| accepts(rule, item)),
+            "items" => {
+                items().skip(schema["prefixItems"].as_array().map_or(0, Vec::len)).all(|item| accepts(rule, item))
+            }
+            "allOf" => matching() == list.len(),
+            "anyOf" => matching() > 0,
+            "oneOf" => matching() == 1,
+            "not" => !accepts(rule, value),
+            "if" => accepts(&schema[if accepts(rule, value) { "then" } else { "else" }], value),
+            _ => true,
+        }
+    })
+}
+
+#[test]
+fn no_value_refutes_a_verdict_of_compatible() {
+    let simple = json!([null, true, -1, 0, 0.5, 1, 2, "", "a", "abc", [], [1], {}, {"a": 1}]);
+    let mut values = Vec::new();
+    for it in simple.as_array().unwrap() {
+        let around = json!([it, [it], [1, it], [it, "a", it], {"a": it}, {"b": it}, {"c": it, "a": 1}, {"d": it}, {"a": it, "b": it, "c": it}]);
+        values.extend_from_slice(around.as_array().unwrap());
+    }
+    let mut accepted = 0;
+    for seed in 0..1500 {
+        let pair =
+            [0.0, 0.1].map(|changes| generated(seed, &mut SmallRng::seed_from_u64(!seed), changes, seed as usize % 3));
+        let parsed = pair.each_ref().map(schema);
+        for (reader, writer) in [(0, 1), (1, 0)] {
+            if pair[0] != pair[1] && CompatibilityLevel::Backward.check(&parsed[reader], &parsed[writer]).is_empty() {
+                let refused = values.iter().find(|it| accepts(&pair[writer], it) && !accepts(&pair[reader], it));
+                assert_eq!(refused, None, "{} does not read {}", pair[reader], pair[writer]);
+                accepted += 1;
+            }
+        }
+    }
+    assert!(accepted > 300, "only {accepted} pairs of different schemas are compatible");
+}
