@@ -15,11 +15,13 @@ use odradek_common::api_error::ApiError;
 use odradek_common::dead_letters::GROUP_TOPIC_CONFIG;
 use odradek_common::security::{Identity, Operation, Resource, ResourceKind};
 use odradek_metadata::acls::{AclPolicy, Caller, Denial, ForwardedSender, Verdict};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, ResourceType};
 use odradek_wire::ApiKey;
 
 /// The topics that a broker creates with its own rights, besides those for dead letters.
-const COORDINATOR_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
+const COORDINATOR_TOPICS: [&str; 4] =
+    ["__consumer_offsets", "__share_group_state", "__transaction_state", SCHEMAS_TOPIC];
 
 /// The rights of a decision's caller. The default is the controller itself, without checks or quota.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +47,7 @@ enum AccessRights {
     #[default]
     All,
     ByAcls(Arc<AclPolicy>),
-    /// A broker creates the topics of its coordinators, and may do nothing else.
+    /// A broker creates the topics of its coordinators and of the schema registry, and may do nothing else.
     CoordinatorTopics,
 }
 

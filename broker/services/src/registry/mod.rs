@@ -21,7 +21,7 @@ use odradek_broker_replica::ReplicaManager;
 use odradek_common::security::{Identity, Operation, Resource};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{ConfigResource, Delta, Image};
 use odradek_node::log::audit::AuditedChange;
@@ -267,7 +267,10 @@ impl SchemaRegistry {
             return Err(unavailable(reason));
         }
         let created = self.parts.topics.create(None, vec![topic]).await.into_iter().try_for_each(|result| result);
-        created.map_err(|error| unavailable(format_args!("{SCHEMAS_TOPIC} cannot be created: {}", error.message)))
+        created.map_err(|error| match error.code {
+            ErrorCode::TopicAuthorizationFailed => unavailable("the active controller is too old for it; upgrade it"),
+            _ => unavailable(format_args!("{SCHEMAS_TOPIC} cannot be created: {}", error.message)),
+        })
     }
 
     fn deadline(&self) -> Instant {

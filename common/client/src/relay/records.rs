@@ -174,7 +174,12 @@ async fn check_deletable(relay: &Relay, topic: &str) -> Result<(), ApiError> {
         policy => policy?,
     };
     if policy.as_deref() == Some("compact") {
-        let message = format!("topic {topic} is only compacted; add `delete` to its cleanup.policy first");
+        let message = match topic {
+            odradek_metadata::registry::SCHEMAS_TOPIC => {
+                format!("topic {topic} holds the schemas of the registry; `odradek schema delete` deletes those")
+            }
+            _ => format!("topic {topic} is only compacted; add `delete` to its cleanup.policy first"),
+        };
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }
     Ok(())
