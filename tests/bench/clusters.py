@@ -120,10 +120,12 @@ class Cluster:
     def script(self, *words):
         return run([*self.prefix, ROOT / "deploy/cluster", *words, "--dir", self.dir], env=self.env)
 
-    def up(self, controllers=3, brokers=3, settings=(), with_console=False):
+    def up(self, controllers=3, brokers=3, settings=(), with_console=False, with_registry=False):
         more = [word for item in [*settings, *self.options.set] for word in ("--set", item)]
         if not with_console:
             more.append("--no-console")
+        if with_registry:
+            more.append("--registry")
         if self.network.servers:
             self.write_properties(controllers, brokers)
         self.script("up", "--controllers", controllers, "--brokers", brokers, "--port", self.options.port, *more)

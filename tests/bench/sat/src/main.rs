@@ -12,6 +12,7 @@
 //!                                  NOT_LEADER_OR_FOLLOWER and a lost connection are no errors but start a search for
 //!                                  the leaders, as in clients (not with --idempotent)
 //!               [--keys N]         records have keys, drawn from N
+//!               [--schema-id N]    each value begins with this id of a schema. Not with --codec
 //!               [--codec lz4]      batches are packed (gzip, snappy, lz4, zstd): --batch-bytes is their size before that,
 //!                                  and the bytes reported are those on the wire. Not with --keys
 //!   sat fetch   --bootstrap HOST:PORT --topic T [--connections 4] [--max-bytes 1048576] [--seconds 10] [--once 1]
@@ -55,6 +56,7 @@
 //!               [--host 127.0.0.1 --namespace FILE]   the server's address, and its network namespace
 //!   sat join    --bootstrap HOST:PORT --topic T [--connections 1000] [--parallel 32] [--pids …]
 //!               opens so many connections; the time until each has an acknowledged record
+//!   sat lookup  --url URL [--ids 1] [--connections 16] [--seconds 10]   asks a schema registry for the ids from 1 to --ids in turn
 //!   sat certify --dir DIR [--host 127.0.0.1]   writes ca.pem, and server.pem with the key and certificate of the host
 //!   sat user    --bootstrap HOST:PORT --user NAME   creates a user of SCRAM-SHA-512; standard input has the password
 //!   sat rules   --bootstrap HOST:PORT --topic PREFIX [--acls 10000]   creates so many ACLs, and a tenth as many quotas. Some apply
@@ -74,6 +76,7 @@ mod copies;
 mod fetch;
 mod gap;
 mod limit;
+mod lookups;
 mod measure;
 mod packed;
 mod produce;
@@ -146,8 +149,9 @@ fn main() {
         "certify" => security::certify(&args),
         "user" => rules::user(&args),
         "rules" => rules::rules(&args),
+        "lookup" => lookups::lookup(&args),
         "limit" => limit::limit(&args),
-        _ => Err("usage: sat produce|fetch|e2e|copy|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
+        _ => Err("usage: sat produce|fetch|e2e|copy|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|lookup|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
     });
     if let Err(e) = outcome {
         eprintln!("sat: {e}");

@@ -75,8 +75,14 @@ impl ProduceLoad {
         if codec != "none" && keys > 0 {
             return Err("--keys are drawn into batches as they are: leave out --codec".into());
         }
+        let prefix = match a.num("schema-id", 0) as u32 {
+            0 => Vec::new(),
+            id if codec == "none" => [&[0][..], &id.to_be_bytes()].concat(),
+            _ => return Err("--schema-id is written into batches as they are: leave out --codec".into()),
+        };
+        let value = |i| [prefix.clone(), filler(record_bytes.saturating_sub(prefix.len()), i as u64)].concat();
         let (batch, keys_at) = match codec.as_str() {
-            "none" => record_batch_keyed(batch_records, keys > 0, |i| filler(record_bytes, i as u64)),
+            "none" => record_batch_keyed(batch_records, keys > 0, value),
             _ => (packed::batch(&codec, batch_records, record_bytes, now_ms())?, Vec::new()),
         };
         let is_idempotent = a.num("idempotent", 0) == 1;
