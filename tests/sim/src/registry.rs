@@ -11,8 +11,7 @@ use serde_json::json;
 use crate::client::{Client, LATEST};
 use crate::cluster::{Cluster, Shape, Site};
 use crate::faults::{self, Fault, HEALING_MAX};
-use crate::mirroring::operator::{self, RunningCommand};
-use crate::mirroring::{SiteClients, perform};
+use crate::mirroring::{SiteClients, operator, perform};
 use crate::mixes::{self, compare_replicas, topic};
 use crate::oracle::restore;
 use crate::scripts::repeat;
@@ -46,13 +45,27 @@ pub fn run(cluster: &mut Cluster<'_>) {
     add_subjects(cluster, &schemas);
 }
 
-/// The seed decides for each move between a promotion and a failover. Seed 1 has a failover and then a promotion.
+/// The seed decides for each move between a promotion and a failover, and whether anybody registers at the standby. Seed 1 has a
+/// failover, registrations, and a promotion.
 pub fn run_with_mirror(cluster: &mut Cluster<'_>) {
     cluster.add_standby();
     let schemas = begin(cluster);
     let seed = cluster.seed();
-    cluster.at(Site::Standby, |cluster| move_here(cluster, &schemas, operator::create, seed & 1 != 0));
-    move_here(cluster, &schemas, operator::reverse, seed & 2 != 0);
+    let is_standby_used = seed & 4 == 0;
+    cluster.at(Site::Standby, |cluster| {
+        operator::create(cluster).finish(cluster);
+        copy_under_load(cluster, &schemas);
+        take_over(cluster, &schemas, seed & 1 != 0, true);
+        if is_standby_used {
+            add_subjects(cluster, &schemas);
+        }
+    });
+    operator::reverse(cluster).finish(cluster);
+    if is_standby_used {
+        copy_under_load(cluster, &schemas);
+    }
+    take_over(cluster, &schemas, seed & 2 != 0, is_standby_used);
+    add_subjects(cluster, &schemas);
 }
 
 /// Runs a client of the present site to its end, also after the workloads have stopped.
@@ -121,15 +134,9 @@ fn forget_the_highest_id(cluster: &mut Cluster<'_>, schemas: &Rc<Schemas>) {
     cluster.await_full_isr(HEALING_MAX);
 }
 
-/// Mirrors the other site while its clients work, and makes this site the writable one.
-fn move_here(
-    cluster: &mut Cluster<'_>,
-    schemas: &Rc<Schemas>,
-    begin: fn(&mut Cluster<'_>) -> RunningCommand<()>,
-    is_failover: bool,
-) {
+/// Clients work at the other site, while a fault hits one of the two.
+fn copy_under_load(cluster: &mut Cluster<'_>, schemas: &Rc<Schemas>) {
     let source = cluster.site().other();
-    begin(cluster).finish(cluster);
     operator::await_following(cluster, 1);
     let clients = SiteClients::start(cluster, source, vec![schemas.clone()]);
     let victim = if cluster.rng.below(2) == 0 { source } else { cluster.site() };
@@ -138,19 +145,23 @@ fn move_here(
         cluster.await_full_isr(HEALING_MAX);
     });
     clients.stop(cluster);
-    let copied = schemas.kept_count();
-    await_copy(cluster, schemas);
+}
 
+/// Makes this site the writable one. A source that is used then registers schemas that the mirror never copies.
+fn take_over(cluster: &mut Cluster<'_>, schemas: &Rc<Schemas>, is_failover: bool, is_source_used: bool) {
+    operator::await_following(cluster, 1);
+    await_copy(cluster, schemas);
+    let copied = schemas.kept_count();
     let cut = is_failover.then(|| faults::part_sites(cluster));
-    cluster.at(source, |cluster| add_subjects(cluster, schemas));
-    if let Some(cut) = cut {
-        operator::fail_over(cluster).finish(cluster);
-        cut.end(cluster);
-        schemas.expect_only(copied);
-    } else {
-        operator::promote(cluster).finish(cluster);
+    let command = if is_failover { operator::fail_over(cluster) } else { operator::promote(cluster) };
+    command.finish(cluster);
+    if is_source_used {
+        cluster.at(cluster.site().other(), |cluster| add_subjects(cluster, schemas));
     }
-    add_subjects(cluster, schemas);
+    if let Some(cut) = cut {
+        cut.end(cluster);
+    }
+    schemas.expect_only(copied);
 }
 
 /// The copy serves all schemas of its source, and registers none.

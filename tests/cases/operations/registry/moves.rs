@@ -23,7 +23,7 @@ fn await_copy(target: &Cluster, name: &str, id: u32) -> Result<()> {
 }
 
 #[test]
-fn a_promotion_continues_the_ids_and_a_failover_skips_some() {
+fn a_mirror_carries_the_ids_and_skips_those_that_its_source_may_give() {
     one_broker().run(|east| {
         one_broker().run_beside(east, |west| {
             // The mirror copies records that the registry does not admit.
@@ -37,7 +37,7 @@ fn a_promotion_continues_the_ids_and_a_failover_skips_some() {
             west.cli().ok("mirror promote m --quiet-for 100ms --execute")?;
             ensure_eq!(west.client().end_offset("orders", 0)?, 1);
             let second = wait_for("the promotion", LIMIT, || add(&west.registry(1), "payments").map(Some))?;
-            ensure_eq!(second, first + 1);
+            ensure!(second >= first + SKIPPED_IDS_MIN, "id {second} follows {first}, and the source may still give it");
 
             east.cli().ok(&format!("mirror reverse m --source {} --topics * --execute", west.bootstrap()))?;
             await_copy(east, "payments", second)?;

@@ -289,9 +289,7 @@ def secure_cluster(shop: Installation) -> None:
     assert console.execute(*client, "topic", "list").returncode == 1
     shop.odradek("user create admin --password-stdin", stdin="horse\n")
     wait_for("the login", lambda: console.execute(*client, "topic", "list").returncode == 0)
-    schemas = console.execute(
-        *client, "schema", "config", f"--schema-registry=https://admin:horse@{NAME}.{domain}:8081"
-    )
+    schemas = console.execute(*client, "schema", "config")
     assert "BACKWARD" in schemas.stdout, schemas
     assert b"password" in console.get({"scheme": "HTTPS", "port": "http", "path": "/login"})[1]
 
