@@ -1,7 +1,7 @@
 //! Encodes JSON in Avro's binary encoding. The JSON has the form that `avro` writes, so a shown value can be changed and sent.
 //!
-//! A union takes the first branch that accepts the value. If none does, the value may name its branch, as in Avro's own JSON:
-//! `{"string": "hi"}`. A missing field takes its default.
+//! A union takes the first branch that accepts the value, and one that would round it last. If none does, the value may name its
+//! branch, as in Avro's own JSON: `{"string": "hi"}`. A missing field takes its default.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ type JsonMembers<'a> = BTreeMap<String, &'a RawValue>;
 
 pub fn encode(schema: &AvroSchema, json: &str, out: &mut Vec<u8>) -> Encoded {
     let work_left = json.len().saturating_mul(NESTING_MAX).saturating_add(1 << 20);
-    AvroEncoder { schema, out, work_left, is_in_default: false }.value(&schema.root, json, "$", 0)
+    AvroEncoder { schema, out, work_left, is_in_default: false, is_native: false }.value(&schema.root, json, "$", 0)
 }
 
 struct AvroEncoder<'a> {
@@ -36,6 +36,8 @@ struct AvroEncoder<'a> {
     /// The bytes of JSON that may still be parsed. Nested unions would otherwise try exponentially many branches.
     work_left: usize,
     is_in_default: bool,
+    /// The value is Avro's own JSON, in which bytes are a string with one character for each byte.
+    is_native: bool,
 }
 
 impl AvroEncoder<'_> {
@@ -46,6 +48,16 @@ impl AvroEncoder<'_> {
         }
         let schema = self.schema.resolve(schema);
         let mismatch = || EncodeError::Mismatch { path: path.to_owned(), expected: description(schema) };
+        if self.is_native
+            && json.starts_with('"')
+            && let Some(layout) = schema.layout()
+        {
+            let bytes: Option<Vec<u8>> = unquoted(json).chars().map(|letter| letter.try_into().ok()).collect();
+            let expected = r"a string with one character from \u0000 to \u00ff for each of its bytes";
+            let written = bytes.and_then(|bytes| write_bytes(self.out, layout, &bytes));
+            return written
+                .ok_or_else(|| EncodeError::Mismatch { path: path.to_owned(), expected: expected.to_owned() });
+        }
         match schema {
             AvroType::Record(record) => {
                 self.record(record, serde_json::from_str(json).map_err(|_| mismatch())?, path, depth)
@@ -83,7 +95,9 @@ impl AvroEncoder<'_> {
     fn union(&mut self, branches: &[AvroType], json: &str, path: &str, depth: usize) -> Encoded {
         let start = self.out.len();
         let mut problem = EncodeError::Mismatch { path: path.to_owned(), expected: "null".to_owned() };
-        for (index, branch) in (0..).zip(branches) {
+        let mut candidates: Vec<_> = (0..).zip(branches).collect();
+        candidates.sort_by_key(|(_, branch)| rounding(branch, json));
+        for (index, branch) in candidates {
             write_zigzag(self.out, index);
             match self.value(branch, json, path, depth) {
                 outcome @ (Ok(()) | Err(EncodeError::WrongTimeUnit { .. })) => return outcome,
@@ -135,19 +149,23 @@ impl AvroEncoder<'_> {
         outcome
     }
 
-    /// Encodes a value of Avro's own JSON, in which bytes are a string with one character for each byte.
     fn native(&mut self, schema: &AvroType, json: &str, path: &str, depth: usize) -> Encoded {
-        let (AvroType::Bytes(layout) | AvroType::Decimal { layout, .. }) = self.schema.resolve(schema) else {
-            return self.value(schema, json, path, depth);
-        };
-        if !json.starts_with('"') {
-            return self.value(schema, json, path, depth);
-        }
-        let bytes: Option<Vec<u8>> = unquoted(json).chars().map(|letter| letter.try_into().ok()).collect();
-        bytes.and_then(|bytes| write_bytes(self.out, *layout, &bytes)).ok_or_else(|| EncodeError::Mismatch {
-            path: path.to_owned(),
-            expected: r"a string with one character from \u0000 to \u00ff for each of its bytes".to_owned(),
-        })
+        let was_native = std::mem::replace(&mut self.is_native, true);
+        let outcome = self.value(schema, json, path, depth);
+        self.is_native = was_native;
+        outcome
+    }
+}
+
+/// How much a type would round a number. At 0, the decoder shows the same digits again.
+fn rounding(schema: &AvroType, json: &str) -> u8 {
+    let digits = |text: &str| {
+        text.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    match schema {
+        AvroType::Float if json.parse::<f32>().is_ok_and(|it| digits(&format!("{it:e}")) != digits(json)) => 2,
+        AvroType::Double if json.parse::<f64>().is_ok_and(|it| digits(&format!("{it:e}")) != digits(json)) => 1,
+        _ => 0,
     }
 }
 
@@ -174,8 +192,12 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
         AvroType::Boolean => out.push(json.parse::<bool>().ok()?.into()),
         AvroType::Int => write_zigzag(out, json.parse::<i32>().ok()?.into()),
         AvroType::Long => write_zigzag(out, json.parse().ok()?),
-        AvroType::Float => out.extend(float.parse::<f32>().ok()?.to_le_bytes()),
-        AvroType::Double => out.extend(float.parse::<f64>().ok()?.to_le_bytes()),
+        AvroType::Float => {
+            out.extend(float.parse::<f32>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
+        }
+        AvroType::Double => {
+            out.extend(float.parse::<f64>().ok().filter(|it| it.is_finite() || string.is_some())?.to_le_bytes())
+        }
         AvroType::String => write_sized(out, string?.as_bytes()),
         AvroType::Bytes(layout) => write_bytes(out, *layout, &STANDARD.decode(&*string?).ok()?)?,
         AvroType::Enum(symbols) => {
@@ -227,7 +249,8 @@ fn description(schema: &AvroType) -> String {
         AvroType::Boolean => "true or false",
         AvroType::Int => "an integer of 32 bits",
         AvroType::Long => "an integer of 64 bits",
-        AvroType::Float | AvroType::Double | AvroType::BigDecimal => "a number",
+        AvroType::Float => "a number between -3.4e38 and 3.4e38",
+        AvroType::Double | AvroType::BigDecimal => "a number",
         AvroType::String => "a string",
         AvroType::UuidText | AvroType::Uuid(_) => "a UUID",
         AvroType::Time(_, TimeStyle::Date) => r#"a date such as "2026-01-31""#,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use odradek_formats::{ProtobufFile, SchemaFrame};
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor, ReflectMessage, Value};
 
 use super::input::write_zigzag;
 use super::{EncodeError, Malformed, SchemaError, SchemaSource, protobuf};
@@ -57,6 +57,9 @@ impl ProtobufSchema {
     pub fn encode(&self, json: &str, is_framed: bool, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         let mut parser = serde_json::Deserializer::from_str(json);
         let message = DynamicMessage::deserialize(self.message.clone(), &mut parser)?;
+        if let Some(path) = missing_field(&message) {
+            return Err(EncodeError::MissingField { path: format!("${path}") });
+        }
         if is_framed {
             if self.message.parent_file() != self.file.descriptor {
                 return Err(EncodeError::ImportedMessage(self.message.full_name().to_owned()));
@@ -69,6 +72,27 @@ impl ProtobufSchema {
         }
         out.extend(message.encode_to_vec());
         Ok(())
+    }
+}
+
+/// The path of a required field that is not set. The parsers of Java and C++ refuse such a message.
+fn missing_field(message: &DynamicMessage) -> Option<String> {
+    let own = message.descriptor().fields().find(|field| field.is_required() && !message.has_field(field));
+    own.map(|field| format!(".{}", field.name())).or_else(|| {
+        let fields = message.fields().map(|(field, value)| (field.name().to_owned(), value));
+        let extensions = message.extensions().map(|(field, value)| (field.name().to_owned(), value));
+        fields.chain(extensions).find_map(|(name, value)| Some(format!(".{name}{}", missing_within(value)?)))
+    })
+}
+
+fn missing_within(value: &Value) -> Option<String> {
+    match value {
+        Value::Message(message) => missing_field(message),
+        Value::List(items) => {
+            (0..).zip(items).find_map(|(index, it)| Some(format!("[{index}]{}", missing_within(it)?)))
+        }
+        Value::Map(map) => map.values().find_map(missing_within).map(|path| format!(".*{path}")),
+        _ => None,
     }
 }
 

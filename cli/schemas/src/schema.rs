@@ -1,7 +1,7 @@
 //! A compiled schema of Avro, Protobuf or JSON, which decodes data to JSON and encodes JSON as data.
 
 use odradek_formats::SchemaFrame;
-use odradek_formats::avro::AvroSchema;
+use odradek_formats::avro::{AvroSchema, AvroType};
 
 use super::protobuf_schema::ProtobufSchema;
 use super::{
@@ -79,6 +79,15 @@ impl Schema {
     /// The full name of the Protobuf message of new records.
     pub fn message(&self) -> Option<&str> {
         if let CompiledSchema::Protobuf(schema) = &self.0 { Some(schema.message.full_name()) } else { None }
+    }
+
+    /// Whether a text that could not be encoded may be a string without its quotes, and not a mistyped object or list.
+    pub fn may_be_string(&self, text: &str) -> bool {
+        let CompiledSchema::Avro(schema) = &self.0 else { return false };
+        let AvroType::Union(branches) = &schema.root else { return true };
+        let is_structure =
+            |it| matches!(schema.resolve(it), AvroType::Record(_) | AvroType::Map(_) | AvroType::Array(_));
+        !text.trim_start().starts_with(['{', '[']) || !branches.iter().any(is_structure)
     }
 
     pub(super) fn json() -> Self {

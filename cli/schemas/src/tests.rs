@@ -85,6 +85,41 @@ fn a_value_of_a_union_may_name_its_branch() {
 }
 
 #[test]
+fn bytes_in_a_default_have_one_character_each() {
+    let schema = avro(
+        r#"{"type": "record", "name": "R", "fields": [{"name": "a", "type": ["bytes", "null"], "default": "abcd"},
+        {"name": "b", "type": {"type": "array", "items": "bytes"}, "default": ["abcd"]}, {"name": "c", "type": "bytes"}]}"#,
+    );
+    assert_eq!(schema.encode(r#"{"c": "YQ=="}"#, None).unwrap(), b"\0\x08abcd\x02\x08abcd\0\x02a");
+}
+
+#[test]
+fn a_number_takes_a_branch_that_holds_it() {
+    let schema = avro(r#"["null", "float", "double", "long"]"#);
+    for (json, index) in [("0.10", 1), ("0.1234567890123", 2), ("1e300", 2), ("16777217", 2), ("9007199254740993", 3)] {
+        assert_eq!(schema.encode(json, None).unwrap()[0], 2 * index, "{json}");
+    }
+    let problem = avro(r#""float""#).encode("1e300", None).unwrap_err().to_string();
+    assert_eq!(problem, "$ must be a number between -3.4e38 and 3.4e38");
+}
+
+#[test]
+fn a_mistyped_object_is_no_string() {
+    let mixed = avro(r#"["string", {"type": "map", "values": "int"}]"#);
+    assert_eq!(["plain", r#"{"a": 1"#].map(|text| mixed.may_be_string(text)), [true, false]);
+    assert!(avro(r#"["null", "string"]"#).may_be_string(r#"{"a": 1"#));
+}
+
+#[test]
+fn a_required_field_of_protobuf_must_be_set() {
+    let schema = compile(SchemaLanguage::Protobuf, "message M { required int32 a = 1; repeated M m = 2; }", &[], None);
+    assert_eq!(schema.encode(r#"{"a": 0}"#, None).unwrap(), b"\x08\0");
+    for (json, problem) in [("{}", "$.a is missing"), (r#"{"a": 1, "m": [{"a": 1}, {}]}"#, "$.m[1].a is missing")] {
+        assert_eq!(schema.encode(json, None).unwrap_err().to_string(), problem);
+    }
+}
+
+#[test]
 fn a_timestamp_in_a_coarser_unit_is_refused() {
     for (logical, number, remedy) in [
         ("timestamp-millis", 1_769_860_800_i64, "seconds, multiply it by 1000,"),

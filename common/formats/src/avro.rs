@@ -9,6 +9,7 @@ mod resolution;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 
 pub(crate) use self::resolution::compare;
@@ -47,7 +48,7 @@ pub enum AvroType {
     Named(usize),
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 pub enum BytesLayout {
     /// The length precedes the bytes.
     Sized,
@@ -200,7 +201,32 @@ impl AvroSchema {
 
     pub(crate) fn validate(&self) -> Result<(), SchemaError> {
         self.flaw.check()?;
+        let mut outlines = BTreeMap::new();
+        for (index, AvroDefinition { full_name, .. }) in &self.definitions {
+            let outline = self.outline(&self.named[*index]);
+            if outlines.insert(full_name, outline).is_some_and(|other| other != outline) {
+                let problem =
+                    "the schema and its references define this type in two ways; use one version of it in all";
+                return Err(SchemaError::invalid(full_name, problem));
+            }
+        }
         self.check_defaults()
+    }
+
+    /// A hash of the layout of a type, in which other named types are only their names.
+    fn outline(&self, schema: &AvroType) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.name(schema).hash(&mut hasher);
+        match schema {
+            AvroType::Record(record) => {
+                record.fields.iter().for_each(|field| (&field.name, self.outline(&field.schema)).hash(&mut hasher));
+            }
+            AvroType::Union(branches) => branches.iter().for_each(|branch| self.outline(branch).hash(&mut hasher)),
+            AvroType::Array(inner) | AvroType::Map(inner) => self.outline(inner).hash(&mut hasher),
+            AvroType::Enum(symbols) => symbols.hash(&mut hasher),
+            other => other.layout().hash(&mut hasher),
+        }
+        hasher.finish()
     }
 
     /// The definition that a name stands for. Other types are returned as they are.
@@ -316,6 +342,9 @@ impl AvroParser {
         self.begin(&full_name)?;
         let (namespace, name) = split_name(&full_name);
         let default = json["default"].as_str();
+        if kind == "fixed" && json["size"].as_str().is_some() {
+            self.flaw.note(name, format_args!("\"size\" must be a number without quotes"));
+        }
         let plain = match kind {
             "enum" => {
                 let symbols = json["symbols"].as_strings().ok_or_else(|| lacks(json, "symbols"))?;

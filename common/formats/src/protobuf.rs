@@ -110,7 +110,14 @@ impl ProtobufFile {
     }
 
     pub(crate) fn equality_key(&self, normalize: bool) -> String {
-        print(&self.descriptor, if normalize { MapStyle::Unplaced } else { MapStyle::InPlace }, normalize).text
+        print(&self.descriptor, MapStyle::InPlace, normalize).text
+    }
+
+    /// Java's serializer normalises to `map<K, V>` before all nested messages, and then counts no entries. The writer of a
+    /// descriptor counts them, so their places must agree.
+    pub(crate) fn finds_normalized(&self, stored: &Self) -> bool {
+        let maps = if self.maps == MapStyle::Spelled { MapStyle::InPlace } else { MapStyle::Unplaced };
+        print(&self.descriptor, maps, true).text == print(&stored.descriptor, maps, true).text
     }
 
     /// A text that does not compile would make its id unreadable for ever, so it is compiled before it is stored.

@@ -216,6 +216,14 @@ impl ParsedSchema {
         }
     }
 
+    /// Whether a serializer that sends this schema can use the id of a stored one that has the same references.
+    pub fn finds(&self, stored: &Self, normalize: bool) -> bool {
+        match (&self.0, &stored.0) {
+            (SchemaModel::Protobuf(file), SchemaModel::Protobuf(stored)) if normalize => file.finds_normalized(stored),
+            _ => self.language() == stored.language() && self.equality_key(normalize) == stored.equality_key(normalize),
+        }
+    }
+
     /// Protobuf's `FileDescriptorProto` in Base64.
     pub fn serialized(&self) -> Option<String> {
         if let SchemaModel::Protobuf(file) = &self.0 { Some(file.serialized()) } else { None }

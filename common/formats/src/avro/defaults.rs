@@ -61,9 +61,10 @@ impl AvroSchema {
                 (AvroKind::Float | AvroKind::Double, JsonValue::Number(text) | JsonValue::String(text)) => {
                     text.parse::<f64>().is_ok()
                 }
+                (AvroKind::Bytes | AvroKind::Fixed, JsonValue::String(text)) => text.chars().all(|it| it <= '\u{ff}'),
                 (AvroKind::Null, JsonValue::Null)
                 | (AvroKind::Boolean, JsonValue::Bool(_))
-                | (AvroKind::String | AvroKind::Bytes | AvroKind::Fixed, JsonValue::String(_)) => true,
+                | (AvroKind::String, JsonValue::String(_)) => true,
                 _ => false,
             },
         }

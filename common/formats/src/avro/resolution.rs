@@ -119,12 +119,24 @@ impl<'a> Resolution<'a> {
         let Sides { reader, writer } = self.findings.sides;
         self.findings.spend(written.fields.len());
         let by_name: BTreeMap<_, _> = written.fields.iter().map(|field| (&field.name, field)).collect();
+        let mut taken = BTreeSet::new();
         for field in &read.fields {
             if !self.findings.spend(4 + field.aliases.len()) {
                 return;
             }
             let path = path_to(path, ".", &field.name);
-            match [&field.name].into_iter().chain(&field.aliases).find_map(|name| by_name.get(name)) {
+            let names = [&field.name].into_iter().chain(&field.aliases);
+            let sources: BTreeMap<_, _> = names.filter_map(|name| by_name.get_key_value(name)).collect();
+            match sources.values().next() {
+                // Libraries differ in whether a name or an alias counts first.
+                Some(source) if sources.len() > 1 || !taken.insert(&source.name) => {
+                    let problem = format_args!("the aliases of {reader} match the fields of {writer} in two ways");
+                    self.findings.add(
+                        &path,
+                        problem,
+                        "use no name both for a field and as an alias, or as two aliases",
+                    );
+                }
                 Some(source) => self.open.push_back((&field.schema, &source.schema, path)),
                 None if field.default.is_some() => {}
                 None => {

@@ -13,6 +13,8 @@ use crate::schema::FirstFlaw;
 use crate::{SchemaError, SchemaSource};
 
 const RULES_MAX: usize = 100_000;
+/// From here on, an `f64` stands for several integers.
+const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 /// Equal values have equal texts.
 const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
 
@@ -100,6 +102,22 @@ impl<'a> RuleCompiler<'a> {
         }
     }
 
+    /// The value of a keyword, unless the document's draft lacks it. Without a draft, the keywords of all count.
+    fn get(&self, json: &'a JsonValue, keyword: &str) -> Option<&'a JsonValue> {
+        let value = json.get(keyword)?;
+        let drafts = match keyword {
+            "dependencies" => 4..=7,
+            "const" | "contains" | "propertyNames" => 6..=2020,
+            "if" | "then" | "else" => 7..=2020,
+            "dependentRequired" | "dependentSchemas" | "minContains" | "maxContains" => 2019..=2020,
+            "unevaluatedProperties" | "unevaluatedItems" => 2019..=2020,
+            "$recursiveRef" => 2019..=2019,
+            "prefixItems" | "$dynamicRef" => 2020..=2020,
+            _ => return Some(value),
+        };
+        self.documents.draft(self.document).is_none_or(|draft| drafts.contains(&draft)).then_some(value)
+    }
+
     /// The value of a keyword, if `read` accepts it.
     fn read<T>(
         &mut self,
@@ -108,7 +126,7 @@ impl<'a> RuleCompiler<'a> {
         expected: &str,
         read: impl FnOnce(&'a JsonValue) -> Option<T>,
     ) -> Option<T> {
-        let value = read(json.get(keyword)?);
+        let value = read(self.get(json, keyword)?);
         if value.is_none() && self.document == 0 {
             self.flaw.note(&self.place, format_args!("\"{keyword}\" must be {expected}, not {:.60}", json[keyword]));
         }
@@ -121,7 +139,8 @@ impl<'a> RuleCompiler<'a> {
             self.members(json, keyword);
         }
         self.references(json, &mut rule);
-        if json.get("$ref").is_none() || !self.documents.ignores_siblings(self.document) {
+        // Up to draft 7, the keywords beside a `$ref` have no effect.
+        if json.get("$ref").is_none() || self.documents.draft(self.document).is_none_or(|draft| draft > 7) {
             self.facts(json, &mut rule.facts);
             self.values(json, &mut rule);
             self.subschemas(json, &mut rule);
@@ -185,9 +204,10 @@ impl<'a> RuleCompiler<'a> {
 
     fn values(&mut self, json: &'a JsonValue, rule: &mut Rule) {
         let listed = self.read(json, "enum", "a list", JsonValue::as_array);
-        let Some(values) = listed.or(json.get("const").map(std::slice::from_ref)) else { return };
+        let only = self.get(json, "const");
+        let Some(values) = listed.or(only.map(std::slice::from_ref)) else { return };
         let mut values: BTreeMap<_, _> = values.iter().map(|value| (value.text(VALUE_STYLE), value)).collect();
-        if let Some(only) = json.get("const").map(|only| only.text(VALUE_STYLE)) {
+        if let Some(only) = only.map(|only| only.text(VALUE_STYLE)) {
             values.retain(|text, _| *text == only);
         }
         if values.is_empty() {
@@ -208,7 +228,7 @@ impl<'a> RuleCompiler<'a> {
             JsonValue::Bool(truth) => (if *truth { TRUE } else { FALSE }, 0.0),
             JsonValue::Number(_) => {
                 let number = value.as_f64().unwrap_or_default();
-                rule.facts.multiple_of = Some(number);
+                rule.facts.multiple_of = (number.abs() < EXACT_MAX).then_some(number);
                 (if number.fract() == 0.0 { INTEGER } else { FRACTION }, number)
             }
             JsonValue::String(text) => (STRING, text.chars().count() as f64),
@@ -257,7 +277,7 @@ impl<'a> RuleCompiler<'a> {
             (Keyword::UnevaluatedProperties, "unevaluatedProperties"),
             (Keyword::UnevaluatedItems, "unevaluatedItems"),
         ] {
-            if let Some(inner) = json.get(name) {
+            if let Some(inner) = self.get(json, name) {
                 rule.link(keyword, "", self.schema(inner, name));
             }
         }

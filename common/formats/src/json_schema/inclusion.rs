@@ -437,6 +437,9 @@ fn type_name(kind: Kinds) -> &'static str {
 
 /// Decimal fractions such as 0.01 are not exact in binary.
 fn is_multiple(number: f64, factor: f64) -> bool {
+    if factor.fract() == 0.0 {
+        return number % factor == 0.0;
+    }
     let quotient = number / factor;
     (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
 }

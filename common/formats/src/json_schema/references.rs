@@ -46,9 +46,13 @@ impl<'a> Documents<'a> {
         self.roots.len() == 1 && !self.has_inner_bases
     }
 
-    /// Up to draft 7, the keywords beside a `$ref` have no effect.
-    pub fn ignores_siblings(&self, document: usize) -> bool {
-        self.roots[document]["$schema"].as_str().is_some_and(|draft| draft.contains("/draft-0"))
+    /// The number or year of the draft that a document names, or else the schema itself.
+    pub fn draft(&self, document: usize) -> Option<u16> {
+        const DRAFTS: [(&str, u16); 5] =
+            [("-04/", 4), ("-06/", 6), ("-07/", 7), ("/2019-09/", 2019), ("/2020-12/", 2020)];
+        let uri = [document, 0].into_iter().find_map(|it| self.roots[it]["$schema"].as_str())?;
+        let uri = uri.split_once("://json-schema.org/draft")?.1;
+        DRAFTS.into_iter().find(|(start, _)| uri.starts_with(start)).map(|(_, draft)| draft)
     }
 
     pub fn resolve(&self, from: Located<'a>, uri: &str) -> Option<Located<'a>> {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
+use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, Syntax};
 
 use crate::ProtobufFile;
 use crate::compatibility::{Findings, Sides, path_to};
@@ -54,6 +54,14 @@ impl Evolution<'_> {
         {
             return;
         }
+        let sources = members(written);
+        let known = members(read);
+        self.findings.spend(sources.len() + known.len());
+        for (number, member) in &known {
+            if let Some(source) = sources.get(number) {
+                self.member(*number, member, source, &path_to(local_name(read), ".", &member.name));
+            }
+        }
         // The first field of each of the reader's oneofs that the writer has.
         let mut firsts = BTreeMap::new();
         for field in read.fields() {
@@ -68,7 +76,11 @@ impl Evolution<'_> {
                 );
             }
             let Some(source) = source else { continue };
-            self.field(&field, &source, &path);
+            if field.is_required() && !self.knows_all_values(&field.kind(), &source.kind()) {
+                let remedy = self.findings.remedy("keep all values", "add no value to the enum of a required field");
+                let problem = format_args!("the enum of {reader} lacks values of {writer}, and the field is required");
+                self.findings.add(&path, problem, remedy);
+            }
             let Some(oneof) = oneof_of(&field) else { continue };
             let first = firsts.entry(oneof.name().to_owned()).or_insert_with(|| source.clone());
             if *first != source && oneof_of(first).is_none_or(|shared| oneof_of(&source) != Some(shared)) {
@@ -80,7 +92,7 @@ impl Evolution<'_> {
             }
         }
         let oneofs: BTreeSet<_> = read.oneofs().map(|oneof| oneof.name().to_owned()).collect();
-        for field in written.fields().filter(|field| read.get_field(field.number()).is_none()) {
+        for field in written.fields().filter(|field| !known.contains_key(&field.number())) {
             if let Some(oneof) = oneof_of(&field).filter(|oneof| oneofs.contains(oneof.name())) {
                 let remedy = self
                     .findings
@@ -92,34 +104,65 @@ impl Evolution<'_> {
         }
     }
 
-    fn field(&mut self, read: &FieldDescriptor, written: &FieldDescriptor, path: &str) {
+    /// An enum of proto2 leaves its field unset at a value that it does not know.
+    fn knows_all_values(&mut self, read: &Kind, written: &Kind) -> bool {
+        let closed = |kind: &Kind| kind.as_enum().filter(|it| it.parent_file().syntax() == Syntax::Proto2).cloned();
+        closed(read).is_none_or(|known| {
+            closed(written).is_some_and(|source| {
+                self.findings.spend(source.values().len())
+                    && source.values().all(|it| known.get_value(it.number()).is_some())
+            })
+        })
+    }
+
+    fn member(&mut self, number: u32, read: &Member, written: &Member, path: &str) {
         let Sides { reader, writer } = self.findings.sides;
-        let is_repeated = |field: &FieldDescriptor| field.cardinality() == Cardinality::Repeated;
-        let fits = match (read.kind(), written.kind()) {
+        let fits = match (&read.kind, &written.kind) {
             (Kind::Message(inner), Kind::Message(source)) => {
                 let is_map = inner.is_map_entry() || source.is_map_entry();
                 let is_same = inner.full_name() == source.full_name()
-                    || own_name(&inner, read).is_some_and(|name| own_name(&source, written) == Some(name));
-                let fits = (is_map || is_same) && read.is_group() == written.is_group();
+                    || own_name(inner).is_some_and(|name| own_name(source) == Some(name));
+                let fits = (is_map || is_same) && read.is_group == written.is_group;
                 if fits {
-                    self.open.push((inner, source));
+                    self.open.push((inner.clone(), source.clone()));
                 }
                 fits
             }
             // A list of numbers may be packed, which a single number cannot be.
             (kind, source) => {
-                encoding(&kind) == encoding(&source)
-                    && (is_repeated(read) == is_repeated(written) || encoding(&kind) == Kind::Bytes)
+                encoding(kind) == encoding(source)
+                    && (read.is_repeated == written.is_repeated || encoding(kind) == Kind::Bytes)
             }
         };
         if !fits {
             let [expected, found] =
-                [read, written].map(|it| format!("{}{:?}", if is_repeated(it) { "repeated " } else { "" }, it.kind()));
-            let problem =
-                format_args!("{reader} reads field {} as {expected}, and {writer} writes {found}", read.number());
+                [read, written].map(|it| format!("{}{:?}", if it.is_repeated { "repeated " } else { "" }, it.kind));
+            let problem = format_args!("{reader} reads field {number} as {expected}, and {writer} writes {found}");
             self.findings.add(path, problem, "keep the type, and give a field of the other type a new number");
         }
     }
+}
+
+/// A field or an extension, which are the same on the wire.
+struct Member {
+    name: String,
+    kind: Kind,
+    is_repeated: bool,
+    is_group: bool,
+}
+
+fn members(message: &MessageDescriptor) -> BTreeMap<u32, Member> {
+    let member = |name: &str, kind, cardinality, is_group| Member {
+        name: name.to_owned(),
+        kind,
+        is_repeated: cardinality == Cardinality::Repeated,
+        is_group,
+    };
+    let fields =
+        message.fields().map(|it| (it.number(), member(it.name(), it.kind(), it.cardinality(), it.is_group())));
+    let extensions =
+        message.extensions().map(|it| (it.number(), member(it.name(), it.kind(), it.cardinality(), it.is_group())));
+    fields.chain(extensions).collect()
 }
 
 /// One type stands for all that can be read as each other.
@@ -138,10 +181,9 @@ fn oneof_of(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     field.containing_oneof().filter(|oneof| !oneof.is_synthetic())
 }
 
-/// The name of a field's message, if that is in the field's own file. A changed package is reported once.
-fn own_name<'a>(message: &'a MessageDescriptor, field: &FieldDescriptor) -> Option<&'a str> {
-    (message.parent_file() == field.parent_file() && field.parent_file().name() == super::ROOT_FILE)
-        .then(|| local_name(message))
+/// The name of a message that is not imported. It lacks the package, whose change is reported once.
+fn own_name(message: &MessageDescriptor) -> Option<&str> {
+    (message.parent_file().name() == super::ROOT_FILE).then(|| local_name(message))
 }
 
 /// The name without the package.

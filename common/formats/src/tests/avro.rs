@@ -65,6 +65,8 @@ fn an_invalid_schema_loads_and_is_not_registered() {
             r#"{"name": "a", "type": ["int", {"type": "int", "logicalType": "date"}]}"#,
             "int: a union has this type twice",
         ),
+        (r#"{"name": "a", "type": "bytes", "default": "€"}"#, "R.a: the default \"€\" is no bytes"),
+        (r#"{"name": "a", "type": {"type": "fixed", "name": "F", "size": "4"}}"#, "F: \"size\" must be a number"),
         (r#"{"name": "a", "type": "int", "order": "up"}"#, "a: \"order\" must be"),
         (&format!(r#"{{"name": "a", "type": {kind}, "default": "B"}}"#), "the default \"B\" is no enum E"),
         (
@@ -109,6 +111,16 @@ fn verdicts_follow_the_rules_of_resolution() {
             field(r#"["null", "bytes"]"#),
             ["", "R.a: the earlier schema reads string, and the new schema can write null"],
         ),
+        (
+            field(r#""int""#),
+            record(r#"{"name": "a", "type": "int"}, {"name": "b", "aliases": ["a"], "type": "int"}"#),
+            ["R.b: the aliases of the new schema match the fields of the earlier schema in two ways", ""],
+        ),
+        (
+            record(r#"{"name": "a", "type": "int"}, {"name": "b", "type": "string"}"#),
+            record(r#"{"name": "b", "aliases": ["a"], "type": "string"}"#),
+            ["R.b: the aliases", "R.a: "],
+        ),
         (list("int"), list("double"), ["", "R.id: the earlier schema reads int"]),
         (symbols(r#"["A", "B"]"#), symbols(r#"["A"]"#), ["E: the enum of the new schema lacks B", ""]),
         (
@@ -141,6 +153,24 @@ fn a_change_in_a_reference_is_found() {
     });
     check_verdicts(&earlier, &new, ["$.id: the new schema reads int", ""]);
     assert_eq!(new.record_names(), ["a.Paid", "a.Sent"]);
+}
+
+#[test]
+fn references_must_agree_on_a_type() {
+    let holder = |name, symbols| {
+        let kind = format!(r#"{{"type": "enum", "name": "E", "symbols": {symbols}}}"#);
+        format!(r#"{{"type": "record", "name": "{name}", "fields": [{{"name": "e", "type": {kind}}}]}}"#)
+    };
+    let validate = |symbols| {
+        parse(Avro, r#"["X", "Y"]"#, &[("X", &holder("X", r#"["A"]"#)), ("Y", &holder("Y", symbols))])
+            .unwrap()
+            .validate()
+            .map_err(|error| error.to_string())
+    };
+    assert_eq!(validate(r#"["A"]"#), Ok(()));
+    assert!(
+        validate(r#"["B", "A"]"#).unwrap_err().starts_with("E: the schema and its references define this type in two")
+    );
 }
 
 /// Draws a schema from `shape`, and changes a few of the draws by `noise`.

@@ -123,6 +123,24 @@ fn a_wider_schema_reads_a_narrower_one() {
 }
 
 #[test]
+fn a_keyword_counts_only_in_its_drafts() {
+    let drafts = ["draft-04", "draft-06", "draft-07", "draft/2019-09", "draft/2020-12"];
+    for (keyword, value, expected) in [
+        ("const", json!(1), [false, true, true, true, true]),
+        ("dependencies", json!({"a": ["b"]}), [true, true, true, false, false]),
+        ("dependentRequired", json!({"a": ["b"]}), [false, false, false, true, true]),
+        ("unevaluatedProperties", json!(false), [false, false, false, true, true]),
+        ("prefixItems", json!([false]), [false, false, false, false, true]),
+    ] {
+        let restricts = drafts.map(|draft| {
+            let new = schema(&json!({"$schema": format!("http://json-schema.org/{draft}/schema#"), keyword: value}));
+            !CompatibilityLevel::Backward.check(&new, &schema(&json!({}))).is_empty()
+        });
+        assert_eq!(restricts, expected, "{keyword}");
+    }
+}
+
+#[test]
 fn a_branch_that_overlaps_another_breaks_a_one_of() {
     let branch = |name: &str| json!({"type": "object", "required": [name]});
     let [one, two, three] =

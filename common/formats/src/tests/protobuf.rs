@@ -134,8 +134,10 @@ fn normalising_sorts_fields_and_no_messages() {
     let [first, second] =
         ["int32 a = 1; map<int32, bool> b = 2; message N {}", "message N {} map<int32, bool> b = 2; int32 a = 1;"]
             .map(|body| proto3(&format!("message M {{ {body} }}")));
-    assert_ne!(first.equality_key(false), second.equality_key(false));
-    assert_eq!(first.equality_key(true), second.equality_key(true));
+    assert_eq!([false, true].map(|normalize| first.finds(&second, normalize)), [false, true]);
+    // The records of a descriptor name N by another index in each.
+    let of_descriptor = proto(&first.serialized().unwrap());
+    assert_eq!([&first, &second].map(|stored| of_descriptor.finds(stored, true)), [true, false]);
     assert_ne!(
         proto3("message A {} message B {}").equality_key(true),
         proto3("message B {} message A {}").equality_key(true)
@@ -224,6 +226,17 @@ fn verdicts_follow_the_wire_format() {
     let [optional, required] =
         ["optional", "required"].map(|label| proto(&format!("message M {{ {label} int32 a = 1; }}")));
     check_verdicts(&optional, &required, ["M.a: the new schema requires this field", ""]);
+    let closed = |label, values| format!("message M {{ {label} E a = 1; }} enum E {{ A = 0; {values} }}");
+    let extended = |kind| format!("message M {{ extensions 5; }} extend M {{ optional {kind} x = 5; }}");
+    for (earlier, new, expected) in [
+        (closed("required", "B = 1;"), closed("required", ""), ["M.a: the enum of the new schema lacks values", ""]),
+        (closed("optional", "B = 1;"), closed("optional", ""), ["", ""]),
+        (extended("string"), extended("M"), ["M.x: the new schema reads field 5 as M", "M.x: "]),
+        (extended("string"), "message M { optional M y = 5; }".to_owned(), ["M.y: ", "M.x: "]),
+        (extended("string"), "message M { optional bytes y = 5; }".to_owned(), ["", ""]),
+    ] {
+        check_verdicts(&proto(&earlier), &proto(&new), expected);
+    }
     check_verdicts(&proto3("package a; message M {}"), &proto3("package b; message M {}"), ["package: ", "package: "]);
     let text = "syntax = 'proto3'; import 'to.proto'; message M { geo.To to = 1; }";
     let changed = valid(Protobuf, text, &[("to.proto", &REFERENCES[0].1.replace("string", "int32"))]);
