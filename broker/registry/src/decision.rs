@@ -21,6 +21,8 @@ pub struct DecisionContext<'a> {
     /// The caller's permissions.
     pub allows: &'a dyn Fn(Operation, Resource<'_>) -> bool,
     pub topic: TopicCondition,
+    /// Names the cluster and the topic.
+    pub origin: &'a str,
     /// The names of the events after which the topic may lack ids.
     pub losses: &'a [String],
     pub random: u64,
@@ -44,7 +46,9 @@ pub struct Decision {
     pub response: String,
     /// A version is deleted for good, so a broker that lags would serve what no longer exists.
     pub is_removal: bool,
-    /// The new id, if it follows a loss.
+    /// The id of a new version, or 0.
+    pub(crate) added_id: i32,
+    /// New ids begin above this one from now on, because of a loss.
     pub skipped_to: Option<i32>,
 }
 
@@ -105,7 +109,7 @@ impl RegistryState {
     pub fn decide(&self, request: &RegistryRequest, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
         request.permission().map_or(Ok(()), |permission| context.require(permission))?;
         let query = &request.query;
-        let decision = match &request.route {
+        let mut decision = match &request.route {
             Route::Root => Decision::answer(&serde_json::Map::new()),
             Route::Types => Decision::answer(&SchemaLanguage::ALL.map(SchemaLanguage::name)),
             Route::Subjects => self.list_subjects(query, context),
@@ -120,6 +124,10 @@ impl RegistryState {
             Route::DeleteVersion(subject, choice) => self.delete_version(subject, *choice, query.permanent)?,
             Route::Setting(setting, method, subject) => self.setting(*setting, *method, subject, request, context)?,
         };
+        if decision.has_records() {
+            decision.records.push(self.next_mark(decision.added_id, context));
+            decision.skipped_to = self.needs_skip(context).then(|| self.id_ceiling(context));
+        }
         match context.topic {
             TopicCondition::Mirrored if decision.has_records() => Err(Problem::NotPermitted.because(
                 "The registry is in read-only mode, because _schemas is a mirror. Make the change at the mirror's source, \

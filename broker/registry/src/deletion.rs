@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::records::{self, RecordKey, RegistryRecord};
 use crate::request::VersionChoice;
 use crate::state::SubjectVersion;
-use crate::{Decision, Problem, RegistryError, RegistryState, ids, subject};
+use crate::{Decision, Problem, RegistryError, RegistryState, subject};
 
 impl RegistryState {
     pub(crate) fn delete_version(
@@ -98,7 +98,8 @@ impl RegistryState {
             let schema = self.schema_of(subject, *version);
             let is_last = schema.uses.iter().all(|used| is_among(used, subject, versions));
             if is_last && subject::context_of(subject).is_none() && retired.insert(version.id) {
-                records.push(ids::retirement(version.id, schema));
+                let meaning = self.meaning(schema.language, &schema.text, schema.references());
+                records.push(RecordKey::RetiredId(version.id).with(&meaning));
             }
             records.extend(self.tombstones(&RecordKey::Schema(subject.clone(), version.version)));
         }

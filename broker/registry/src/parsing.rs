@@ -22,6 +22,8 @@ const INDEX_STEP_BYTES: usize = 128 << 10;
 pub(crate) struct SchemaParser<'a> {
     state: &'a RegistryState,
     parsed_bytes: usize,
+    /// Of the last parsed schema: two references with one name and different texts, of which only their order chooses.
+    ambiguity: Option<String>,
 }
 
 /// A parsed schema of a request, in the forms by which equal ones are found.
@@ -29,6 +31,8 @@ pub(crate) struct WantedSchema {
     pub parsed: ParsedSchema,
     pub references: Vec<SchemaReference>,
     pub normalizes: bool,
+    /// Why its references have no single meaning.
+    pub ambiguity: Option<String>,
     /// The text to store.
     pub canonical: String,
     /// The other texts that a stored equal schema may have.
@@ -37,7 +41,11 @@ pub(crate) struct WantedSchema {
 
 impl<'a> SchemaParser<'a> {
     pub fn new(state: &'a RegistryState) -> Self {
-        Self { state, parsed_bytes: 0 }
+        Self { state, parsed_bytes: 0, ambiguity: None }
+    }
+
+    pub fn take_ambiguity(&mut self) -> Option<String> {
+        self.ambiguity.take()
     }
 
     pub fn charge(&mut self, bytes: usize) {
@@ -62,31 +70,41 @@ impl<'a> SchemaParser<'a> {
         references: &[SchemaReference],
     ) -> Result<ParsedSchema, RegistryError> {
         let too_large = |reason: String| Problem::TooLarge.because(format!("Invalid schema: {reason}"));
-        let mut texts = BTreeMap::<&str, &str>::new();
+        // By name: the text, the reference that has brought it, and its distance.
+        let mut texts = BTreeMap::<&str, (&str, &SchemaReference, usize)>::new();
         // By levels, so that of two references with one name the nearer one counts.
         let mut level = Vec::from_iter(references.iter().map(|it| (subject::referenced(subject, &it.subject), it)));
+        let mut distance = 0;
+        self.ambiguity = None;
         while !level.is_empty() {
+            distance += 1;
             for (subject, reference) in std::mem::take(&mut level) {
-                if texts.contains_key(reference.name.as_str()) {
+                let schema =
+                    self.state.version(&subject, reference.version).map(|it| self.state.schema_of(&subject, it));
+                if let Some((text, first, first_distance)) = texts.get(reference.name.as_str()) {
+                    // In JSON Schema, each document resolves a name by its own address.
+                    let is_open = *first_distance == distance || language == SchemaLanguage::Json;
+                    if is_open && schema.is_some_and(|schema| *schema.text != **text) {
+                        self.ambiguity = Some(ambiguity(first, reference));
+                    }
                     continue;
                 }
                 if texts.len() >= REFERENCES_MAX {
                     return Err(too_large(format!("it has more than {REFERENCES_MAX} references, with indirect ones")));
                 }
-                let version = self.state.version(&subject, reference.version);
-                let schema = self.state.schema_of(&subject, version.ok_or_else(|| missing_reference(reference))?);
-                texts.insert(&reference.name, &schema.text);
+                let schema = schema.ok_or_else(|| missing_reference(reference))?;
+                texts.insert(&reference.name, (&schema.text, reference, distance));
                 level.extend(schema.references().iter().map(|it| (subject::referenced(&subject, &it.subject), it)));
             }
         }
-        self.parsed_bytes += text.len() + texts.values().map(|text| text.len()).sum::<usize>();
+        self.parsed_bytes += text.len() + texts.values().map(|(text, ..)| text.len()).sum::<usize>();
         if self.is_exhausted() {
             let mebibytes = PARSED_BYTES_MAX >> 20;
             return Err(too_large(format!(
                 "its check would parse more than {mebibytes} MiB; delete old versions, or use a level that is not transitive"
             )));
         }
-        let references = texts.into_iter().map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
+        let references = texts.into_iter().map(|(name, (text, ..))| (name.to_owned(), text.to_owned())).collect();
         Ok(ParsedSchema::parse(&SchemaSource { language, text: text.to_owned(), references })?)
     }
 
@@ -96,9 +114,8 @@ impl<'a> SchemaParser<'a> {
         {
             return false;
         }
-        let key = |parsed: &ParsedSchema| parsed.equality_key(wanted.normalizes);
         wanted.texts().any(|text| *text == *schema.text)
-            || self.stored(schema).is_ok_and(|parsed| key(&parsed) == key(&wanted.parsed))
+            || self.stored(schema).is_ok_and(|parsed| wanted.parsed.finds(&parsed, wanted.normalizes))
     }
 
     /// The equal schemas that the index knows, the lowest id first.
@@ -116,7 +133,13 @@ impl WantedSchema {
         let canonical = parsed.stored_text(normalizes);
         let others = parsed.other_stored_text(normalizes).into_iter().chain([text.to_owned()]);
         let other_texts = others.filter(|other| *other != canonical).collect();
-        Self { parsed, references, normalizes, canonical, other_texts }
+        Self { parsed, references, normalizes, ambiguity: None, canonical, other_texts }
+    }
+
+    /// The checks for a new schema, beyond those for a stored one.
+    pub fn validate(&self) -> Result<(), RegistryError> {
+        self.ambiguity.as_ref().map_or(Ok(()), |reason| Err(RegistryError::invalid_schema(reason)))?;
+        Ok(self.parsed.validate()?)
     }
 
     pub fn texts(&self) -> impl Iterator<Item = &str> {
@@ -159,6 +182,14 @@ fn sorted(references: &[SchemaReference]) -> Vec<&SchemaReference> {
     let mut sorted = Vec::from_iter(references);
     sorted.sort_unstable();
     sorted
+}
+
+fn ambiguity(one: &SchemaReference, other: &SchemaReference) -> String {
+    format!(
+        "its references give the name {:.200} to version {} of subject {:.200} and to version {} of subject {:.200}; make \
+         them agree on one",
+        one.name, one.version, one.subject, other.version, other.subject
+    )
 }
 
 pub(crate) fn missing_reference(SchemaReference { name, subject, version }: &SchemaReference) -> RegistryError {

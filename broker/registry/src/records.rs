@@ -6,7 +6,7 @@
 //! {"keytype":"CLEAR_SUBJECT","subject":"s","magic":0}        drops the soft-deleted versions; only others write it
 //! {"keytype":"CONFIG","subject":null,"magic":0}              also MODE; null is the whole registry
 //! {"keytype":"NOOP","subject":"odradek:ids","magic":0}       an `IdMark`; other registries skip this kind
-//! {"keytype":"NOOP","subject":"odradek:id:7","magic":0}      the hash of a schema that was deleted for good
+//! {"keytype":"NOOP","subject":"odradek:id:7","magic":0}      a `RetiredSchema`
 //! ```
 //!
 //! Compaction compares the bytes of keys, and older writers order these fields differently.
@@ -147,12 +147,18 @@ pub(crate) struct SchemaValue<'a> {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct IdMark {
     pub highest_id: i32,
+    /// The cluster and the topic in which it was written.
+    pub origin: String,
     pub losses: Vec<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct RetiredValue {
-    pub guid: String,
+/// A schema that was deleted for good.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RetiredSchema {
+    /// Of its format, text and references.
+    pub hash: String,
+    pub reference_ids: Vec<i32>,
 }
 
 #[derive(Deserialize)]

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::parsing::{SchemaParser, WantedSchema, content_guid, missing_reference};
-use crate::records::{SchemaReference, is_blank};
+use crate::ids::ORDINARY_ID_MAX;
+use crate::parsing::{SchemaParser, WantedSchema, has_same_references, missing_reference};
+use crate::records::{SchemaReference, guid_of, is_blank};
 use crate::request::VersionChoice;
 use crate::settings::Mode;
 use crate::state::{SchemaExtras, StoredSchema, SubjectVersion};
@@ -49,7 +50,9 @@ impl SubmittedSchema {
     fn parse(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Result<WantedSchema, RegistryError> {
         let references = &self.extras.references;
         let parsed = parser.parse(subject, self.language, &self.text, references)?;
-        Ok(WantedSchema::new(parsed, &self.text, references.clone(), self.normalizes))
+        let mut wanted = WantedSchema::new(parsed, &self.text, references.clone(), self.normalizes);
+        wanted.ambiguity = parser.take_ambiguity();
+        Ok(wanted)
     }
 
     /// A serializer that knows nothing of metadata and rules still finds its schema.
@@ -96,7 +99,7 @@ impl RegistryState {
         let wanted = submitted.parse(subject, parser)?;
         let is_registered = self.find_equal(subject, &submitted, &wanted, false, parser).is_some();
         if !is_registered {
-            wanted.parsed.validate()?;
+            wanted.validate()?;
         }
         let earlier = match choice {
             None if is_registered => Vec::new(),
@@ -123,7 +126,7 @@ impl RegistryState {
         let submitted = self.submitted(subject, request, context)?;
         let mode = self.mode(subject);
         if let (Mode::Import, Some(id)) = (mode, submitted.id) {
-            return self.import(subject, id, submitted);
+            return self.import(subject, id, submitted, context);
         }
         let is_meant = |version: &SubjectVersion| submitted.id.is_none_or(|id| id == version.id);
         let known = |version| Ok(Decision::answer(&self.schema_of(subject, version).shown_as(subject, version)));
@@ -137,7 +140,7 @@ impl RegistryState {
         }
         self.check_writable(subject)?;
         let number = self.check_new_version(subject, &submitted, mode)?;
-        wanted.parsed.validate()?;
+        wanted.validate()?;
         let findings = self.findings(subject, &wanted, &self.versions_to_check(subject), parser)?;
         if !findings.is_empty() {
             return Err(Problem::Incompatible.because(format!(
@@ -153,11 +156,8 @@ impl RegistryState {
         if let Some((id, schema)) = parser.find_indexed(&wanted).into_iter().find(|(_, it)| has_same_extras(it)) {
             return Ok(added(subject, number, id, schema));
         }
-        let new = self.new_id(context)?;
         let schema = StoredSchema::new(submitted.language, &wanted.canonical, submitted.extras, None);
-        let mut decision = added(subject, number, new.id, &StoredSchema { is_canonical: true, ..schema });
-        decision.records = new.mark.into_iter().chain(decision.records).collect();
-        Ok(Decision { skipped_to: new.is_skip.then_some(new.id), ..decision })
+        Ok(added(subject, number, self.new_id(context)?, &StoredSchema { is_canonical: true, ..schema }))
     }
 
     /// Returns the number of the version.
@@ -193,26 +193,50 @@ impl RegistryState {
         })
     }
 
-    /// Takes the id and the text as they are, unless the id or the version means something else here.
-    fn import(&self, subject: &Arc<str>, id: i32, submitted: SubmittedSchema) -> Result<Decision, RegistryError> {
+    /// Takes the id and the text as they are, unless the id or the version means something else here. The text may be invalid by
+    /// today's parsers: its consumers have read it so far.
+    fn import(
+        &self,
+        subject: &Arc<str>,
+        id: i32,
+        submitted: SubmittedSchema,
+        context: DecisionContext<'_>,
+    ) -> Result<Decision, RegistryError> {
         subject::check_new(subject)?;
+        if id > ORDINARY_ID_MAX.max(self.highest_id) {
+            context.require(Permission { operation: Operation::AlterConfigs, topic: None })?;
+        }
+        let SubmittedSchema { language, text, extras, .. } = &submitted;
+        let references = &extras.references;
+        let is_missing = |it: &&SchemaReference| self.version(subject::unqualified(&it.subject), it.version).is_none();
+        references.iter().find(is_missing).map_or(Ok(()), |missing| Err(missing_reference(missing)))?;
         let parser = &mut SchemaParser::new(self);
-        let wanted = submitted.parse(subject, parser)?;
-        // Consumers expect the text of a Protobuf schema, and not its descriptor in Base64.
-        let is_descriptor = submitted.language == SchemaLanguage::Protobuf && !submitted.text.contains([';', '{']);
-        let text = if is_descriptor { &wanted.canonical } else { &submitted.text };
-        let new = StoredSchema::new(submitted.language, text, submitted.extras.clone(), submitted.guid);
+        let wanted = match submitted.parse(subject, parser) {
+            Err(error) if error.problem == Problem::TooLarge => return Err(error),
+            parsed => parsed.ok(),
+        };
+        let mut is_equal = |other: &StoredSchema| match &wanted {
+            Some(wanted) => parser.is_equal(wanted, other),
+            None => {
+                other.language == *language
+                    && *other.text == **text
+                    && has_same_references(other.references(), references)
+            }
+        };
+        let new = StoredSchema::new(*language, text, extras.clone(), submitted.guid);
         let held = self.schemas.get(&SchemaKey::new(id)).map(|held| &**held);
         let taken = |what: String| Err(Problem::NotPermitted.because(format!("Overwrite of {what} is not permitted.")));
-        if held.is_some_and(|held| !parser.is_equal(&wanted, held)) {
+        if held.is_some_and(|held| !is_equal(held)) {
             return taken(format!("the id {id}, which belongs to another schema,"));
         }
-        let retired = self.retired.get(&id);
-        let had_text = |guid: &Uuid| wanted.texts().any(|text| content_guid(text, new.references()) == *guid);
-        if held.is_none() && !retired.is_none_or(had_text) {
+        let mut texts = wanted.iter().flat_map(WantedSchema::texts).chain([text.as_str()]);
+        if let (None, Some(retired)) = (held, self.retired.get(&id))
+            && !texts.any(|text| self.meaning(*language, text, references) == *retired)
+        {
             return taken(format!("the id {id}, which records may still name for a schema that was deleted,"));
         }
-        if self.candidates(new.guid).any(|(_, other)| other.guid == new.guid && !parser.is_equal(&wanted, other)) {
+        let is_claimed = new.guid != guid_of(text, references);
+        if is_claimed && self.candidates(new.guid).any(|(_, other)| other.guid == new.guid && !is_equal(other)) {
             return taken(format!("the GUID {}, which belongs to another schema,", new.guid));
         }
         let existing = match submitted.version {
@@ -357,5 +381,8 @@ impl RegistryState {
 
 fn added(subject: &Arc<str>, number: i32, id: i32, schema: &StoredSchema) -> Decision {
     let version = SubjectVersion { version: number, id, is_deleted: false };
-    Decision::write(vec![schema.record(subject, version)], &schema.shown_as(subject, version))
+    Decision {
+        added_id: id,
+        ..Decision::write(vec![schema.record(subject, version)], &schema.shown_as(subject, version))
+    }
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::parsing::{content_guid, has_same_references};
 use crate::records::{
-    CANONICAL, DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredValue, SchemaValue, is_blank,
+    CANONICAL, DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredSchema, SchemaValue, is_blank,
 };
 use crate::settings::{LEVEL, Mode};
 use crate::state::{SchemaExtras, StoredSchema, SubjectVersion, short_guid};
@@ -43,12 +43,18 @@ pub struct ReplayReport {
     pub foreign_records: u64,
 }
 
+#[derive(Clone, Copy)]
+struct RecordOrigin {
+    offset: Offset,
+    /// This registry has written it.
+    is_own: bool,
+    is_canonical: bool,
+}
+
 impl RegistryState {
     /// Replays whole batches, which are all that the log has from the state's next offset up to `end`.
     pub fn replay(&mut self, batches: &[u8], end: Offset) -> ReplayReport {
         let mut report = ReplayReport::default();
-        let start = self.progress.next;
-        let mut present = 0_i64;
         for batch in slices(batches) {
             let Ok(batch) = batch else {
                 self.note_damage(self.progress.next);
@@ -58,18 +64,30 @@ impl RegistryState {
             if header.next_offset() <= self.progress.next {
                 continue;
             }
-            present += i64::from(header.record_count.max(0));
-            if !header.attributes.is_control() && self.replay_batch(batch, &mut report).is_none() {
+            if header.attributes.is_control() {
+                self.advance_to(header.base_offset, &mut report);
+                self.progress.next = header.next_offset();
+            } else if self.replay_batch(batch, &mut report).is_none() {
                 self.note_damage(header.base_offset);
+                self.progress.next = header.next_offset();
             }
-            self.progress = LogProgress { next: header.next_offset(), last_epoch: header.leader_epoch };
+            self.advance_to(header.next_offset(), &mut report);
+            self.progress.last_epoch = header.leader_epoch;
         }
         if end > self.progress.next {
-            self.progress = LogProgress { next: end, last_epoch: LeaderEpoch::NONE };
+            self.advance_to(end, &mut report);
+            self.progress.last_epoch = LeaderEpoch::NONE;
         }
-        let removed = self.progress.next.0.saturating_sub(start.0).saturating_sub(present).max(0);
-        self.removed_offsets = self.removed_offsets.saturating_add(removed);
-        ReplayReport { has_gap: removed > 0, ..report }
+        report
+    }
+
+    /// The log has no record from the next offset up to this one.
+    fn advance_to(&mut self, offset: Offset, report: &mut ReplayReport) {
+        if offset > self.progress.next {
+            self.progress.next = offset;
+            self.has_hole = true;
+            report.has_gap = true;
+        }
     }
 
     /// `None`: the batch is damaged.
@@ -78,18 +96,24 @@ impl RegistryState {
         let payload = payload(&batch.header, batch.bytes, DECOMPRESSED_BYTES_MAX).ok()?;
         for record in raw_records(&batch.header, &payload) {
             let record = record.ok()?;
+            self.advance_to(record.offset, report);
+            self.progress.next = Offset(record.offset.0.saturating_add(1));
             let (value, mut headers) = record.value_and_headers();
             let own = headers.find(|(name, _)| *name == OWN_HEADER);
             report.foreign_records += u64::from(own.is_none());
-            let is_canonical = own.is_some_and(|(_, value)| value == Some(CANONICAL));
+            let origin = RecordOrigin {
+                offset: record.offset,
+                is_own: own.is_some(),
+                is_canonical: own.is_some_and(|(_, value)| value == Some(CANONICAL)),
+            };
             let key = record.key.unwrap_or_default();
             // Karapace takes an empty value for a tombstone.
             let value = value.filter(|value| !value.is_empty());
             if !self.unreadable.is_empty() {
                 self.unreadable.remove(key);
             }
-            if let (Err(error), Some(value)) = (self.replay_record(key, value, is_canonical), value) {
-                self.highest_id = self.highest_id.max(salvaged_id(value).unwrap_or(0));
+            if let (Err(error), Some(_)) = (self.replay_record(key, value, origin), value) {
+                self.has_hole |= matches!(RecordKey::parse(key), Ok(Some(RecordKey::Schema(..) | RecordKey::IdMark)));
                 let unreadable = UnreadableRecord { offset: record.offset, reason: error.to_string() };
                 self.unreadable.insert(key.into(), unreadable);
             }
@@ -98,19 +122,24 @@ impl RegistryState {
     }
 
     fn note_damage(&mut self, offset: Offset) {
-        self.damaged_at = Some(offset);
+        self.has_hole = true;
         let key = format!("batch at {offset}");
         self.unreadable.insert(key.as_bytes().into(), UnreadableRecord { offset, reason: "it is damaged".to_owned() });
     }
 
-    fn replay_record(&mut self, spelling: &[u8], value: Option<&[u8]>, is_canonical: bool) -> Result<(), RecordError> {
+    fn replay_record(
+        &mut self,
+        spelling: &[u8],
+        value: Option<&[u8]>,
+        origin: RecordOrigin,
+    ) -> Result<(), RecordError> {
         let Some(key) = RecordKey::parse(spelling)? else { return Ok(()) };
         if key.to_bytes() != spelling {
             self.note_spelling(&key, spelling, value.is_some());
         }
         match (key, value) {
             (RecordKey::Schema(subject, version), Some(value)) => {
-                self.replay_version(subject, version, serde_json::from_slice(value)?, is_canonical)?;
+                self.replay_version(subject, version, serde_json::from_slice(value)?, origin)?;
             }
             (RecordKey::Schema(subject, version), None) => self.remove_version(&subject, version),
             (RecordKey::Config(subject), Some(value)) => {
@@ -134,11 +163,16 @@ impl RegistryState {
                 let mark: IdMark = serde_json::from_slice(value)?;
                 self.highest_id = self.highest_id.max(mark.highest_id);
                 self.mark = Some(Arc::new(mark));
+                self.has_hole = false;
             }
             (RecordKey::RetiredId(id), Some(value)) => {
                 self.highest_id = self.highest_id.max(id);
-                let RetiredValue { guid } = serde_json::from_slice(value)?;
-                self.retired.insert(id, guid.parse().unwrap_or_default());
+                let retired: RetiredSchema = serde_json::from_slice(value)?;
+                let held = self.schemas.get(&SchemaKey::new(id));
+                if held.is_some_and(|it| self.meaning(it.language, &it.text, it.references()).hash != retired.hash) {
+                    self.evict(SchemaKey::new(id), origin.offset);
+                }
+                self.retired.insert(id, retired);
             }
             (_, None) => {}
         }
@@ -162,20 +196,23 @@ impl RegistryState {
         subject: Arc<str>,
         number: i32,
         value: SchemaValue<'_>,
-        is_canonical: bool,
+        origin: RecordOrigin,
     ) -> Result<(), RecordError> {
         let key = SchemaKey::in_context_of(&subject, value.id);
         let version = SubjectVersion { version: number, id: value.id, is_deleted: value.deleted == Some(true) };
-        let schema = StoredSchema { is_canonical, ..read_schema(value)? };
+        let schema = StoredSchema { is_own: origin.is_own, is_canonical: origin.is_canonical, ..read_schema(value)? };
         if !key.has_context() {
             self.highest_id = self.highest_id.max(key.id);
         }
         let held = self.schemas.get(&key);
         let is_same = held.is_some_and(|held| looks_same(held, &schema));
-        // Compaction keeps only the later record of one version, so that one counts.
+        // Compaction keeps only the later record of one version, so that one counts among those of other registries.
         let is_own_use = |(name, version): &(Arc<str>, i32)| *name == subject && *version == number;
-        if !is_same && held.is_some_and(|held| !held.uses.iter().all(is_own_use)) {
-            return Err(RecordError::SecondMeaning(key.id));
+        if !is_same && held.is_some_and(|held| held.is_own || !held.uses.iter().all(is_own_use)) {
+            if !origin.is_own {
+                return Err(RecordError::SecondMeaning(key.id));
+            }
+            self.evict(key, origin.offset);
         }
         let is_known = is_same && self.version(&subject, number).is_some_and(|former| former.id == key.id);
         if !is_known {
@@ -195,6 +232,17 @@ impl RegistryState {
             Err(place) => push_sparingly(versions, place, version),
         }
         Ok(())
+    }
+
+    /// Leaves out the versions by which another registry has given an id a second meaning. They come first in the log once compaction
+    /// has removed the earlier records of the id's true schema.
+    fn evict(&mut self, key: SchemaKey, offset: Offset) {
+        for (subject, version) in self.schemas.get(&key).map(|held| held.uses.clone()).unwrap_or_default() {
+            self.remove_version(&subject, version);
+            let reason = format!("an earlier record contradicts this one: {}", RecordError::SecondMeaning(key.id));
+            self.unreadable
+                .insert(RecordKey::Schema(subject, version).to_bytes().into(), UnreadableRecord { offset, reason });
+        }
     }
 
     fn insert_schema(&mut self, subject: &str, key: SchemaKey, schema: StoredSchema) {
@@ -233,7 +281,8 @@ impl RegistryState {
         if !key.has_context() {
             self.by_guid.remove(&(short_guid(schema.guid), key.id));
             self.unindexed.remove(&key.id);
-            self.retired.insert(key.id, content_guid(&schema.text, schema.references()));
+            let meaning = self.meaning(schema.language, &schema.text, schema.references());
+            self.retired.insert(key.id, meaning);
         }
     }
 
@@ -294,11 +343,4 @@ fn looks_same(one: &StoredSchema, other: &StoredSchema) -> bool {
                 SchemaLanguage::Protobuf => letters(&one.text) == letters(&other.text),
                 _ => json(&one.text).is_some_and(|value| Some(value) == json(&other.text)),
             })
-}
-
-/// The id in a value that cannot be read as a whole. Records may name it.
-fn salvaged_id(value: &[u8]) -> Option<i32> {
-    let text = String::from_utf8_lossy(value);
-    let rest = text.split_once("\"id\"")?.1.trim_start_matches([':', ' ', '"']);
-    rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }

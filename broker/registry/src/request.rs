@@ -296,7 +296,8 @@ impl Query {
             let number = || value.parse::<i64>().map(|it| usize::try_from(it).ok()).map_err(|_| wrong("a number"));
             match &*name {
                 "deleted" => query.deleted |= flag()?,
-                "deletedOnly" => query.deleted_only = flag()?,
+                // Confluent's client for Python has the second spelling.
+                "deletedOnly" | "deleted_only" => query.deleted_only = flag()?,
                 "permanent" => query.permanent = flag()?,
                 "normalize" => query.normalize = flag()?,
                 "verbose" => query.verbose = flag()?,
@@ -305,7 +306,9 @@ impl Query {
                 "latestOnly" => query.latest_only = flag()?,
                 "format" => query.is_serialized = value.eq_ignore_ascii_case("serialized"),
                 // `:*:` selects all contexts, which every list has.
-                "subjectPrefix" => query.subject_prefix = subject::unqualified(value.trim_start_matches(":*:")).into(),
+                "subjectPrefix" | "subject_prefix" => {
+                    query.subject_prefix = subject::unqualified(value.trim_start_matches(":*:")).into()
+                }
                 "subject" => query.subject = value.to_string(),
                 "offset" => query.offset = number()?.unwrap_or(0),
                 "limit" => query.limit = number()?,

@@ -11,7 +11,7 @@ use odradek_formats::SchemaLanguage;
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use crate::records::{IdMark, RecordKey, RegistryRecord, SchemaReference, SchemaValue, guid_of};
+use crate::records::{IdMark, RecordKey, RegistryRecord, RetiredSchema, SchemaReference, SchemaValue, guid_of};
 use crate::replay::LogProgress;
 use crate::request::VersionChoice;
 use crate::settings::Mode;
@@ -36,15 +36,13 @@ pub struct RegistryState {
     pub(crate) modes: OrdMap<Arc<str>, Mode>,
     /// The spellings of keys in the log other than the own one.
     pub(crate) spellings: OrdMap<RecordKey, Vec<Box<[u8]>>>,
-    /// The ids that were deleted for good, each with a hash of its text and references.
-    pub(crate) retired: OrdMap<i32, Uuid>,
-    /// Of all records, also of deleted and unreadable ones.
+    /// The ids that were deleted for good.
+    pub(crate) retired: OrdMap<i32, RetiredSchema>,
+    /// Of all records, also of deleted ones. Invariant: not negative.
     pub(crate) highest_id: i32,
     pub(crate) mark: Option<Arc<IdMark>>,
-    /// The number of offsets that compaction had removed before the replay.
-    pub(crate) removed_offsets: i64,
-    /// The last batch that could not be read.
-    pub(crate) damaged_at: Option<Offset>,
+    /// After the last mark, a record is missing, or that of a schema cannot be read. It may have had any id.
+    pub(crate) has_hole: bool,
     /// By key, until a later record replaces them.
     pub(crate) unreadable: OrdMap<Arc<[u8]>, UnreadableRecord>,
 }
@@ -61,6 +59,8 @@ pub(crate) struct StoredSchema {
     pub language: SchemaLanguage,
     pub text: Arc<str>,
     pub guid: Uuid,
+    /// This registry has written its first record.
+    pub is_own: bool,
     pub is_canonical: bool,
     /// `None` if all are empty, as for most schemas.
     pub extras: Option<Arc<SchemaExtras>>,
@@ -90,6 +90,7 @@ impl StoredSchema {
             language,
             text: text.into(),
             guid: guid.unwrap_or_else(|| guid_of(text, &extras.references)),
+            is_own: false,
             is_canonical: false,
             extras: (extras != SchemaExtras::default()).then(|| Arc::new(extras)),
             uses: Vec::new(),

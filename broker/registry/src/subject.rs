@@ -15,9 +15,9 @@ pub(crate) fn topic_of(subject: &str) -> &str {
     topic.filter(|topic| !topic.is_empty()).unwrap_or(subject)
 }
 
-/// Without the name of the default context.
+/// Without the name of the default context, however often it stands there. So a record's key names the subject of its request.
 pub(crate) fn unqualified(subject: &str) -> &str {
-    subject.strip_prefix(":.:").unwrap_or(subject)
+    subject.trim_start_matches(":.:")
 }
 
 /// As `.NAME`. `None` in the default context.
@@ -67,7 +67,7 @@ pub(crate) fn check_new(subject: &str) -> Result<(), RegistryError> {
         format!("a subject has 1 to {BYTES_MAX} bytes")
     } else if subject.chars().any(char::is_control) {
         "a subject has no control characters".to_owned()
-    } else if ["__GLOBAL", "__EMPTY"].contains(&subject) {
+    } else if ["__GLOBAL", "__EMPTY", ".", ".."].contains(&subject) {
         "this name is reserved".to_owned()
     } else {
         return Ok(());

@@ -21,6 +21,7 @@ struct TestRegistry {
     end: Offset,
     state: RegistryState,
     topic: TopicCondition,
+    origin: &'static str,
     losses: Vec<String>,
     random: u64,
     /// The topics on which the caller has no permission.
@@ -34,7 +35,13 @@ impl TestRegistry {
         let request = RegistryRequest::parse(method, target, body.to_string().into())?;
         let allows =
             |_: Operation, resource: Resource<'_>| !self.hidden.iter().any(|topic| resource == Resource::Topic(topic));
-        let context = DecisionContext { allows: &allows, topic: self.topic, losses: &self.losses, random: self.random };
+        let context = DecisionContext {
+            allows: &allows,
+            topic: self.topic,
+            origin: self.origin,
+            losses: &self.losses,
+            random: self.random,
+        };
         let decision = self.state.decide(&request, context)?;
         for (batch, _) in decision.batches(Timestamp(1), 4 << 20)? {
             for batch in Batches::new(batch) {

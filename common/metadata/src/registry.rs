@@ -46,10 +46,12 @@ impl Image {
         let entries = self.losses().of_partition(at).filter(|loss| loss.cause != LossCause::Unread);
         let name = |loss: &Loss| format!("loss {} {} {} {}", loss.id, loss.first_at.0, loss.leader_epoch, loss.count);
         let generation = self.config(&ConfigResource::cluster(), REGISTRY_GENERATION);
-        let failover = topic.promotion().filter(|promotion| promotion.is_failover);
         let others = [
             generation.map(|generation| format!("generation {generation}")),
-            failover.map(|failover| format!("failover {}", failover.at.0)),
+            // The source may go on handing out ids, also after a planned promotion.
+            topic.promotion().map(|promotion| format!("promotion {}", promotion.at.0)),
+            // Mirrored records name the ids of their source, whose schemas may have stayed there.
+            (self.producer_id_floor() > 0).then(|| "mirror".to_owned()),
             topic.restored_epoch.map(|epoch| format!("restoration {epoch}")),
             self.remote_ancestor().map(|ancestor| format!("restore {ancestor} {}", self.cluster_id())),
             self.losses().overflow().map(|overflow| format!("overflow {}", overflow.first_at.0)),

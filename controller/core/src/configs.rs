@@ -11,6 +11,7 @@ use odradek_common::pattern::{JavaPattern, PatternError};
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
 use odradek_metadata::proto::{self, record::Kind};
+use odradek_metadata::registry::REGISTRY_GENERATION;
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
@@ -152,7 +153,8 @@ impl Decider {
             }
         }
         if let Some(current) = draft.image.resource_configs(resource) {
-            for name in current.keys() {
+            // A tool that states all configs knows nothing of this one.
+            for name in current.keys().filter(|name| ***name != *REGISTRY_GENERATION) {
                 wanted.entry(name.to_string()).or_insert(None);
             }
         }
@@ -191,6 +193,7 @@ impl Decider {
             }
             ResourceType::Broker => {
                 check_broker_resource(&resource.name)?;
+                registry::check_generation_kept(&draft.image, resource, &wanted)?;
                 check_balance_of_broker(resource, set.clone().map(|(name, _)| name))?;
                 check_dynamic(set, resource.name.is_empty())
                     .map_err(|problem| ApiError::new(ErrorCode::InvalidRequest, problem.to_string()))?;

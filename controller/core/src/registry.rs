@@ -2,6 +2,8 @@
 //!
 //! Records of all topics name schemas by their ids, so nothing may remove records of `_schemas` while a broker serves the registry.
 
+use std::collections::BTreeMap;
+
 use odradek_common::ErrorCode;
 use odradek_common::api_error::ApiError;
 use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
@@ -13,28 +15,28 @@ use crate::decider::Draft;
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 
 /// # Errors
-/// POLICY_VIOLATION for the topic of a registry that is on.
+/// TOPIC_DELETION_DISABLED for the topic of a registry that is on, unless it is only a mirror's copy.
 pub(crate) fn check_deletion(image: &Image, topic: &Topic) -> Result<(), ApiError> {
-    if !image.is_registry_topic(&topic.name) {
+    if !image.is_registry_topic(&topic.name) || topic.mirrored().is_some() {
         return Ok(());
     }
     let message = format!(
         "{SCHEMAS_TOPIC} holds the schemas of the registry, and records that name them could no longer be read. To delete it \
          all the same, first restart all brokers without odradek.registry.listener."
     );
-    Err(ApiError::new(ErrorCode::PolicyViolation, message))
+    Err(ApiError::new(ErrorCode::TopicDeletionDisabled, message))
 }
 
 /// Checks the `cleanup.policy` that a topic is to have.
 ///
 /// # Errors
-/// POLICY_VIOLATION if the topic of a registry that is on would not be compacted alone.
+/// INVALID_CONFIG if the topic of a registry that is on would not be compacted alone.
 pub(crate) fn check_cleanup_policy(image: &Image, topic: &str, policy: Option<&str>) -> Result<(), ApiError> {
     if !image.is_registry_topic(topic) || policy.is_some_and(|policy| policy.trim() == "compact") {
         return Ok(());
     }
     let message = format!("{SCHEMAS_TOPIC} holds the schemas of the registry, and needs {CLEANUP_POLICY}=compact.");
-    Err(ApiError::new(ErrorCode::PolicyViolation, message))
+    Err(ApiError::new(ErrorCode::InvalidConfig, message))
 }
 
 /// # Errors
@@ -49,12 +51,43 @@ pub(crate) fn check_validators(image: &Image, name: &str) -> Result<(), ApiError
     Ok(())
 }
 
+/// # Errors
+/// INVALID_CONFIG for the removal of the generation. Any other value only makes the registry skip ids once more.
+pub(crate) fn check_generation_kept(
+    image: &Image,
+    resource: &ConfigResource,
+    wanted: &BTreeMap<String, Option<String>>,
+) -> Result<(), ApiError> {
+    let is_set = resource.name.is_empty() && image.config(resource, REGISTRY_GENERATION).is_some();
+    if !is_set || wanted.get(REGISTRY_GENERATION) != Some(&None) {
+        return Ok(());
+    }
+    let message =
+        format!("{REGISTRY_GENERATION} cannot be removed: the schema registry would hand out former ids again.");
+    Err(ApiError::new(ErrorCode::InvalidConfig, message))
+}
+
 impl Draft {
     /// A later topic of this name must not hand out the ids of the deleted one.
     pub(crate) fn note_deletion_for_registry(&mut self, topic: &Topic) {
-        if *topic.name != *SCHEMAS_TOPIC {
-            return;
+        if *topic.name == *SCHEMAS_TOPIC {
+            self.raise_registry_generation();
         }
+    }
+
+    /// A backup in a file has no records, and clients still know the ids of its cluster.
+    pub(crate) fn note_restore_for_registry(&mut self, before: &Image) {
+        let is_emptied = match self.image.topic_by_name(SCHEMAS_TOPIC) {
+            Some(topic) => topic.restored_epoch.is_none(),
+            None => self.image.has_registry(),
+        };
+        let is_noted = self.image.config(&ConfigResource::cluster(), REGISTRY_GENERATION).is_some();
+        if is_emptied && !is_noted && before.topic_id(SCHEMAS_TOPIC).is_none() {
+            self.raise_registry_generation();
+        }
+    }
+
+    fn raise_registry_generation(&mut self) {
         let cluster = ConfigResource::cluster();
         let former = self.image.config(&cluster, REGISTRY_GENERATION).and_then(|text| text.trim().parse().ok());
         let next = former.unwrap_or(0_i64).saturating_add(1);

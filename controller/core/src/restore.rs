@@ -96,6 +96,9 @@ impl Decider {
             if partitions > 0 && topics.iter().any(|topic| topic.stray_epoch.is_some() || topic.stored.is_some()) {
                 skip_producer_ids(&mut draft, context);
             }
+            if partitions > 0 && topics.iter().all(|topic| topic.stored.is_none()) {
+                draft.note_restore_for_registry(&self.overlay);
+            }
             self.mutations.charge(&self.overlay, context, partitions)
         });
         self.balancer.unsettle(context.now.instant);

@@ -18,11 +18,14 @@ fn records_have_the_form_of_other_registries() {
     it.call("PUT /mode/b", &json!({ "mode": "IMPORT" }));
     let text = |bytes: &Option<bytes::Bytes>| String::from_utf8_lossy(bytes.as_deref().expect("set")).into_owned();
     let written = Vec::from_iter(it.log.iter().map(|record| format!("{} {}", text(&record.key), text(&record.value))));
+    let mark = r#"{"keytype":"NOOP","subject":"odradek:ids","magic":0} {"highestId":1,"origin":"","losses":[]}"#;
     let expected = [
-        r#"{"keytype":"NOOP","subject":"odradek:ids","magic":0} {"highestId":1,"losses":[]}"#,
         r#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1} {"subject":"a","version":1,"id":1,"schema":"\"int\"","deleted":false}"#,
+        mark,
         r#"{"keytype":"CONFIG","subject":null,"magic":0} {"compatibilityLevel":"FULL"}"#,
+        mark,
         r#"{"keytype":"MODE","subject":"b","magic":0} {"mode":"IMPORT"}"#,
+        mark,
     ];
     assert_eq!(written, expected);
 }
@@ -82,7 +85,7 @@ fn an_unreadable_record_is_reported_until_it_is_replaced_and_keeps_its_id() {
     let offsets = |it: &TestRegistry| Vec::from_iter(it.state.unreadable().map(|(_, record)| record.offset.0));
     assert_eq!(offsets(it), [0, 2, 3]);
     assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int");
-    assert_eq!(it.register("d", &order(&["x"])), 21);
+    assert!(it.register("d", &order(&["x"])) > 1_000_000);
     it.write("garbage", None);
     assert_eq!(offsets(it), [2, 3]);
 }
@@ -95,5 +98,49 @@ fn an_id_that_another_registry_has_deleted_is_not_used_again() {
     it.write(&key("b", 1), None);
     it.compact();
     it.reload();
-    assert_eq!(it.register("c", &order(&["x"])), 4);
+    assert!(it.register("c", &order(&["x"])) > 1_000_000);
+}
+
+#[test]
+fn a_second_meaning_stays_out_when_compaction_moves_it_to_the_front() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &json!({ "schema": "\"int\"" }));
+    it.write(&key("b", 1), Some(&value(1, "\"long\"")));
+    for (deletion, expected) in [("", json!("int")), ("?permanent=true", json!(40403))] {
+        it.ask(&format!("DELETE /subjects/a/versions/1{deletion}"));
+        it.compact();
+        it.reload();
+        assert_eq!(it.ask("GET /schemas/ids/1/schema"), expected);
+        assert_eq!(it.state.unreadable().len(), 1);
+    }
+}
+
+#[test]
+fn the_highest_id_survives_what_others_write() {
+    for replacement in [None, Some("oops")] {
+        let it = &mut TestRegistry::default();
+        it.register("a", &order(&["x"]));
+        it.write("order-1", Some(r#"{"id": 2147483647}"#));
+        assert_eq!(it.register("b", &order(&["y"])), 2);
+        it.write(&key("a", 1), Some(&value(1, "\"long\"")));
+        assert_eq!(it.ask("GET /schemas/ids/1")["schema"], order_text(&["x"]));
+        it.write(&key("b", 1), replacement);
+        it.compact();
+        it.reload();
+        assert!(it.register("c", &order(&["z"])) > 2, "{replacement:?}");
+    }
+}
+
+#[test]
+fn missing_records_after_the_last_mark_and_another_cluster_make_a_skip() {
+    let mut whole = TestRegistry::default();
+    whole.register("a", &order(&["x"]));
+    whole.register("b", &order(&["y"]));
+    let next_id = |kept: std::ops::Range<usize>, origin| {
+        let mut it = TestRegistry { log: whole.log[kept].to_vec(), origin, ..whole.clone() };
+        it.reload();
+        it.register("c", &order(&["z"]))
+    };
+    assert_eq!([next_id(0..4, ""), next_id(3..4, "")], [3, 3]);
+    assert_eq!([next_id(0..2, ""), next_id(0..0, ""), next_id(0..4, "copy")], [1_000_002, 1_000_001, 1_000_003]);
 }

@@ -258,3 +258,50 @@ fn each_loss_makes_one_skip() {
     it.reload();
     assert_eq!(it.register("c", &order(&["z"])), id + 1);
 }
+
+#[test]
+fn the_name_of_the_default_context_changes_no_subject() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    assert_eq!(it.register(":.::.:a", &order(&["y"])), 409);
+    it.hidden = vec!["a"];
+    assert_eq!(it.register(":.::.:a", &order(&["x"])), 40301);
+}
+
+fn referring(text: &str, references: &[(&str, &str, i32)]) -> Value {
+    let references = references.iter().map(|it| json!({ "name": it.0, "subject": it.1, "version": it.2 }));
+    json!({ "schema": text, "references": Vec::from_iter(references) })
+}
+
+#[test]
+fn references_must_agree_on_each_name() {
+    let it = &mut TestRegistry::default();
+    it.register("order", &order(&["x"]));
+    it.register("order", &order(&["x", "y?"]));
+    for (name, version) in [("A", 1), ("B", 2)] {
+        let text = format!(r#"{{"type":"record","name":"{name}","fields":[{{"name":"o","type":"shop.Order"}}]}}"#);
+        it.register(name, &referring(&text, &[("shop.Order", "order", version)]));
+    }
+    let both = referring(r#"["A","B"]"#, &[("A", "A", 1), ("B", "B", 1)]);
+    let refusal = it.try_call("POST /subjects/both/versions", &both).expect_err("two orders").message;
+    assert!(refusal.contains("version 1 of subject order and to version 2"), "{refusal}");
+}
+
+#[test]
+fn a_deleted_id_returns_only_with_its_format_and_the_ids_of_its_references() {
+    let it = &mut TestRegistry::default();
+    let mut list = referring(r#"{"type":"array","items":"shop.Order"}"#, &[("shop.Order", "order", 1)]);
+    let text = r#"{"type":"string"}"#;
+    it.register("order", &order(&["x"]));
+    it.register("list", &list);
+    it.register("json", &json!({ "schemaType": "JSON", "schema": text }));
+    for subject in ["list", "order", "json"] {
+        it.ask(&format!("DELETE /subjects/{subject}"));
+        assert_eq!(it.ask(&format!("DELETE /subjects/{subject}?permanent=true")), json!([1]));
+    }
+    it.register("order", &order(&["y"]));
+    it.call("PUT /mode?force=true", &json!({ "mode": "IMPORT" }));
+    list["id"] = 2.into();
+    assert_eq!([it.register("list", &list), it.register("json", &imported(3, 1, text))], [42205, 42205]);
+    assert_eq!([(); 2].map(|()| it.register("invalid", &imported(9, 1, "{"))), [9, 9]);
+}

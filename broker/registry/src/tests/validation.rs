@@ -39,7 +39,7 @@ fn a_record_must_name_a_schema_of_its_subject() {
     let header = [&[1][..], &guid.as_bytes()[..]].concat();
     let by_id = [1, 2, 3].map(|id| [0, 0, 0, 0, id, 42]);
     let [first, second, third] = by_id.each_ref().map(|value| (Some(&value[..]), None));
-    let valid = [first, (None, None), (Some(b"data"), Some(&header)), first];
+    let valid = [first, (None, None), (Some(b"data"), Some(&header[..])), first];
     assert_eq!(faults(it, SubjectStrategy::Topic, &valid), []);
     let invalid = [first, second, (Some(b"text"), None), (Some(b""), None)];
     assert_eq!(faults(it, SubjectStrategy::Topic, &invalid), [(1, false), (2, true), (3, true)]);

@@ -59,6 +59,7 @@ pub(super) struct FollowedState {
     pub state: RegistryState,
     pub topic: Option<TopicId>,
     pub condition: TopicCondition,
+    origin: Arc<str>,
     losses: Arc<[String]>,
 }
 
@@ -69,7 +70,10 @@ impl FollowedState {
         allows: &dyn Fn(Operation, Resource<'_>) -> bool,
         random: u64,
     ) -> Result<Decision, RegistryError> {
-        self.state.decide(request, DecisionContext { allows, topic: self.condition, losses: &self.losses, random })
+        self.state.decide(
+            request,
+            DecisionContext { allows, topic: self.condition, origin: &self.origin, losses: &self.losses, random },
+        )
     }
 }
 
@@ -211,7 +215,8 @@ impl SchemaRegistry {
             Some(state) => state,
             None => self.load(leader, confirms).await?,
         };
-        self.follower.current.replace(FollowedState { state, topic: Some(topic.id), condition, losses });
+        let origin = format!("{} {}", image.cluster_id(), topic.id).into();
+        self.follower.current.replace(FollowedState { state, topic: Some(topic.id), condition, origin, losses });
         Ok(())
     }
 

@@ -40,6 +40,8 @@ use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, topic_config};
 
 /// How long a request waits for a leader, for the log, and for the commit of its change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// An attempt with less time would report only its own timeout, and hide the cause.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(500);
 /// The threads that parse or list at one time. The others of their lane stay free for cold reads.
 const COSTLY_JOBS_MAX: usize = 2;
 
@@ -222,7 +224,14 @@ impl SchemaRegistry {
             let attempt = match RegistryLeader::of(&self.parts.cache.image()) {
                 None => match self.create_topic().await {
                     Ok(()) => Err(unavailable("its topic is being created")),
-                    Err(error) => Err(error),
+                    Err(error) => {
+                        tracing::warn!(
+                            event = "topic.not_created", recurring = "", grace_ms = 2_000, topic = SCHEMAS_TOPIC, %error,
+                            remedy = "start enough brokers of this release, or lower offsets.topic.replication.factor",
+                            "a topic cannot be created automatically"
+                        );
+                        Err(error)
+                    }
                 },
                 Some(leader) if leader.broker == self.local => {
                     self.lead_change(leader, request.clone(), deadline).await
@@ -236,7 +245,7 @@ impl SchemaRegistry {
                 Err(error) if error.problem == Problem::Unavailable => error,
                 other => return other,
             };
-            if world.instant() >= deadline {
+            if world.instant() + ATTEMPT_TIME_MIN >= deadline {
                 return Err(open_attempt.unwrap_or(error));
             }
             world.back_off(&mut backoff).await;

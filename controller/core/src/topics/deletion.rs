@@ -36,7 +36,6 @@ impl Decider {
     /// # Errors
     /// By topic: TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION by name, UNKNOWN_TOPIC_ID by id,
     /// TOPIC_DELETION_DISABLED, THROTTLING_QUOTA_EXCEEDED, INVALID_REQUEST for a topic that is named twice, which has one outcome.
-    /// POLICY_VIOLATION for the topic of the schema registry.
     pub fn delete_topics(&mut self, context: &mut Context<'_>, topics: &[TopicRef]) -> Decision<Vec<DeletedTopic>> {
         self.delete_or_purge_topics(context, topics, &BTreeSet::new())
     }
