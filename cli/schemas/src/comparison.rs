@@ -29,7 +29,8 @@ pub fn readable(text: &str) -> String {
         {
             let inner = Vec::from_iter(lines[start + 1..lines.len() - 1].iter().map(|line| line.trim())).join(" ");
             let joined = format!("{}{inner}{}", lines[start], line.trim());
-            if joined.len() <= LINE_BYTES_MAX && (starts.len() > 1 || !joined.contains('{')) {
+            let is_inner = starts.len() > 1 && !joined.contains("}, {");
+            if joined.len() <= LINE_BYTES_MAX && (is_inner || !joined.contains('{')) {
                 lines.truncate(start);
                 lines.push(joined);
             }
@@ -54,7 +55,7 @@ pub enum LineChange {
     Kept,
     Removed,
     Added,
-    /// Stands for equal lines that are left out.
+    /// Stands for equal lines that are left out, or names the reference whose lines follow.
     Gap,
 }
 
@@ -70,7 +71,7 @@ impl LineChange {
 }
 
 pub struct SchemaComparison {
-    /// Empty if the texts differ only in their layout.
+    /// Those of the schemas, and of the references that differ. Empty if the texts differ only in their layout.
     pub lines: Vec<(LineChange, String)>,
     /// Those of both directions. `None` if a schema cannot be parsed.
     pub findings: Option<Vec<Incompatibility>>,
@@ -78,14 +79,33 @@ pub struct SchemaComparison {
 
 impl SchemaComparison {
     pub fn of(earlier: &SchemaSource, new: &SchemaSource) -> Self {
-        match (ParsedSchema::parse(earlier), ParsedSchema::parse(new)) {
-            (Ok(earlier), Ok(new)) => Self {
-                lines: difference(&readable(&earlier.stored_text(false)), &readable(&new.stored_text(false))),
-                findings: Some(CompatibilityLevel::Full.check(&new, &earlier)),
-            },
-            _ => Self { lines: difference(&readable(&earlier.text), &readable(&new.text)), findings: None },
+        let parsed = ParsedSchema::parse(earlier).ok().zip(ParsedSchema::parse(new).ok());
+        let mut lines = match &parsed {
+            Some((earlier, new)) => {
+                difference(&readable(&earlier.stored_text(false)), &readable(&new.stored_text(false)))
+            }
+            None => difference(&readable(&earlier.text), &readable(&new.text)),
+        };
+        for (name, text) in &new.references {
+            let Some((_, before)) = earlier.references.iter().find(|(other, before)| other == name && before != text)
+            else {
+                continue;
+            };
+            let changed = difference(&reference_text(earlier, name, before), &reference_text(new, name, text));
+            if !changed.is_empty() {
+                lines.push((LineChange::Gap, format!(" in {name}:")));
+                lines.extend(changed);
+            }
         }
+        Self { lines, findings: parsed.map(|(earlier, new)| CompatibilityLevel::Full.check(&new, &earlier)) }
     }
+}
+
+/// A reference in the layout of a registry, so that a file compares with its registered text.
+fn reference_text(source: &SchemaSource, name: &str, text: &str) -> String {
+    let references = source.references.iter().filter(|(other, _)| other != name).cloned().collect();
+    let parsed = ParsedSchema::parse(&SchemaSource { language: source.language, text: text.to_owned(), references });
+    readable(&parsed.map_or_else(|_| text.to_owned(), |parsed| parsed.stored_text(false)))
 }
 
 /// The changed lines with their context.

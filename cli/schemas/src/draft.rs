@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use odradek_client::error::ClientError;
-use odradek_client::text::input::read_text;
-use odradek_common::fs::RealFs;
+use odradek_client::text::input::read_stream;
 use odradek_formats::{CompatibilityLevel, ParsedSchema, REFERENCES_MAX, TEXT_BYTES_MAX, protobuf_imports};
 use serde::Serialize;
 
@@ -85,9 +84,8 @@ impl SchemaDraft {
         references: Vec<SchemaReference>,
         import_dirs: &[PathBuf],
     ) -> Result<Self, ClientError> {
-        let read = |path: &Path| {
-            read_text(&RealFs, path, TEXT_BYTES_MAX as u64).map_err(|error| ClientError::usage(error.message))
-        };
+        let read =
+            |path: &Path| read_stream(path, TEXT_BYTES_MAX as u64).map_err(|error| ClientError::usage(error.message));
         let invalid = |problem: String| ClientError::usage(format!("{}: {problem}", path.display()));
         let text = read(path)?;
         let extension = path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());

@@ -40,7 +40,7 @@ impl ContentEncoder {
                 text.trim().parse().map(|number| i64::to_be_bytes(number).into()).map_err(|_| no_integer(64))
             }
             Self::Schema { schema, id } => schema.encode(text, *id).or_else(|error| {
-                if schema.format() != ContentFormat::Avro {
+                if !schema.may_be_string(text) {
                     return Err(error);
                 }
                 schema.encode(&serde_json::Value::from(text).to_string(), *id).map_err(|_| error)
@@ -149,10 +149,13 @@ impl SchemaStore {
             TopicHabit::Registry { id, message } => (Some(*id), message.as_deref()),
             _ => (None, None),
         };
-        let is_plain = used_id.is_none() && choice.subject.is_none();
+        // Beside a file for the other part, a registry that nobody has named must not fail the command.
+        let is_beside_file =
+            self.registry.origin == RegistryOrigin::Surroundings && self.files.keys().any(|(other, _)| other == topic);
+        let is_plain = used_id.is_none() && choice.subject.is_none() && (decoder.schema.is_some() || is_beside_file);
         let found = match decoder.schema {
             Some(file) if choice.id_of_file.is_some() => Some((file, choice.id_of_file)),
-            Some(file) if is_plain && !self.has_subject(&default_subject(topic, part)).await => Some((file, None)),
+            file if is_plain && !self.has_subject(&default_subject(topic, part)).await => file.map(|file| (file, None)),
             _ => self.registered(topic, part, choice, used_id).await?.map(|(schema, id)| (schema, Some(id))),
         };
         let Some((schema, id)) = found else {

@@ -4,23 +4,24 @@
 //! that is empty afterwards verifies it. Only the subjects that receive versions are in the mode IMPORT. They end with the source's
 //! mode, so nothing has to be remembered. The mode of the whole target never changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use odradek_client::text::some_of;
 use serde_json::Value;
 
-use crate::SchemaLanguage;
 use crate::registry::RegistrySetting::{Level, Mode};
 use crate::registry::{
     CONCURRENCY, RegistryClient, RegistryFailure, SchemaText, SchemaVersion, SubjectVersion, if_present,
 };
+use crate::{ParsedSchema, SchemaLanguage, SchemaSource};
 
 /// The target leaves at least this many ids above the source's highest one. The source may have deleted higher ids that records
 /// still name, and it goes on counting until its last client has moved.
 const ID_GAP: u32 = 100_000;
-/// Holds the end of that gap for a moment.
-const GAP_SUBJECT: &str = "odradek-import";
+/// The registry's code for an id or a version that has another meaning.
+const TAKEN: u32 = 42205;
 const IMPORT: &str = "IMPORT";
 
 type Outcome<T> = Result<T, RegistryFailure>;
@@ -70,6 +71,25 @@ impl RegistryContents {
     pub fn versions(&self) -> impl Iterator<Item = &SchemaVersion> {
         self.subjects.values().flat_map(|subject| subject.versions.values())
     }
+
+    /// `None` if the schema cannot be parsed, or lacks a reference.
+    pub fn parse(&self, text: &SchemaText) -> Option<ParsedSchema> {
+        let mut open = VecDeque::from_iter(&text.references);
+        let mut references = BTreeMap::new();
+        while let Some(to) = open.pop_front() {
+            if let Entry::Vacant(entry) = references.entry(to.name.clone()) {
+                let found = &self.version(&to.subject, to.version)?.text;
+                entry.insert(found.schema.clone());
+                open.extend(&found.references);
+            }
+        }
+        let references = references.into_iter().collect();
+        ParsedSchema::parse(&SchemaSource { language: text.language()?, text: text.schema.clone(), references }).ok()
+    }
+
+    pub fn version(&self, subject: &str, number: i32) -> Option<&SchemaVersion> {
+        self.subjects.get(subject)?.versions.get(&number)
+    }
 }
 
 impl SubjectContents {
@@ -111,6 +131,8 @@ pub struct ImportPlan<'a> {
     pub additions: Vec<&'a SchemaVersion>,
     /// The versions to delete softly, after the additions.
     pub deletions: Vec<&'a SchemaVersion>,
+    /// The versions that only the target has soft-deleted. No request takes that back.
+    pub hidden: Vec<&'a SchemaVersion>,
     /// The subjects whose level or mode differs.
     pub settings: BTreeSet<&'a str>,
     /// The source's level of all subjects, if the target has another one.
@@ -126,6 +148,7 @@ impl<'a> ImportPlan<'a> {
             source,
             additions: Vec::new(),
             deletions: Vec::new(),
+            hidden: Vec::new(),
             settings: BTreeSet::new(),
             level,
             conflicts: Vec::new(),
@@ -140,7 +163,9 @@ impl<'a> ImportPlan<'a> {
             for (number, one) in &wanted.versions {
                 let id = one.id;
                 let copy = present.versions.get(number);
-                if let Some(other) = by_id.get(&id).filter(|other| !is_same_schema(&other.text, &one.text)) {
+                if let Some(other) =
+                    by_id.get(&id).filter(|other| !is_same_schema((source, &one.text), (target, &other.text)))
+                {
                     plan.conflicts.push(format!(
                         "id {id} is version {number} of {name} there, and another schema here: version {} of {}",
                         other.version, other.subject
@@ -151,8 +176,10 @@ impl<'a> ImportPlan<'a> {
                 }
                 let is_deleted = wanted.deleted.contains(number);
                 let was_deleted = present.deleted.contains(number);
-                if copy.is_none() || was_deleted && !is_deleted {
+                if copy.is_none() {
                     plan.additions.push(one);
+                } else if was_deleted && !is_deleted {
+                    plan.hidden.push(one);
                 }
                 if is_deleted && !was_deleted {
                     plan.deletions.push(one);
@@ -164,6 +191,24 @@ impl<'a> ImportPlan<'a> {
 
     pub fn is_empty(&self) -> bool {
         self.additions.is_empty() && self.deletions.is_empty() && self.settings.is_empty() && self.level.is_none()
+    }
+
+    /// Tries the lowest id before a first import, and returns the conflict. No route lists the ids that a registry has deleted
+    /// permanently, and it counts from 1, so this one is the most likely to be taken.
+    pub async fn probe(&self, target: &RegistryClient) -> Outcome<Option<String>> {
+        let lowest = self.additions.iter().filter(|one| one.text.references.is_empty()).min_by_key(|one| one.id);
+        let is_first = self.additions.len() == self.source.versions().count();
+        let (true, Some(one)) = (is_first, lowest) else { return Ok(None) };
+        let subject = Some(one.subject.as_str());
+        let mode = target.own_setting(Mode, subject).await?;
+        target.set(Mode, subject, Some(IMPORT), true).await?;
+        let result = target.register(&one.subject, one).await;
+        target.set(Mode, subject, mode.as_deref(), true).await?;
+        match result {
+            Err(failure @ RegistryFailure::Refused { code: TAKEN, .. }) => Ok(Some(refusal(one, &failure))),
+            Err(RegistryFailure::Refused { .. }) | Ok(_) => Ok(None),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Adds and deletes the versions. Returns the refusals of single ones. [`Self::settle`] must follow, whatever the result is.
@@ -227,24 +272,29 @@ impl<'a> ImportPlan<'a> {
             format!(r#"{{"type":"fixed","name":"Gap{id}","size":1}}"#),
             Vec::new(),
         );
-        let marker = SchemaVersion { id, version: (id / ID_GAP) as i32, text, ..Default::default() };
-        target.set(Mode, Some(GAP_SUBJECT), Some(IMPORT), true).await?;
-        let reserved = match target.register(GAP_SUBJECT, &marker).await {
+        let subject = format!("odradek-import-gap-{id}");
+        let marker = SchemaVersion { id, version: 1, text, ..Default::default() };
+        target.set(Mode, Some(&subject), Some(IMPORT), true).await?;
+        let reserved = match target.register(&subject, &marker).await {
             // The id is taken, so the target counts above it already.
-            Err(RegistryFailure::Refused { code: 42205, .. }) | Ok(_) => Ok(()),
+            Err(RegistryFailure::Refused { code: TAKEN, .. }) | Ok(_) => Ok(()),
             Err(failure) => Err(failure),
         };
         for is_permanent in [false, true] {
             // A deletion removes the subject's mode, and the whole registry may be READONLY.
-            target.set(Mode, Some(GAP_SUBJECT), Some(IMPORT), true).await?;
-            target.delete(GAP_SUBJECT, None, is_permanent).await?;
+            target.set(Mode, Some(&subject), Some(IMPORT), true).await?;
+            target.delete(&subject, None, is_permanent).await?;
         }
-        target.set(Mode, Some(GAP_SUBJECT), None, false).await.and(reserved)
+        target.set(Mode, Some(&subject), None, false).await.and(reserved)
     }
 }
 
-fn is_same_schema(one: &SchemaText, other: &SchemaText) -> bool {
-    one.schema == other.schema && one.type_name() == other.type_name() && one.references == other.references
+/// The texts may differ in their layout, and Protobuf may be a descriptor in Base64 on one side.
+fn is_same_schema(one: (&RegistryContents, &SchemaText), other: (&RegistryContents, &SchemaText)) -> bool {
+    let key = |(contents, text): (&RegistryContents, &SchemaText)| Some(contents.parse(text)?.equality_key(false));
+    one.1.type_name() == other.1.type_name()
+        && one.1.references == other.1.references
+        && (one.1.schema == other.1.schema || key(one).is_some_and(|first| key(other) == Some(first)))
 }
 
 /// Rounds of versions that refer only to those of earlier rounds. Each keeps the given order.
@@ -268,6 +318,10 @@ fn in_order_of_references<'a>(versions: &[&'a SchemaVersion]) -> Vec<Vec<&'a Sch
     rounds
 }
 
+fn refusal(one: &SchemaVersion, failure: &RegistryFailure) -> String {
+    format!("version {} of {} with id {}: {failure}", one.version, one.subject, one.id)
+}
+
 /// Returns the refusals.
 async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_addition: bool) -> Outcome<Vec<String>> {
     let mut refusals = Vec::new();
@@ -279,7 +333,7 @@ async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_add
         };
         match result {
             Err(failure @ RegistryFailure::Refused { .. }) => {
-                refusals.push(format!("version {} of {} with id {}: {failure}", one.version, one.subject, one.id));
+                refusals.push(refusal(one, &failure));
             }
             result => result?,
         }
@@ -326,7 +380,7 @@ mod tests {
         ]);
         target.subjects.get_mut("c").expect("c").mode = Some(IMPORT.to_owned());
         let plan = ImportPlan::between(&source, &target);
-        assert_eq!([ids(&plan.additions), ids(&plan.deletions)], [[2, 3], [1, 3]]);
+        assert_eq!([ids(&plan.additions), ids(&plan.deletions), ids(&plan.hidden)], [vec![3], vec![1, 3], vec![2]]);
         assert_eq!((Vec::from_iter(plan.settings), plan.conflicts), (vec!["c"], Vec::new()));
         assert!(ImportPlan::between(&source, &source).is_empty());
     }
@@ -340,6 +394,13 @@ mod tests {
             "version 1 of b has id 2 there, and id 7 here",
         ];
         assert_eq!(ImportPlan::between(&source, &target).conflicts, expected);
+    }
+
+    #[test]
+    fn another_layout_of_a_schema_is_no_conflict() {
+        let source = contents(&[("a", 1, 1, r#"{"type": "string"}"#, false)]);
+        let plan = ImportPlan::between(&source, &contents(&[("a", 1, 1, r#""string""#, false)]));
+        assert_eq!((plan.is_empty(), plan.conflicts), (true, Vec::new()));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::LossFlags;
 #[command(after_help = "\
 Examples:
   odradek schema register orders-value order.avsc
-  odradek schema check orders-value order.avsc       exit code 1 if the registry would refuse it
+  odradek schema check orders-value order.avsc       exit code 1 if it is incompatible or invalid
   odradek schema diff orders-value 1 order.avsc
   odradek schema import http://old-registry:8081
 
@@ -45,10 +45,10 @@ pub enum SchemaCommand {
     /// Add a file to a subject as its next version, unless the subject has it.
     #[command(aliases = ["create", "add"])]
     Register(SchemaFileArgs),
-    /// Check whether a subject would accept a file, and name each field that is in the way. Changes nothing.
+    /// Check whether a file is compatible with a subject, and name each field that is in the way. Changes nothing.
     #[command(
         aliases = ["validate", "check-compatibility"],
-        after_help = "Exit codes: 0 accepted; 1 incompatible or invalid; 2 the file cannot be read; 3 no registry responds."
+        after_help = "Exit codes: 0 compatible; 1 incompatible or invalid; 2 the file cannot be read; 3 no registry responds."
     )]
     Check(SchemaFileArgs),
     /// Show the lines in which two versions or files differ, and whether each can read the other's data.
@@ -110,7 +110,8 @@ pub struct SchemaFileArgs {
     /// As orders-value.
     #[arg(value_parser = subject)]
     pub subject: String,
-    /// An .avsc, .proto or .json file. Each file that a .proto imports gets a subject with the import's path as its name.
+    /// An .avsc, .proto or .json file, or - for standard input. Each file that a .proto imports gets a subject with the import's
+    /// path as its name.
     pub file: PathBuf,
     #[command(flatten)]
     pub flags: SchemaFileFlags,

@@ -102,6 +102,9 @@ async fn absence(registry: &RegistryClient, subject: &str, version: Option<i32>)
             "subject {subject} is soft-deleted; `odradek schema show {} --version {last}` shows its last version",
             quote(subject)
         ),
+        (None, _) if subject.parse::<u32>().is_ok() => {
+            format!("there is no subject {subject}; `odradek schema show --id {subject}` shows the schema with this id")
+        }
         (None, _) => {
             let near = suggestion(subject, registry.subjects(false).await?);
             format!("there is no subject {subject}; {}", near.as_deref().unwrap_or("`odradek schema list` shows all"))

@@ -61,7 +61,9 @@ fn a_file_gets_an_id_only_where_consumers_expect_one(cluster: &Cluster, operator
     for variable in ["SCHEMA_REGISTRY", "ODRADEK_SCHEMA_REGISTRY"] {
         operator.ok(&format!("export {variable}={registry}; {ADA} plain --schema user.avsc"))?;
     }
-    operator.prints("odradek consume plain -e --value-as hex", "06416461 06416461 06416461")
+    let stopped = MockRegistry::start(Vec::<(String, Value)>::new())?.url();
+    operator.ok(&format!("export SCHEMA_REGISTRY={stopped}; {ADA} plain --schema user.avsc"))?;
+    operator.prints("odradek consume plain -e --value-as hex", &["06416461"; 4].join(" "))
 }
 
 fn refusals_name_the_field(operator: &Operator) -> Result<()> {
@@ -75,6 +77,7 @@ fn refusals_name_the_field(operator: &Operator) -> Result<()> {
     operator.mentions("odradek schema diff users-value aged.avsc", 0, r#"+    {"name": "age", "type": "int"}"#)?;
     operator.mentions("odradek schema config users-value --level forward --mode readonly", 0, "FORWARD")?;
     operator.mentions("odradek schema register users-value aged.avsc", 1, "READONLY")?;
+    operator.mentions("odradek schema check users-value aged.avsc", 0, "its mode is READONLY")?;
     operator.ok("odradek schema config users-value --mode default")?;
     operator.prints("odradek schema register users-value aged.avsc -o tsv", "users-value\t2\t2")
 }
@@ -87,7 +90,9 @@ fn references_are_registered_first(operator: &Operator) -> Result<()> {
         "odradek schema register bills-value shop/bill.proto -I . -o tsv | cut -f 1",
         "shop/money.proto bills-value",
     )?;
+    operator.mentions("odradek schema diff bills-value shop/bill.proto -I .", 0, "have the same text")?;
     operator.ok("sed -i s/int64/string/ shop/money.proto")?;
+    operator.mentions("odradek schema diff bills-value shop/bill.proto -I .", 0, "+  string cents = 1;")?;
     operator.mentions(
         "odradek schema register bills-value shop/bill.proto -I .",
         1,
@@ -100,6 +105,7 @@ fn references_are_registered_first(operator: &Operator) -> Result<()> {
     operator.create("trips", 1)?;
     operator.ok(r#"echo '{"to": {"city": "Ulm"}}' | odradek produce trips --encode"#)?;
     operator.ok("odradek schema delete trips-value && odradek schema delete place")?;
+    operator.mentions("odradek schema delete place --permanent --dry-run", 1, "is needed by trips-value version 1")?;
     operator.prints("odradek schema list --deleted -o tsv | cut -f 1", "place trips-value")?;
     operator.prints("odradek consume trips -e --decode", r#"{"to":{"city":"Ulm"}}"#)
 }
@@ -129,6 +135,7 @@ fn the_console_shows_versions_and_references(cluster: &Cluster) -> Result<()> {
 fn a_permanent_deletion_warns_of_records(operator: &Operator) -> Result<()> {
     let delete = "odradek schema delete users-value --permanent";
     operator.mentions(&format!("{delete} --version 1"), 1, "users has 2 recent records with id 1")?;
+    operator.mentions(&format!("{delete} --dry-run"), 0, "The subject loses its level FORWARD")?;
     if operator.has("script") {
         let mut asking = operator.start_at_terminal(200, delete)?;
         asking.shows("Nothing takes this back. Delete? [y/N]")?;
@@ -151,6 +158,9 @@ fn mistakes_name_their_remedy(cluster: &Cluster, operator: &Operator) -> Result<
         ("diff bills-value".to_owned(), 1, "has only one version"),
         ("check other trip.avsc".to_owned(), 1, "trip.avsc: Invalid schema"),
         ("register other absent.avsc".to_owned(), 2, "absent.avsc"),
+        ("register user.avsc other".to_owned(), 2, "the subject comes first"),
+        ("check other - --type avro <trip.avsc".to_owned(), 1, "Invalid schema"),
+        ("config --mode import".to_owned(), 1, "add --force"),
         ("config '' --level none".to_owned(), 2, "it takes a subject"),
         ("list --schema-registry no-scheme".to_owned(), 2, "not a URL"),
         (format!("list --schema-registry {stopped}"), 3, "no schema registry responds"),
@@ -174,7 +184,7 @@ fn an_import_keeps_ids_and_can_be_repeated() {
         let operator = with_files(cluster.bootstrap())?;
         let spaced = PLACE.replace(',', ", ");
         let reference = json!([{"name": "shop.Place", "subject": "place", "version": 3}]);
-        let source = |id_of_trip: u32| {
+        let source = |id_of_trip: u32, id_of_place: u32| {
             MockRegistry::start([
                 ("/registry/subjects", json!(["a-trip", "place"])),
                 ("/registry/subjects/a-trip/versions", json!([1])),
@@ -183,13 +193,19 @@ fn an_import_keeps_ids_and_can_be_repeated() {
                     json!({"id": id_of_trip, "schema": TRIP, "references": reference}),
                 ),
                 ("/registry/subjects/place/versions", json!([3])),
-                ("/registry/subjects/place/versions/3", json!({"id": 70, "schema": spaced, "references": null})),
+                (
+                    "/registry/subjects/place/versions/3",
+                    json!({"id": id_of_place, "schema": spaced, "references": null}),
+                ),
                 ("/registry/config", json!({"compatibilityLevel": "FULL", "normalize": true})),
                 ("/registry/config/place", json!({"compatibilityLevel": "NONE"})),
                 ("/registry/mode/place", json!({"mode": "READONLY"})),
             ])
         };
-        let old = source(9)?;
+        operator.ok("odradek schema register tried user.avsc && odradek schema delete tried --permanent --yes")?;
+        let retired = source(9, 1)?;
+        operator.mentions(&format!("odradek schema import {}", retired.url()), 1, "Nothing is imported")?;
+        let old = source(9, 70)?;
         let import = format!("echo {} | odradek schema import -", old.url());
         operator.mentions(&format!("{import} --dry-run"), 0, "not copied: the configs normalize")?;
         let registry = cluster.registry(1);
@@ -205,7 +221,13 @@ fn an_import_keeps_ids_and_can_be_repeated() {
         operator.prints("odradek schema config -o tsv | tail -n 2 | cut -f 2", "FULL READWRITE")?;
         ensure_eq!(registry.register("a-trip-key", USER)?, 200_001);
 
-        let other = source(200_001)?;
+        operator.ok("odradek schema delete a-trip")?;
+        operator.mentions(&import, 1, "only in this registry: version 1 of a-trip-key")?;
+        operator.mentions(&import, 1, "version 1 of a-trip is soft-deleted only here")?;
+        operator.ok("odradek schema delete a-trip --permanent --yes")?;
+        operator.mentions(&import, 0, "Verified")?;
+
+        let other = source(200_001, 70)?;
         operator.mentions(
             &format!("odradek schema import {}", other.url()),
             1,

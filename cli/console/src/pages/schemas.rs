@@ -12,7 +12,7 @@ use odradek_schemas::registry::RegistrySetting::{Level, Mode};
 use odradek_schemas::registry::{
     CONCURRENCY, RegistryClient, RegistryFailure, SchemaVersion, SettingValue, SubjectVersion, if_present, topic_of,
 };
-use odradek_schemas::{CompatibilityLevel, SchemaId, SchemaSource};
+use odradek_schemas::{CompatibilityLevel, SchemaSource};
 
 use crate::prelude::*;
 use crate::watch::ClusterSnapshot;
@@ -158,7 +158,7 @@ impl RegistryView<'_> {
             registry.version(subject, Some(number)),
             registry.setting(Level, Some(subject)),
             registry.setting(Mode, Some(subject)),
-            registry.referrers(subject, number)
+            registry.referrers(subject, number, false)
         )?;
         let source = registry.source(&shown.text).await;
         let text = source.as_ref().map_or_else(|_| readable(&shown.text.schema), readable_source);
@@ -193,7 +193,7 @@ impl RegistryView<'_> {
         let origin =
             if level.inherited { v.t(", that of the registry", "（沿用注册中心的设置）") } else { "" };
         let facts = [
-            (v.t("Id in records", "记录中的 ID"), html! { (SchemaId::Number(shown.id).to_string()) }),
+            (v.t("Id in records", "记录中的 ID"), html! { (shown.id) }),
             (v.t("Format", "格式"), ui::text(shown.text.format_name())),
             (v.t("Level", "兼容级别"), html! { (ui::text(&level.value)) span.soft { (origin) } }),
         ];
@@ -227,9 +227,9 @@ impl RegistryView<'_> {
             tr!(v, "Difference from version {earlier}", "与版本 {earlier} 的差异"),
             "",
             html! {
-                (changed_lines(v, &comparison.lines))
-                (verdicts(v, &comparison, number, earlier))
                 @if all.len() > 2 { (choice) }
+                (verdicts(v, &comparison, number, earlier))
+                (changed_lines(v, &comparison.lines))
             },
         ))
     }
@@ -261,7 +261,7 @@ fn rule(v: &Reader, level: &str) -> String {
     let others = if level.is_transitive() {
         v.t("all earlier ones", "所有旧版本")
     } else {
-        v.t("the latest one", "最新版本")
+        v.t("the latest one", "上一版本")
     };
     match level {
         CompatibilityLevel::None => {

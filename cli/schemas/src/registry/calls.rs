@@ -1,6 +1,6 @@
 //! The routes of Confluent's API, and their bodies. A version of `None` is the latest one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use odradek_formats::REFERENCES_MAX;
@@ -189,8 +189,13 @@ impl RegistryClient {
     }
 
     /// The versions that refer to this one.
-    pub async fn referrers(&self, subject: &str, version: i32) -> Outcome<BTreeSet<SubjectVersion>> {
-        let path = format!("/subjects/{}/versions/{version}/referencedby", escaped(subject));
+    pub async fn referrers(
+        &self,
+        subject: &str,
+        version: i32,
+        with_deleted: bool,
+    ) -> Outcome<BTreeSet<SubjectVersion>> {
+        let path = format!("/subjects/{}/versions/{version}/referencedby?deleted={with_deleted}", escaped(subject));
         let ids: Vec<u32> = if_present(self.call(Get, &path).await)?.unwrap_or_default();
         stream::iter(ids)
             .map(|id| self.versions_of_id(id))
@@ -200,13 +205,13 @@ impl RegistryClient {
             .map(BTreeSet::from_iter)
     }
 
-    /// A schema with the texts of all that it refers to.
+    /// A schema with the texts of all that it refers to. Of two references with one name the nearer one counts, as in a broker.
     pub async fn source(&self, text: &SchemaText) -> Outcome<SchemaSource> {
         let unknown = || RegistryFailure::OfSchema(format!("its type {} is not supported", text.type_name()));
         let language = text.language().ok_or_else(unknown)?;
-        let mut open = text.references.clone();
+        let mut open = VecDeque::from(text.references.clone());
         let mut references = BTreeMap::new();
-        while let Some(SchemaReference { name, subject, version }) = open.pop() {
+        while let Some(SchemaReference { name, subject, version }) = open.pop_front() {
             if references.contains_key(&name) {
                 continue;
             }

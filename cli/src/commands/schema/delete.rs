@@ -7,7 +7,7 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::consumer::Consumer;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::kafka::{Isolation, TopicClient};
-use odradek_schemas::registry::{RegistryClient, SchemaVersion, SubjectVersion, topic_of};
+use odradek_schemas::registry::{RegistryClient, RegistrySetting, SchemaVersion, SubjectVersion, topic_of};
 use odradek_schemas::{RecordPart, SchemaId, named_schema};
 use odradek_terminal::output::{self, Page, counted, quote, some_of};
 use serde::Serialize;
@@ -27,6 +27,8 @@ struct SchemaDeletionReport<'a> {
     versions: Vec<i32>,
     permanent: bool,
     dry_run: bool,
+    /// The subject's own level, which goes with the subject.
+    lost_level: Option<String>,
     /// The ids that no other version has, and that a permanent deletion makes unreadable.
     lost_ids: BTreeSet<u32>,
     /// The recent records that name one of them, by topic.
@@ -48,24 +50,29 @@ pub async fn execute(
         versions: chosen.iter().map(|one| one.version).collect(),
         permanent: command.permanent,
         dry_run: command.flags.dry_run,
+        lost_level: None,
         lost_ids: BTreeSet::new(),
         recent_records: BTreeMap::new(),
         unsearched: None,
     };
     for one in &chosen {
         let is_chosen = |other: &SubjectVersion| other.subject == subject && report.versions.contains(&other.version);
-        let mut referrers = registry.referrers(subject, one.version).await?;
+        let mut referrers = registry.referrers(subject, one.version, command.permanent).await?;
         referrers.retain(|other| !is_chosen(other));
         if !referrers.is_empty() {
             let others = some_of(referrers.iter().map(|other| format!("{} version {}", other.subject, other.version)));
             return Err(ClientError::failed(format!(
-                "version {} of {subject} is needed by {others}; delete that first",
-                one.version
+                "version {} of {subject} is needed by {others}; delete that first{}",
+                one.version,
+                if command.permanent { ", and permanently" } else { "" }
             )));
         }
         if command.permanent && registry.versions_of_id(one.id).await?.iter().all(is_chosen) {
             report.lost_ids.insert(one.id);
         }
+    }
+    if command.version.is_none() {
+        report.lost_level = registry.own_setting(RegistrySetting::Level, Some(subject)).await?;
     }
     if !report.lost_ids.is_empty() {
         let searched = context.world.timeout(SEARCH_TIMEOUT, search(context, &chosen, &mut report)).await;
@@ -219,5 +226,6 @@ fn preview(report: &SchemaDeletionReport<'_>) -> Page {
     };
     Page::of(format!("This {manner} {versions} of {} at {}.", report.subject, report.registry))
         .line(effect)
+        .lines(report.lost_level.iter().map(|level| format!("The subject loses its level {level}.")))
         .lines(warnings(report).into_iter().map(|warning| format!("Warning: {warning}.")))
 }

@@ -8,8 +8,8 @@ use odradek_client::error::ClientError;
 use odradek_client::target::FILE_BYTES_MAX;
 use odradek_client::text::input::read_stream;
 use odradek_schemas::import::{ImportPlan, RegistryContents};
-use odradek_schemas::registry::{RegistryClient, parse_urls};
-use odradek_terminal::output::{self, Page, counted};
+use odradek_schemas::registry::{RegistryClient, SchemaVersion, parse_urls};
+use odradek_terminal::output::{self, Page, counted, some_of};
 use serde::Serialize;
 
 use crate::commands::consume::interrupt::Interrupt;
@@ -26,7 +26,7 @@ struct ImportReport {
     subjects: usize,
     versions: usize,
     ids: usize,
-    /// These four are the plan.
+    /// These four count what was changed, or in a preview what would be.
     added_versions: usize,
     deleted_versions: usize,
     changed_subjects: usize,
@@ -37,6 +37,10 @@ struct ImportReport {
     differences: Vec<String>,
     /// What the source has, and no import copies.
     omissions: Vec<String>,
+    /// The versions that only this registry has. They stay.
+    only_here: Vec<String>,
+    /// The new versions that Odradek's parsers refuse.
+    unparsable: Vec<String>,
 }
 
 pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_run: bool) -> Result<(), ClientError> {
@@ -60,17 +64,28 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         deleted_versions: plan.deletions.len(),
         changed_subjects: plan.settings.len(),
         level: plan.level.map(str::to_owned),
-        verified: plan.is_empty() && plan.conflicts.is_empty(),
+        verified: false,
         conflicts: plan.conflicts.clone(),
         differences: Vec::new(),
         omissions: wanted.omissions.clone(),
+        only_here: present
+            .versions()
+            .filter(|one| wanted.version(&one.subject, one.version).is_none())
+            .map(place)
+            .collect(),
+        unparsable: plan.additions.iter().copied().filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
     };
     if wanted.mode != present.mode
         && let Some(mode) = &wanted.mode
     {
         report.omissions.push(format!("the mode {mode} of the whole registry"));
     }
-    if !dry_run && !plan.is_empty() && plan.conflicts.is_empty() {
+    if !dry_run && report.conflicts.is_empty() {
+        report.conflicts.extend(plan.probe(target).await?);
+    }
+    report.differences = hidden_versions(&plan).collect();
+    report.verified = plan.is_empty() && report.conflicts.is_empty() && report.differences.is_empty();
+    if !dry_run && !plan.is_empty() && report.conflicts.is_empty() {
         progress(&format!("writing {} to {target}", counted(plan.additions.len(), "version")));
         let refusals = carry_out(&plan, target).await.map_err(|error| {
             if error.lacks_permission() {
@@ -80,10 +95,10 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
             }
         })?;
         let rest = ImportPlan::between(&wanted, &RegistryContents::read(target, wanted.subjects.keys()).await?);
-        report.verified = rest.is_empty() && rest.conflicts.is_empty();
-        if !report.verified {
-            report.differences = if refusals.is_empty() { differences(rest) } else { refusals };
-        }
+        report.added_versions = plan.additions.len().saturating_sub(rest.additions.len());
+        report.deleted_versions = plan.deletions.len().saturating_sub(rest.deletions.len());
+        report.differences = differences(&rest, refusals);
+        report.verified = report.differences.is_empty();
     }
     output::print_verdict(context.output, &report, page)?;
     if report.conflicts.is_empty() && report.differences.is_empty() { Ok(()) } else { Err(output::reported()) }
@@ -109,13 +124,28 @@ fn progress(text: &str) {
     }
 }
 
-fn differences(rest: ImportPlan<'_>) -> Vec<String> {
-    let missing = rest.additions.iter().map(|one| format!("version {} of {} is missing", one.version, one.subject));
-    let live =
-        rest.deletions.iter().map(|one| format!("version {} of {} is not soft-deleted", one.version, one.subject));
-    let settings = rest.settings.iter().map(|subject| format!("{subject} has another level or mode"));
-    let level = rest.level.map(|level| format!("the registry's level is not {level}"));
-    rest.conflicts.into_iter().chain(missing).chain(live).chain(settings).chain(level).collect()
+fn place(one: &SchemaVersion) -> String {
+    format!("version {} of {}", one.version, one.subject)
+}
+
+fn hidden_versions(plan: &ImportPlan<'_>) -> impl Iterator<Item = String> {
+    plan.hidden.iter().map(|one| {
+        format!("{} is soft-deleted only here; delete it there too, or permanently here, and repeat", place(one))
+    })
+}
+
+/// The target's `refusals` explain the versions that still differ.
+fn differences(rest: &ImportPlan<'_>, refusals: Vec<String>) -> Vec<String> {
+    let missing = rest.additions.iter().map(|one| format!("{} is missing", place(one)));
+    let live = rest.deletions.iter().map(|one| format!("{} is not soft-deleted", place(one)));
+    let mut all = Vec::from_iter(missing.chain(live));
+    if !all.is_empty() && !refusals.is_empty() {
+        all = refusals;
+    }
+    all.extend(rest.conflicts.iter().cloned().chain(hidden_versions(rest)));
+    all.extend(rest.settings.iter().map(|subject| format!("{subject} has another level or mode")));
+    all.extend(rest.level.map(|level| format!("the registry's level is not {level}")));
+    all
 }
 
 fn page(report: &ImportReport) -> Page {
@@ -126,7 +156,8 @@ fn page(report: &ImportReport) -> Page {
         return page
             .line(format!("Nothing is imported, because of {} with this registry:", counted(conflicts.len(), "conflict")))
             .lines(first_of(conflicts))
-            .line("Records would be read with the wrong schema. Import into a registry in which nobody has registered yet.");
+            .line("An id keeps its meaning here, also after a permanent deletion. Import into a cluster in which nobody has registered; \
+                 docs/guide/registry.md shows how to empty this one.");
     }
     let steps = [
         ("added", report.added_versions, "version"),
@@ -140,15 +171,21 @@ fn page(report: &ImportReport) -> Page {
     let page = page
         .lines(steps)
         .lines(report.level.iter().map(|level| format!("  the registry's level: {level}")))
-        .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")));
+        .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")))
+        .lines(named("only in this registry", &report.only_here))
+        .lines(named("cannot be parsed, so not decoded or compared here", &report.unparsable));
     if report.verified {
         page.line("Verified: this registry has all of them, with the same ids.")
     } else if report.dry_run {
-        page.line(question::NOT_DONE)
+        page.lines(first_of(differences)).line(question::NOT_DONE)
     } else {
         page.line(format!("The copy is incomplete, with {}:", counted(differences.len(), "difference")))
             .lines(first_of(differences))
     }
+}
+
+fn named(label: &str, versions: &[String]) -> Option<String> {
+    (!versions.is_empty()).then(|| format!("  {label}: {}", some_of(versions)))
 }
 
 fn first_of(problems: &[String]) -> impl Iterator<Item = String> {

@@ -139,7 +139,7 @@ async fn subject_report<'a>(
         registry.versions(subject, true),
         registry.versions(subject, false),
         registry.setting(RegistrySetting::Level, Some(subject)),
-        registry.referrers(subject, found.version)
+        registry.referrers(subject, found.version, false)
     )?;
     let deleted_versions = &all - &versions;
     let deleted = deleted_versions.contains(&found.version);

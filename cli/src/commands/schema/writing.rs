@@ -15,6 +15,8 @@ use crate::commands::Context;
 
 /// The registry's code for a schema that cannot be parsed.
 const INVALID_SCHEMA: u32 = 42201;
+/// Its code for a change that the mode or the present schemas forbid.
+const NOT_PERMITTED: u32 = 42205;
 
 /// The result for the file's subject, and those for its imports.
 #[derive(Serialize)]
@@ -49,12 +51,21 @@ pub async fn read_draft(
     SchemaDraft::read(path, flags.language, references, &flags.proto_path)
 }
 
+async fn read_file(registry: &RegistryClient, command: &SchemaFileArgs) -> Result<SchemaDraft, ClientError> {
+    let SchemaFileArgs { subject, file, flags } = command;
+    let is_swapped = !file.exists() && Path::new(subject).is_file();
+    let draft = read_draft(registry, file, flags).await;
+    draft.map_err(
+        |error| if is_swapped { error.with_remedy("the subject comes first, and then the file") } else { error },
+    )
+}
+
 pub async fn register(
     context: &Context,
     registry: &RegistryClient,
     command: SchemaFileArgs,
 ) -> Result<(), ClientError> {
-    let draft = read_draft(registry, &command.file, &command.flags).await?;
+    let draft = read_file(registry, &command).await?;
     if draft.has_imports() {
         // The imports are registered first, and would stay after a refusal of the file.
         refuse_if_incompatible(context, registry, &draft, &command).await?;
@@ -68,6 +79,9 @@ pub async fn register(
             return Err(of_file(&command.file, failure));
         }
     };
+    if report.file.as_ref().is_some_and(|file| file.created && file.version == 1) {
+        note_missing_suffix(registry, &command.subject).await;
+    }
     output::print(context.output, &report, |report| {
         if context.output != OutputFormat::Tsv {
             return Page::default().lines(report.all().map(registration_line));
@@ -75,6 +89,19 @@ pub async fn register(
         let row = |one: &RegisteredVersion| [one.subject.clone(), one.version.to_string(), one.id.to_string()];
         Table::new(&["SUBJECT", "VERSION", "ID"], report.all().map(row)).into()
     })
+}
+
+/// A topic's name is easily taken for its subject.
+async fn note_missing_suffix(registry: &RegistryClient, subject: &str) {
+    if registry.versions(&format!("{subject}-value"), false).await.is_ok_and(|versions| !versions.is_empty()) {
+        output::note(&format!("subject {subject} is new; the values of topic {subject} use {subject}-value"));
+    }
+}
+
+async fn note_near_subjects(registry: &RegistryClient, subject: &str) {
+    if let Some(near) = suggestion(subject, registry.subjects(false).await.unwrap_or_default()) {
+        output::note(&format!("there is no subject {subject}; {near}"));
+    }
 }
 
 pub fn registration_line(RegisteredVersion { subject, version, id, created }: &RegisteredVersion) -> String {
@@ -100,13 +127,15 @@ async fn refuse_if_incompatible(
 }
 
 pub async fn check(context: &Context, registry: &RegistryClient, command: SchemaFileArgs) -> Result<(), ClientError> {
-    let draft = read_draft(registry, &command.file, &command.flags).await?;
+    let draft = read_file(registry, &command).await?;
     let report = judge(registry, &draft, &command).await?;
     print_verdicts(context, &command.file, &report)?;
-    if report.file.as_ref().is_some_and(|verdict| verdict.latest_version.is_none())
-        && let Some(near) = suggestion(&command.subject, registry.subjects(false).await?)
-    {
-        output::note(&format!("there is no subject {}; {near}", command.subject));
+    if report.file.as_ref().is_some_and(|verdict| verdict.latest_version.is_none()) {
+        note_near_subjects(registry, &command.subject).await;
+    }
+    let mode = registry.setting(RegistrySetting::Mode, Some(&command.subject)).await?.value;
+    if mode != "READWRITE" {
+        output::note(&format!("{} takes no new version now, because its mode is {mode}", command.subject));
     }
     if report.all().all(|verdict| verdict.compatible) { Ok(()) } else { Err(output::reported()) }
 }
@@ -201,7 +230,14 @@ pub async fn config(
     // READONLY refuses a change of the level.
     let changes = if mode.is_some_and(|(_, mode)| mode == Some("READONLY")) { [level, mode] } else { [mode, level] };
     for (setting, value) in changes.into_iter().flatten() {
-        registry.set(setting, subject, value, command.force).await?;
+        match registry.set(setting, subject, value, command.force).await {
+            Err(RegistryFailure::Refused { code: NOT_PERMITTED, .. }) if value == Some("IMPORT") && !command.force => {
+                return Err(ClientError::failed(
+                    "schemas exist already; add --force, or use `odradek schema import`, which needs no mode",
+                ));
+            }
+            result => result?,
+        }
     }
     let (level, mode) = tokio::try_join!(
         registry.setting(RegistrySetting::Level, subject),
