@@ -44,7 +44,7 @@ const COMMON: &str = r#"
     POST /subjects/users/versions {"schema":$breaking} => {"id":3}
     DELETE /subjects/users/versions/3 => 3
     GET /subjects/users/versions => [1,2]
-    GET /schemas/ids/3 => {"schema":$breaking}
+    ! GET /schemas/ids/3 => {"schema":$breaking}
     DELETE /subjects/copies => [1]
     GET /subjects => ["users"]
 "#;
