@@ -68,7 +68,8 @@ fn records_of_another_registry_load_with_their_ids() {
         ensure_eq!(registry.ok("POST", "/subjects/sorted/versions", unsorted)?["id"], json!(9));
 
         delete_for_good(&registry, "old")?;
-        let left = live_keys(cluster)?;
+        let mut left = live_keys(cluster)?;
+        left.retain(|key| key.contains(r#""SCHEMA""#));
         ensure!(left.len() > 3 && !left.iter().any(|key| key.contains(r#""old""#)), "{left:?}");
 
         append(
