@@ -78,7 +78,8 @@ fn records_of_another_registry_load_with_their_ids() {
         )?;
         wait_for("the alarms", LIMIT, || {
             let scrape = scraped(cluster.broker(1))?;
-            ensure!(!scrape.contains("odradek_registry_foreign_records_total 0\n"), "nothing is counted");
+            let count = scrape.lines().find_map(|line| line.strip_prefix("odradek_registry_foreign_records_total "));
+            ensure!(count.is_some_and(|count| !count.starts_with('0')), "the count is {count:?}");
             let status = cluster.cli().run("status")?.text();
             ensure!(status.contains("another registry"), "{status}");
             Ok(Some(()))
