@@ -178,6 +178,9 @@ impl RegistryClient {
                         return self.read(url, path, &response);
                     }
                     Err(error) if error.kind == HttpErrorKind::Timeout && retries.is_over() && !reason.is_empty() => {}
+                    Err(error) if error.kind == HttpErrorKind::InvalidResponse && !url.is_https() => {
+                        reason = format!("{error}; if the port has TLS, write https://");
+                    }
                     Err(error) => {
                         may_recover |= error.kind == HttpErrorKind::Timeout;
                         reason = error.to_string();

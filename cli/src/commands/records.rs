@@ -43,6 +43,9 @@ struct RecordDeletionEntry {
     deleted: Option<i64>,
     kept: Option<i64>,
     error: Option<String>,
+    /// The error in words.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    message: String,
 }
 
 impl<'a> RecordDeletionReport<'a> {
@@ -55,6 +58,7 @@ impl<'a> RecordDeletionReport<'a> {
                 deleted: log_start.map(|start| start - one.old_log_start),
                 kept: log_start.zip(ends.get(&one.partition)).map(|(start, end)| (end - start).max(0)),
                 error: Some(one.error.clone()).filter(|error| !error.is_empty()),
+                message: one.message.clone(),
             }
         };
         Self {
@@ -113,6 +117,11 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
     }
     let errors = report.partitions.iter().filter_map(|partition| partition.error.as_deref());
     let error = denials::of_items(errors, format!("{failed} of {} partitions failed", report.partitions.len()));
+    let error =
+        match report.partitions.iter().find(|partition| partition.error.is_some() && !partition.message.is_empty()) {
+            Some(first) => error.reworded(|count| format!("{count}: {}", first.message)),
+            None => error,
+        };
     Err(match command.before {
         StartPosition::Offset(offset) if offset >= time::EPOCH_SECONDS.start => {
             error.with_remedy(&format!("write @{offset} if the number is a time"))

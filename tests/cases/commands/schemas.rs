@@ -76,7 +76,7 @@ fn refusals_name_the_field(operator: &Operator) -> Result<()> {
     ensure_eq!([&verdict["compatible"], &verdict["findings"][0]["field"]], [&json!(false), &json!("User.age")]);
     operator.mentions("odradek schema diff users-value aged.avsc", 0, r#"+    {"name": "age", "type": "int"}"#)?;
     operator.mentions("odradek schema config users-value --level forward --mode readonly", 0, "FORWARD")?;
-    operator.mentions("odradek schema register users-value aged.avsc", 1, "READONLY")?;
+    operator.mentions("odradek schema register users-value aged.avsc", 1, "read-only mode")?;
     operator.mentions("odradek schema check users-value aged.avsc", 0, "its mode is READONLY")?;
     operator.ok("odradek schema config users-value --mode default")?;
     operator.prints("odradek schema register users-value aged.avsc -o tsv", "users-value\t2\t2")
@@ -249,7 +249,7 @@ fn the_login_goes_only_to_the_registry_of_the_cluster() {
         let register = format!("{alice} schema register users-value user.avsc");
         operator.mentions(&register, 1, "`odradek acl grant alice --operation write --topic users`")?;
         operator.ok(&format!("{admin} acl grant alice --operation write --topic users && {register}"))?;
-        let own = cluster.registry_urls();
+        let own = cluster.registry_urls().replace("http://", "https://");
         operator.prints(&format!("{alice} schema list --schema-registry {own} -o tsv | cut -f 1"), "users-value")?;
 
         let foreign = MockRegistry::start(Vec::<(String, Value)>::new())?;

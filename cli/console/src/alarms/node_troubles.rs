@@ -50,5 +50,9 @@ fn owner(trouble: &NodeTrouble) -> String {
 
 fn troubles(snapshot: &ClusterSnapshot, kind: RuleKind) -> impl Iterator<Item = NodeTrouble> {
     let area = word(&kind);
-    snapshot.node_troubles().into_iter().filter(move |trouble| trouble.area().name() == area)
+    // The registry has no rule of its own, and a second writer bypasses its permissions.
+    let includes_writers = kind == RuleKind::Security;
+    snapshot.node_troubles().into_iter().filter(move |trouble| {
+        trouble.area().name() == area || includes_writers && trouble.event == "registry.foreign_writer"
+    })
 }

@@ -34,6 +34,7 @@ pub enum TroubleArea {
     Store,
     Queue,
     Mirror,
+    Registry,
     /// Partitions of a broker refuse writes, or wait for a disk or for memory.
     Writes,
     /// A second process wants a broker's id.
@@ -46,6 +47,7 @@ impl TroubleArea {
             Some("remote") => Self::Store,
             Some("queue") => Self::Queue,
             Some("mirror") => Self::Mirror,
+            Some("registry") => Self::Registry,
             Some("disk" | "memory" | "replica") => Self::Writes,
             Some("broker") => Self::Twin,
             _ => Self::Security,
@@ -59,6 +61,7 @@ impl TroubleArea {
             Self::Store => "store",
             Self::Queue => "queue",
             Self::Mirror => "mirror",
+            Self::Registry => "registry",
             Self::Writes => "writes",
             Self::Twin => "twin",
         }
@@ -93,7 +96,8 @@ impl NodeTrouble {
             // Nodes in one process share their conditions.
             if matches!(
                 (TroubleArea::of(event), node.kind),
-                (TroubleArea::Writes, NodeKind::Controller) | (TroubleArea::Twin, NodeKind::Broker)
+                (TroubleArea::Writes | TroubleArea::Registry, NodeKind::Controller)
+                    | (TroubleArea::Twin, NodeKind::Broker)
             ) {
                 continue;
             }

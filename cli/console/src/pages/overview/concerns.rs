@@ -26,6 +26,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut has_queue_trouble = false;
     let mut has_mirror_trouble = false;
     let mut refuses_writes = false;
+    let mut has_registry_trouble = false;
     let mut has_twin = false;
     let mut is_balancer_stuck = false;
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
@@ -72,6 +73,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 TroubleArea::Store => has_store_trouble = true,
                 TroubleArea::Queue => has_queue_trouble = true,
                 TroubleArea::Mirror => has_mirror_trouble = true,
+                TroubleArea::Registry => has_registry_trouble = true,
                 TroubleArea::Writes => refuses_writes = true,
                 TroubleArea::Twin => has_twin = true,
             },
@@ -87,6 +89,9 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses.extend(has_store_trouble.then(|| v.t("the object store needs you", "对象存储需要处理").to_owned()));
     clauses.extend(has_queue_trouble.then(|| v.t("a queue needs you", "队列需要处理").to_owned()));
     clauses.extend(has_mirror_trouble.then(|| v.t("a mirror needs you", "镜像需要处理").to_owned()));
+    clauses.extend(
+        has_registry_trouble.then(|| v.t("the schema registry needs you", "Schema 注册中心需要处理").to_owned()),
+    );
     clauses.extend(has_twin.then(|| v.t("a broker has a twin", "有 Broker 存在重复进程").to_owned()));
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
@@ -191,6 +196,9 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
             (v.t("mirror", "镜像"), v.t("a problem with a mirror", "镜像问题"))
         }
         TroubleArea::Mirror => (v.t("mirror", "镜像"), v.t("a problem", "问题")),
+        TroubleArea::Registry => {
+            (v.t("registry", "注册中心"), v.t("a problem with the schema registry", "注册中心问题"))
+        }
         TroubleArea::Writes => (v.t("writes", "写入"), v.t("a problem with writes", "写入问题")),
         TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("refused a twin of a broker", "重复的 Broker 进程")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
