@@ -39,7 +39,7 @@ fn every_page_works_in_a_browser() {
     let spec = Spec::new(1, 1)
         .secured(Security::beside_plaintext())
         .small_internal_topics()
-        .with_registry()
+        .set_broker(1, "odradek.registry.listener", "PLAINTEXT://127.0.0.1:0")
         .set("group.initial.rebalance.delay.ms", 0);
     LASTING.into_iter().fold(spec, |spec, (name, value)| spec.set(name, value)).run(|cluster| {
         let long_name = "long.".repeat(49);
@@ -129,15 +129,18 @@ fn join_newer_groups(cluster: &Cluster) -> Result<()> {
 
 /// The last version of `orders-value` has a hostile text, and cannot read the data of the others.
 fn register_schemas(cluster: &Cluster, long_name: &str) -> Result<()> {
-    let registry = cluster.registry(1);
-    let order = |total: &str, doc: &str| {
+    let cli = cluster.broker_cli();
+    let file = cluster.scratch("schemas")?.join("order.avsc");
+    cli.ok("schema config orders-value --level none")?;
+    for (subject, total, doc) in [
+        (long_name, "int", long_name),
+        ("orders-value", "int", "cents"),
+        ("orders-value", "long", "cents"),
+        ("orders-value", "string", HOSTILE),
+    ] {
         let fields = json!([{"name": "id", "type": "string"}, {"name": "total", "type": total, "doc": doc}]);
-        json!({"type": "record", "name": "Order", "fields": fields}).to_string()
-    };
-    registry.register(long_name, &order("int", long_name))?;
-    registry.ok("PUT", "/config/orders-value", json!({"compatibility": "NONE"}))?;
-    for (total, doc) in [("int", "cents"), ("long", "cents"), ("string", HOSTILE)] {
-        registry.register("orders-value", &order(total, doc))?;
+        std::fs::write(&file, json!({"type": "record", "name": "Order", "fields": fields}).to_string())?;
+        cli.ok(&format!("schema register {subject} {}", file.display()))?;
     }
     Ok(())
 }
