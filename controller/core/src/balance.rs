@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -28,6 +28,7 @@ use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove, Taker
 use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Replicas};
 
 pub use self::holds::HOLD_AFTER_OPERATOR;
+use self::reliefs::Departure;
 pub use self::reports::UsageReport;
 use self::reports::UsageReports;
 pub use self::round::{BalanceReport, Balancer, BalancerState, FindingLevel, GoalProgress};
@@ -52,8 +53,16 @@ pub(crate) struct BalanceState {
     placed_by_hand: OrdMap<TopicIdPartition, Instant>,
     /// Not after the oldest of these times.
     first_placed: Option<Instant>,
-    /// The replicas that have left for room or evenness, since the last wait of a broker began.
-    departures: OrdSet<(BrokerId, TopicIdPartition)>,
+    /// The replicas that have left for room or evenness, since the brokers last changed or the wait of one began.
+    pub departures: OrdMap<(BrokerId, TopicIdPartition), Departure>,
+    /// The absences that fenced brokers had when this leadership last lapsed.
+    earlier_absences: BTreeMap<(BrokerId, BrokerEpoch), Duration>,
+}
+
+/// What the balancer keeps while a controller is out of touch with the quorum, if it then continues in the same term.
+pub struct BalanceMemory {
+    state: BalanceState,
+    lapsed_at: Instant,
 }
 
 impl BalanceState {
@@ -67,13 +76,15 @@ impl BalanceState {
             outage_at: None,
             placed_by_hand: OrdMap::new(),
             first_placed: None,
-            departures: OrdSet::new(),
+            departures: OrdMap::new(),
+            earlier_absences: BTreeMap::new(),
         }
     }
 
     /// The cluster is changing, as during a restore.
     pub fn unsettle(&mut self, now: Instant) {
         self.calm_since = now;
+        self.departures.clear();
     }
 }
 
@@ -142,6 +153,12 @@ impl BalanceOrders {
     }
 }
 
+/// The serving brokers that an operator has closed to new replicas, by a maintenance or a cordon.
+pub fn closed_brokers(image: &Image, facts: &PlanFacts) -> Vec<BrokerId> {
+    let serving = image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
+    serving.filter(|id| facts.resting.contains(id) || facts.is_cordoned(image, *id)).collect()
+}
+
 /// The configs in force.
 pub fn balance_config(of_file: &BalanceConfig, image: &Image) -> BalanceConfig {
     let dynamic = image.resource_configs(&ConfigResource::cluster());
@@ -149,6 +166,25 @@ pub fn balance_config(of_file: &BalanceConfig, image: &Image) -> BalanceConfig {
 }
 
 impl Decider {
+    pub fn balance_memory(&self, now: Instant) -> BalanceMemory {
+        let fenced = self.overlay.brokers().filter(|broker| broker.fenced);
+        let earlier_absences = fenced.map(|broker| ((broker.id, broker.epoch), self.absence(broker.id, now))).collect();
+        let state = BalanceState {
+            reports: UsageReports::default(),
+            excused: BTreeMap::new(),
+            outage_at: None,
+            earlier_absences,
+            ..self.balancer.clone()
+        };
+        BalanceMemory { state, lapsed_at: now }
+    }
+
+    /// For a new decider. The time of the lapse counts neither as absence nor as calm.
+    pub fn resume_balancer(&mut self, BalanceMemory { state, lapsed_at }: BalanceMemory) {
+        let lapse = self.balancer.began.saturating_since(lapsed_at);
+        self.balancer = BalanceState { began: state.began + lapse, calm_since: state.calm_since + lapse, ..state };
+    }
+
     /// The input of a round. It is called at least once a second, and notes whether the brokers have changed.
     pub fn survey(&mut self, now: Now) -> Survey {
         let holds = holds::in_force(&self.overlay, now.wall);
@@ -196,7 +232,11 @@ impl Decider {
     }
 
     fn absence(&self, id: BrokerId, now: Instant) -> Duration {
-        self.silence(id, now).saturating_sub(self.balancer.excused.get(&id).copied().unwrap_or_default())
+        let absence = self.silence(id, now).saturating_sub(self.balancer.excused.get(&id).copied().unwrap_or_default());
+        match self.overlay.broker(id).and_then(|broker| self.balancer.earlier_absences.get(&(id, broker.epoch))) {
+            Some(earlier) if !self.liveness.has_heard(id) => absence.saturating_add(*earlier),
+            _ => absence,
+        }
     }
 
     fn excuse_outage(&mut self, now: Instant) {
@@ -277,6 +317,7 @@ impl Decider {
             if planned.goal >= Goal::Room {
                 let leaving = planned.current.iter().filter(|id| !planned.target.contains(id));
                 departures.extend(leaving.map(|id| (*id, planned.at)));
+                planned.adding().for_each(|id| self.balancer.note_arrival(id, planned.at));
             }
             if planned.adding().next().is_none() {
                 // The new preferred leader is elected with the next tick, if `auto.leader.rebalance.enable` allows it.

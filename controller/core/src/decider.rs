@@ -331,7 +331,10 @@ impl Decider {
     }
 
     /// The draft becomes the overlay.
-    pub(crate) fn decide<R>(&mut self, draft: Draft, response: R) -> Decision<R> {
+    pub(crate) fn decide<R>(&mut self, mut draft: Draft, response: R) -> Decision<R> {
+        if draft.end_outdated_reliefs(&self.overlay) {
+            self.balancer.departures.clear();
+        }
         self.intact = draft.intact;
         if !draft.records.is_empty() {
             debug_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");

@@ -8,6 +8,7 @@ use futures::stream::{FuturesOrdered, SelectAll};
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::Instant;
 use odradek_controller_core::access::Access;
+use odradek_controller_core::balance::BalanceMemory;
 use odradek_controller_core::{Context, Decider, TICK_INTERVAL};
 use odradek_metadata::batch;
 use odradek_node::{Shutdown, World};
@@ -51,6 +52,8 @@ pub struct DeciderTask {
     rng: SplitMix64,
     /// Proposals of former leaderships whose outcome is still open.
     unsettled: SelectAll<FuturesOrdered<Proposal>>,
+    /// Of the last leadership, with its term.
+    balance_memory: Option<(u64, BalanceMemory)>,
     on_active: Option<oneshot::Sender<()>>,
 }
 
@@ -64,7 +67,18 @@ impl DeciderTask {
         changes: mpsc::Receiver<MembershipRequest>,
     ) -> Self {
         let rng = world.rng();
-        Self { world, node, options, requests, signals, changes, rng, unsettled: SelectAll::new(), on_active: None }
+        Self {
+            world,
+            node,
+            options,
+            requests,
+            signals,
+            changes,
+            rng,
+            unsettled: SelectAll::new(),
+            balance_memory: None,
+            on_active: None,
+        }
     }
 
     /// Notifies `on_active` when the first leadership begins.
@@ -215,8 +229,11 @@ impl DeciderTask {
     async fn begin(&mut self, term: u64) -> Result<Leadership, FatalError> {
         let (image, request_outcomes) = self.node.view.image_and_request_outcomes();
         let offset = image.offset();
-        let decider = Decider::new(self.options.settings.clone(), image, self.world.instant())
+        let mut decider = Decider::new(self.options.settings.clone(), image, self.world.instant())
             .with_request_outcomes(request_outcomes);
+        if let Some((_, memory)) = self.balance_memory.take().filter(|(former, _)| *former == term) {
+            decider.resume_balancer(memory);
+        }
         let mut leadership = Leadership::new(term, decider, offset);
         tracing::info!(event = "controller.active", term, offset, "this is the active controller");
         let cluster_id = self.options.cluster_id.clone();
@@ -245,6 +262,7 @@ impl DeciderTask {
                 term = former.term,
                 "this controller is no longer the active one"
             );
+            self.balance_memory = Some((former.term, former.decider.balance_memory(self.world.instant())));
             self.unsettled.push(former.end(&self.node));
         }
     }

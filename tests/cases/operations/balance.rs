@@ -86,13 +86,13 @@ fn a_lost_replica_is_replaced_after_maintenance_and_pause_and_under_a_throttle()
 }
 
 fn the_alarm_fires_until_a_broker_returns(cluster: &Cluster) -> Result<()> {
-    const FIRING: &str = "has a balancer that needs a person";
     let console = Console::start(cluster, &["--interval", "200ms"])?;
     let form = console.get(&url("/alarms/save-rule", &[("rule", "balance")]))?;
     console.confirm(&console.submit(&form, "Preview", &[("for", "0s")])?, "")?;
-    console.wait_for("/alarms", FIRING)?;
+    let page = console.wait_for("/alarms", "has a balancer that needs a person")?;
+    ensure!(page.headline().contains("balancer"), "{page}");
     cluster.broker(1).start()?;
-    wait_for("the alarm resolves", LIMIT, || Ok((!console.get("/alarms")?.body.contains(FIRING)).then_some(())))
+    console.wait_for("/alarms", "No alarm is firing").map(drop)
 }
 
 #[test]

@@ -94,6 +94,11 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
     let describe = first.map(|one| command("topic describe", &one.topic)).unwrap_or_default();
     let odradek = |words: &str| format!("odradek {words}");
     let stays = format!("a lost replica stays in {partitions}");
+    let or_open = if finding.brokers.is_empty() {
+        String::new()
+    } else {
+        format!(", or end the maintenance or the cordon of {brokers}")
+    };
     match finding.kind {
         FindingKind::Outage => (
             "outage",
@@ -119,17 +124,19 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::NoBroker => (
             "no_broker",
-            format!("{stays}: each broker that may take one has a replica already; add a broker"),
+            format!("{stays}: each broker that may take one has a replica already; add a broker{or_open}"),
             odradek("broker list"),
         ),
         FindingKind::NoRoom => (
             "no_room",
-            format!("{stays}: no other broker has room; add disks or a broker, or raise odradek.balance.disk.percent"),
+            format!(
+                "{stays}: no other broker has room; add disks or a broker, or raise odradek.balance.disk.percent{or_open}"
+            ),
             odradek("broker log-dirs"),
         ),
         FindingKind::EligibleLeader => (
             "eligible_leader",
-            format!("{stays}: it may still lead, and too few others would be in sync; add or start a broker"),
+            format!("{stays}: it may still lead, and too few others would be in sync; add or start a broker{or_open}"),
             describe,
         ),
         FindingKind::Stalled => (
@@ -165,7 +172,9 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Maintenance => (
             "maintenance",
-            format!("{brokers} {is} in maintenance, so no replica moves from or to there"),
+            format!(
+                "{brokers} {is} in maintenance, so neither the balancer nor a plan moves replicas from or to there"
+            ),
             odradek(&format!("broker maintenance {broker} --end")),
         ),
         FindingKind::Held => (
@@ -218,7 +227,9 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Relieved => (
             "relieved",
-            format!("{brokers} {has} lately been too full and may be so again, so moves to there wait"),
+            format!(
+                "{brokers} {has} lately been too full, for {its} disks or compared with the others, so moves to there wait"
+            ),
             odradek("balance resume"),
         ),
         FindingKind::Settling => (

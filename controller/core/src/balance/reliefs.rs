@@ -3,9 +3,11 @@
 //! A plan sees one sample. It would relieve a broker at each peak, and fill it again in each trough. So a broker that has been too full
 //! gets no replicas for evenness for a long time. The wait is a hold in the metadata, and so outlasts the active controller.
 //!
-//! - A wait begins when the broker's roomiest disk is above the limit, or when a partition has to leave the broker a second time.
+//! - A wait begins when the broker's roomiest disk is above the limit, or when a partition that the balancer has taken from the broker and
+//!   brought back must leave it again.
 //! - It is renewed while that disk comes near the limit, so a broker is judged by its peaks.
 //! - Each further wait is twice as long, and also stops the moves for racks and room.
+//! - It ends early when the limit is raised, or the broker registers with a new directory.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,18 +15,31 @@ use std::time::Duration;
 use odradek_common::config::BalanceMode;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerId, TopicIdPartition};
+use odradek_metadata::Image;
 use odradek_metadata::balance::{HoldSubject, Relief};
+use odradek_metadata::proto::record::Kind;
 
 use super::holds::after;
-use super::{BalanceState, Standing, Survey};
+use super::{BalanceState, Standing, Survey, balance_config};
 use crate::decider::Draft;
 
+const DISK_PERCENT: &str = "odradek.balance.disk.percent";
 const DAY: Duration = Duration::from_secs(86_400);
 const DOUBLINGS_MAX: u32 = 5;
 /// A wait that has ended makes the next one longer for this time.
 pub(super) const RELIEF_MEMORY: Duration = DAY.saturating_mul(90);
+/// A partition that leaves a broker again after this time is no sign of a swing.
+const SWING_PERIOD_MAX: Duration = DAY.saturating_mul(30);
 /// More departures are forgotten.
 const DEPARTURES_MAX: usize = 100_000;
+
+/// A replica that has left its broker for room or evenness.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Departure {
+    time: Timestamp,
+    /// For room or evenness too. A repair, a cancellation and an operator's move are no swing.
+    has_returned: bool,
+}
 
 /// A wait is renewed in its second half, which a daily peak never misses.
 fn half_wait(times: u32) -> Duration {
@@ -56,23 +71,61 @@ fn next_number(last: Option<Relief>, now: Timestamp) -> u32 {
     last.filter(|last| after(last.until, RELIEF_MEMORY) > now).map_or(1, |last| last.times.saturating_add(1))
 }
 
+impl Draft {
+    /// Ends the waits that were judged by a limit or by disks which this draft has changed. Returns whether it has ended any.
+    pub(crate) fn end_outdated_reliefs(&mut self, before: &Image) -> bool {
+        let percent = |image| balance_config(&self.balance, image).disk_percent;
+        let has_new_directory = |id: &BrokerId| {
+            let had = before.broker(*id).map_or(&[][..], |broker| &broker.log_dirs);
+            self.image.broker(*id).is_some_and(|broker| broker.log_dirs.iter().any(|one| !had.contains(one)))
+        };
+        let mut outdated = BTreeSet::new();
+        for record in &self.records {
+            match &record.kind {
+                Some(Kind::Config(config)) if config.name == DISK_PERCENT && percent(&self.image) > percent(before) => {
+                    outdated.extend(self.image.brokers().map(|broker| broker.id));
+                }
+                Some(Kind::RegisterBroker(new)) => {
+                    outdated.extend(Some(BrokerId(new.broker_id)).filter(has_new_directory))
+                }
+                _ => {}
+            }
+        }
+        let records = self.records.len();
+        outdated.into_iter().for_each(|id| self.end_relief(id));
+        self.records.len() > records
+    }
+
+    fn end_relief(&mut self, id: BrokerId) {
+        if let Some(last) = self.image.relief(id) {
+            self.push(HoldSubject::Relieved(id, last.times).record(HoldSubject::ENDED));
+        }
+    }
+}
+
 impl BalanceState {
-    /// Begins the waits of `peaks`, and of the brokers that a partition leaves a second time.
+    pub(super) fn note_arrival(&mut self, id: BrokerId, at: TopicIdPartition) {
+        if let Some(departure) = self.departures.get_mut(&(id, at)) {
+            departure.has_returned = true;
+        }
+    }
+
+    /// Begins the waits of `peaks`, and of the brokers that a partition leaves after its return.
     pub(super) fn note_reliefs(
         &mut self,
         draft: &mut Draft,
         peaks: &[(BrokerId, u32)],
         departures: &[(BrokerId, TopicIdPartition)],
     ) {
-        let repeated = departures.iter().filter(|departure| self.departures.contains(*departure));
+        let time = draft.time;
+        let is_swing = |last: &Departure| last.has_returned && after(last.time, SWING_PERIOD_MAX) > time;
+        let repeated = departures.iter().filter(|replica| self.departures.get(*replica).is_some_and(is_swing));
         let repeated = BTreeSet::from_iter(repeated.map(|(id, _)| *id));
         let mut waits = Vec::from_iter(peaks.iter().copied().filter(|(id, _)| !repeated.contains(id)));
         waits.extend(repeated.into_iter().map(|id| (id, next_number(draft.image.relief(id), draft.time))));
         for (id, times) in waits {
-            let last = draft.image.relief(id).map(|last| last.times);
-            if last != Some(times) {
-                last.into_iter()
-                    .for_each(|last| draft.push(HoldSubject::Relieved(id, last).record(HoldSubject::ENDED)));
+            if draft.image.relief(id).is_none_or(|last| last.times != times) {
+                draft.end_relief(id);
                 // The departures so far are explained. They must count neither against its partners, nor as its next peak.
                 self.departures.clear();
             }
@@ -81,6 +134,8 @@ impl BalanceState {
         if self.departures.len() > DEPARTURES_MAX {
             self.departures.clear();
         }
-        self.departures.extend(departures.iter().copied());
+        for replica in departures {
+            self.departures.insert(*replica, Departure { time, has_returned: false });
+        }
     }
 }

@@ -13,7 +13,7 @@ use odradek_metadata::plan::{
 use odradek_metadata::{PartitionRegistration, Topic};
 
 use super::holds::{HOLD_AFTER_OPERATOR, after};
-use super::{BalanceOrders, Standing, Survey};
+use super::{BalanceOrders, Standing, Survey, closed_brokers};
 use crate::decommission::MOVES_AT_ONCE;
 use crate::effective::configured_min_insync;
 use crate::elections::ELECTIONS_PER_BALANCE_MAX;
@@ -122,6 +122,7 @@ impl Balancer {
                 FindingKind::Relieved => mode != BalanceMode::Repair || is_stuck,
                 _ => true,
             }));
+            survey.name_closed_brokers(&mut findings);
         }
         let goals = progress(mode, &running, &plan.moves);
         let pending = || plan.moves.iter().filter(|one| goals_of(mode).contains(&one.goal));
@@ -263,6 +264,14 @@ impl Survey {
         let kinds = [(FindingKind::Held, Freedom::None), (FindingKind::Placed, Freedom::Repair)];
         let findings = kinds.into_iter().filter_map(finding).collect();
         (held.into_iter().map(|(at, (freedom, _))| (at, freedom)).collect(), findings)
+    }
+
+    /// Adds the serving brokers that are in maintenance or cordoned to the findings of repairs without a target.
+    fn name_closed_brokers(&self, findings: &mut [Finding]) {
+        use FindingKind::{EligibleLeader, NoBroker, NoRoom};
+        for finding in findings.iter_mut().filter(|one| matches!(one.kind, NoBroker | NoRoom | EligibleLeader)) {
+            finding.brokers = closed_brokers(&self.image, &self.facts);
+        }
     }
 
     /// For a round that begins nothing: the moves that nothing else holds back.

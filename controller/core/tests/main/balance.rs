@@ -403,6 +403,65 @@ fn a_copy_that_each_peak_withdraws_is_not_begun_again_and_again() {
 }
 
 #[test]
+fn a_wait_ends_when_the_limit_is_raised_or_the_broker_has_a_new_disk() {
+    let mut it = even_scene("full");
+    it.swing_to(&[(1, 830), (2, 830), (3, 830)]);
+    it.kill(&[1, 2]);
+    it.pass(LONG);
+    it.start(1);
+    let replaced = RegisterBroker { log_dirs: vec![Uuid([77; 16])], ..it.cluster.registration(2) };
+    it.cluster.register(&replaced).expect("registered");
+    assert_eq!([1, 2, 3].map(|id| it.wait_of(id)), [Some(48), None, Some(48)]);
+    for (percent, wait) in [("70", Some(48)), ("100", None)] {
+        it.set(ConfigResource::cluster(), "odradek.balance.disk.percent", percent).expect("valid");
+        assert_eq!([1, 3].map(|id| it.wait_of(id)), [wait; 2], "{percent}");
+    }
+}
+
+#[test]
+fn repairs_and_the_refilling_of_returned_brokers_are_no_swing() {
+    let mut it = even_scene("full");
+    it.create("wide", &[&[1, 2, 3][..]; 8], &[]);
+    it.set(ConfigResource::topic("t"), "odradek.balance.enable", "false").expect("valid");
+    it.start(4);
+    for id in [4, 1, 4, 1] {
+        it.pass(LONG);
+        it.finish();
+        it.kill(&[id]);
+        it.pass(LONG);
+        it.finish();
+        it.start(id);
+    }
+    assert!(it.moves > 20, "{} moves", it.moves);
+    assert_eq!(it.cluster.image.balance_holds().count(), 0);
+}
+
+#[test]
+fn lapses_of_one_leadership_do_not_restart_an_absence() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    for moves in [0, 0, 1] {
+        it.pass(8);
+        assert_eq!(it.moves, moves);
+        let memory = it.cluster.decider.balance_memory(it.cluster.now);
+        it.cluster.now = it.cluster.now + Duration::from_secs(60);
+        it.fail_over();
+        it.cluster.decider.resume_balancer(memory);
+    }
+}
+
+#[test]
+fn a_repair_without_a_target_names_the_broker_in_maintenance() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.hold(HoldSubject::Broker(BrokerId(4)), Some(3_600)).expect("registered");
+    it.kill(&[2]);
+    let (_, finding) = it.pass(LONG).findings.remove(0);
+    assert_eq!((finding.kind, finding.brokers), (FindingKind::NoBroker, brokers(&[4])));
+}
+
+#[test]
 fn the_mode_advise_stores_no_wait() {
     let mut it = even_scene("advise");
     it.swing_to(&[(1, 900)]);

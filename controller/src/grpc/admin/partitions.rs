@@ -6,8 +6,9 @@ use std::time::Duration;
 use odradek_client::cluster::balance::plan_response;
 use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{self, status};
-use odradek_common::{BrokerId, TopicPartition};
+use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
+use odradek_controller_core::balance::closed_brokers;
 use odradek_controller_core::effective::configured_min_insync;
 use odradek_controller_core::elect_leaders::ElectionType;
 use odradek_controller_core::reassignment::{Reassignment, ongoing};
@@ -81,7 +82,8 @@ pub async fn plan_reassignment(
             awaits_unregistered: false,
             ..PlanFacts::new(&image, Default::default(), Default::default(), now)
         };
-        let mut plan = plan(&image, &facts.unwrap_or_else(of_metadata), &wanted)?;
+        let facts = facts.unwrap_or_else(of_metadata);
+        let mut plan = plan(&image, &facts, &wanted).map_err(|error| with_closed_brokers(error, &image, &facts))?;
         if let Some(settings) = settings {
             plan.note_stopped_writes(|name| {
                 image.topic_by_name(name).map_or(1, |topic| configured_min_insync(topic, &image, &settings))
@@ -90,6 +92,19 @@ pub async fn plan_reassignment(
         Ok(plan_response(&plan))
     });
     planned.await.map_err(|error: ApiError| status(&error))
+}
+
+/// Adds the reason why serving brokers take no replica.
+fn with_closed_brokers(error: ApiError, image: &Image, facts: &PlanFacts) -> ApiError {
+    let closed = closed_brokers(image, facts);
+    if error.code != ErrorCode::InvalidReplicationFactor || closed.is_empty() {
+        return error;
+    }
+    let closed = Vec::from_iter(closed.iter().map(BrokerId::to_string)).join(", ");
+    ApiError::new(
+        error.code,
+        format!("{} A maintenance or a cordon keeps replicas from broker(s) {closed}.", error.message),
+    )
 }
 
 pub async fn alter_reassignments(
