@@ -362,6 +362,7 @@ impl AvroParser {
                     fields.push(self.field(field, &namespace)?);
                 }
                 self.check_names(name, "field", fields.iter().map(|field| field.name.as_str()));
+                self.check_aliases(name, &fields);
                 AvroType::Record(AvroRecord { name: name.to_owned(), fields })
             }
         };
@@ -405,6 +406,16 @@ impl AvroParser {
             self.flaw.note(owner, format_args!("\"aliases\" must be a list of names"));
         }
         aliases.into_iter().flatten().map(str::to_owned).collect()
+    }
+
+    /// A reader renames the writer's fields by its aliases, so such a record could not read its own data.
+    fn check_aliases(&mut self, owner: &str, fields: &[AvroField]) {
+        let names: BTreeSet<_> = fields.iter().map(|field| &field.name).collect();
+        for field in fields {
+            if let Some(alias) = field.aliases.iter().find(|alias| **alias != field.name && names.contains(alias)) {
+                self.flaw.note(owner, format_args!("the alias {alias:.60} is the name of another field; remove it"));
+            }
+        }
     }
 
     fn check_names<'a>(&mut self, owner: &str, what: &str, names: impl Iterator<Item = &'a str>) {

@@ -40,17 +40,20 @@ impl SchemaLanguage {
 
     /// The language of a JSON text. What both languages allow, such as `{"type": "string"}`, is Avro.
     pub fn of_json(text: &str) -> Self {
-        const KEYWORDS: [&str; 9] =
-            ["$schema", "$id", "$ref", "properties", "oneOf", "anyOf", "allOf", "enum", "const"];
+        const KEYWORDS: &str = "$schema $id $ref $defs definitions title description properties additionalProperties \
+            patternProperties required oneOf anyOf allOf not if enum const format pattern minLength maxLength minimum \
+            maximum minItems maxItems uniqueItems prefixItems contains";
+        let has_keyword = |json: &JsonValue| KEYWORDS.split(' ').any(|keyword| json.get(keyword).is_some());
         let Ok(root) = JsonValue::parse(text) else { return Self::Avro };
         let mut json = &root;
-        while json["type"].as_str() == Some("array") && KEYWORDS.iter().all(|keyword| json.get(keyword).is_none()) {
+        while json["type"].as_str() == Some("array") && !has_keyword(json) {
             json = &json["items"];
         }
         let is_json_schema = match json["type"].as_str() {
-            Some("record" | "error" | "enum" | "fixed" | "map") => false,
             Some("object" | "integer" | "number") => true,
-            _ => KEYWORDS.iter().any(|keyword| json.get(keyword).is_some()),
+            Some("string" | "boolean" | "null" | "array") => has_keyword(json),
+            Some(_) => false,
+            None => has_keyword(json) || json["type"].as_strings().is_some(),
         };
         if is_json_schema { Self::Json } else { Self::Avro }
     }

@@ -58,6 +58,9 @@ fn the_language_of_json_follows_from_its_content() {
     for (text, language) in [
         (r#"{"type": "string"}"#, SchemaLanguage::Avro),
         (r#"{"type": "record", "name": "R", "fields": [], "properties": {}}"#, SchemaLanguage::Avro),
+        (r#"{"type": "string", "maxLength": 3}"#, SchemaLanguage::Json),
+        (r#"{"type": ["string", "null"]}"#, SchemaLanguage::Json),
+        (r#"{"type": "array", "items": {"type": "string"}, "minItems": 1}"#, SchemaLanguage::Json),
         (r#"{"type": "array", "items": "int"}"#, SchemaLanguage::Avro),
         (r#"{"type": "array", "items": {"type": "object"}}"#, SchemaLanguage::Json),
         ("\u{feff}{\"$schema\": \"\", \"type\": \"string\"}", SchemaLanguage::Json),

@@ -65,6 +65,7 @@ fn an_invalid_schema_loads_and_is_not_registered() {
             r#"{"name": "a", "type": ["int", {"type": "int", "logicalType": "date"}]}"#,
             "int: a union has this type twice",
         ),
+        (r#"{"name": "a", "type": "int"}, {"name": "b", "aliases": ["a"], "type": "int"}"#, "R: the alias a is"),
         (r#"{"name": "a", "type": "bytes", "default": "€"}"#, "R.a: the default \"€\" is no bytes"),
         (r#"{"name": "a", "type": {"type": "fixed", "name": "F", "size": "4"}}"#, "F: \"size\" must be a number"),
         (r#"{"name": "a", "type": "int", "order": "up"}"#, "a: \"order\" must be"),
@@ -113,8 +114,8 @@ fn verdicts_follow_the_rules_of_resolution() {
         ),
         (
             field(r#""int""#),
-            record(r#"{"name": "a", "type": "int"}, {"name": "b", "aliases": ["a"], "type": "int"}"#),
-            ["R.b: the aliases of the new schema match the fields of the earlier schema in two ways", ""],
+            record(r#"{"name": "c", "aliases": ["a"], "type": "int"}, {"name": "b", "aliases": ["a"], "type": "int"}"#),
+            ["R.b: the aliases of the new schema match the fields of the earlier schema in two ways", "R.a: "],
         ),
         (
             record(r#"{"name": "a", "type": "int"}, {"name": "b", "type": "string"}"#),
