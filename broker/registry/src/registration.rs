@@ -99,6 +99,7 @@ impl RegistryState {
         let wanted = submitted.parse(subject, parser)?;
         let is_registered = self.find_equal(subject, &submitted, &wanted, false, parser).is_some();
         if !is_registered {
+            subject::check_new(subject)?;
             wanted.validate()?;
         }
         let earlier = match choice {
@@ -333,7 +334,9 @@ impl RegistryState {
         let indexed = if parses_all { BTreeMap::new() } else { parser.find_indexed(wanted) };
         self.visible(subject, with_deleted).rfind(|version| {
             let schema = self.schema_of(subject, *version);
-            let is_unknown = parses_all || self.unindexed.contains(&version.id);
+            // The index is by text, and the keys of a JSON Schema may come in any order.
+            let is_unknown =
+                parses_all || schema.language == SchemaLanguage::Json || self.unindexed.contains(&version.id);
             submitted.accepts_extras_of(schema)
                 && (indexed.contains_key(&version.id) || is_unknown && parser.is_equal(wanted, schema))
         })
