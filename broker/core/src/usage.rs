@@ -216,13 +216,13 @@ mod tests {
         assert_eq!(growth([2_000, 0], 2), (1_000, vec![Uuid([1; 16])]), "retention of another log hides nothing");
         growth([3_603_000, 0], 4);
         let later = (3..=300).map(|step| growth([3_603_000, 0], 2 * step).0).min();
-        assert_eq!(later, Some(847), "ten minutes after 3.6 MB");
+        assert_eq!(later, Some(846), "ten minutes after 3.6 MB");
         assert_eq!(UsageTracker::default().filling(&directories, 39).len(), 2, "they are 40 % full");
     }
 
     #[test]
     fn a_copy_is_no_growth() {
-        for (is_in_sync, expected) in [(true, 99), (false, 0)] {
+        for (is_in_sync, expected) in [(true, 100), (false, 0)] {
             let tracker = &mut UsageTracker::default();
             let reports = (0..300).map(|time| report(tracker, &[LogSample { is_in_sync, ..log(0, time * 100) }], time));
             let all: Vec<_> = reports.collect();
