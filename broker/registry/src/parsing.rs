@@ -82,8 +82,8 @@ impl<'a> SchemaParser<'a> {
                 let schema =
                     self.state.version(&subject, reference.version).map(|it| self.state.schema_of(&subject, it));
                 if let Some((text, first, first_distance)) = texts.get(reference.name.as_str()) {
-                    // In JSON Schema, each document resolves a name by its own address.
-                    let is_open = *first_distance == distance || language == SchemaLanguage::Json;
+                    // Avro's clients differ in which one they take, and each JSON Schema resolves a name by its own address.
+                    let is_open = *first_distance == distance || language != SchemaLanguage::Protobuf;
                     if is_open && schema.is_some_and(|schema| *schema.text != **text) {
                         self.ambiguity = Some(ambiguity(first, reference));
                     }

@@ -168,12 +168,13 @@ pub struct RawRecord<'a> {
     pub behind_timestamp: &'a [u8],
 }
 
+/// The name and the value of a header.
+pub type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
+
 impl<'a> RawRecord<'a> {
     /// Reads the value and the headers, which [`raw_records`] has only checked.
     #[inline]
-    pub fn value_and_headers(
-        &self,
-    ) -> (Option<&'a [u8]>, impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone + use<'a>) {
+    pub fn value_and_headers(&self) -> (Option<&'a [u8]>, impl Iterator<Item = RawHeader<'a>> + Clone + use<'a>) {
         let mut rest = self.behind_timestamp;
         let has_key_field = read_varint(&mut rest).is_ok() && skip_nullable(&mut rest).is_ok();
         let value = if has_key_field { take_nullable(&mut rest) } else { None };

@@ -95,7 +95,8 @@ impl TopicRound<'_> {
             Some(_) if self.draft.image.is_registry_topic(&source.name) => {
                 let reason = "the registry here has created its own; to get the source's schemas, restart all brokers \
                               without odradek.registry.listener and delete this topic, or run `odradek schema import`";
-                self.note(MirrorNoteKind::Conflict, source, reason);
+                // A conflict would advise to leave the topic out.
+                self.note(MirrorNoteKind::Topic, source, reason);
             }
             Some(_) => {
                 let reason = "another topic has this name here; delete that one, or exclude the name from the mirror";
