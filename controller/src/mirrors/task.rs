@@ -12,6 +12,7 @@ use odradek_common::time::Instant;
 use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::Mirror;
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_node::{Backoff, log};
 use odradek_proto::admin::MirrorRemark;
 
@@ -180,7 +181,11 @@ async fn source_writes(sides: &mut MirrorSides, mirror: &Mirror) -> Option<Vec<M
         });
         let records = counted(excess.reduce(usize::saturating_add).filter(|records| *records > 0)?, "record");
         let message = format!("topic {} is promoted, and the source has {records} that this cluster lacks", topic.name);
-        let remedy = "move the remaining producers here, and produce these records again; then delete the mirror";
+        let remedy = if *topic.name == *SCHEMAS_TOPIC {
+            "move the remaining applications here, and run `odradek schema import` with the source's registry; then delete the mirror"
+        } else {
+            "move the remaining producers here, and produce these records again; then delete the mirror"
+        };
         Some(on_topic(&topic.name, remark("source_writes", message, remedy)))
     });
     Some(written.collect())
