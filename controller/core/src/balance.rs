@@ -145,6 +145,8 @@ pub struct BalanceOrders {
     withdrawals: Vec<(TopicIdPartition, PartitionEpoch, BrokerId)>,
     /// The brokers whose waits begin or are renewed, each with the number of its wait.
     peaks: Vec<(BrokerId, u32)>,
+    /// The size of all partitions, which tells a peak from a trough.
+    stored_bytes: u64,
 }
 
 impl BalanceOrders {
@@ -317,7 +319,7 @@ impl Decider {
             if planned.goal >= Goal::Room {
                 let leaving = planned.current.iter().filter(|id| !planned.target.contains(id));
                 departures.extend(leaving.map(|id| (*id, planned.at)));
-                planned.adding().for_each(|id| self.balancer.note_arrival(id, planned.at));
+                planned.adding().for_each(|id| self.balancer.note_arrival(id, planned.at, orders.stored_bytes));
             }
             if planned.adding().next().is_none() {
                 // The new preferred leader is elected with the next tick, if `auto.leader.rebalance.enable` allows it.
@@ -325,7 +327,7 @@ impl Decider {
             }
         }
         begun.into_iter().for_each(|(goal, partitions)| draft.event(Event::MovesBegun { goal, partitions }));
-        self.balancer.note_reliefs(&mut draft, &orders.peaks, &departures);
+        self.balancer.note_reliefs(&mut draft, orders, &departures);
         self.decide(draft, ())
     }
 }

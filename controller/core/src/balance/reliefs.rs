@@ -4,7 +4,8 @@
 //! gets no replicas for evenness for a long time. The wait is a hold in the metadata, and so outlasts the active controller.
 //!
 //! - A wait begins when the broker's roomiest disk is above the limit, or when a partition that the balancer has taken from the broker and
-//!   brought back must leave it again.
+//!   brought back must leave it again. If the cluster has shrunk since that return, the broker is only the partner of one that swings, which
+//!   the next peak shows.
 //! - It is renewed while that disk comes near the limit, so a broker is judged by its peaks.
 //! - Each further wait is twice as long, and also stops the moves for racks and room.
 //! - It ends early when the limit is raised, or the broker registers with a new directory.
@@ -20,7 +21,7 @@ use odradek_metadata::balance::{HoldSubject, Relief};
 use odradek_metadata::proto::record::Kind;
 
 use super::holds::after;
-use super::{BalanceState, Standing, Survey, balance_config};
+use super::{BalanceOrders, BalanceState, Standing, Survey, balance_config};
 use crate::decider::Draft;
 
 const DISK_PERCENT: &str = "odradek.balance.disk.percent";
@@ -37,8 +38,10 @@ const DEPARTURES_MAX: usize = 100_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Departure {
     time: Timestamp,
-    /// For room or evenness too. A repair, a cancellation and an operator's move are no swing.
-    has_returned: bool,
+    /// The size of all partitions when it returned, for room or evenness too. A repair, a cancellation and an operator's move are no swing.
+    bytes_at_return: Option<u64>,
+    /// It has left this broker before. A cluster that keeps shrinking must not excuse it for ever.
+    is_repeated: bool,
 }
 
 /// A wait is renewed in its second half, which a daily peak never misses.
@@ -53,6 +56,14 @@ impl Survey {
             return Vec::new();
         }
         self.situation.brokers_in(Standing::Serving).filter_map(|id| Some((id, self.peak(id)?))).collect()
+    }
+
+    /// The size of all partitions, each counted once.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let sizes = self.image.partitions().filter_map(|(topic, partition, registration)| {
+            self.facts.size(TopicIdPartition { topic_id: topic.id, partition }, registration)
+        });
+        sizes.fold(0, u64::saturating_add)
     }
 
     fn peak(&self, id: BrokerId) -> Option<u32> {
@@ -104,24 +115,27 @@ impl Draft {
 }
 
 impl BalanceState {
-    pub(super) fn note_arrival(&mut self, id: BrokerId, at: TopicIdPartition) {
+    pub(super) fn note_arrival(&mut self, id: BrokerId, at: TopicIdPartition, stored_bytes: u64) {
         if let Some(departure) = self.departures.get_mut(&(id, at)) {
-            departure.has_returned = true;
+            departure.bytes_at_return = Some(stored_bytes);
         }
     }
 
-    /// Begins the waits of `peaks`, and of the brokers that a partition leaves after its return.
+    /// Begins the waits of the orders' peaks, and of the brokers that a partition leaves after its return.
     pub(super) fn note_reliefs(
         &mut self,
         draft: &mut Draft,
-        peaks: &[(BrokerId, u32)],
+        orders: &BalanceOrders,
         departures: &[(BrokerId, TopicIdPartition)],
     ) {
         let time = draft.time;
-        let is_swing = |last: &Departure| last.has_returned && after(last.time, SWING_PERIOD_MAX) > time;
+        let is_swing = |last: &Departure| {
+            last.bytes_at_return.is_some_and(|bytes| last.is_repeated || orders.stored_bytes >= bytes)
+                && after(last.time, SWING_PERIOD_MAX) > time
+        };
         let repeated = departures.iter().filter(|replica| self.departures.get(*replica).is_some_and(is_swing));
         let repeated = BTreeSet::from_iter(repeated.map(|(id, _)| *id));
-        let mut waits = Vec::from_iter(peaks.iter().copied().filter(|(id, _)| !repeated.contains(id)));
+        let mut waits = Vec::from_iter(orders.peaks.iter().copied().filter(|(id, _)| !repeated.contains(id)));
         waits.extend(repeated.into_iter().map(|id| (id, next_number(draft.image.relief(id), draft.time))));
         for (id, times) in waits {
             if draft.image.relief(id).is_none_or(|last| last.times != times) {
@@ -135,7 +149,8 @@ impl BalanceState {
             self.departures.clear();
         }
         for replica in departures {
-            self.departures.insert(*replica, Departure { time, has_returned: false });
+            let is_repeated = self.departures.contains_key(replica);
+            self.departures.insert(*replica, Departure { time, bytes_at_return: None, is_repeated });
         }
     }
 }

@@ -146,6 +146,7 @@ impl Balancer {
             starts: plan.first.into_iter().filter_map(with_epoch).collect(),
             withdrawals: running.iter().filter_map(withdrawal).collect(),
             peaks: survey.peaks(),
+            stored_bytes: survey.stored_bytes(),
         };
         let running = running.into_iter().map(|one| one.planned).collect();
         (orders, BalanceReport { mode, state, goals, findings, running })

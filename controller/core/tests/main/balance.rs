@@ -311,6 +311,24 @@ fn sizes_that_swing_stop_moving_a_partition_back_and_forth() {
     assert_eq!(summary(&it.pass(1)), (Waiting, vec![FindingKind::Relieved]));
 }
 
+#[test]
+fn the_partner_of_a_broker_whose_sizes_swing_gets_no_wait() {
+    let mut it = Scene::new("full", &[""; 2]);
+    for (topic, broker, size) in [("saw", 1, 22), ("steady", 2, 20), ("small", 2, 2)] {
+        it.create(topic, &[&[broker]], &[("min.insync.replicas", "1")]);
+        it.sizes.insert(topic, size * GIB);
+    }
+    it.pass(LONG);
+    // The first move comes in a trough, and leaves the steady broker.
+    for size in [15, 25].repeat(10) {
+        it.sizes.insert("saw", size * GIB);
+        it.pass(1);
+        it.finish();
+    }
+    let waits = [1, 2].map(|id| it.cluster.image.relief(BrokerId(id)).is_some());
+    assert_eq!((waits, it.moves), ([true, false], 4));
+}
+
 /// Three even brokers with four replicas each.
 fn even_scene(mode: &str) -> Scene {
     let mut it = Scene::new(mode, &[""; 3]);
