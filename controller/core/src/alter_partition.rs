@@ -76,8 +76,19 @@ impl Decider {
                 result: change_isr(&mut draft, request.broker_id, change, &mut cache, &self.settings),
             })
             .collect();
+        request.partitions.iter().for_each(|change| self.note_copies(&draft.image, change));
         self.continue_decommissions(&mut draft, context.now.instant);
         self.decide(draft, Ok(results))
+    }
+
+    /// Tells the balancer of the new replicas of a reassignment that are in sync `after` the change.
+    fn note_copies(&mut self, after: &Image, change: &IsrChange) {
+        let at = TopicIdPartition { topic_id: change.topic_id, partition: change.partition };
+        let Some(before) = self.overlay.partition(at.topic_id, at.partition) else { return };
+        let is_in_sync = |id| after.partition(at.topic_id, at.partition).is_some_and(|now| now.isr.contains(id));
+        for id in before.adding.iter().filter(|id| !before.isr.contains(id) && is_in_sync(*id)) {
+            self.balancer.reports.note_copy(*id, at, before);
+        }
     }
 }
 

@@ -121,8 +121,9 @@ fn a_relieved_broker_gets_nothing_back_until_the_operator_says_so() {
         cli.says("status", 0, "broker 2 has lately been too full")?;
         cli.says("changes balancer", 0, "broker 2 has been too full")?;
         cli.says("reassign plan", 0, "broker 2 has lately been too full")?;
-        cli.ok("balance resume")?;
         wait_for("broker 2 has a replica again", LIMIT, || {
+            // The wait begins again while the broker's last report still shows the full disk.
+            cli.ok("balance resume")?;
             Ok((ok(cluster, "broker describe 2")?["replicas"] == 1).then_some(()))
         })
     });

@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::{BrokerEpoch, BrokerId, TopicIdPartition};
+use odradek_metadata::PartitionRegistration;
 use odradek_metadata::plan::{DiskUsage, ReplicaUsage, Usage};
 
 use crate::decider::{Decider, Decision};
@@ -32,9 +34,31 @@ pub(crate) struct UsageReports {
     pub usage: Usage,
     pub version: u64,
     last: BTreeMap<BrokerId, (BrokerEpoch, u64)>,
+    /// What each broker has really reported of the replicas whose sizes are estimated until its next report.
+    replaced: OrdMap<BrokerId, Vec<(TopicIdPartition, Option<ReplicaUsage>)>>,
 }
 
 impl UsageReports {
+    /// A copy may be complete before its broker reports it, and its source leaves at once. A plan would then take it for empty, and
+    /// move further replicas. So it counts with the size of its source.
+    pub(crate) fn note_copy(&mut self, id: BrokerId, at: TopicIdPartition, partition: &PartitionRegistration) {
+        let reported = |id: &BrokerId| self.usage.get(id)?.replicas.get(&at).copied();
+        let bytes = partition.isr.iter().filter_map(reported).map(|source| source.bytes).max().unwrap_or(0);
+        let own = reported(&id);
+        let added = bytes.saturating_sub(own.map_or(0, |own| own.bytes));
+        if added == 0 {
+            return;
+        }
+        let Some(usage) = Arc::make_mut(&mut self.usage).get_mut(&id).map(Arc::make_mut) else { return };
+        let roomiest = usage.disks.iter().enumerate().max_by_key(|(_, disk)| (!disk.is_cordoned, disk.free_bytes));
+        let disk = own.map(|own| own.disk).or(roomiest.map(|(disk, _)| disk)).unwrap_or(0);
+        if let Some(disk) = usage.disks.get_mut(disk) {
+            disk.free_bytes = disk.free_bytes.saturating_sub(added);
+        }
+        usage.replicas.insert(at, ReplicaUsage { disk, bytes });
+        self.replaced.entry(id).or_default().push((at, own));
+    }
+
     pub(super) fn forget(&mut self, id: BrokerId, at: TopicIdPartition) {
         if self.usage.get(&id).is_some_and(|usage| usage.replicas.contains_key(&at)) {
             Arc::make_mut(&mut self.usage).entry(id).and_modify(|usage| _ = Arc::make_mut(usage).replicas.remove(&at));
@@ -64,7 +88,8 @@ impl Decider {
             let are_alike = known.disks.len() == disks.len() && known.disks.iter().zip(&disks).all(is_alike);
             are_alike && (known.is_complete || has_more)
         });
-        if sequence == 0 || !replicas.is_empty() || !is_known {
+        let replaced = reports.replaced.remove(&broker_id).unwrap_or_default();
+        if sequence == 0 || !replicas.is_empty() || !replaced.is_empty() || !is_known {
             let all = Arc::make_mut(&mut reports.usage);
             if sequence == 0 {
                 all.retain(|id, _| *id != broker_id && self.overlay.broker(*id).is_some());
@@ -73,7 +98,8 @@ impl Decider {
             let usage = Arc::make_mut(all.entry(broker_id).or_default());
             usage.disks = disks;
             usage.is_complete |= !has_more;
-            for (at, replica) in replicas {
+            let restored = if sequence == 0 { Vec::new() } else { replaced };
+            for (at, replica) in restored.into_iter().rev().chain(replicas) {
                 match replica {
                     Some(replica) if usage.replicas.len() < REPLICAS_MAX => usage.replicas.insert(at, replica),
                     _ => usage.replicas.remove(&at),

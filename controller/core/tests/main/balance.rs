@@ -329,6 +329,21 @@ fn the_partner_of_a_broker_whose_sizes_swing_gets_no_wait() {
     assert_eq!((waits, it.moves), ([true, false], 4));
 }
 
+#[test]
+fn a_copy_that_ends_before_its_report_counts_with_the_size_of_its_source() {
+    let mut it = Scene::new("full", &[""; 2]);
+    it.create("t", &[&[1][..]; 10], &[("min.insync.replicas", "1")]);
+    it.pass(LONG);
+    it.catch_up(&[]);
+    // No broker reports between these rounds.
+    for _ in 0..10 {
+        it.round();
+        it.catch_up(&[]);
+    }
+    assert_eq!((it.moves, it.count_on(2)), (5, 5));
+    assert_eq!((summary(&it.finish()), it.moves), ((Balanced, vec![]), 5));
+}
+
 /// Three even brokers with four replicas each.
 fn even_scene(mode: &str) -> Scene {
     let mut it = Scene::new(mode, &[""; 3]);
