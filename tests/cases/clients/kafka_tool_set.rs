@@ -169,13 +169,16 @@ fn tells(session: &ToolSession<'_>) -> anyhow::Result<()> {
 fn configures(session: &ToolSession<'_>) -> anyhow::Result<()> {
     let topic = "--entity-type topics --entity-name tools";
     session.ok(CONFIGS, &format!("--alter {topic} --add-config retention.ms=1234567"))?;
-    session.says(CONFIGS, &format!("--describe {topic}"), "retention.ms=1234567")?;
+    // Any broker may answer, also one that has not replayed the change yet.
+    let describe = || session.ok(CONFIGS, &format!("--describe {topic}"));
+    wait_for("the config is set", LIMIT, || Ok(describe()?.contains("retention.ms=1234567").then_some(())))?;
     session.ok(CONFIGS, &format!("--alter {topic} --delete-config retention.ms"))?;
-    let said = session.ok(CONFIGS, &format!("--describe {topic}"))?;
-    ensure!(!said.contains("retention.ms"), "{said}");
+    wait_for("the config is deleted", LIMIT, || Ok((!describe()?.contains("retention.ms")).then_some(())))?;
     session.fails(CONFIGS, &format!("--alter {topic} --add-config retention.ms=soon"), "retention.ms")?;
     session.ok(CLIENT_METRICS, "--alter --name all --metrics org.apache. --interval 10000")?;
-    session.says(CLIENT_METRICS, "--describe", "interval.ms=10000")?;
+    wait_for("the subscription", LIMIT, || {
+        Ok(session.ok(CLIENT_METRICS, "--describe")?.contains("interval.ms=10000").then_some(()))
+    })?;
     session.ok(CLIENT_METRICS, "--delete --name all")?;
     Ok(())
 }
