@@ -6,9 +6,14 @@ import time
 from confluent_kafka import AcknowledgeType, Message, ShareConsumer
 
 
+def say(line: str) -> None:
+    """One write, so that no line of librdkafka's log gets between the text and its end."""
+    print(f"{line}\n", end="", flush=True)
+
+
 def work(job: Message) -> AcknowledgeType:
     name = job.value().decode()
-    print(f"DELIVERED {name} {job.delivery_count()}", flush=True)
+    say(f"DELIVERED {name} {job.delivery_count()}")
     time.sleep(0.001)
     if name.startswith("release") and job.delivery_count() == 1:
         return AcknowledgeType.RELEASE
@@ -26,7 +31,7 @@ def main(bootstrap: str) -> None:
         confirmed = {place.partition for place, error in consumer.commit_sync().items() if error is None}
         for job, outcome in outcomes:
             if outcome != AcknowledgeType.RELEASE and job.partition() in confirmed:
-                print(f"CONFIRMED {job.value().decode()}", flush=True)
+                say(f"CONFIRMED {job.value().decode()}")
 
 
 if __name__ == "__main__":
