@@ -213,7 +213,8 @@ class Peer(Cluster):
 
     can_restart = False
 
-    def __init__(self, options, network=LOOPBACK):
+    def __init__(self, options, network=LOOPBACK, machines=None):
+        """`machines` has the namespace of each broker's address."""
         super().__init__(options, network)
         self.own_home = self.dir
         # Another script may keep its installation in its home, so only the own one gets a new directory.
@@ -221,6 +222,7 @@ class Peer(Cluster):
         home = Path(os.environ.get("PEER_HOME") or (self.dir if is_own else Path(tempfile.gettempdir(), "peer-kafka"))).resolve()
         self.dir = home / "run"
         self.env = dict(os.environ, PEER_HOME=str(home), PEER_HOST=network.host)
+        self.env["PEER_MACHINES"] = " ".join(f"{host}={namespace}" for host, namespace in (machines or {}).items())
         if self.dir.exists():
             sys.exit(f"the peer runs already, or was not stopped: `PEER_HOME={home} {options.peer} stop` deletes it")
 

@@ -56,14 +56,15 @@ def veth_of(side: Side) -> VethNetwork:
     return side.cluster.network
 
 
-def separate_brokers(side: Side) -> None:
-    """Moves each broker to a namespace of its own."""
+def separate_brokers(side: Side, hosts: list[str] | None = None) -> None:
+    """Moves each broker to a machine of its own: to these, or to new ones."""
     network = veth_of(side)
-    for old in side.cluster.bootstrap.split(","):
-        node, host = side.cluster.broker_at(old), network.add_machine()
-        new = f"{host}:{old.rsplit(':', 1)[1]}"
+    addresses = side.cluster.bootstrap.split(",")
+    for old, host in zip(addresses, hosts or [network.add_machine() for _ in addresses], strict=True):
+        node, port = side.cluster.broker_at(old), int(old.rsplit(":", 1)[1])
+        new, metrics = f"{host}:{port}", f"{host}:{port + 200}"
         side.cluster.prefixes[node] = entering(network.namespace_of(host))
-        side.cluster.reconfigure(node, {"listeners": f"PLAINTEXT://{new}", "odradek.metrics.listener": f"{host}:9292"})
+        side.cluster.reconfigure(node, {"listeners": f"PLAINTEXT://{new}", "odradek.metrics.listener": metrics})
         side.cluster.bootstrap = side.cluster.bootstrap.replace(old, new)
 
 

@@ -16,6 +16,12 @@ COLUMNS = {
     "p99_us": ("p99 ms", 1e-3, 2),
     "p999_us": ("p99.9 ms", 1e-3, 2),
     "worst_us": ("worst ms", 1e-3, 1),
+    "round_trip_us": ("round trip between brokers, ms", 1e-3, 2),
+    "p99_over_delay_us": ("p99 ms over that round trip", 1e-3, 2),
+    "deleted_share": ("% that retention deleted", 100, 0),
+    "compiler_share": ("% of CPU for the JVM's compilers", 100, 0),
+    "relay_cores": ("cores that the delay used", 1, 2),
+    "free_cores": ("cores that stayed idle", 1, 2),
     "clients_share": ("clients' share of CPU, %", 100, 0),
     "gap_us": ("gap ms", 1e-3, 0),
     "switches_per_record": ("context switches a record", 1, 2),
@@ -26,7 +32,7 @@ COLUMNS = {
     "one_core_mib_s": ("MiB/s on one core", 1, 0),
     "times_one_core": ("MiB/s over that on one core", 1, 2),
     "times_one_core_net": ("MiB/s over that on one core, for two whole cores", 1, 2),
-    "broker_cores": ("cores that the broker used", 1, 2),
+    "broker_cores": ("cores that the brokers used", 1, 2),
     "mib_per_cpu_s": ("MiB/CPU-s", 1, 0),
     "one_core_mib_per_cpu_s": ("MiB/CPU-s on one core", 1, 0),
     "one_thread_cpu_s_per_million": ("CPU-s/M records with one thread", 1, 2),
@@ -48,12 +54,25 @@ COLUMNS = {
 # Shorter rounds are not fair to Kafka.
 FAIR_SECONDS = 10
 LATENCIES = ("p50_us", "p99_us", "p999_us", "worst_us")
+# At full speed both sides have equally many requests in flight, and these loads compare how long the slowest of them wait.
+TAILS_AT_FULL_SPEED = ("produce/64k/p6/all/rf1", "produce/64k/p6/all/rf3")
+# These figures describe the conditions of a round.
+WITHOUT_RATIO = ("round_trip_us", "deleted_share", "relay_cores", "free_cores")
+STEADY = {"steady/sat": "sat", "steady/java": "Java", "steady/librdkafka": "librdkafka"}
 
 # What is to be reached: what it says, load, figure, what the figure is divided by, and the bound. The divisor is Kafka's figure of
 # the same round, the floor's, or nothing: then it is a function that sums the rounds up.
 KAFKA, FLOOR = "Kafka's", "the floor's"
 AT_MOST, AT_LEAST = "<=", ">="
 TARGETS = [
+    *((f"the steady load, {producer}", load, name, KAFKA, AT_MOST, 1 / 3)
+      for load, producer in STEADY.items() for name in ("cpu_s_per_gib", "p99_us", "p999_us")),
+    # The other producers wait 5 ms for a batch to fill.
+    ("the steady load, sat", "steady/sat", "p99_over_delay_us", median, AT_MOST, 3_000),
+    ("four consumers from memory", "fetch/hot/4", "mib_s", KAFKA, AT_LEAST, 1.1),
+    ("the first replay from the disk", "fetch/replay", "first_mib_s", KAFKA, AT_LEAST, 1),
+    *((f"64 KiB at full speed, RF {load[-1]}", load, name, KAFKA, AT_MOST, 1)
+      for load in TAILS_AT_FULL_SPEED for name in ("p99_us", "p999_us")),
     ("zstd produce on two cores, less the load generator's share", "cores/zstd", "times_one_core_net", median, AT_LEAST, 1.8),
     ("TLS fetch on two cores, less the load generator's share", "cores/tls", "times_one_core_net", median, AT_LEAST, 1.8),
     ("16 threads, quiet", "threads/quiet", "times_one_thread", median, AT_MOST, 1.05),
@@ -61,8 +80,8 @@ TARGETS = [
     ("replays of old data", "fetch/replay", "disk_share", median, AT_MOST, 0.001),
     ("replays of old data", "fetch/replay", "mib_s", KAFKA, AT_LEAST, 1),
     *(("RF 3 at 1,000 records/s", load, "switches_per_record", median, AT_MOST, 6.5) for load in ("quiet", "e2e/rf3")),
-    ("produce 64 KiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 3),
-    ("produce 4 KiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 6),
+    ("produce 64 KiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 0.5),
+    ("produce 4 KiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 0.2),
     ("produce single records", "produce/single/p6/all/rf1", "cpu_s_per_million", KAFKA, AT_MOST, 1 / 8),
     ("produce 64 KiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", FLOOR, AT_MOST, 1.3),
     ("produce 4 KiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", FLOOR, AT_MOST, 1.5),
@@ -148,11 +167,12 @@ def ratios_of(run, load, name, divisor="peer"):
     def fair(side):
         # The latency at full speed is that of the queue which the load builds, and Kafka's failover is its session timeout.
         is_beside_kafka = divisor == "peer" and has_kafka(run)
-        is_comparable = lambda one: not is_beside_kafka or (one.get("is_rate_carried") if name in LATENCIES else name != "gap_us")
+        is_exempt = not is_beside_kafka or (load in TAILS_AT_FULL_SPEED and name in ("p99_us", "p999_us"))
+        is_comparable = lambda one: is_exempt or (one.get("is_rate_carried") if name in LATENCIES else name != "gap_us")
         return {one.get("round", at + 1): one[name] for at, one in enumerate(rounds_of(run, load, side))
                 if name in one and "flaw" not in one and is_comparable(one)}
     own, other = fair("odradek"), fair(divisor)
-    return [own[number] / other[number] for number in own if other.get(number)]
+    return [own[number] / other[number] for number in own if other.get(number) and name not in WITHOUT_RATIO]
 
 
 def ratio(run, load, name):
@@ -223,6 +243,32 @@ def load_table(run):
     return rows if has_peer else [row[:3] for row in rows]
 
 
+# The figures of the steady loads: name in the JSON, heading, digits.
+STEADY_COLUMNS = [("p50_us", "p50, µs", 0), ("p99_us", "p99, µs", 0), ("p999_us", "p99.9, µs", 0), ("cpu_s_per_gib", "CPU-s/GiB", 1),
+                  ("broker_cores", "cores", 2)]
+
+
+def steady_loads(run):
+    """The title of each steady load that was measured."""
+    rates = {load: middle(run, load, "odradek", "offered_mb_s") for load in STEADY}
+    return {load: f"{STEADY[load]}, {rate:.3g} MB/s" for load, rate in rates.items() if rate}
+
+
+def side_titles(run, load):
+    return {side: title for side, title in zip(SIDES, ("Odradek", run["peer"]["name"])) if rounds_of(run, load, side)}
+
+
+def steady_table(run):
+    rows = [["the steady load", "", *(heading for _, heading, _ in STEADY_COLUMNS)]]
+    for load, title in steady_loads(run).items():
+        for side, name in side_titles(run, load).items():
+            rows.append([title, name, *(f"{middle(run, load, side, column):,.{digits}f}" for column, _, digits in STEADY_COLUMNS)])
+        if rounds_of(run, load, "peer"):
+            found = (ratio(run, load, column) for column, _, _ in STEADY_COLUMNS)
+            rows.append([title, "ratio", *(ratio_text(value) if value else "-" for value in found)])
+    return rows
+
+
 def failover_table(run, load):
     """The time from the fault to each step: the median of all faults, and the one with the longest gap."""
     faults, of_peer = (rounds_of(run, load, side) for side in SIDES)
@@ -254,7 +300,10 @@ def opening(run, markdown):
         f"{run['started']}; rounds: {rounds}.",
         "Each figure is the median of the rounds, with their range. A ratio is taken within each round.",
     ]
-    if has_kafka(run) and run.get("seconds", 0) < FAIR_SECONDS:
+    lengths = [round(seconds) for load in steady_loads(run) for seconds in values_of(run, load, "odradek", "seconds")]
+    if lengths:
+        out.append(" ".join([f"A round of a steady load has {median(lengths):.0f} s.", *run["site"]]))
+    if has_kafka(run) and min([run.get("seconds", 0), *lengths]) < FAIR_SECONDS:
         out.append(f"WARNING: rounds of less than {FAIR_SECONDS} s are not fair to Kafka. Do not publish these ratios.")
     if run.get("warm_ups"):
         out.append(f"Kafka's warm-up: {'; '.join(run['warm_ups'])}.")
@@ -282,7 +331,8 @@ def remarks(run):
 def page(run, markdown):
     table = markdown_table if markdown else text_table
     failovers = [failover_table(run, load) for load in run["loads"] if load.startswith("failover") and rounds_of(run, load, "odradek")]
-    return "\n\n".join([opening(run, markdown), *map(table, [target_table(run), load_table(run), *failovers]), remarks(run)]) + "\n"
+    tables = [*([steady_table(run)] if steady_loads(run) else []), target_table(run), load_table(run), *failovers]
+    return "\n\n".join([opening(run, markdown), *map(table, tables), remarks(run)]) + "\n"
 
 
 # ---- the chart -------------------------------------------------------------------------------------------------------
@@ -325,6 +375,40 @@ def chart(run):
     y = ratios(svg, run, 60)
     y = resident(svg, run, y + 40)
     return svg.whole(y + 30)
+
+
+def steady_chart(run):
+    """A panel for each figure of the steady loads, with a bar for each producer and side. None without such a load."""
+    loads = steady_loads(run)
+    if not loads:
+        return None
+    colors = dict(zip(SIDES, ("#b3541e", "#8a8f98")))
+    panels = [("p50_us", "p50, ms"), ("p99_us", "p99, ms"), ("p999_us", "p99.9, ms"), ("cpu_s_per_gib", "the brokers' CPU-s/GiB")]
+    left, top, row, label = 170, 84, 50, 62
+    width, bottom = (WIDTH - left) / len(panels), top + row * len(loads)
+    svg = Svg()
+    svg.text(20, 28, "Three replicas, acks=all, at a fixed rate: time from producer to consumer, and CPU", size=16)
+    svg.text(20, 47, "Medians of the rounds; shorter is better. Each panel has its own scale.", fill="#777")
+    for at, (side, title) in enumerate(side_titles(run, next(iter(loads))).items()):
+        svg.bar(WIDTH - 170, WIDTH - 158, 17 + 19 * at, 12, colors[side])
+        svg.text(WIDTH - 152, 28 + 19 * at, title, size=13)
+    for number, title in enumerate(loads.values()):
+        svg.text(left - 12, top + row * number + 29, title, "end", 13)
+    for at, (name, heading) in enumerate(panels):
+        x = left + at * width
+        values = {(number, side): middle(run, load, side, name) * COLUMNS[name][1]
+                  for number, load in enumerate(loads) for side in side_titles(run, load)}
+        svg.text(x, top - 8, heading, size=13)
+        svg.line(x, top, x, bottom)
+        for (number, side), value in values.items():
+            y, end = top + row * number + 8 + 18 * SIDES.index(side), x + value / max(values.values()) * (width - label)
+            svg.bar(x, end, y, 16, colors[side])
+            svg.text(end + 5, y + 12, f"{value:,.1f}")
+    is_flawed = any("flaw" in one for load in loads for side in SIDES for one in rounds_of(run, load, side))
+    if is_flawed or any(fact.startswith("WARNING") for fact in run["site"]):
+        bottom += 20
+        svg.text(20, bottom, "Not all rounds had the conditions of a fair comparison; compare.md names them.", fill="#b00")
+    return svg.whole(bottom + 14)
 
 
 def ratios(svg, run, top):

@@ -19,6 +19,7 @@ from typing import Any
 import compare_queues as queues
 import compare_report as report
 import compare_secure as secure
+import compare_steady as steady
 from clusters import Cluster, Failed, Figures, Peer, commit, machine, stat_fields, uninterrupted
 from compare_side import (
     BYTES_MAX,
@@ -27,6 +28,7 @@ from compare_side import (
     Load,
     Phase,
     Side,
+    Site,
     Variant,
     ask,
     growth,
@@ -64,6 +66,7 @@ class RoundWatch:
         """All, idle, and those of other programs. The kernel's own threads write the benchmark's files, and do not count."""
         user, nice, system, idle, iowait, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
         pids = [pid for side in self.side.neighbours for pid in side.cluster.pids().values()]
+        pids += self.side.site.helpers.values()
         own = sum(int(stat_fields(Path(f"/proc/{pid}"))[11]) for pid in pids)
         clients = sum(resource.getrusage(who).ru_utime for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
         foreign = user + nice + steal - own - clients * TICKS_A_SECOND
@@ -103,7 +106,7 @@ class Comparison:
             "peer": {"name": "other build", "build": version(options.against)} if options.against else {"name": "none"},
             "loads": {load.name: {side: [] for side in report.SIDES} for load in chosen},
             **{name: {} for name in ("floors", "rounds", "peak_mib", "peaks_by_round", "minutes_by_phase", "syscalls")},
-            **{name: [] for name in ("discarded", "resident", "warm_ups")},
+            **{name: [] for name in ("discarded", "resident", "warm_ups", "site")},
         }
 
     # ---- the plan
@@ -115,6 +118,9 @@ class Comparison:
     def loads_of(self, phase: Phase) -> list[Load]:
         return [load for load in self.chosen if load.phase == phase]
 
+    def seconds_of(self, load: Load, seconds: float) -> float:
+        return load.own_seconds(self.options) if load.own_seconds else load.weight * seconds
+
     def planned_seconds(self, seconds: float) -> float:
         planned = 0.0
         for phase in self.phases:
@@ -122,7 +128,7 @@ class Comparison:
             if self.options.peer and any(load.has_kafka for load in self.loads_of(phase)):
                 planned += KAFKA_START_SECONDS * phase.brokers + (0 if phase.is_in_turn else WARM_UP_SECONDS)
         for load in self.chosen:
-            run = load.weight * seconds + load.overhead
+            run = self.seconds_of(load, seconds) + load.overhead
             planned += self.options.rounds * (run * len(self.side_names([load])) + bool(load.floor) * (seconds / 2 + 1))
         return planned
 
@@ -132,11 +138,10 @@ class Comparison:
 
     def all(self) -> None:
         minutes = self.planned_seconds(self.seconds) / 60
-        say(
-            f"{len(self.chosen)} loads, {self.options.rounds} rounds of {self.seconds:g} s: about {minutes:.0f} minutes"
-        )
+        lengths = {load.own_seconds(self.options) if load.own_seconds else self.seconds for load in self.chosen}
+        each = " or ".join(f"{seconds:.3g}" for seconds in sorted(lengths))
+        say(f"{len(self.chosen)} loads, {self.options.rounds} rounds of {each} s: about {minutes:.0f} minutes")
         say(f"network: {self.network}")
-        threading.Thread(target=self.sample, daemon=True).start()
         for phase in self.phases:
             names = self.side_names(self.loads_of(phase))
             for group in [[name] for name in names] if phase.is_in_turn else [names]:
@@ -150,23 +155,31 @@ class Comparison:
 
     @contextlib.contextmanager
     def clusters(self, phase: Phase, names: list[str]) -> Iterator[list[Side]]:
-        try:
-            yield [self.start(phase, name) for name in names]
-        finally:
-            with uninterrupted():
-                running, self.running = self.running, []
-                for side in running:
-                    # Their data is deleted, so a clean stop would flush it for nothing. The peer's script ends its own.
-                    side.send(signal.SIGCONT if side.is_kafka else signal.SIGKILL)
-                for side in running:
-                    try:
-                        side.cluster.close()
-                    except SystemExit as error:
-                        say(f"{side.name} was not stopped: {error}")
+        with contextlib.ExitStack() as stack:
+            site = stack.enter_context(phase.site(self.options, self.network)) if phase.site else Site(self.options.dir)
+            self.run["site"] += site.facts
+            stack.callback(self.stop)
+            ended = threading.Event()
+            stack.callback(ended.set)
+            # A thread that was started before the site would not see its mounts.
+            threading.Thread(target=self.sample, args=[ended], daemon=True).start()
+            yield [self.start(phase, name, site) for name in names]
 
-    def start(self, phase: Phase, name: str) -> Side:
+    def stop(self) -> None:
+        with uninterrupted():
+            running, self.running = self.running, []
+            for side in running:
+                # Their data is deleted, so a clean stop would flush it for nothing. The peer's script ends its own.
+                side.send(signal.SIGCONT if side.is_kafka else signal.SIGKILL)
+            for side in running:
+                try:
+                    side.cluster.close()
+                except SystemExit as error:
+                    say(f"{side.name} was not stopped: {error}")
+
+    def start(self, phase: Phase, name: str, site: Site) -> Side:
         is_peer = name == "peer"
-        options = self.options
+        options = argparse.Namespace(**(vars(self.options) | {"dir": site.dir}))
         if is_peer:
             options = changed(
                 options,
@@ -176,13 +189,15 @@ class Comparison:
                 set=options.peer_set,
             )
         if is_peer and not options.against:
-            side = self.launch(Side(name, Peer(options, self.network), options, phase), phase.main)
+            side = self.launch(Side(name, Peer(options, self.network, site.machines), options, phase, site), phase.main)
             self.run["peer"] = identity(side)
             return side
-        side = self.launch(Side(name, Cluster(options, self.network), options, phase), phase.main)
+        side = self.launch(Side(name, Cluster(options, self.network), options, phase, site), phase.main)
         if phase.twin:
             options = changed(options, TWIN_PORT_ABOVE, "twin")
-            side.twin = self.launch(Side(f"{name}'s twin", Cluster(options, self.network), options, phase), phase.twin)
+            side.twin = self.launch(
+                Side(f"{name}'s twin", Cluster(options, self.network), options, phase, site), phase.twin
+            )
         return side
 
     def launch(self, side: Side, variant: Variant) -> Side:
@@ -217,6 +232,10 @@ class Comparison:
             secure.warm_up(side, self.until_steady)
         elif side.phase == queues.PHASE:
             queues.warm_up(side, self.until_steady)
+        elif side.is_kafka and side.phase == steady.PHASE:
+            begun = time.monotonic()
+            is_steady = steady.warm_up(side, [load.name for load in self.loads_of(side.phase)], WARM_COMPILER_MAX)
+            self.keep_warm_up(side, "all producers", is_steady, begun)
         elif side.is_kafka and not side.phase.is_in_turn:
             rf = side.phase.brokers
             # Small requests come first: the JVM compiles what it has called often.
@@ -242,6 +261,9 @@ class Comparison:
             if is_steady or time.monotonic() - begun > WARM_UP_RUNS_MAX * WARM_UP_RUN_SECONDS:
                 break
             before = cost
+        self.keep_warm_up(side, name, is_steady, begun)
+
+    def keep_warm_up(self, side: Side, name: str, is_steady: bool, begun: float) -> None:
         warm_up = f"{side.phase.name}, {name}: {'steady' if is_steady else 'NOT steady'} after {time.monotonic() - begun:.0f} s"
         say(f"{self.clock()} Kafka's warm-up, {warm_up}")
         self.run["warm_ups"].append(warm_up)
@@ -280,7 +302,7 @@ class Comparison:
             side.wake()
             side.take_peak()
             watch = RoundWatch(side)
-            found = load.run(side, topic, load.weight * self.seconds)
+            found = load.run(side, topic, self.seconds_of(load, self.seconds))
             self.keep(load.name, side, number, found | {"peak_mib": side.take_peak()}, watch.flaw())
         except RUN_ERRORS as error:
             self.discard(load.name, side.name, number, error)
@@ -335,6 +357,8 @@ class Comparison:
         return f"{minutes:2}:{seconds:02}"
 
     def keep(self, load: str, side: Side, number: int, found: Figures, flaw: str | None = None) -> None:
+        if found.get("is_retention_deleting") == 0:
+            flaw = "a replica deleted no segment; longer rounds give retention the time"
         if found.get("is_rate_carried") == 0:
             flaw = "it did not carry the rate"
         self.run["loads"][load][side.name].append(found | {"round": number + 1} | ({"flaw": flaw} if flaw else {}))
@@ -361,10 +385,9 @@ class Comparison:
         draft.write_text(json.dumps(self.run, indent=1) + "\n")
         draft.replace(self.options.out / "compare.json")
 
-    def sample(self) -> None:
+    def sample(self, ended: threading.Event) -> None:
         """Resident memory of both sides, once a second."""
-        while True:
-            time.sleep(1)
+        while not ended.wait(1):
             with contextlib.suppress(OSError, ValueError, KeyError):
                 mib = {side.name: round(side.resident(), 1) for side in list(self.running)}
                 at = round(time.monotonic() - self.begun, 1)

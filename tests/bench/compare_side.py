@@ -10,11 +10,12 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from clusters import Cluster, Failed, Figures, Peer, has_ended, stat_fields, usage
+from network import Network
 
 GIB = 1 << 30
 # What one run may write, all replicas together. With the topics that stay, the benchmark needs 20 GiB of disk.
@@ -24,6 +25,8 @@ OVERHEAD = 2.0
 # The characters of an ended node's log that are shown.
 LOG_TAIL = 3_000
 TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
+# Kafka's controller would fence the brokers after each frozen interval.
+PATIENT = ("broker.session.timeout.ms=3600000",)
 
 
 def ask(command: Sequence[Any], timeout: float) -> str:
@@ -64,14 +67,29 @@ def growth(before: Figures, after: Figures) -> float:
     return sum(value - before.get(thread, 0) for thread, value in after.items())
 
 
+@dataclass
+class Site:
+    """Where the clusters of a phase run."""
+
+    # Of Odradek's cluster, with the others beside it; None: a temporary one.
+    dir: str | None
+    # The namespace of each broker's address, if brokers have machines of their own.
+    machines: dict[str, str] = field(default_factory=dict)
+    # The processes that it needs, by name.
+    helpers: dict[str, int] = field(default_factory=dict)
+    # Sentences for the report.
+    facts: list[str] = field(default_factory=list)
+
+
 class Side:
     """One cluster, and what its brokers use."""
 
-    def __init__(self, name: str, cluster: Cluster, options: argparse.Namespace, phase: "Phase") -> None:
+    def __init__(self, name: str, cluster: Cluster, options: argparse.Namespace, phase: "Phase", site: Site) -> None:
         self.name = name
         self.cluster = cluster
         self.options = options
         self.phase = phase
+        self.site = site
         self.is_kafka = isinstance(cluster, Peer)
         self.is_frozen = False
         # The same build of Odradek, started as the phase's twin.
@@ -243,6 +261,7 @@ class Phase:
     has_console: bool = False
     # One side is started after the other has ended, because a frozen interval would change how it detects failures.
     is_in_turn: bool = False
+    site: Callable[[argparse.Namespace, Network], contextlib.AbstractContextManager[Site]] | None = None
 
 
 # Makes all rounds of the named loads on the sides, and yields the load, the side, the round and its figures.
@@ -262,6 +281,8 @@ class Load:
     # The time that one round takes on one side: so many times the seconds of a run, and so many seconds besides.
     weight: float = 1.0
     overhead: float = OVERHEAD
+    # The seconds of a run, if other options than --seconds give them.
+    own_seconds: Callable[[argparse.Namespace], float] | None = None
     # The programs that it needs besides sat.
     tools: tuple[str, ...] = ()
     # The arguments of `sat limit` for its floor.

@@ -2,13 +2,15 @@
 //!
 //!   librdkafka-perf produce BOOTSTRAP TOPIC RECORDS RECORD_BYTES
 //!       as fast as the library takes records; latency is from handing one over to its acknowledgement
+//!   librdkafka-perf pace BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES
+//!       RATE records a second, marked as by `sat pace`; it prints nothing
 //!   librdkafka-perf consume BOOTSTRAP TOPIC RECORDS
 //!       a group of one that reads so many from the start; seconds count from the first record
 //!
 //! The topic is there already. One line of JSON, named as the load meter's; the exit status is 1 where there were errors.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use odradek_tests::real::GroupMember;
@@ -45,14 +47,7 @@ fn produce(bootstrap: &str, topic: &str, records: u64, record_bytes: usize) -> a
     let payload = vec![b'r'; record_bytes];
     let begun = Instant::now();
     for _ in 0..records {
-        let mut record = BaseRecord::<(), [u8], _>::with_opaque_to(topic, Box::new(Instant::now())).payload(&payload);
-        while let Err((error, back)) = producer.send(record) {
-            if error != KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) {
-                return Err(error).context("a record was refused");
-            }
-            record = back;
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        send(&producer, topic, &payload)?;
     }
     producer.flush(SILENCE)?;
     let seconds = begun.elapsed().as_secs_f64();
@@ -67,6 +62,39 @@ fn produce(bootstrap: &str, topic: &str, records: u64, record_bytes: usize) -> a
     let quantiles = format!("\"p50_us\":{},\"p99_us\":{},\"p999_us\":{}", at(0.5), at(0.99), at(0.999));
     report("produce", latencies.len() as u64, record_bytes as u64, seconds, errors, &quantiles)?;
     ensure!(errors == 0, "{errors} records were not acknowledged");
+    Ok(())
+}
+
+fn pace(bootstrap: &str, topic: &str, rate: u64, records: u64, record_bytes: usize) -> anyhow::Result<()> {
+    ensure!(rate > 0 && record_bytes >= 16, "RATE must be at least 1, and RECORD_BYTES at least 16");
+    let config = ClientConfig::new().set("bootstrap.servers", bootstrap).clone();
+    let producer: ThreadedProducer<Outcomes> = config.create_with_context(Outcomes::default())?;
+    producer.client().fetch_metadata(Some(topic), SILENCE)?;
+    let mut payload = vec![b'r'; record_bytes];
+    let begun = SystemTime::now();
+    for number in 0..records {
+        let due = begun + Duration::from_micros(number * 1_000_000 / rate);
+        std::thread::sleep(due.duration_since(SystemTime::now()).unwrap_or_default());
+        payload[..8].copy_from_slice(&(due.duration_since(UNIX_EPOCH)?.as_micros() as u64).to_be_bytes());
+        payload[8..16].copy_from_slice(&number.to_be_bytes());
+        send(&producer, topic, &payload)?;
+    }
+    producer.flush(SILENCE)?;
+    let errors = producer.context().0.lock().1;
+    ensure!(errors == 0, "{errors} records were not acknowledged");
+    Ok(())
+}
+
+/// Waits while the library's queue is full.
+fn send(producer: &ThreadedProducer<Outcomes>, topic: &str, payload: &[u8]) -> anyhow::Result<()> {
+    let mut record = BaseRecord::<(), [u8], _>::with_opaque_to(topic, Box::new(Instant::now())).payload(payload);
+    while let Err((error, back)) = producer.send(record) {
+        if error != KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) {
+            return Err(error).context("a record was refused");
+        }
+        record = back;
+        std::thread::sleep(Duration::from_millis(1));
+    }
     Ok(())
 }
 
@@ -112,7 +140,13 @@ fn main() -> anyhow::Result<()> {
         ["produce", bootstrap, topic, records, bytes] => {
             produce(bootstrap, topic, number(records)?, usize::try_from(number(bytes)?)?)
         }
+        ["pace", bootstrap, topic, rate, records, bytes] => {
+            pace(bootstrap, topic, number(rate)?, number(records)?, usize::try_from(number(bytes)?)?)
+        }
         ["consume", bootstrap, topic, records] => consume(bootstrap, topic, number(records)?),
-        _ => bail!("librdkafka-perf produce BOOTSTRAP TOPIC RECORDS RECORD_BYTES | consume BOOTSTRAP TOPIC RECORDS"),
+        _ => bail!(
+            "librdkafka-perf produce BOOTSTRAP TOPIC RECORDS RECORD_BYTES | consume BOOTSTRAP TOPIC RECORDS \
+             | pace BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES"
+        ),
     }
 }

@@ -54,6 +54,17 @@ def move_to(namespace: str) -> None:
         call_libc("setns", file.fileno(), CLONE_NEWNET)
 
 
+@contextlib.contextmanager
+def inside(namespace: str) -> Iterator[None]:
+    """Moves this thread there for a block. A socket or device that it opens stays there."""
+    with open("/proc/thread-self/ns/net", "rb") as before:
+        move_to(namespace)
+        try:
+            yield
+        finally:
+            call_libc("setns", before.fileno(), CLONE_NEWNET)
+
+
 def become_root_of_user_namespace() -> None:
     files = {"setgroups": "deny", "uid_map": f"0 {os.geteuid()} 1", "gid_map": f"0 {os.getegid()} 1"}
     call_libc("unshare", CLONE_NEWUSER)

@@ -23,6 +23,12 @@
 //!               [--rack A,B,…]     consumers read from a follower, in the first of these racks for which the leader names one
 //!               [--batch-records N]   each batch has N records
 //!               [--mirror HOST:PORT]   consumers read the copy of the topic in that cluster
+//!   sat pace    --bootstrap HOST:PORT --topic T [--rate 1000] [--records 10000] [--record-bytes 1024] [--batch-records 1]
+//!               open loop: RATE records a second, acks=all, each marked with its number and the time that it was due
+//!   sat watch   --bootstrap HOST:PORT --topic T [--records 10000] [--skip 0]   a consumer at each leader, for so many marked
+//!               records of any producer. It prints READY, and BEGUN at the first record after those that it skips
+//!   sat delay   --devices ADDRESS=DESCRIPTOR,… [--micros 500]   prints READY, and passes packets between inherited TUN devices,
+//!               each after so long, until standard input ends
 //!   sat copy    --bootstrap HOST:PORT --topic T --mirror HOST:PORT [--pids …]   prints READY, and times the arrival of the records
 //!               that the other cluster lacks; `share` is the measured part of them
 //!   sat idle    --bootstrap HOST:PORT,… [--connections 1000]   opens so many connections, prints READY, and holds them until
@@ -66,13 +72,15 @@
 //!
 //! A new topic gets the configs of `--config NAME=VALUE[,NAME=VALUE…]`.
 //!
-//! With `--command-config FILE`, connections use the TLS and the login (PLAIN or SCRAM) of a client's properties; not with `e2e`.
+//! With `--command-config FILE`, connections use the TLS and the login (PLAIN or SCRAM) of a client's properties; not with `e2e`
+//! and `pace`.
 //!
 //! One line of JSON on stdout for each run. Latencies are in microseconds. The exit status is 1 where there were errors or
 //! nothing was done.
 
 mod connections;
 mod copies;
+mod delay;
 mod fetch;
 mod gap;
 mod limit;
@@ -85,6 +93,7 @@ mod records;
 mod rules;
 mod security;
 mod share_member;
+mod steady;
 mod topics;
 mod transactions;
 mod wire;
@@ -135,6 +144,9 @@ fn main() {
         "produce" => produce::produce(&args),
         "fetch" => fetch::fetch(&args),
         "e2e" => fetch::e2e(&args),
+        "pace" => steady::pace(&args),
+        "watch" => steady::watch(&args),
+        "delay" => delay::delay(&args),
         "copy" => copies::copy(&args),
         "create" => create_timed(&args),
         "gap" => gap::gap(&args),
@@ -151,7 +163,7 @@ fn main() {
         "rules" => rules::rules(&args),
         "lookup" => lookups::lookup(&args),
         "limit" => limit::limit(&args),
-        _ => Err("usage: sat produce|fetch|e2e|copy|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|lookup|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
+        _ => Err("usage: sat produce|fetch|e2e|pace|watch|delay|copy|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|lookup|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
     });
     if let Err(e) = outcome {
         eprintln!("sat: {e}");

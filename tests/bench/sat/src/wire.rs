@@ -201,7 +201,7 @@ pub struct FetchedPartition<'a> {
 }
 
 /// Calls `each` for each partition of a Fetch v11 answer, and returns the error of the whole.
-pub fn fetch_answer(body: &[u8], mut each: impl FnMut(FetchedPartition<'_>)) -> i16 {
+pub fn fetch_answer<'a>(body: &'a [u8], mut each: impl FnMut(FetchedPartition<'a>)) -> i16 {
     let mut c = Cur(body);
     c.i32();
     let error = c.i16();
