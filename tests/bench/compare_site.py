@@ -121,16 +121,16 @@ def add_delay(site: Site, options: argparse.Namespace, network: Network, stack: 
     assert relay.stdout
     if not relay.stdout.readline():
         raise Failed("`sat delay` has ended; --tools DIR names another sat")
-    priority = "real-time priority"
+    priority = "The relay has real-time priority."
     try:
         os.sched_setscheduler(relay.pid, os.SCHED_FIFO, os.sched_param(1))
     except PermissionError:
-        priority = "NO real-time priority, so that a busy machine lengthens the delay"
+        priority = "The relay has NO real-time priority, so a busy machine lengthens the delay."
     site.machines = {host: network.namespace_of(host) for host in hosts}
     site.helpers = {"relay": relay.pid}
     return (
-        f"Each broker has a network namespace. A relay with {priority} adds {options.steady_round_trip_us:,} µs to the "
-        "round trip between two brokers. Clients and the controller have no delay."
+        f"Each broker has a network namespace. A relay adds {options.steady_round_trip_us:,} µs to the "
+        f"round trip between two brokers. Clients and the controller have no delay. {priority}"
     )
 
 
