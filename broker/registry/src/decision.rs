@@ -7,13 +7,13 @@ use odradek_formats::SchemaLanguage;
 use odradek_records::RecordBatchBuilder;
 use serde::Serialize;
 
-use crate::records::{CANONICAL, OWN_HEADER, RegistryRecord, to_json};
+use crate::records::{OWN_HEADER, RecordKey, RegistryRecord, to_json};
 use crate::request::Route;
 use crate::subject::topic_of;
 use crate::{Permission, Problem, RegistryError, RegistryRequest, RegistryState};
 
 /// More than the lengths, deltas and header of a record in a batch.
-const RECORD_OVERHEAD_BYTES: usize = 64;
+const RECORD_OVERHEAD_BYTES: usize = 80;
 
 /// What a decision knows beside the state.
 #[derive(Clone, Copy)]
@@ -89,8 +89,9 @@ impl Decision {
             let bytes = record.key.len() + record.value.as_ref().map_or(0, Vec::len) + RECORD_OVERHEAD_BYTES;
             let builder = builders.pop_if(|last| last.size() + bytes <= bytes_max);
             let mut builder = builder.unwrap_or_default();
-            let hint = if record.is_canonical { CANONICAL } else { &[] };
-            builder.append_with_headers(now, Some(&record.key), record.value.as_deref(), &[(OWN_HEADER, Some(hint))]);
+            let form = record.form.to_header();
+            let headers = [(OWN_HEADER, Some(form.as_bytes()))];
+            builder.append_with_headers(now, Some(&record.key), record.value.as_deref(), &headers);
             if builder.size() > bytes_max {
                 return Err(too_large());
             }
@@ -109,7 +110,7 @@ impl RegistryState {
     pub fn decide(&self, request: &RegistryRequest, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
         request.permission().map_or(Ok(()), |permission| context.require(permission))?;
         let query = &request.query;
-        let mut decision = match &request.route {
+        let decision = match &request.route {
             Route::Root => Decision::answer(&serde_json::Map::new()),
             Route::Types => Decision::answer(&SchemaLanguage::ALL.map(SchemaLanguage::name)),
             Route::Subjects => self.list_subjects(query, context),
@@ -124,6 +125,29 @@ impl RegistryState {
             Route::DeleteVersion(subject, choice) => self.delete_version(subject, *choice, query.permanent)?,
             Route::Setting(setting, method, subject) => self.setting(*setting, *method, subject, request, context)?,
         };
+        self.with_mark(decision, context)
+    }
+
+    /// Whether [`Self::repair`] has records.
+    pub fn needs_repair(&self) -> bool {
+        self.overwritten_versions().next().is_some()
+    }
+
+    /// Writes the versions again that another writer has overwritten. Compaction would keep only that writer's records.
+    pub fn repair(&self, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
+        self.with_mark(Decision { records: self.overwritten_versions().collect(), ..Decision::default() }, context)
+    }
+
+    fn overwritten_versions(&self) -> impl Iterator<Item = RegistryRecord> {
+        self.overwritten.iter().filter_map(|spelling| {
+            let Ok(Some(RecordKey::Schema(subject, number))) = RecordKey::parse(spelling) else { return None };
+            let version = self.version(&subject, number)?;
+            let record = self.schema_of(&subject, version).record(&subject, version);
+            Some(RegistryRecord { key: spelling.to_vec(), ..record })
+        })
+    }
+
+    fn with_mark(&self, mut decision: Decision, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
         if decision.has_records() {
             decision.records.push(self.next_mark(decision.added_id, context));
             decision.skipped_to = self.needs_skip(context).then(|| self.id_ceiling(context));

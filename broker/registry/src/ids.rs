@@ -9,45 +9,67 @@ use odradek_formats::SchemaLanguage;
 
 use crate::parsing::content_guid;
 use crate::records::{IdMark, RecordKey, RegistryRecord, RetiredSchema, SchemaReference};
+use crate::subject::SchemaKey;
 use crate::{DecisionContext, Problem, RegistryError, RegistryState, subject};
 
 /// More ids than a registry hands out between a backup and its restore.
 const SKIPPED_IDS_MIN: i32 = 1_000_000;
 /// A skip also takes up to this fraction of the ids that are left. About 130 skips are possible before they get shorter.
 const SKIPPED_FRACTION: i32 = 16;
-/// An import that raises the highest id above this one leaves few ids for all other subjects.
+/// The same after a crash, which is frequent, and leaves no second cluster that goes on counting. It allows about 1,400 skips.
+const SKIPPED_FRACTION_AFTER_CRASH: i32 = 2_048;
+/// Begins the name of the loss that the controllers note for a crash.
+const GENERATION: &str = "generation ";
+/// An import or another registry cannot move the count beyond this id, so ids are left for all other subjects.
 pub(crate) const ORDINARY_ID_MAX: i32 = i32::MAX - (1 << 28);
+/// Beyond that, the count follows only an id that is this near.
+const FOLLOWED_IDS_MAX: i32 = 1_000;
+
+/// The highest id that counts, once `id` is in use.
+pub(crate) fn highest_with(highest: i32, id: i32) -> i32 {
+    highest.max(if id <= highest.saturating_add(FOLLOWED_IDS_MAX) { id } else { id.min(ORDINARY_ID_MAX) })
+}
 
 impl RegistryState {
     /// Whether the log may lack ids that were handed out, here or in the cluster that it was copied from.
     pub(crate) fn needs_skip(&self, context: DecisionContext<'_>) -> bool {
-        let is_known = |loss: &String| self.mark.as_ref().is_some_and(|mark| mark.losses.contains(loss));
-        let is_copy = self.mark.as_ref().is_some_and(|mark| mark.origin != context.origin);
-        self.has_hole || is_copy || !context.losses.iter().all(is_known)
+        self.skipped_fraction(context).is_some()
     }
 
-    /// No id above this one can be in use.
+    /// `None` without a skip.
+    fn skipped_fraction(&self, context: DecisionContext<'_>) -> Option<i32> {
+        let Some(mark) = &self.mark else {
+            return (self.has_hole || !context.losses.is_empty()).then_some(SKIPPED_FRACTION);
+        };
+        let mut news = context.losses.iter().filter(|loss| !mark.losses.contains(loss));
+        if self.has_hole || mark.origin != context.origin || news.clone().any(|loss| !loss.starts_with(GENERATION)) {
+            return Some(SKIPPED_FRACTION);
+        }
+        news.next().map(|_| SKIPPED_FRACTION_AFTER_CRASH)
+    }
+
+    /// No id above this one can be in use, but for single ones above [`ORDINARY_ID_MAX`].
     pub(crate) fn id_ceiling(&self, context: DecisionContext<'_>) -> i32 {
         if active(Bug::DeletedIdReused) {
             return self.schemas.keys().map(|key| key.id).max().unwrap_or(0);
         }
-        if !self.needs_skip(context) {
-            return self.highest_id;
-        }
-        let span = ((i32::MAX - self.highest_id) / SKIPPED_FRACTION).max(1);
-        let random = (context.random % u64::from(span.unsigned_abs())) as i32;
-        self.highest_id.saturating_add(SKIPPED_IDS_MIN.min(span) + random)
+        let Some(fraction) = self.skipped_fraction(context) else { return self.highest_id };
+        let part = |fraction: i32| ((i32::MAX - self.highest_id) / fraction).max(1);
+        let random = (context.random % u64::from(part(fraction).unsigned_abs())) as i32;
+        self.highest_id.saturating_add(SKIPPED_IDS_MIN.min(part(SKIPPED_FRACTION)) + random)
     }
 
     pub(crate) fn new_id(&self, context: DecisionContext<'_>) -> Result<i32, RegistryError> {
         let message = "The highest possible id is taken, so new schemas can only be imported with free ids.";
-        self.id_ceiling(context).checked_add(1).ok_or_else(|| Problem::StoreFailed.because(message))
+        let is_taken = |id: &i32| self.schemas.contains_key(&SchemaKey::new(*id)) || self.retired.contains_key(id);
+        let mut later = (self.id_ceiling(context)..=i32::MAX).skip(1);
+        later.find(|id| *id <= ORDINARY_ID_MAX || !is_taken(id)).ok_or_else(|| Problem::StoreFailed.because(message))
     }
 
     /// The last record of a change. Compaction never removes the newest one, so an offset that is missing after it is a loss.
     pub(crate) fn next_mark(&self, added_id: i32, context: DecisionContext<'_>) -> RegistryRecord {
         RecordKey::IdMark.with(&IdMark {
-            highest_id: self.id_ceiling(context).max(added_id),
+            highest_id: highest_with(self.id_ceiling(context), added_id),
             origin: context.origin.to_owned(),
             losses: context.losses.to_vec(),
         })

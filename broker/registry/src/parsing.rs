@@ -1,14 +1,15 @@
 //! Parses stored schemas with their references, and finds the one that equals a given schema.
 //!
-//! A registration stores the canonical text, so an equal schema finds it by a hash. The texts of imports and of other registries are
-//! parsed once after the replay, in steps, and get the hash of their canonical form too.
+//! A registration stores the canonical text, so an equal schema finds it by a hash. For a JSON Schema, whose keys keep their order, its
+//! record has the hash of the sorted text. The texts of imports and of other registries are parsed once after the replay, in steps,
+//! and get the hash of their canonical form too.
 
 use std::collections::BTreeMap;
 
 use odradek_formats::{ParsedSchema, REFERENCES_MAX, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX};
 use uuid::Uuid;
 
-use crate::records::{SchemaReference, guid_of};
+use crate::records::{SchemaReference, TextForm, guid_of};
 use crate::state::{StoredSchema, short_guid};
 use crate::subject::{self, SchemaKey};
 use crate::{Problem, RegistryError, RegistryState};
@@ -22,7 +23,12 @@ const INDEX_STEP_BYTES: usize = 128 << 10;
 pub(crate) struct SchemaParser<'a> {
     state: &'a RegistryState,
     parsed_bytes: usize,
-    /// Of the last parsed schema: two references with one name and different texts, of which only their order chooses.
+}
+
+/// A schema that is parsed with its references.
+pub(crate) struct ResolvedSchema {
+    parsed: ParsedSchema,
+    /// Two references with one name and different texts, of which only their order chooses.
     ambiguity: Option<String>,
 }
 
@@ -32,7 +38,7 @@ pub(crate) struct WantedSchema {
     pub references: Vec<SchemaReference>,
     pub normalizes: bool,
     /// Why its references have no single meaning.
-    pub ambiguity: Option<String>,
+    ambiguity: Option<String>,
     /// The text to store.
     pub canonical: String,
     /// The other texts that a stored equal schema may have.
@@ -41,11 +47,7 @@ pub(crate) struct WantedSchema {
 
 impl<'a> SchemaParser<'a> {
     pub fn new(state: &'a RegistryState) -> Self {
-        Self { state, parsed_bytes: 0, ambiguity: None }
-    }
-
-    pub fn take_ambiguity(&mut self) -> Option<String> {
-        self.ambiguity.take()
+        Self { state, parsed_bytes: 0 }
     }
 
     pub fn charge(&mut self, bytes: usize) {
@@ -58,7 +60,7 @@ impl<'a> SchemaParser<'a> {
 
     pub fn stored(&mut self, schema: &StoredSchema) -> Result<ParsedSchema, RegistryError> {
         let subject = schema.uses.first().map_or("", |(subject, _)| subject);
-        self.parse(subject, schema.language, &schema.text, schema.references())
+        Ok(self.parse(subject, schema.language, &schema.text, schema.references())?.parsed)
     }
 
     /// `subject` gives the references their context. They may be soft-deleted.
@@ -68,14 +70,14 @@ impl<'a> SchemaParser<'a> {
         language: SchemaLanguage,
         text: &str,
         references: &[SchemaReference],
-    ) -> Result<ParsedSchema, RegistryError> {
+    ) -> Result<ResolvedSchema, RegistryError> {
         let too_large = |reason: String| Problem::TooLarge.because(format!("Invalid schema: {reason}"));
         // By name: the text, the reference that has brought it, and its distance.
         let mut texts = BTreeMap::<&str, (&str, &SchemaReference, usize)>::new();
         // By levels, so that of two references with one name the nearer one counts.
         let mut level = Vec::from_iter(references.iter().map(|it| (subject::referenced(subject, &it.subject), it)));
         let mut distance = 0;
-        self.ambiguity = None;
+        let mut ambiguity = None;
         while !level.is_empty() {
             distance += 1;
             for (subject, reference) in std::mem::take(&mut level) {
@@ -85,7 +87,7 @@ impl<'a> SchemaParser<'a> {
                     // Avro's clients differ in which one they take, and each JSON Schema resolves a name by its own address.
                     let is_open = *first_distance == distance || language != SchemaLanguage::Protobuf;
                     if is_open && schema.is_some_and(|schema| *schema.text != **text) {
-                        self.ambiguity = Some(ambiguity(first, reference));
+                        ambiguity = Some(disagreement(first, reference));
                     }
                     continue;
                 }
@@ -105,7 +107,8 @@ impl<'a> SchemaParser<'a> {
             )));
         }
         let references = texts.into_iter().map(|(name, (text, ..))| (name.to_owned(), text.to_owned())).collect();
-        Ok(ParsedSchema::parse(&SchemaSource { language, text: text.to_owned(), references })?)
+        let parsed = ParsedSchema::parse(&SchemaSource { language, text: text.to_owned(), references })?;
+        Ok(ResolvedSchema { parsed, ambiguity })
     }
 
     /// A stored schema that cannot be parsed equals only its own text.
@@ -129,11 +132,19 @@ impl<'a> SchemaParser<'a> {
 }
 
 impl WantedSchema {
-    pub fn new(parsed: ParsedSchema, text: &str, references: Vec<SchemaReference>, normalizes: bool) -> Self {
+    pub fn new(resolved: ResolvedSchema, text: &str, references: Vec<SchemaReference>, normalizes: bool) -> Self {
+        let ResolvedSchema { parsed, ambiguity } = resolved;
         let canonical = parsed.stored_text(normalizes);
-        let others = parsed.other_stored_text(normalizes).into_iter().chain([text.to_owned()]);
+        let others =
+            parsed.other_stored_text(normalizes).into_iter().chain(sorted_text(&parsed)).chain([text.to_owned()]);
         let other_texts = others.filter(|other| *other != canonical).collect();
-        Self { parsed, references, normalizes, ambiguity: None, canonical, other_texts }
+        Self { parsed, references, normalizes, ambiguity, canonical, other_texts }
+    }
+
+    /// That of the text to store.
+    pub fn form(&self) -> TextForm {
+        let hash = |text: String| short_guid(content_guid(&text, &self.references));
+        sorted_text(&self.parsed).map(hash).map_or(TextForm::Canonical, TextForm::Unsorted)
     }
 
     /// The checks for a new schema, beyond those for a stored one.
@@ -161,12 +172,17 @@ impl RegistryState {
             && let Some(schema) = self.schemas.get(&SchemaKey::new(id)).cloned()
         {
             let mut parser = SchemaParser::new(self);
-            let canonical = parser.stored(&schema).map(|parsed| parsed.stored_text(false));
+            let canonical = parser.stored(&schema).map(|it| sorted_text(&it).unwrap_or_else(|| it.stored_text(false)));
             bytes += parser.parsed_bytes.max(1);
             let text = canonical.as_deref().unwrap_or(&schema.text);
             self.by_guid.insert((short_guid(content_guid(text, schema.references())), id));
         }
     }
+}
+
+/// The text that all equal JSON Schemas share.
+fn sorted_text(parsed: &ParsedSchema) -> Option<String> {
+    (parsed.language() == SchemaLanguage::Json).then(|| parsed.equality_key(false))
 }
 
 /// As the GUID, whatever the order of the references.
@@ -184,7 +200,7 @@ fn sorted(references: &[SchemaReference]) -> Vec<&SchemaReference> {
     sorted
 }
 
-fn ambiguity(one: &SchemaReference, other: &SchemaReference) -> String {
+fn disagreement(one: &SchemaReference, other: &SchemaReference) -> String {
     format!(
         "its references give the name {:.200} to version {} of subject {:.200} and to version {} of subject {:.200}; make \
          them agree on one",

@@ -19,13 +19,41 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-/// Marks the records of this registry. Its value is [`CANONICAL`] or empty.
+/// Marks the records of this registry. Its value is a [`TextForm`].
 pub(crate) const OWN_HEADER: &[u8] = b"odradek.registry";
-/// The schema's text is in the canonical form, so that an equal schema finds it without parsing.
-pub(crate) const CANONICAL: &[u8] = b"canonical";
 
+const CANONICAL: &str = "canonical";
 const ID_MARK: &str = "odradek:ids";
 const RETIRED_ID: &str = "odradek:id:";
+
+/// What is known of a schema's text without parsing it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum TextForm {
+    #[default]
+    Unknown,
+    /// An equal schema finds it by the hash of its text.
+    Canonical,
+    /// A JSON Schema keeps the order of its keys, so an equal one needs this hash of the sorted text.
+    Unsorted(u32),
+}
+
+impl TextForm {
+    pub fn parse(header: &[u8]) -> Self {
+        match str::from_utf8(header).ok().and_then(|text| text.strip_prefix(CANONICAL)) {
+            Some("") => Self::Canonical,
+            Some(hash) => hash.trim_start().parse().map_or(Self::Unknown, Self::Unsorted),
+            None => Self::Unknown,
+        }
+    }
+
+    pub fn to_header(self) -> String {
+        match self {
+            Self::Unknown => String::new(),
+            Self::Canonical => CANONICAL.to_owned(),
+            Self::Unsorted(hash) => format!("{CANONICAL} {hash}"),
+        }
+    }
+}
 
 /// What a record is about. The empty subject stands for the whole registry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,6 +79,8 @@ pub(crate) enum RecordError {
     Unknown(&'static str, String),
     #[error("it gives the id {0} to a second schema")]
     SecondMeaning(i32),
+    #[error("it replaces a version that has the id {0}")]
+    Replacement(i32),
 }
 
 #[derive(Deserialize)]
@@ -99,7 +129,7 @@ impl RecordKey {
     }
 
     pub fn with(&self, value: &impl Serialize) -> RegistryRecord {
-        RegistryRecord { key: self.to_bytes(), value: Some(to_json(value).into_bytes()), is_canonical: false }
+        RegistryRecord { key: self.to_bytes(), value: Some(to_json(value).into_bytes()), form: TextForm::Unknown }
     }
 }
 
@@ -108,7 +138,7 @@ impl RecordKey {
 pub(crate) struct RegistryRecord {
     pub key: Vec<u8>,
     pub value: Option<Vec<u8>>,
-    pub is_canonical: bool,
+    pub form: TextForm,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

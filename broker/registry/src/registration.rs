@@ -33,6 +33,7 @@ struct SchemaBody {
     id: Option<i32>,
     version: Option<i32>,
     guid: Option<String>,
+    deleted: Option<bool>,
 }
 
 /// The checked body of a request.
@@ -43,16 +44,16 @@ struct SubmittedSchema {
     id: Option<i32>,
     version: Option<i32>,
     guid: Option<Uuid>,
+    /// An import is soft-deleted from the start, so that it is never the latest version.
+    is_deleted: bool,
     normalizes: bool,
 }
 
 impl SubmittedSchema {
     fn parse(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Result<WantedSchema, RegistryError> {
         let references = &self.extras.references;
-        let parsed = parser.parse(subject, self.language, &self.text, references)?;
-        let mut wanted = WantedSchema::new(parsed, &self.text, references.clone(), self.normalizes);
-        wanted.ambiguity = parser.take_ambiguity();
-        Ok(wanted)
+        let resolved = parser.parse(subject, self.language, &self.text, references)?;
+        Ok(WantedSchema::new(resolved, &self.text, references.clone(), self.normalizes))
     }
 
     /// A serializer that knows nothing of metadata and rules still finds its schema.
@@ -154,11 +155,12 @@ impl RegistryState {
             let extras = schema.extras.as_deref();
             schema.metadata() == submitted.extras.metadata.as_ref() && extras.is_none_or(|it| it.rule_set.is_none())
         };
+        let version = |id| SubjectVersion { version: number, id, is_deleted: false, is_own: true };
         if let Some((id, schema)) = parser.find_indexed(&wanted).into_iter().find(|(_, it)| has_same_extras(it)) {
-            return Ok(added(subject, number, id, schema));
+            return Ok(added(subject, version(id), schema));
         }
         let schema = StoredSchema::new(submitted.language, &wanted.canonical, submitted.extras, None);
-        Ok(added(subject, number, self.new_id(context)?, &StoredSchema { is_canonical: true, ..schema }))
+        Ok(added(subject, version(self.new_id(context)?), &StoredSchema { form: wanted.form(), ..schema }))
     }
 
     /// Returns the number of the version.
@@ -250,7 +252,14 @@ impl RegistryState {
             Some(other) => {
                 taken(format!("version {} of subject {subject}, which has the id {},", other.version, other.id))
             }
-            None => Ok(added(subject, submitted.version.map_or_else(|| self.next_version(subject), Ok)?, id, schema)),
+            None => {
+                let version = submitted.version.map_or_else(|| self.next_version(subject), Ok)?;
+                Ok(added(
+                    subject,
+                    SubjectVersion { version, id, is_deleted: submitted.is_deleted, is_own: true },
+                    schema,
+                ))
+            }
         }
     }
 
@@ -306,6 +315,7 @@ impl RegistryState {
             id: body.id.filter(|id| *id > 0),
             version: body.version.filter(|version| *version > 0),
             guid: guid.map_err(|_| RegistryError::invalid_schema("the field `guid` is no UUID"))?,
+            is_deleted: body.deleted == Some(true),
             normalizes,
         })
     }
@@ -330,13 +340,12 @@ impl RegistryState {
         with_deleted: bool,
         parser: &mut SchemaParser<'_>,
     ) -> Option<SubjectVersion> {
-        let parses_all = wanted.normalizes || subject::context_of(subject).is_some();
+        let is_reordered = wanted.normalizes && submitted.language != SchemaLanguage::Json;
+        let parses_all = is_reordered || subject::context_of(subject).is_some();
         let indexed = if parses_all { BTreeMap::new() } else { parser.find_indexed(wanted) };
         self.visible(subject, with_deleted).rfind(|version| {
             let schema = self.schema_of(subject, *version);
-            // The index is by text, and the keys of a JSON Schema may come in any order.
-            let is_unknown =
-                parses_all || schema.language == SchemaLanguage::Json || self.unindexed.contains(&version.id);
+            let is_unknown = parses_all || self.unindexed.contains(&version.id);
             submitted.accepts_extras_of(schema)
                 && (indexed.contains_key(&version.id) || is_unknown && parser.is_equal(wanted, schema))
         })
@@ -382,10 +391,9 @@ impl RegistryState {
     }
 }
 
-fn added(subject: &Arc<str>, number: i32, id: i32, schema: &StoredSchema) -> Decision {
-    let version = SubjectVersion { version: number, id, is_deleted: false };
+fn added(subject: &Arc<str>, version: SubjectVersion, schema: &StoredSchema) -> Decision {
     Decision {
-        added_id: id,
+        added_id: version.id,
         ..Decision::write(vec![schema.record(subject, version)], &schema.shown_as(subject, version))
     }
 }

@@ -5,15 +5,17 @@
 
 use std::sync::Arc;
 
-use odradek_common::{LeaderEpoch, Offset};
+use bytes::Bytes;
+use odradek_common::{LeaderEpoch, Offset, ProducerId};
 use odradek_formats::{CompatibilityLevel, SchemaLanguage};
-use odradek_records::{BatchSlice, DECOMPRESSED_BYTES_MAX, payload, raw_records, slices};
+use odradek_records::{Batch, BatchSlice, DECOMPRESSED_BYTES_MAX, EndTxnMarker, payload, raw_records, slices};
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
+use crate::ids::highest_with;
 use crate::parsing::{content_guid, has_same_references};
 use crate::records::{
-    CANONICAL, DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredSchema, SchemaValue, is_blank,
+    DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredSchema, SchemaValue, TextForm, is_blank,
 };
 use crate::settings::{LEVEL, Mode};
 use crate::state::{SchemaExtras, StoredSchema, SubjectVersion, short_guid};
@@ -48,7 +50,15 @@ struct RecordOrigin {
     offset: Offset,
     /// This registry has written it.
     is_own: bool,
-    is_canonical: bool,
+    form: TextForm,
+}
+
+/// A record of a transaction that has not ended.
+#[derive(Clone)]
+pub(crate) struct OpenRecord {
+    producer: ProducerId,
+    value: Option<Arc<[u8]>>,
+    origin: RecordOrigin,
 }
 
 impl RegistryState {
@@ -66,6 +76,9 @@ impl RegistryState {
             }
             if header.attributes.is_control() {
                 self.advance_to(header.base_offset, &mut report);
+                if self.replay_marker(batch).is_none() {
+                    self.note_damage(header.base_offset);
+                }
                 self.progress.next = header.next_offset();
             } else if self.replay_batch(batch, &mut report).is_none() {
                 self.note_damage(header.base_offset);
@@ -104,21 +117,81 @@ impl RegistryState {
             let origin = RecordOrigin {
                 offset: record.offset,
                 is_own: own.is_some(),
-                is_canonical: own.is_some_and(|(_, value)| value == Some(CANONICAL)),
+                form: own.and_then(|(_, value)| value).map_or(TextForm::Unknown, TextForm::parse),
             };
             let key = record.key.unwrap_or_default();
             // Karapace takes an empty value for a tombstone.
             let value = value.filter(|value| !value.is_empty());
-            if !self.unreadable.is_empty() {
-                self.unreadable.remove(key);
-            }
-            if let (Err(error), Some(_)) = (self.replay_record(key, value, origin), value) {
-                self.has_hole |= matches!(RecordKey::parse(key), Ok(Some(RecordKey::Schema(..) | RecordKey::IdMark)));
-                let unreadable = UnreadableRecord { offset: record.offset, reason: error.to_string() };
-                self.unreadable.insert(key.into(), unreadable);
+            if batch.header.attributes.is_transactional() {
+                self.hold_back(
+                    key,
+                    OpenRecord { producer: batch.header.producer_id, value: value.map(Arc::from), origin },
+                );
+            } else {
+                self.replay_committed(key, value, origin);
             }
         }
         Some(())
+    }
+
+    /// An open transaction stops nothing. Its ids count as used, also after an abort: other registries read uncommitted.
+    fn hold_back(&mut self, key: &[u8], record: OpenRecord) {
+        if let Ok(Some(RecordKey::Schema(subject, _))) = RecordKey::parse(key)
+            && let Some(Ok(value)) = record.value.as_deref().map(serde_json::from_slice::<SchemaValue<'_>>)
+        {
+            self.note_id(SchemaKey::in_context_of(&subject, value.id));
+        }
+        self.uncommitted.insert((key.into(), record.origin.offset), record);
+    }
+
+    /// `None`: the batch is damaged.
+    fn replay_marker(&mut self, batch: BatchSlice<'_>) -> Option<()> {
+        batch.header.check_crc(batch.bytes).ok()?;
+        let whole = Batch::parse(&Bytes::copy_from_slice(batch.bytes)).ok()?;
+        // Compaction empties a marker only after the records of its transaction.
+        let Some((marker, _)) = EndTxnMarker::of_batch(&whole).ok()? else { return Some(()) };
+        let own = self.uncommitted.iter().filter(|(_, record)| record.producer == batch.header.producer_id);
+        let mut places = Vec::from_iter(own.map(|(place, _)| place.clone()));
+        places.sort_unstable_by_key(|(_, offset)| *offset);
+        for place in places {
+            if let Some(record) = self.uncommitted.remove(&place)
+                && marker.is_commit
+            {
+                self.replay_committed(&place.0, record.value.as_deref(), record.origin);
+            }
+        }
+        Some(())
+    }
+
+    fn replay_committed(&mut self, key: &[u8], value: Option<&[u8]>, origin: RecordOrigin) {
+        let result = self.replay_record(key, value, origin);
+        if !self.unreadable.is_empty() {
+            self.unreadable.remove(key);
+            self.overwritten.remove(key);
+        }
+        if !self.uncommitted.is_empty() {
+            // As in compaction, the later offset counts, and not the later commit.
+            let key = Arc::<[u8]>::from(key);
+            let earlier = self.uncommitted.range((key.clone(), Offset::ZERO)..(key, origin.offset));
+            for place in Vec::from_iter(earlier.map(|(place, _)| place.clone())) {
+                self.uncommitted.remove(&place);
+            }
+        }
+        let (Err(error), Some(_)) = (result, value) else { return };
+        let parsed = RecordKey::parse(key).ok().flatten();
+        self.has_hole |= matches!(parsed, Some(RecordKey::Schema(..) | RecordKey::IdMark));
+        if let Some(RecordKey::Schema(subject, number)) = parsed
+            && self.version(&subject, number).is_some_and(|version| version.is_own)
+        {
+            self.overwritten.insert(key.into());
+        }
+        self.unreadable.insert(key.into(), UnreadableRecord { offset: origin.offset, reason: error.to_string() });
+    }
+
+    fn note_id(&mut self, key: SchemaKey) {
+        if !key.has_context() {
+            self.highest_id = highest_with(self.highest_id, key.id);
+        }
     }
 
     fn note_damage(&mut self, offset: Offset) {
@@ -166,7 +239,7 @@ impl RegistryState {
                 self.has_hole = false;
             }
             (RecordKey::RetiredId(id), Some(value)) => {
-                self.highest_id = self.highest_id.max(id);
+                self.note_id(SchemaKey::new(id));
                 let retired: RetiredSchema = serde_json::from_slice(value)?;
                 let held = self.schemas.get(&SchemaKey::new(id));
                 if held.is_some_and(|it| self.meaning(it.language, &it.text, it.references()).hash != retired.hash) {
@@ -199,16 +272,23 @@ impl RegistryState {
         origin: RecordOrigin,
     ) -> Result<(), RecordError> {
         let key = SchemaKey::in_context_of(&subject, value.id);
-        let version = SubjectVersion { version: number, id: value.id, is_deleted: value.deleted == Some(true) };
-        let schema = StoredSchema { is_own: origin.is_own, is_canonical: origin.is_canonical, ..read_schema(value)? };
-        if !key.has_context() {
-            self.highest_id = self.highest_id.max(key.id);
+        let own_version = self.version(&subject, number).filter(|former| former.is_own);
+        let is_own = origin.is_own || own_version.is_some();
+        let version = SubjectVersion { version: number, id: value.id, is_deleted: value.deleted == Some(true), is_own };
+        let schema = StoredSchema { is_own: origin.is_own, form: origin.form, ..read_schema(value)? };
+        self.note_id(key);
+        if !origin.is_own
+            && let Some(former) = own_version.filter(|former| former.id != key.id)
+        {
+            return Err(RecordError::Replacement(former.id));
         }
         let held = self.schemas.get(&key);
         let is_same = held.is_some_and(|held| looks_same(held, &schema));
         // Compaction keeps only the later record of one version, so that one counts among those of other registries.
         let is_own_use = |(name, version): &(Arc<str>, i32)| *name == subject && *version == number;
-        if !is_same && held.is_some_and(|held| held.is_own || !held.uses.iter().all(is_own_use)) {
+        if !is_same
+            && held.is_some_and(|held| held.is_own || own_version.is_some() || !held.uses.iter().all(is_own_use))
+        {
             if !origin.is_own {
                 return Err(RecordError::SecondMeaning(key.id));
             }
@@ -251,10 +331,13 @@ impl RegistryState {
         }
         if !key.has_context() {
             self.by_guid.insert((short_guid(schema.guid), key.id));
-            if !schema.is_canonical {
-                self.unindexed.insert(key.id);
-            } else if !schema.references().is_sorted() {
-                self.by_guid.insert((short_guid(content_guid(&schema.text, schema.references())), key.id));
+            match schema.form {
+                TextForm::Unknown => _ = self.unindexed.insert(key.id),
+                TextForm::Unsorted(hash) => _ = self.by_guid.insert((hash, key.id)),
+                TextForm::Canonical if schema.references().is_sorted() => {}
+                TextForm::Canonical => {
+                    self.by_guid.insert((short_guid(content_guid(&schema.text, schema.references())), key.id));
+                }
             }
         }
         self.schemas.insert(key, Arc::new(schema));

@@ -11,8 +11,10 @@ use odradek_formats::SchemaLanguage;
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-use crate::records::{IdMark, RecordKey, RegistryRecord, RetiredSchema, SchemaReference, SchemaValue, guid_of};
-use crate::replay::LogProgress;
+use crate::records::{
+    IdMark, RecordKey, RegistryRecord, RetiredSchema, SchemaReference, SchemaValue, TextForm, guid_of,
+};
+use crate::replay::{LogProgress, OpenRecord};
 use crate::request::VersionChoice;
 use crate::settings::Mode;
 use crate::subject::SchemaKey;
@@ -38,13 +40,17 @@ pub struct RegistryState {
     pub(crate) spellings: OrdMap<RecordKey, Vec<Box<[u8]>>>,
     /// The ids that were deleted for good.
     pub(crate) retired: OrdMap<i32, RetiredSchema>,
-    /// Of all records, also of deleted ones. Invariant: not negative.
+    /// Of all records, also of deleted ones, as far as `highest_with` counts them. Invariant: not negative.
     pub(crate) highest_id: i32,
     pub(crate) mark: Option<Arc<IdMark>>,
     /// After the last mark, a record is missing, or that of a schema cannot be read. It may have had any id.
     pub(crate) has_hole: bool,
     /// By key, until a later record replaces them.
     pub(crate) unreadable: OrdMap<Arc<[u8]>, UnreadableRecord>,
+    /// Those of these keys that were to replace a version of this registry.
+    pub(crate) overwritten: OrdSet<Arc<[u8]>>,
+    /// The records of open transactions, by key and offset.
+    pub(crate) uncommitted: OrdMap<(Arc<[u8]>, Offset), OpenRecord>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +58,8 @@ pub(crate) struct SubjectVersion {
     pub version: i32,
     pub id: i32,
     pub is_deleted: bool,
+    /// This registry has written one of its records.
+    pub is_own: bool,
 }
 
 #[derive(Clone)]
@@ -61,7 +69,7 @@ pub(crate) struct StoredSchema {
     pub guid: Uuid,
     /// This registry has written its first record.
     pub is_own: bool,
-    pub is_canonical: bool,
+    pub form: TextForm,
     /// `None` if all are empty, as for most schemas.
     pub extras: Option<Arc<SchemaExtras>>,
     /// The subjects and versions that name it, soft-deleted ones included.
@@ -91,7 +99,7 @@ impl StoredSchema {
             text: text.into(),
             guid: guid.unwrap_or_else(|| guid_of(text, &extras.references)),
             is_own: false,
-            is_canonical: false,
+            form: TextForm::Unknown,
             extras: (extras != SchemaExtras::default()).then(|| Arc::new(extras)),
             uses: Vec::new(),
             record_names: OnceLock::new(),
@@ -139,7 +147,7 @@ impl StoredSchema {
             value.schema_type = None;
         }
         let record = RecordKey::Schema(subject.clone(), version.version).with(&value);
-        RegistryRecord { is_canonical: self.is_canonical, ..record }
+        RegistryRecord { form: self.form, ..record }
     }
 }
 
@@ -214,7 +222,7 @@ impl RegistryState {
     /// One for each spelling of the key. Otherwise the record would return when compaction has removed the tombstone.
     pub(crate) fn tombstones(&self, key: &RecordKey) -> Vec<RegistryRecord> {
         let others = self.spellings.get(key).into_iter().flatten().map(|spelling| spelling.to_vec());
-        others.chain([key.to_bytes()]).map(|key| RegistryRecord { key, value: None, is_canonical: false }).collect()
+        others.chain([key.to_bytes()]).map(|key| RegistryRecord { key, value: None, form: TextForm::Unknown }).collect()
     }
 }
 

@@ -13,7 +13,7 @@ use odradek_common::time::Timestamp;
 use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX, Record, RecordBatchBuilder};
 use serde_json::{Value, json};
 
-use crate::{DecisionContext, RegistryError, RegistryRequest, RegistryState, TopicCondition};
+use crate::{Decision, DecisionContext, RegistryError, RegistryRequest, RegistryState, TopicCondition};
 
 #[derive(Clone, Default)]
 struct TestRegistry {
@@ -33,6 +33,13 @@ impl TestRegistry {
     fn try_call(&mut self, line: &str, body: &Value) -> Result<String, RegistryError> {
         let (method, target) = line.split_once(' ').expect("a method");
         let request = RegistryRequest::parse(method, target, body.to_string().into())?;
+        self.commit(|state, context| state.decide(&request, context))
+    }
+
+    fn commit(
+        &mut self,
+        decide: impl FnOnce(&RegistryState, DecisionContext<'_>) -> Result<Decision, RegistryError>,
+    ) -> Result<String, RegistryError> {
         let allows =
             |_: Operation, resource: Resource<'_>| !self.hidden.iter().any(|topic| resource == Resource::Topic(topic));
         let context = DecisionContext {
@@ -42,7 +49,7 @@ impl TestRegistry {
             losses: &self.losses,
             random: self.random,
         };
-        let decision = self.state.decide(&request, context)?;
+        let decision = decide(&self.state, context)?;
         for (batch, _) in decision.batches(Timestamp(1), 4 << 20)? {
             for batch in Batches::new(batch) {
                 let records = batch.expect("a batch").records(DECOMPRESSED_BYTES_MAX).expect("records");

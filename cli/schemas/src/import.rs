@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use odradek_client::text::some_of;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::registry::RegistrySetting::{Level, Mode};
 use crate::registry::{
-    CONCURRENCY, RegistryClient, RegistryFailure, SchemaText, SchemaVersion, SubjectVersion, if_present,
+    CONCURRENCY, RegistryClient, RegistryFailure, SchemaReference, SchemaText, SchemaVersion, SubjectVersion,
+    if_present,
 };
 use crate::{ParsedSchema, SchemaLanguage, SchemaSource};
 
@@ -129,6 +130,11 @@ async fn read_config(registry: &RegistryClient, subject: Option<&str>) -> Outcom
 pub struct ImportPlan<'a> {
     source: &'a RegistryContents,
     pub additions: Vec<&'a SchemaVersion>,
+    /// The versions of subjects to which both sides have added, with their numbers in the target. They come soft-deleted: their ids
+    /// become readable, and the latest version stays the target's.
+    pub displaced: Vec<(&'a SchemaVersion, i32)>,
+    /// The versions that are left out, because one of their references means another schema in the target.
+    pub misdirected: Vec<&'a SchemaVersion>,
     /// The versions to delete softly, after the additions.
     pub deletions: Vec<&'a SchemaVersion>,
     /// The versions that only the target has soft-deleted. No request takes that back.
@@ -137,7 +143,7 @@ pub struct ImportPlan<'a> {
     pub settings: BTreeSet<&'a str>,
     /// The source's level of all subjects, if the target has another one.
     pub level: Option<&'a str>,
-    /// The ids and versions that mean something else in the target. With any of them, the plan must not be carried out.
+    /// The ids that mean something else in the target. With any of them, the plan must not be carried out.
     pub conflicts: Vec<String>,
 }
 
@@ -147,6 +153,8 @@ impl<'a> ImportPlan<'a> {
         let mut plan = Self {
             source,
             additions: Vec::new(),
+            displaced: Vec::new(),
+            misdirected: Vec::new(),
             deletions: Vec::new(),
             hidden: Vec::new(),
             settings: BTreeSet::new(),
@@ -155,14 +163,23 @@ impl<'a> ImportPlan<'a> {
         };
         let by_id = BTreeMap::from_iter(target.versions().map(|one| (one.id, one)));
         let absent = SubjectContents::default();
+        let id_in = |all: &RegistryContents, subject: &str, number| all.version(subject, number).map(|one| one.id);
+        let is_replaced =
+            |one: &&SchemaVersion| id_in(target, &one.subject, one.version).is_some_and(|id| id != one.id);
+        let forked = BTreeSet::from_iter(source.versions().filter(is_replaced).map(|one| one.subject.as_str()));
+        let is_misdirected = |to: &SchemaReference| {
+            forked.contains(to.subject.as_str())
+                && id_in(target, &to.subject, to.version) != id_in(source, &to.subject, to.version)
+        };
         for (name, wanted) in &source.subjects {
             let present = target.subjects.get(name).unwrap_or(&absent);
+            let mut last_number = wanted.versions.keys().chain(present.versions.keys()).copied().max().unwrap_or(0);
             if (&wanted.level, &wanted.mode) != (&present.level, &present.mode) {
                 plan.settings.insert(name);
             }
             for (number, one) in &wanted.versions {
                 let id = one.id;
-                let copy = present.versions.get(number);
+                let copy = present.versions.get(number).filter(|copy| copy.id == id);
                 if let Some(other) =
                     by_id.get(&id).filter(|other| !is_same_schema((source, &one.text), (target, &other.text)))
                 {
@@ -170,9 +187,17 @@ impl<'a> ImportPlan<'a> {
                         "id {id} is version {number} of {name} there, and another schema here: version {} of {}",
                         other.version, other.subject
                     ));
-                } else if let Some(copy) = copy.filter(|copy| copy.id != id) {
-                    plan.conflicts
-                        .push(format!("version {number} of {name} has id {id} there, and id {} here", copy.id));
+                }
+                if copy.is_none() && one.text.references.iter().any(is_misdirected) {
+                    plan.misdirected.push(one);
+                    continue;
+                }
+                if copy.is_none() && forked.contains(name.as_str()) {
+                    if present.versions.values().all(|other| other.id != id) {
+                        last_number = last_number.saturating_add(1);
+                        plan.displaced.push((one, last_number));
+                    }
+                    continue;
                 }
                 let is_deleted = wanted.deleted.contains(number);
                 let was_deleted = present.deleted.contains(number);
@@ -190,7 +215,7 @@ impl<'a> ImportPlan<'a> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.additions.is_empty() && self.deletions.is_empty() && self.settings.is_empty() && self.level.is_none()
+        self.written_subjects().is_empty() && self.settings.is_empty() && self.level.is_none()
     }
 
     /// Tries the lowest id before a first import, and returns the conflict. No route lists the ids that a registry has deleted
@@ -227,6 +252,12 @@ impl<'a> ImportPlan<'a> {
             let each = stream::iter(subjects).map(|versions| write_each(target, versions, is_addition));
             refusals.extend(each.buffered(CONCURRENCY).try_concat().await?);
         }
+        for (one, number) in &self.displaced {
+            match displace(target, one, *number).await {
+                Err(failure @ RegistryFailure::Refused { .. }) => refusals.push(refusal(one, &failure)),
+                result => result?,
+            }
+        }
         Ok(refusals)
     }
 
@@ -256,7 +287,8 @@ impl<'a> ImportPlan<'a> {
     }
 
     fn written_subjects(&self) -> BTreeSet<&'a str> {
-        self.additions.iter().chain(&self.deletions).map(|one| one.subject.as_str()).collect()
+        let displaced = self.displaced.iter().map(|(one, _)| one);
+        self.additions.iter().chain(displaced).chain(&self.deletions).map(|one| one.subject.as_str()).collect()
     }
 
     /// Imports a schema at the end of the gap, and deletes it. This comes first, so that no client takes an id of the source meanwhile.
@@ -322,6 +354,15 @@ fn refusal(one: &SchemaVersion, failure: &RegistryFailure) -> String {
     format!("version {} of {} with id {}: {failure}", one.version, one.subject, one.id)
 }
 
+async fn displace(target: &RegistryClient, one: &SchemaVersion, number: i32) -> Outcome<()> {
+    let mut body = json!(one);
+    body["version"] = number.into();
+    body["deleted"] = true.into();
+    target.register(&one.subject, &body).await?;
+    // Other registries ignore that field.
+    target.delete(&one.subject, Some(number), false).await
+}
+
 /// Returns the refusals.
 async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_addition: bool) -> Outcome<Vec<String>> {
     let mut refusals = Vec::new();
@@ -344,7 +385,6 @@ async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_add
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::SchemaReference;
 
     /// Each version as its subject, its number, its id, its text and whether it is deleted.
     fn contents(versions: &[(&str, i32, u32, &str, bool)]) -> RegistryContents {
@@ -386,14 +426,25 @@ mod tests {
     }
 
     #[test]
-    fn an_id_or_a_version_with_another_meaning_is_a_conflict() {
+    fn an_id_with_another_meaning_is_a_conflict() {
         let source = contents(&[("a", 1, 1, "x", false), ("b", 1, 2, "y", false)]);
         let target = contents(&[("other", 3, 1, "z", true), ("b", 1, 7, "y", false)]);
-        let expected = [
-            "id 1 is version 1 of a there, and another schema here: version 3 of other",
-            "version 1 of b has id 2 there, and id 7 here",
-        ];
+        let expected = ["id 1 is version 1 of a there, and another schema here: version 3 of other"];
         assert_eq!(ImportPlan::between(&source, &target).conflicts, expected);
+    }
+
+    #[test]
+    fn versions_that_both_sides_have_added_follow_those_of_the_target() {
+        let shared = ("a", 1, 1, "x", false);
+        let own = ("a", 2, 900, "v", false);
+        let mut source = contents(&[shared, ("a", 2, 2, "y", false), ("a", 3, 3, "z", false), ("b", 1, 4, "w", false)]);
+        let referrer = source.subjects.get_mut("b").and_then(|it| it.versions.get_mut(&1)).expect("b");
+        referrer.text.references.push(SchemaReference { name: String::new(), subject: "a".to_owned(), version: 2 });
+        let plan = ImportPlan::between(&source, &contents(&[shared, own]));
+        assert_eq!(Vec::from_iter(plan.displaced.iter().map(|(one, number)| (one.id, *number))), [(2, 4), (3, 5)]);
+        assert_eq!((ids(&plan.additions), ids(&plan.misdirected), plan.conflicts), (vec![], vec![4], vec![]));
+        let copied = contents(&[shared, own, ("a", 4, 2, "y", true), ("a", 5, 3, "z", true)]);
+        assert!(ImportPlan::between(&source, &copied).is_empty());
     }
 
     #[test]

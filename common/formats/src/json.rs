@@ -8,8 +8,11 @@ use std::ops::Index;
 use serde::de::IgnoredAny;
 
 use crate::SchemaError;
+use crate::decimal::Decimal;
 
 const DEPTH_MAX: usize = 128;
+/// It bounds the time of a comparison. The greatest `f64` has 309 digits.
+const DECIMAL_BYTES_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]
 pub enum JsonValue {
@@ -52,6 +55,11 @@ impl JsonValue {
         if let Self::Number(text) = self { text.parse().ok() } else { None }
     }
 
+    pub(crate) fn as_decimal(&self) -> Option<Decimal> {
+        let Self::Number(text) = self else { return None };
+        (text.len() <= DECIMAL_BYTES_MAX).then(|| Decimal::parse(text))
+    }
+
     pub(crate) fn as_array(&self) -> Option<&[Self]> {
         if let Self::Array(items) = self { Some(items) } else { None }
     }
@@ -88,12 +96,10 @@ impl JsonValue {
         match self {
             Self::Null => out.push_str("null"),
             Self::Bool(truth) => out.push_str(if *truth { "true" } else { "false" }),
-            Self::Number(text) => match self.as_f64() {
-                Some(number) if style.is_key && text.contains(['.', 'e', 'E']) && number.abs() < 1e21 => {
-                    out.push_str(&if number.fract() == 0.0 { format!("{number:.0}") } else { format!("{number:e}") });
-                }
-                _ => out.push_str(text),
-            },
+            Self::Number(text) if style.is_key && text.contains(['.', 'e', 'E']) => {
+                out.push_str(number_key(text).as_deref().unwrap_or(text));
+            }
+            Self::Number(text) => out.push_str(text),
             Self::String(text) => write_string(text, out),
             Self::Array(items) => write_list(items, out, |item, out| item.write(style, out)),
             Self::Object(_) => {
@@ -121,6 +127,15 @@ impl fmt::Display for JsonValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.text(JsonStyle::default()))
     }
+}
+
+/// One spelling for all of an integer, and for those of a fraction that give one `f64`. Serializers print fractions in either way.
+fn number_key(text: &str) -> Option<String> {
+    let exact = Decimal::parse(text);
+    if exact.is_integer() {
+        return Some(exact.floor()?.to_string());
+    }
+    text.parse::<f64>().ok().filter(|number| number.fract() != 0.0).map(|number| format!("{number:e}"))
 }
 
 pub(crate) fn write_string(text: &str, out: &mut String) {

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 pub(crate) use self::inclusion::compare;
 use crate::JsonValue;
+use crate::decimal::Decimal;
 use crate::schema::FirstFlaw;
 
 type RuleId = usize;
@@ -22,7 +23,7 @@ const NOTHING: RuleId = 1;
 const ANY_STRING: RuleId = 2;
 
 /// A set of the kinds of values. Each value has one kind.
-type Kinds = u8;
+type Kinds = u16;
 const NULL: Kinds = 1;
 const FALSE: Kinds = 2;
 const TRUE: Kinds = 4;
@@ -31,18 +32,22 @@ const FRACTION: Kinds = 16;
 const STRING: Kinds = 32;
 const ARRAY: Kinds = 64;
 const OBJECT: Kinds = 128;
+/// An integer that is written as `1.0`. Draft 4 takes it only for a number.
+const POINT_ZERO: Kinds = 256;
+const WHOLE: Kinds = INTEGER | POINT_ZERO;
+const NUMBER: Kinds = WHOLE | FRACTION;
+const ALL_KINDS: Kinds = 511;
 const TYPES: [(&str, Kinds); 7] = [
     ("null", NULL),
     ("boolean", FALSE | TRUE),
-    ("integer", INTEGER),
-    ("number", INTEGER | FRACTION),
+    ("integer", WHOLE),
+    ("number", NUMBER),
     ("string", STRING),
     ("array", ARRAY),
     ("object", OBJECT),
 ];
-/// The keywords that limit the size of a value, with the kinds that they apply to. The size of a number is its value.
-const LIMITS: [(Kinds, [&str; 2]); 4] = [
-    (INTEGER | FRACTION, ["minimum", "maximum"]),
+/// The keywords that limit the size of a value, with the kinds that they apply to.
+const LIMITS: [(Kinds, [&str; 2]); 3] = [
     (STRING, ["minLength", "maxLength"]),
     (ARRAY, ["minItems", "maxItems"]),
     (OBJECT, ["minProperties", "maxProperties"]),
@@ -83,13 +88,40 @@ struct Link {
     target: RuleId,
 }
 
+/// The least value of a number. The greater bound is the stricter one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct LowerBound {
+    value: Decimal,
+    is_exclusive: bool,
+}
+
+impl LowerBound {
+    fn at(value: Decimal) -> Self {
+        Self { value, is_exclusive: false }
+    }
+
+    /// The same bound among integers. One with too many digits stays, and only allows more.
+    fn of_integers(self) -> Self {
+        let is_above = self.is_exclusive || !self.value.is_integer();
+        self.value.floor().map_or(self, |floor| Self::at(Decimal::of(floor + i128::from(is_above))))
+    }
+
+    /// Whether no number satisfies this bound, and `other` with its negative.
+    fn excludes(&self, other: &Self) -> bool {
+        let greatest = -other.value.clone();
+        self.value > greatest || (self.value == greatest && (self.is_exclusive || other.is_exclusive))
+    }
+}
+
 /// What a rule says without other rules.
 #[derive(Clone, PartialEq)]
 struct Facts {
     kinds: Kinds,
-    /// The least and the greatest size for each of `LIMITS`. An exclusive limit is the next number.
-    limits: [[f64; 2]; 4],
-    multiple_of: Option<f64>,
+    /// The least and the greatest size for each of `LIMITS`.
+    limits: [[f64; 2]; 3],
+    /// Those of a number and of its negative.
+    bounds: [Option<LowerBound>; 2],
+    multiple_of: Option<Decimal>,
     pattern: Option<String>,
     is_unique: bool,
     contains: [f64; 2],
@@ -111,7 +143,8 @@ impl Rule {
     fn of(kinds: Kinds) -> Self {
         let facts = Facts {
             kinds,
-            limits: [UNLIMITED; 4],
+            limits: [UNLIMITED; 3],
+            bounds: [None, None],
             multiple_of: None,
             pattern: None,
             is_unique: false,

@@ -9,6 +9,7 @@
 
 pub mod avro;
 mod compatibility;
+mod decimal;
 mod framing;
 pub mod input;
 mod json;

@@ -142,10 +142,13 @@ impl Draft {
         if let IsrDeparture::Crashed(broker) | IsrDeparture::Unclean(broker) = departure
             && !settings.elr_enabled
             && before.isr.as_slice() == [broker]
-            && !may_lead_unasked(&self.image, &before, broker)
         {
-            // Without ELR it would stay in the ISR, and lead by its name.
-            departure = IsrDeparture::Restored(broker);
+            // Without ELR it stays in the ISR, and leads by its name.
+            if may_lead_unasked(&self.image, &before, broker) {
+                self.note_doubt_for_registry(at);
+            } else {
+                departure = IsrDeparture::Restored(broker);
+            }
         }
         self.change_partition(at, settings, |change| {
             let change = change.election(settings.election());
@@ -172,6 +175,9 @@ impl Draft {
         let after = self.image.partition(at.topic_id, at.partition)?.clone();
         if let Elected::Unclean(leader) = elected {
             self.note_unclean_election(at, &before, leader);
+        }
+        if matches!(elected, Elected::LastKnown(_) | Elected::Unclean(_)) {
+            self.note_doubt_for_registry(at);
         }
         if after.isr.len() >= settings.min_insync_replicas && after.has_leader() {
             // The high watermark moves on without the replicas that have left.

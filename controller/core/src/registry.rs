@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use odradek_common::ErrorCode;
 use odradek_common::api_error::ApiError;
+use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
 use odradek_metadata::{ConfigResource, Image, Topic};
 
@@ -71,6 +71,16 @@ impl Draft {
     /// A later topic of this name must not hand out the ids of the deleted one.
     pub(crate) fn note_deletion_for_registry(&mut self, topic: &Topic) {
         if *topic.name == *SCHEMAS_TOPIC {
+            self.raise_registry_generation();
+        }
+    }
+
+    /// The partition goes on with a log that may lack committed records. The ledger has no entry for a process that has died and kept
+    /// its files, and older clusters have no ledger. No leader decides without this record, as it precedes or accompanies its election.
+    pub(crate) fn note_doubt_for_registry(&mut self, at: TopicIdPartition) {
+        // A mirror's copy skips at its promotion.
+        let is_own = |topic: &Topic| *topic.name == *SCHEMAS_TOPIC && topic.mirrored().is_none();
+        if at.partition == PartitionIndex(0) && self.image.topic(at.topic_id).is_some_and(|topic| is_own(topic)) {
             self.raise_registry_generation();
         }
     }

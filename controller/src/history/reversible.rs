@@ -8,6 +8,7 @@ use odradek_client::cluster::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
 use odradek_metadata::proto::Batch;
 use odradek_metadata::proto::record::Kind;
+use odradek_metadata::registry::REGISTRY_GENERATION;
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_proto::admin::{
     self as proto, ChangedConfig, ConfigStanding, GroupReset, PartitionReset, ResetOffset, ReversibleChange, TopicReset,
@@ -42,6 +43,8 @@ fn changed_configs(batch: &Batch, before: &Image, after: &Image) -> Vec<ChangedC
     let mut named = BTreeSet::new();
     for record in batch.records.iter().filter_map(|record| record.kind.as_ref()).filter(|_| is_requested) {
         match record {
+            // No request brings skipped ids back.
+            Kind::Config(config) if config.name == REGISTRY_GENERATION => {}
             Kind::Config(config) => named.extend(ResourceType::from_code(config.resource_type).map(|kind| {
                 (ConfigResource { kind, name: config.resource_name.as_str().into() }, config.name.as_str())
             })),
@@ -170,6 +173,11 @@ mod tests {
             apply(&mut image, records);
             assert_eq!(compared(change.clone(), &image).configs[0].standing(), expected);
         }
+    }
+
+    #[test]
+    fn the_generation_of_the_registry_is_not_offered() {
+        assert_eq!(apply(&mut Image::new(), [config(ResourceType::Broker, "", REGISTRY_GENERATION, Some("1"))]), None);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use odradek_client::relay::Relay;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, TopicId};
 use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceAccess, SourceTopic};
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, MirroredState, is_pattern, matches_pattern};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::MirrorRemark;
 use odradek_wire::metadata_request::MetadataRequestTopic;
@@ -247,6 +248,13 @@ impl SourceState {
             if is_wanted && !is_followed && !own.contains_key(name) && !Topic::is_internal_name(name) {
                 let message = format!("topic {name} is not copied: patterns skip internal topics, and names with `__`");
                 let remedy = "add its full name to --topics if applications use it, or else to --exclude-topics";
+                self.remarks.notes.push(on_topic(name, remark("skipped", message, remedy)));
+            }
+            // Another mirror may have brought it.
+            if *name == SCHEMAS_TOPIC && !is_wanted && image.topic_by_name(name).is_none_or(|it| it.mirror.is_none()) {
+                let message =
+                    format!("topic {name} is not copied, so records may name schemas that this cluster lacks");
+                let remedy = "select it with --topics, or run `odradek schema import` with the source's registry";
                 self.remarks.notes.push(on_topic(name, remark("skipped", message, remedy)));
             }
             if is_followed && found.error_code != 0 {

@@ -20,8 +20,9 @@ use crate::workload::schemas::{LISTENER, RegistryCall, Schemas};
 use crate::workload::{JobContext, Topic};
 
 pub const SCHEMAS: Topic = Topic { partitions: 1, ..topic("_schemas", -1, &[("cleanup.policy", "compact")]) };
-const QUICK_COMPACTION: [(&str, &str); 3] =
-    [("internal.segment.bytes", "3000"), ("min.cleanable.dirty.ratio", "0.01"), ("delete.retention.ms", "3000")];
+const QUICK_COMPACTION: [(&str, &str); 2] = [("internal.segment.bytes", "3000"), ("min.cleanable.dirty.ratio", "0.01")];
+/// Not for a mirror's source: a copy that a fault keeps away for longer has to stop, as it may have missed a tombstone.
+const BRIEF_TOMBSTONES: (&str, &str) = ("delete.retention.ms", "3000");
 
 pub fn cluster(seed: u64, shape: Shape, settings: &[&str]) -> Cluster<'static> {
     Cluster::of_shape(seed, shape, &[settings, &[LISTENER]].concat())
@@ -32,7 +33,7 @@ pub fn tiered_cluster(seed: u64, shape: Shape, settings: &[&str]) -> Cluster<'st
 }
 
 pub fn run(cluster: &mut Cluster<'_>) {
-    let schemas = begin(cluster);
+    let schemas = begin(cluster, Some(BRIEF_TOMBSTONES));
     mixes::beside_producer(cluster, schemas.clone());
     compare_replicas(cluster, &[SCHEMAS]);
     forget_the_highest_id(cluster, &schemas);
@@ -49,7 +50,7 @@ pub fn run(cluster: &mut Cluster<'_>) {
 /// failover, registrations, and a promotion.
 pub fn run_with_mirror(cluster: &mut Cluster<'_>) {
     cluster.add_standby();
-    let schemas = begin(cluster);
+    let schemas = begin(cluster, None);
     let seed = cluster.seed();
     let is_standby_used = seed & 4 == 0;
     cluster.at(Site::Standby, |cluster| {
@@ -86,11 +87,11 @@ fn operate<T: 'static>(
 }
 
 /// Registers the first subject, and gives the topic small segments.
-fn begin(cluster: &mut Cluster<'_>) -> Rc<Schemas> {
+fn begin(cluster: &mut Cluster<'_>, config: Option<(&'static str, &'static str)>) -> Rc<Schemas> {
     let schemas = Rc::default();
-    operate(cluster, &schemas, "the registry has its topic", async |schemas, context| {
+    operate(cluster, &schemas, "the registry has its topic", async move |schemas, context| {
         schemas.add_subject(context).await;
-        for (name, value) in QUICK_COMPACTION {
+        for (name, value) in QUICK_COMPACTION.into_iter().chain(config) {
             while context.client().set_config(SCHEMAS.name, name, value).await.is_err() {
                 context.pause().await;
             }
@@ -128,7 +129,14 @@ fn forget_the_highest_id(cluster: &mut Cluster<'_>, schemas: &Rc<Schemas>) {
         });
         cluster.run_for(Duration::from_secs(1));
     }
-    brokers.iter().for_each(|name| cluster.kill(name, Crash::Process));
+    for name in &brokers {
+        // After a crash of all replicas the ids skip. After a clean stop, only the log tells the highest one.
+        if cluster.seed() & 1 == 0 {
+            cluster.kill(name, Crash::Process);
+        } else {
+            cluster.shut_down(name, HEALING_MAX);
+        }
+    }
     brokers.iter().for_each(|name| cluster.restart(name));
     add_subjects(cluster, schemas);
     cluster.await_full_isr(HEALING_MAX);

@@ -1,3 +1,6 @@
+use odradek_common::time::Timestamp;
+use odradek_common::{ProducerEpoch, ProducerId};
+use odradek_records::{EndTxnMarker, RecordBatchBuilder};
 use serde_json::json;
 
 use super::{TestRegistry, order, order_text};
@@ -143,4 +146,48 @@ fn missing_records_after_the_last_mark_and_another_cluster_make_a_skip() {
     };
     assert_eq!([next_id(0..4, ""), next_id(3..4, "")], [3, 3]);
     assert_eq!([next_id(0..2, ""), next_id(0..0, ""), next_id(0..4, "copy")], [1_000_002, 1_000_001, 1_000_003]);
+}
+
+#[test]
+fn an_overwritten_version_is_written_again() {
+    for foreign in [value(1, "\"long\""), value(2, "\"long\""), "oops".to_owned()] {
+        let it = &mut TestRegistry::default();
+        it.register("a", &json!({ "schema": "\"int\"" }));
+        it.write(&key("a", 1), Some(&foreign));
+        assert!(it.state.needs_repair(), "{foreign}");
+        it.commit(|state, context| state.repair(context)).expect("it is writable");
+        // Compaction may stop before the repair.
+        it.log.remove(0);
+        for _ in 0..2 {
+            it.reload();
+            assert_eq!(it.ask("GET /subjects/a/versions/1")["id"], 1, "{foreign}");
+            assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int", "{foreign}");
+            assert_eq!((it.state.needs_repair(), it.state.unreadable().len()), (false, 0), "{foreign}");
+            it.compact();
+        }
+    }
+}
+
+#[test]
+fn the_records_of_a_transaction_count_from_its_commit_on() {
+    let append = |it: &mut TestRegistry, mut batch: Vec<u8>| {
+        batch[..8].copy_from_slice(&it.end.0.to_be_bytes());
+        it.end = it.end.plus(1);
+        it.state.replay(&batch, it.end);
+    };
+    for (is_commit, expected) in [(true, json!("long")), (false, json!(40403))] {
+        let it = &mut TestRegistry::default();
+        let mut open = RecordBatchBuilder::new().producer(ProducerId(7), ProducerEpoch(0), 0).transactional(true);
+        open.append(Timestamp(1), Some(key("a", 1).as_bytes()), Some(value(50, "\"long\"").as_bytes()));
+        append(it, open.build().expect("a batch").to_vec());
+        assert_eq!(it.register("b", &order(&["x"])), 51);
+        let marker = |is_commit, producer| {
+            EndTxnMarker { is_commit, coordinator_epoch: 0 }.batch(ProducerId(producer), ProducerEpoch(0), Timestamp(1))
+        };
+        append(it, marker(true, 8).to_vec());
+        assert_eq!(it.ask("GET /schemas/ids/50/schema"), 40403);
+        append(it, marker(is_commit, 7).to_vec());
+        append(it, marker(true, 7).to_vec());
+        assert_eq!(it.ask("GET /schemas/ids/50/schema"), expected);
+    }
 }

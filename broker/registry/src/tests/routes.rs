@@ -305,3 +305,50 @@ fn a_deleted_id_returns_only_with_its_format_and_the_ids_of_its_references() {
     assert_eq!([it.register("list", &list), it.register("json", &imported(3, 1, text))], [42205, 42205]);
     assert_eq!([(); 2].map(|()| it.register("invalid", &imported(9, 1, "{"))), [9, 9]);
 }
+
+#[test]
+fn a_crash_makes_a_short_skip() {
+    let it = &mut TestRegistry { random: 100_000_000, ..TestRegistry::default() };
+    it.register("a", &order(&["x"]));
+    it.losses = vec!["generation 1".to_owned()];
+    let id = it.register("b", &order(&["y"]));
+    assert!((1_000_000..2_100_000).contains(&id), "{id}");
+    assert_eq!(it.register("c", &order(&["z"])), id + 1);
+}
+
+#[test]
+fn the_highest_ids_end_no_registration() {
+    let first = crate::ids::ORDINARY_ID_MAX + 1;
+    let it = &mut TestRegistry::default();
+    it.call("PUT /mode/a", &json!({ "mode": "IMPORT" }));
+    for (version, id) in [(1, first), (2, i32::MAX), (3, i32::MAX - 5)] {
+        assert_eq!(it.register("a", &imported(id, version, "\"int\"")), i64::from(id));
+    }
+    it.ask("DELETE /subjects/a");
+    it.ask("DELETE /subjects/a?permanent=true");
+    for (name, step) in [("b", 1), ("c", 2)] {
+        assert_eq!(it.register(name, &order(&[name])), i64::from(first + step));
+        it.compact();
+        it.reload();
+    }
+}
+
+#[test]
+fn a_json_schema_is_found_by_the_index_in_any_order() {
+    let it = &mut TestRegistry::default();
+    let body = |text: &str| json!({ "schemaType": "JSON", "schema": text });
+    assert_eq!(it.register("a", &body(r#"{"type":"number","maximum":1.0}"#)), 1);
+    it.state = crate::RegistryState::default();
+    it.state.replay(&Vec::from_iter(it.log.iter().flat_map(super::batch_of)), it.end);
+    assert!(!it.state.has_unindexed());
+    it.call("PUT /mode/b", &json!({ "mode": "IMPORT" }));
+    it.register("b", &json!({ "schemaType": "JSON", "schema": r#"{"type": "null", "title": "T"}"#, "id": 9 }));
+    for (subject, text, id) in [
+        ("a", r#"{"maximum":1,"type":"number"}"#, 1),
+        ("c", r#"{"maximum":1,"type":"number"}"#, 1),
+        ("d", r#"{"title":"T","type":"null"}"#, 9),
+    ] {
+        assert_eq!(it.register(subject, &body(text)), id, "{subject}");
+    }
+    assert_eq!(it.ask("GET /subjects/a/versions"), json!([1]));
+}

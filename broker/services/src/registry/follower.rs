@@ -70,10 +70,15 @@ impl FollowedState {
         allows: &dyn Fn(Operation, Resource<'_>) -> bool,
         random: u64,
     ) -> Result<Decision, RegistryError> {
-        self.state.decide(
-            request,
-            DecisionContext { allows, topic: self.condition, origin: &self.origin, losses: &self.losses, random },
-        )
+        self.state.decide(request, self.context(allows, random))
+    }
+
+    pub fn context<'a>(
+        &'a self,
+        allows: &'a dyn Fn(Operation, Resource<'_>) -> bool,
+        random: u64,
+    ) -> DecisionContext<'a> {
+        DecisionContext { allows, topic: self.condition, origin: &self.origin, losses: &self.losses, random }
     }
 }
 
@@ -182,6 +187,9 @@ impl SchemaRegistry {
                     "registry announcement",
                     async move { own.announce(REGISTRY_LISTENER_FEATURE, false).await },
                 );
+            }
+            if let Some(leader) = leader {
+                self.begin_repair(leader);
             }
             tokio::select! {
                 biased;

@@ -4,6 +4,7 @@
 //! out counts for the next decision, and a deposed leader commits nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_broker_core::coordinator::AppendKind;
@@ -12,13 +13,15 @@ use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::registry::{REGISTRY_FEATURE, SCHEMAS_TOPIC};
 use odradek_records::{BatchError, slices};
-use odradek_registry::{Decision, LogProgress, Problem, RegistryError, RegistryRequest};
+use odradek_registry::{Decision, LogProgress, Problem, RegistryError, RegistryRequest, TopicCondition};
 
 use super::calls::{CallError, LogExtent};
 use super::follower::FollowedState;
 use super::{RegistryLeader, SchemaRegistry, outcome_unknown, unavailable};
 
 const READ_BYTES_MAX: usize = 1 << 20;
+/// A writer that goes on overwriting cannot keep the leader busy.
+const REPAIR_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SchemaRegistry {
     /// The broker that received the request has checked the caller's permissions.
@@ -27,6 +30,45 @@ impl SchemaRegistry {
         leader: RegistryLeader,
         request: RegistryRequest,
         deadline: Instant,
+    ) -> Result<String, RegistryError> {
+        let decide = move |followed: &FollowedState, random| {
+            if request.is_registration() && followed.state.has_unindexed() {
+                return Err(unavailable("it still reads the schemas that another registry has written"));
+            }
+            followed.decide(&request, &|_, _| true, random)
+        };
+        self.lead(leader, deadline, decide).await
+    }
+
+    /// Writes overwritten versions again, before compaction removes their records. Without a listener in the cluster, another registry
+    /// may own the topic. After a failure the versions stay reported, and a later round of the follower calls this again.
+    pub(super) fn begin_repair(self: &Arc<Self>, leader: RegistryLeader) {
+        let followed = self.follower.current();
+        let is_needed = followed.condition == TopicCondition::Writable && followed.state.needs_repair();
+        if is_needed
+            && self.parts.cache.image().has_registry()
+            && let Ok(repairing) = self.repairing.clone().try_lock_owned()
+        {
+            let own = self.clone();
+            self.parts.world.spawn("registry repair", async move {
+                let decide =
+                    |followed: &FollowedState, random| followed.state.repair(followed.context(&|_, _| true, random));
+                let is_done = own.lead(leader, own.deadline(), decide).await.is_ok();
+                own.parts.world.sleep(REPAIR_INTERVAL).await;
+                drop(repairing);
+                if is_done {
+                    own.follower.wake();
+                }
+            });
+        }
+    }
+
+    /// `decide` gets a random number.
+    async fn lead(
+        self: &Arc<Self>,
+        leader: RegistryLeader,
+        deadline: Instant,
+        decide: impl FnOnce(&FollowedState, u64) -> Result<Decision, RegistryError> + Send + 'static,
     ) -> Result<String, RegistryError> {
         let turn = self.until(deadline, self.turn.clone().lock_owned()).await;
         let turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
@@ -37,12 +79,9 @@ impl SchemaRegistry {
         }
         self.catch_up(deadline).await?;
         let followed = self.follower.current();
-        if request.is_registration() && followed.state.has_unindexed() {
-            return Err(unavailable("it still reads the schemas that another registry has written"));
-        }
         // The job holds the turn, because it continues if the caller leaves.
         let own = self.clone();
-        let job = move || (own.decide_and_append(leader, &followed, &request), turn);
+        let job = move || (own.decide_and_append(leader, &followed, decide), turn);
         let (appended, turn) = self.parts.world.on_disk(job).await;
         let (decision, end) = appended?;
         if !self.is_committed(leader, end, self.deadline()).await {
@@ -68,11 +107,11 @@ impl SchemaRegistry {
         &self,
         leader: RegistryLeader,
         followed: &FollowedState,
-        request: &RegistryRequest,
+        decide: impl FnOnce(&FollowedState, u64) -> Result<Decision, RegistryError>,
     ) -> Result<(Decision, Offset), RegistryError> {
         let world = &self.parts.world;
         let replicas = &self.parts.replicas;
-        let decision = followed.decide(request, &|_, _| true, world.entropy.next_u64())?;
+        let decision = decide(followed, world.entropy.next_u64())?;
         let start = followed.state.progress.next;
         let batches =
             decision.batches(world.timestamp(), replicas.batch_bytes_max(leader.partition).unwrap_or(usize::MAX))?;

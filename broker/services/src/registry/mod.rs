@@ -62,6 +62,8 @@ pub struct SchemaRegistry {
     follower: FollowerState,
     /// Held from a change's look at the log until its append.
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held while overwritten versions are written again.
+    repairing: Arc<tokio::sync::Mutex<()>>,
     costly_jobs: Arc<Semaphore>,
     validated: ValidatedTopics,
     health: RegistryHealth,
@@ -120,6 +122,7 @@ impl SchemaRegistry {
             parts,
             follower: FollowerState::default(),
             turn: Arc::default(),
+            repairing: Arc::default(),
             costly_jobs: Arc::new(Semaphore::new(COSTLY_JOBS_MAX)),
             validated: ValidatedTopics::default(),
             health: RegistryHealth::default(),
@@ -128,7 +131,9 @@ impl SchemaRegistry {
 
     /// Call it when the replicas have the change.
     pub fn publish(self: &Arc<Self>, delta: &Delta) {
-        if self.validated.has_any() || self.parts.live.file().registry.is_some() {
+        let leads = RegistryLeader::of(&delta.after).is_some_and(|leader| leader.broker == self.local);
+        if self.validated.has_any() || self.parts.live.file().registry.is_some() || leads && delta.after.has_registry()
+        {
             self.start_following();
         }
         let is_moved = RegistryLeader::of(&delta.before) != RegistryLeader::of(&delta.after);

@@ -31,6 +31,8 @@ struct ImportReport {
     deleted_versions: usize,
     changed_subjects: usize,
     level: Option<String>,
+    /// The versions that come soft-deleted and with another number, because both registries have added to their subject.
+    renumbered: Vec<String>,
     verified: bool,
     conflicts: Vec<String>,
     /// What still differs after the import.
@@ -60,20 +62,17 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         subjects: wanted.subjects.len(),
         versions: wanted.versions().count(),
         ids: BTreeSet::from_iter(wanted.versions().map(|one| one.id)).len(),
-        added_versions: plan.additions.len(),
+        added_versions: missing(&plan).count(),
         deleted_versions: plan.deletions.len(),
         changed_subjects: plan.settings.len(),
         level: plan.level.map(str::to_owned),
+        renumbered: plan.displaced.iter().map(|(one, number)| format!("{} as version {number}", place(one))).collect(),
         verified: false,
         conflicts: plan.conflicts.clone(),
         differences: Vec::new(),
         omissions: wanted.omissions.clone(),
-        only_here: present
-            .versions()
-            .filter(|one| wanted.version(&one.subject, one.version).is_none())
-            .map(place)
-            .collect(),
-        unparsable: plan.additions.iter().copied().filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
+        only_here: present.versions().filter(|one| !has_id(&wanted, one)).map(place).collect(),
+        unparsable: missing(&plan).filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
     };
     if wanted.mode != present.mode
         && let Some(mode) = &wanted.mode
@@ -83,10 +82,10 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
     if !dry_run && report.conflicts.is_empty() {
         report.conflicts.extend(plan.probe(target).await?);
     }
-    report.differences = hidden_versions(&plan).collect();
+    report.differences = left_out(&plan).collect();
     report.verified = plan.is_empty() && report.conflicts.is_empty() && report.differences.is_empty();
     if !dry_run && !plan.is_empty() && report.conflicts.is_empty() {
-        progress(&format!("writing {} to {target}", counted(plan.additions.len(), "version")));
+        progress(&format!("writing {} to {target}", counted(report.added_versions, "version")));
         let refusals = carry_out(&plan, target).await.map_err(|error| {
             if error.lacks_permission() {
                 error
@@ -95,7 +94,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
             }
         })?;
         let rest = ImportPlan::between(&wanted, &RegistryContents::read(target, wanted.subjects.keys()).await?);
-        report.added_versions = plan.additions.len().saturating_sub(rest.additions.len());
+        report.added_versions = report.added_versions.saturating_sub(missing(&rest).count());
         report.deleted_versions = plan.deletions.len().saturating_sub(rest.deletions.len());
         report.differences = differences(&rest, refusals);
         report.verified = report.differences.is_empty();
@@ -128,21 +127,36 @@ fn place(one: &SchemaVersion) -> String {
     format!("version {} of {}", one.version, one.subject)
 }
 
-fn hidden_versions(plan: &ImportPlan<'_>) -> impl Iterator<Item = String> {
-    plan.hidden.iter().map(|one| {
+/// Whether the version's subject has its id, under any number.
+fn has_id(contents: &RegistryContents, one: &SchemaVersion) -> bool {
+    contents.subjects.get(&one.subject).is_some_and(|subject| subject.versions.values().any(|other| other.id == one.id))
+}
+
+fn missing<'a>(plan: &ImportPlan<'a>) -> impl Iterator<Item = &'a SchemaVersion> {
+    plan.additions.iter().copied().chain(plan.displaced.iter().map(|(one, _)| *one))
+}
+
+/// The differences that no request of an import removes.
+fn left_out(plan: &ImportPlan<'_>) -> impl Iterator<Item = String> {
+    let misdirected = plan.misdirected.iter().map(|one| {
+        let remedy = format!("register it anew, and produce the records with id {} again", one.id);
+        format!("{} refers to a version that is another schema here; {remedy}", place(one))
+    });
+    let hidden = plan.hidden.iter().map(|one| {
         format!("{} is soft-deleted only here; delete it there too, or permanently here, and repeat", place(one))
-    })
+    });
+    misdirected.chain(hidden)
 }
 
 /// The target's `refusals` explain the versions that still differ.
 fn differences(rest: &ImportPlan<'_>, refusals: Vec<String>) -> Vec<String> {
-    let missing = rest.additions.iter().map(|one| format!("{} is missing", place(one)));
+    let missing = missing(rest).map(|one| format!("{} is missing", place(one)));
     let live = rest.deletions.iter().map(|one| format!("{} is not soft-deleted", place(one)));
     let mut all = Vec::from_iter(missing.chain(live));
     if !all.is_empty() && !refusals.is_empty() {
         all = refusals;
     }
-    all.extend(rest.conflicts.iter().cloned().chain(hidden_versions(rest)));
+    all.extend(rest.conflicts.iter().cloned().chain(left_out(rest)));
     all.extend(rest.settings.iter().map(|subject| format!("{subject} has another level or mode")));
     all.extend(rest.level.map(|level| format!("the registry's level is not {level}")));
     all
@@ -172,6 +186,7 @@ fn page(report: &ImportReport) -> Page {
         .lines(steps)
         .lines(report.level.iter().map(|level| format!("  the registry's level: {level}")))
         .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")))
+        .lines(named("soft-deleted, as both registries have added to the subject", &report.renumbered))
         .lines(named("only in this registry", &report.only_here))
         .lines(named("cannot be parsed, so not decoded or compared here", &report.unparsable));
     if report.verified {
@@ -181,6 +196,8 @@ fn page(report: &ImportReport) -> Page {
     } else {
         page.line(format!("The copy is incomplete, with {}:", counted(differences.len(), "difference")))
             .lines(first_of(differences))
+            .line("Remove the causes, and repeat the command. An id that is taken here stays taken; docs/guide/registry.md shows how \
+                 to empty this registry.")
     }
 }
 

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::references::{Documents, Located};
 use super::{
-    ANY, ARRAY, FALSE, FRACTION, Facts, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, NOTHING, NULL, OBJECT, Rule,
-    RuleId, STRING, TRUE, TYPES, UNLIMITED,
+    ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, Facts, JsonSchema, Keyword, Kinds, LIMITS, LowerBound, NOTHING, NULL,
+    OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE,
 };
 use crate::compatibility::path_to;
+use crate::decimal::Decimal;
 use crate::json::{JsonStyle, JsonValue};
 use crate::schema::FirstFlaw;
 use crate::{SchemaError, SchemaSource};
 
 const RULES_MAX: usize = 100_000;
-/// From here on, an `f64` stands for several integers.
-const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 /// Equal values have equal texts.
 const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
 
@@ -28,7 +27,7 @@ impl JsonSchema {
         }
         let mut compiler = RuleCompiler {
             documents: Documents::new(&json, &referenced),
-            rules: [Kinds::MAX, 0, STRING].map(Rule::of).into(),
+            rules: [ALL_KINDS, 0, STRING].map(Rule::of).into(),
             ids: BTreeMap::new(),
             open: Vec::new(),
             size: 0,
@@ -86,7 +85,7 @@ impl<'a> RuleCompiler<'a> {
             (JsonValue::Bool(true), _) => ANY,
             (JsonValue::Object(_), Some(id)) => *id,
             (JsonValue::Object(_), None) => {
-                let id = self.add(Rule::of(Kinds::MAX));
+                let id = self.add(Rule::of(ALL_KINDS));
                 if id != ANY {
                     self.ids.insert(located.json, id);
                     self.open.push((id, located, place));
@@ -134,7 +133,7 @@ impl<'a> RuleCompiler<'a> {
     }
 
     fn rule(&mut self, json: &'a JsonValue) -> Rule {
-        let mut rule = Rule::of(Kinds::MAX);
+        let mut rule = Rule::of(ALL_KINDS);
         for keyword in ["definitions", "$defs"] {
             self.members(json, keyword);
         }
@@ -169,18 +168,23 @@ impl<'a> RuleCompiler<'a> {
 
     fn facts(&mut self, json: &'a JsonValue, facts: &mut Facts) {
         let expected = "null, boolean, integer, number, string, array, object or a list of these";
-        facts.kinds = self.read(json, "type", expected, kinds_of).unwrap_or(Kinds::MAX);
+        facts.kinds = self.read(json, "type", expected, kinds_of).unwrap_or(ALL_KINDS);
+        if facts.kinds & FRACTION == 0 && self.documents.draft(self.document) == Some(4) {
+            facts.kinds &= !POINT_ZERO;
+        }
         let count = |json: &JsonValue| json.as_f64().filter(|number| *number >= 0.0 && number.fract() == 0.0);
-        for (limits, (_, keywords)) in facts.limits.iter_mut().zip(LIMITS).skip(1) {
+        for (limits, (_, keywords)) in facts.limits.iter_mut().zip(LIMITS) {
             *limits = [0, 1].map(|end| self.read(json, keywords[end], "a count", count).unwrap_or(limits[end]));
         }
         for (limit, keyword) in facts.contains.iter_mut().zip(["minContains", "maxContains"]) {
             *limit = self.read(json, keyword, "a count", count).unwrap_or(*limit);
         }
-        let low = self.bound(json, "minimum", "exclusiveMinimum", 1.0);
-        facts.limits[0] = [low, -self.bound(json, "maximum", "exclusiveMaximum", -1.0)];
-        facts.multiple_of = self.read(json, "multipleOf", "above 0", |it| it.as_f64().filter(|number| *number > 0.0));
-        if facts.multiple_of.is_some_and(|factor| factor.fract() == 0.0) {
+        facts.bounds = [
+            self.bound(json, "minimum", "exclusiveMinimum", |number| number),
+            self.bound(json, "maximum", "exclusiveMaximum", |number| -number),
+        ];
+        facts.multiple_of = self.read(json, "multipleOf", "above 0", |it| it.as_decimal().filter(Decimal::is_positive));
+        if facts.multiple_of.as_ref().is_some_and(Decimal::is_integer) {
             facts.kinds &= !FRACTION;
         }
         facts.pattern = self.read(json, "pattern", "a string", JsonValue::as_str).map(str::to_owned);
@@ -190,15 +194,21 @@ impl<'a> RuleCompiler<'a> {
         facts.required = required.into_iter().flatten().map(str::to_owned).collect();
     }
 
-    /// The least value of a number times `sign`. In draft 4, `exclusive` is a flag.
-    fn bound(&mut self, json: &'a JsonValue, inclusive: &str, exclusive: &str, sign: f64) -> f64 {
-        let least = self.read(json, inclusive, "a number", JsonValue::as_f64).map_or(UNLIMITED[0], |it| it * sign);
+    /// The bound of a number after `signed`. In draft 4, `exclusive` is a flag.
+    fn bound(
+        &mut self,
+        json: &'a JsonValue,
+        inclusive: &str,
+        exclusive: &str,
+        signed: fn(Decimal) -> Decimal,
+    ) -> Option<LowerBound> {
+        let mut read = |keyword: &str, is_exclusive| {
+            let value = self.read(json, keyword, "a number", JsonValue::as_decimal)?;
+            Some(LowerBound { value: signed(value), is_exclusive })
+        };
         match json[exclusive] {
-            JsonValue::Bool(true) if least.is_finite() => least.next_up(),
-            JsonValue::Bool(_) => least,
-            _ => self
-                .read(json, exclusive, "a number", JsonValue::as_f64)
-                .map_or(least, |it| least.max((it * sign).next_up())),
+            JsonValue::Bool(is_exclusive) => read(inclusive, is_exclusive),
+            _ => read(inclusive, false).max(read(exclusive, true)),
         }
     }
 
@@ -226,10 +236,12 @@ impl<'a> RuleCompiler<'a> {
         let (kinds, size) = match value {
             JsonValue::Null => (NULL, 0.0),
             JsonValue::Bool(truth) => (if *truth { TRUE } else { FALSE }, 0.0),
-            JsonValue::Number(_) => {
-                let number = value.as_f64().unwrap_or_default();
-                rule.facts.multiple_of = (number.abs() < EXACT_MAX).then_some(number);
-                (if number.fract() == 0.0 { INTEGER } else { FRACTION }, number)
+            JsonValue::Number(text) => {
+                let number = Decimal::parse(text);
+                let kinds = if number.is_integer() { WHOLE } else { FRACTION };
+                rule.facts.bounds = [number.clone(), -number.clone()].map(|value| Some(LowerBound::at(value)));
+                rule.facts.multiple_of = Some(number);
+                (kinds, 0.0)
             }
             JsonValue::String(text) => (STRING, text.chars().count() as f64),
             JsonValue::Array(items) => {
@@ -247,7 +259,7 @@ impl<'a> RuleCompiler<'a> {
         };
         let text = value.text(VALUE_STYLE);
         self.size += text.len() / 256;
-        rule.facts = Facts { kinds, limits: [[size; 2]; 4], literal: Some(text), ..rule.facts };
+        rule.facts = Facts { kinds, limits: [[size; 2]; 3], literal: Some(text), ..rule.facts };
         self.add(rule)
     }
 
@@ -297,7 +309,7 @@ impl<'a> RuleCompiler<'a> {
             for member in self.read(json, keyword, "an object", JsonValue::as_object).unwrap_or_default() {
                 let target = match member.value.as_strings() {
                     Some(names) => {
-                        let mut requirement = Rule::of(Kinds::MAX);
+                        let mut requirement = Rule::of(ALL_KINDS);
                         requirement.facts.required = names.into_iter().map(str::to_owned).collect();
                         self.add(requirement)
                     }

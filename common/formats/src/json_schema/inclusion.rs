@@ -10,10 +10,11 @@ use std::fmt;
 use regex::{Regex, RegexBuilder};
 
 use super::{
-    ANY, ARRAY, FALSE, FRACTION, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, Link, NOTHING, NULL, OBJECT, Rule,
-    RuleId, STRING, TRUE, TYPES,
+    ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, Link, LowerBound, NOTHING,
+    NULL, NUMBER, OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE,
 };
 use crate::compatibility::{Findings, Sides};
+use crate::decimal::Decimal;
 
 /// Of the recursion through rules.
 const DEPTH_MAX: usize = 200;
@@ -111,7 +112,7 @@ impl<'a> Inclusion<'a> {
                     added.extend(writer[id].all(Keyword::AllOf).iter().map(|link| link.target));
                 }
             }
-            let kinds = rules.iter().fold(Kinds::MAX, |kinds, id| kinds & writer[*id].facts.kinds);
+            let kinds = rules.iter().fold(ALL_KINDS, |kinds, id| kinds & writer[*id].facts.kinds);
             let mut literals = rules.iter().filter_map(|id| writer[*id].facts.literal.as_ref());
             if kinds == 0 || literals.next().is_some_and(|first| literals.any(|other| other != first)) {
                 continue;
@@ -141,6 +142,11 @@ impl<'a> Inclusion<'a> {
             return true;
         }
         let rule = &self.reader[read];
+        if case.kind == POINT_ZERO && rule.facts.kinds & WHOLE == INTEGER {
+            let problem =
+                format_args!("{reader} is of draft 4, where 1.0 is no integer, and {writer} allows such values");
+            return self.fail(path, problem, "keep the type, and the draft under \"$schema\"");
+        }
         if rule.facts.kinds & case.kind == 0 {
             let remedy = self.findings.remedy("keep the type, or list both under \"type\"", "keep the type");
             let found = type_name(case.kind);
@@ -172,6 +178,12 @@ impl<'a> Inclusion<'a> {
     }
 
     fn limits(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
+        if case.kind & NUMBER != 0 {
+            let [least, greatest] = self.bounds(case);
+            let [low, high] = &rule.facts.bounds;
+            return (least >= *low || self.stricter(path, "minimum"))
+                & (greatest >= *high || self.stricter(path, "maximum"));
+        }
         let Some(index) = LIMITS.iter().position(|(kinds, _)| kinds & case.kind != 0) else { return true };
         let [least, greatest] = self.sizes(case, index);
         let [low, high] = rule.facts.limits[index];
@@ -181,10 +193,11 @@ impl<'a> Inclusion<'a> {
 
     fn content(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
         let mut written = self.rules(case).map(|rule| &rule.facts);
-        match (case.kind, rule.facts.multiple_of, &rule.facts.pattern) {
-            (INTEGER | FRACTION, Some(factor), _) => {
-                let mut known = written.filter_map(|it| it.multiple_of).chain((case.kind == INTEGER).then_some(1.0));
-                known.any(|number| is_multiple(number, factor)) || self.stricter(path, "multipleOf")
+        match (case.kind, &rule.facts.multiple_of, &rule.facts.pattern) {
+            (INTEGER | POINT_ZERO | FRACTION, Some(factor), _) => {
+                let one = (case.kind != FRACTION).then(|| Decimal::of(1));
+                let mut known = written.filter_map(|it| it.multiple_of.as_ref()).chain(&one);
+                known.any(|number| number.is_multiple_of(factor)) || self.stricter(path, "multipleOf")
             }
             (STRING, _, Some(pattern)) => {
                 written.any(|facts| facts.pattern.as_ref() == Some(pattern))
@@ -297,9 +310,15 @@ impl<'a> Inclusion<'a> {
         self.findings.spend(values.len() / 16);
         let is_unlisted = match self.literal(case) {
             Some(text) => rule.named(Keyword::Enum, text).is_none(),
-            None => values.iter().all(|link| self.reader[link.target].facts.kinds != case.kind),
+            None => values.iter().all(|link| self.reader[link.target].facts.kinds & case.kind == 0),
+        };
+        let is_out_of_bounds = case.kind & NUMBER != 0 && {
+            let own = self.bounds(case);
+            let mut opposed = own.iter().zip(rule.facts.bounds.iter().rev());
+            opposed.any(|pair| matches!(pair, (Some(one), Some(other)) if one.excludes(other)))
         };
         (is_unlisted && !values.is_empty())
+            || is_out_of_bounds
             || LIMITS.iter().position(|(kinds, _)| kinds & case.kind != 0).is_some_and(|index| {
                 let [least, greatest] = self.sizes(case, index);
                 let [low, high] = rule.facts.limits[index];
@@ -334,9 +353,17 @@ impl<'a> Inclusion<'a> {
         }
     }
 
+    /// The bounds of the case's numbers, and of their negatives.
+    fn bounds(&self, case: &Case) -> [Option<LowerBound>; 2] {
+        [0, 1].map(|end| {
+            let strictest = self.rules(case).filter_map(|rule| rule.facts.bounds[end].as_ref()).max()?.clone();
+            Some(if case.kind == FRACTION { strictest } else { strictest.of_integers() })
+        })
+    }
+
     /// The least and the greatest size of the case's values, for one of `LIMITS`.
     pub fn sizes(&self, case: &Case, index: usize) -> [f64; 2] {
-        let mut least = if index == 0 { f64::NEG_INFINITY } else { 0.0 };
+        let mut least = 0.0_f64;
         let mut greatest = f64::INFINITY;
         for rule in self.rules(case) {
             least = least.max(rule.facts.limits[index][0]);
@@ -355,7 +382,7 @@ impl<'a> Inclusion<'a> {
                 least = least.max(rule.facts.required.len() as f64);
             }
         }
-        if case.kind == INTEGER { [least.ceil(), greatest.floor()] } else { [least, greatest] }
+        [least, greatest]
     }
 
     fn literal_matches(&mut self, case: &Case, pattern: &'a str) -> Option<bool> {
@@ -433,13 +460,4 @@ fn referent(rules: &[Rule], id: RuleId) -> RuleId {
 
 fn type_name(kind: Kinds) -> &'static str {
     TYPES.iter().find(|(_, kinds)| kinds & kind != 0).map_or("", |(name, _)| name)
-}
-
-/// Decimal fractions such as 0.01 are not exact in binary.
-fn is_multiple(number: f64, factor: f64) -> bool {
-    if factor.fract() == 0.0 {
-        return number % factor == 0.0;
-    }
-    let quotient = number / factor;
-    (quotient - quotient.round()).abs() <= quotient.abs() * 4.0 * f64::EPSILON
 }

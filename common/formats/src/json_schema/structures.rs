@@ -10,7 +10,7 @@ use super::{ANY, ANY_STRING, Keyword, Link, NOTHING, Rule, RuleId};
 use crate::compatibility::{Sides, path_to};
 
 /// The index of the limits of arrays.
-const ITEMS: usize = 2;
+const ITEMS: usize = 1;
 
 /// The rules for the value of one property.
 #[derive(Default)]

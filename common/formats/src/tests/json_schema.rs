@@ -123,6 +123,25 @@ fn a_wider_schema_reads_a_narrower_one() {
 }
 
 #[test]
+fn numbers_are_compared_exactly() {
+    let huge = |last| format!(r#"{{"minimum":-1{}{last}}}"#, "0".repeat(76));
+    let draft = |number| format!(r#"{{"$schema":"http://json-schema.org/draft-0{number}/schema#","type":"integer"}}"#);
+    for (narrow, wide, finding) in [
+        (r#"{"maximum":9007199254740992}"#, r#"{"maximum":9007199254740993}"#, r#"$: the "maximum""#),
+        (r#"{"exclusiveMaximum":9007199254740993}"#, r#"{"maximum":9.007199254740993e15}"#, r#"$: the "maximum""#),
+        (r#"{"type":"integer","exclusiveMinimum":-1e18}"#, r#"{"minimum":-999999999999999999}"#, "$: "),
+        (r#"{"type":"integer","minimum":-2.5,"maximum":-0.5}"#, r#"{"minimum":-2,"maximum":-1}"#, "$: "),
+        (huge(1).as_str(), huge(2).as_str(), r#"$: the "minimum""#),
+        (r#"{"multipleOf":18014398509481986}"#, r#"{"multipleOf":9007199254740993}"#, r#"$: the "multipleOf""#),
+        (r#"{"multipleOf":0.3}"#, r#"{"multipleOf":0.025}"#, r#"$: the "multipleOf""#),
+        (r#"{"const":9007199254740993.0}"#, r#"{"enum":[9007199254740992,9007199254740993]}"#, "$: "),
+        (draft(4).as_str(), draft(7).as_str(), "$: the earlier schema is of draft 4"),
+    ] {
+        check_verdicts(&valid(Json, narrow, &[]), &valid(Json, wide, &[]), ["", finding]);
+    }
+}
+
+#[test]
 fn a_keyword_counts_only_in_its_drafts() {
     let drafts = ["draft-04", "draft-06", "draft-07", "draft/2019-09", "draft/2020-12"];
     for (keyword, value, expected) in [

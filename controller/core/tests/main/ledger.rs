@@ -1,7 +1,9 @@
 //! The ledger of losses: what enters it, what merges, and its bound.
 
 use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
+use odradek_metadata::ConfigResource;
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause};
+use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
 
 use crate::cluster::{Broker, Cluster, code};
 
@@ -124,4 +126,23 @@ fn a_second_loss_before_the_first_has_its_offset_is_an_entry_of_its_own() {
         broker = cluster.start(1);
     }
     assert_eq!(entries(&cluster), ["1 -1--1 x1!", "2 -1--1 x1!"]);
+}
+
+#[test]
+fn the_registry_learns_of_a_crash_of_its_last_complete_replica() {
+    for (replicas, is_clean, expected) in [(&[1][..], true, None), (&[1], false, Some("1")), (&[1, 2], false, None)] {
+        let (mut cluster, mut brokers) = Cluster::with_brokers(2);
+        cluster.has_losses = true;
+        cluster.create_on(SCHEMAS_TOPIC, replicas);
+        let first = brokers.remove(0);
+        cluster.kill(&first);
+        cluster.pass(std::time::Duration::from_secs(30), &mut [&mut brokers[0]]);
+        if is_clean {
+            cluster.start_after(1, first.epoch);
+        } else {
+            cluster.start(1);
+        }
+        assert!(cluster.partition(SCHEMAS_TOPIC).has_leader());
+        assert_eq!(cluster.image.config(&ConfigResource::cluster(), REGISTRY_GENERATION), expected, "{replicas:?}");
+    }
 }

@@ -9,6 +9,7 @@ use odradek_controller_core::mirrors::readiness::{
     PromotionWarning,
 };
 use odradek_metadata::mirrors::Mirror;
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_proto::admin::{MirrorRemark, PromotionFinding};
 
 use super::PromotionOutlook;
@@ -236,7 +237,7 @@ impl PromotionFindings {
     pub(super) fn add_notes(&mut self, scope: &PromotionScope<'_>, notes: &[MirrorRemark]) {
         let matters = |note: &&MirrorRemark| match note.kind.as_str() {
             "defaults" | "acl" | "quota" => true,
-            "skipped" => scope.selects(&note.topic),
+            "skipped" => note.topic == SCHEMAS_TOPIC || scope.selects(&note.topic),
             _ => false,
         };
         notes.iter().filter(matters).for_each(|note| self.add_on_topic(&note.kind, &note.topic, note.message.clone()));

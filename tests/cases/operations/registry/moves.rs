@@ -32,6 +32,8 @@ fn a_mirror_carries_the_ids_and_skips_those_that_its_source_may_give() {
             east.cli().ok("config set topic/orders confluent.value.schema.validation=true")?;
             let first = add(&east.registry(1), "orders")?;
             ensure_eq!(west.registry(1).get("/subjects")?, json!([]));
+            let partial = format!("mirror create m --source {} --topics orders --dry-run", east.bootstrap());
+            west.cli().says(&partial, 0, "topic _schemas is not copied")?;
             west.cli().ok(&format!("mirror create m --source {} --topics *", east.bootstrap()))?;
             await_copy(west, "orders", first)?;
             west.cli().ok("mirror promote m --quiet-for 100ms --execute")?;

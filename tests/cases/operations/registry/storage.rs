@@ -110,3 +110,16 @@ fn guards(cluster: &Cluster) -> Result<()> {
     ensure_eq!(code_of(&cluster.registry(1), "GET", "/schemas/ids/8", Value::Null)?, 200);
     Ok(())
 }
+
+#[test]
+fn the_leader_writes_an_overwritten_version_again() {
+    one_broker().run(|cluster| {
+        let key = r#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1}"#;
+        let id = cluster.registry(1).register("a", r#""int""#)?;
+        append(cluster, &[(key, &version("a", id, r#""long""#))])?;
+        wait_for("the repair", LIMIT, || {
+            let log = cluster.cli().ok(&format!("consume {SCHEMAS} --from earliest -e"))?;
+            Ok((log.rfind(r#"\"int\""#) > log.rfind(r#"\"long\""#)).then_some(()))
+        })
+    });
+}
