@@ -193,6 +193,11 @@ pub trait File: Send + Sync + Debug {
     fn page_bytes(&self) -> u64 {
         4096
     }
+    /// The file is cheapest to write and to send if each write that extends it ends at a multiple of this. 0: it makes no
+    /// difference.
+    fn growth_step(&self) -> u64 {
+        0
+    }
     /// The descriptor, for `sendfile`. Simulated files have none.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None

@@ -117,7 +117,7 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
     let mut left = range.len;
     while left > 0 {
         let mut piece = left.min(piece_max);
-        if is_cold || !range.file.is_cached(offset, piece) {
+        if !range.file.is_cached(offset, piece) {
             piece = piece.min(WARM_BYTES);
             bring_in(world, range, offset, piece).await?;
         }

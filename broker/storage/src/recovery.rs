@@ -162,12 +162,14 @@ impl Loader {
         if !recovery.clean && !loader.segments.is_empty() {
             scan_from = Some(loader.segment_index(recovery.recovery_point.0));
         }
-        let mut log_end = match loader.clean_end() {
+        // After a crash, the last segment may end with zeros or a torn batch. The scan finds its end.
+        let clean_end = if scan_from.is_none() { loader.clean_end() } else { Ok(recovery.log_start.0) };
+        let mut log_end = match clean_end {
             Ok(end) => end,
             Err(LogError::Corrupt(damage)) => {
                 // The last segment is damaged in spite of a clean shutdown, so it is read completely.
                 tracing::error!(event = "log.damaged", "{damage}; reading the whole segment");
-                scan_from = scan_from.or(Some(loader.segments.len().saturating_sub(1)));
+                scan_from = Some(loader.segments.len().saturating_sub(1));
                 recovery.log_start.0
             }
             Err(error) => return Err(error),

@@ -121,11 +121,12 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Whether a file has only zeros from `from` up to `to`, as preallocated space does. Returns `false` for fewer bytes than
-/// base offset and length of a batch, because they may be the start of an incomplete one.
+/// The base offset and the length of a batch. Fewer zeros may be the start of an incomplete one.
+pub(crate) const UNWRITTEN_BYTES_MIN: u64 = 12;
+
+/// Whether a file has only zeros from `from` up to `to`, as preallocated space and padding do.
 pub(crate) fn is_unwritten(file: &dyn File, from: u64, to: u64) -> io::Result<bool> {
-    const LENGTH_END: u64 = 12;
-    if to.saturating_sub(from) < LENGTH_END {
+    if to.saturating_sub(from) < UNWRITTEN_BYTES_MIN {
         return Ok(false);
     }
     let mut buffer = vec![0; RECOVERY_BUFFER_BYTES];

@@ -10,6 +10,7 @@
 
 mod indexing;
 mod lookup;
+mod padding;
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ use odradek_common::{Offset, time::Timestamp};
 use odradek_records::BatchHeader;
 use parking_lot::Mutex;
 
+use self::padding::SegmentPadding;
 use crate::error::{Corruption, LogError, StorageError};
 use crate::log_file::LazyFile;
 use crate::offset_index::OffsetIndex;
@@ -77,8 +79,9 @@ pub(crate) struct Segment {
     bytes_since_index_entry: u64,
     /// Written since the last sync.
     dirty: bool,
-    /// The file is longer than `size`.
+    /// The file was created with the length of a full segment.
     is_preallocated: bool,
+    padding: SegmentPadding,
     /// A lookup has found a damaged index.
     pub index_is_damaged: AtomicBool,
     /// It was logged that readers skip some of its records.
@@ -101,6 +104,7 @@ impl Clone for Segment {
             bytes_since_index_entry,
             dirty,
             is_preallocated,
+            padding: self.padding,
             index_is_damaged: AtomicBool::new(self.index_is_damaged.load(Ordering::Relaxed)),
             is_gap_reported: AtomicBool::new(self.is_gap_reported.load(Ordering::Relaxed)),
         }
@@ -122,6 +126,7 @@ impl Segment {
             bytes_since_index_entry: 0,
             dirty: false,
             is_preallocated: false,
+            padding: SegmentPadding::default(),
             index_is_damaged: AtomicBool::new(false),
             is_gap_reported: AtomicBool::new(false),
         }
@@ -225,8 +230,11 @@ impl Segment {
         self.time_index.file.shrink();
     }
 
-    /// Writes the buffered index entries and releases the buffers.
+    /// Cuts off the padding, writes the buffered index entries and releases the buffers.
     pub fn release_idle_memory(&mut self, dir: &PartitionDir) -> Result<(), StorageError> {
+        if !self.is_preallocated {
+            self.trim(dir)?;
+        }
         let result = self.offset_index.file.spill(dir);
         dir.guard("writing", || self.offset_index.file.path(dir), result)?;
         let result = self.time_index.file.spill(dir);
@@ -236,11 +244,13 @@ impl Segment {
         Ok(())
     }
 
-    /// Cuts off unused preallocated bytes.
+    /// Cuts off unused preallocated bytes and the padding.
     pub fn trim(&mut self, dir: &PartitionDir) -> Result<(), StorageError> {
-        if std::mem::take(&mut self.is_preallocated) {
+        if self.is_preallocated || self.padding.exceeds(self.size) {
             let cut = self.file(dir)?.set_len(self.size);
             dir.guard("truncating", || self.path(dir), cut)?;
+            self.is_preallocated = false;
+            self.padding = SegmentPadding::default();
             self.dirty = true;
         }
         Ok(())
@@ -254,14 +264,16 @@ impl Segment {
         headers: &[BatchHeader],
         index_interval_bytes: u32,
     ) -> Result<(), StorageError> {
-        let written = self.write(dir, buffers);
+        let written = self.file(dir)?.write_all_at(buffers, self.size);
+        let written = dir.guard("writing", || self.path(dir), written);
         self.note_written(dir, written, headers, index_interval_bytes)
     }
 
-    /// Writes behind the last batch, without updating the segment's state.
-    pub fn write(&self, dir: &PartitionDir, buffers: &[IoSlice<'_>]) -> Result<(), StorageError> {
+    /// Writes behind the last batch of the active segment. [`Segment::note_written`] adds the batches to it.
+    pub fn write(&mut self, dir: &PartitionDir, buffers: &[IoSlice<'_>], now: Timestamp) -> Result<(), StorageError> {
         let file = self.file(dir)?;
-        dir.guard("writing", || self.path(dir), file.write_all_at(buffers, self.size))
+        let written = self.padding.write(&*file, buffers, self.size, now);
+        dir.guard("writing", || self.path(dir), written)
     }
 
     /// Updates the segment's state for batches that were written behind the last one.
@@ -336,6 +348,7 @@ impl Segment {
         let file = self.file(dir)?;
         dir.guard("truncating", || self.path(dir), file.set_len(size))?;
         self.is_preallocated = false;
+        self.padding = SegmentPadding::default();
         self.size = size;
         self.dirty = true;
         self.bytes_since_index_entry = 0;

@@ -40,9 +40,11 @@ impl WriteBackQueue {
         let _ = self.on_due.set(Box::new(hook));
     }
 
-    /// Queues the pieces whose last byte is in `written`. A write that fills none touches no shared state.
+    /// Queues a piece when the first byte of the next one is written, because its own last bytes may be padding. Other writes touch
+    /// no shared state.
     pub(crate) fn note(&self, file: &Arc<dyn File>, path: &Path, written: Range<u64>) {
-        for number in written.start / WRITE_BACK_BYTES..written.end / WRITE_BACK_BYTES {
+        let piece_before = |position: u64| position.saturating_sub(1) / WRITE_BACK_BYTES;
+        for number in piece_before(written.start)..piece_before(written.end) {
             let Some(on_due) = self.on_due.get() else { return };
             let piece =
                 FullPiece { file: Arc::downgrade(file), path: path.to_owned(), offset: number * WRITE_BACK_BYTES };

@@ -5,20 +5,33 @@ use std::sync::OnceLock;
 const RELEASE: &str = "/proc/sys/kernel/osrelease";
 /// Since this version, `syncfs` fails if a write to the file system has failed since the last call. Older kernels report
 /// success although bytes were lost.
-const SYNCFS_REPORTS_FAILURES: (u32, u32) = (5, 8);
+const SYNCFS_REPORTS_FAILURES: KernelVersion = (5, 8);
+/// The magic numbers of XFS and ext4, each with the version since which a buffered write gets folios as large as itself.
+const LARGE_FOLIOS: [(u32, KernelVersion); 2] = [(0x5846_5342, (6, 6)), (0xEF53, (6, 16))];
 
-/// Whether `syncfs` reports failed writes. Reads the kernel's version once.
+type KernelVersion = (u32, u32);
+
+/// Whether `syncfs` reports failed writes.
 pub(super) fn syncfs_reports_failures() -> bool {
-    static REPORTS: OnceLock<bool> = OnceLock::new();
-    *REPORTS.get_or_init(|| std::fs::read_to_string(RELEASE).is_ok_and(|release| reports_failures(&release)))
+    running() >= SYNCFS_REPORTS_FAILURES
 }
 
-/// An unknown version format counts as an old kernel, because syncing each file by itself works everywhere.
-fn reports_failures(release: &str) -> bool {
+/// Whether writes get large folios in the file system with this magic number.
+pub(super) fn writes_large_folios(magic: u32) -> bool {
+    LARGE_FOLIOS.iter().any(|(of, since)| *of == magic && running() >= *since)
+}
+
+fn running() -> KernelVersion {
+    static RUNNING: OnceLock<KernelVersion> = OnceLock::new();
+    *RUNNING.get_or_init(|| version(&std::fs::read_to_string(RELEASE).unwrap_or_default()))
+}
+
+/// An unknown format counts as an old kernel, because what is done for those works everywhere.
+fn version(release: &str) -> KernelVersion {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= SYNCFS_REPORTS_FAILURES,
-        _ => false,
+        (Some(Ok(major)), Some(Ok(minor))) => (major, minor),
+        _ => (0, 0),
     }
 }
 
@@ -40,7 +53,7 @@ mod tests {
             ("", false),
             ("unknown", false),
         ] {
-            assert_eq!(reports_failures(release), expected, "{release}");
+            assert_eq!(version(release) >= SYNCFS_REPORTS_FAILURES, expected, "{release}");
         }
     }
 }

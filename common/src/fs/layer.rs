@@ -82,6 +82,7 @@ layer! {
         fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()>;
         fn next_data(&self, offset: u64) -> io::Result<Option<u64>>;
         fn page_bytes(&self) -> u64;
+        fn growth_step(&self) -> u64;
         fn disk(&self) -> Option<Uuid>;
         fn modified(&self) -> Option<Timestamp>;
     }

@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
@@ -17,6 +17,9 @@ use crate::time::Timestamp;
 /// The kernel reads no more than this for one hint, with its default settings.
 const WILL_NEED_BYTES: usize = 128 * 1024;
 
+/// Larger folios save no more, and the zeros that fill them leave the processor's cache before they are overwritten.
+const GROWTH_STEP_BYTES: u64 = 256 * 1024;
+
 /// Linux draws its content anew at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -24,12 +27,13 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;
 
+/// The flag: writes get large folios.
 #[derive(Debug)]
-struct RealFile(std::fs::File, PageCacheView, WrittenRange);
+struct RealFile(std::fs::File, PageCacheView, WrittenRange, OnceLock<bool>);
 
 impl RealFile {
     fn shared(file: std::fs::File) -> Arc<dyn File> {
-        Arc::new(Self(file, PageCacheView::default(), WrittenRange::default()))
+        Arc::new(Self(file, PageCacheView::default(), WrittenRange::default(), OnceLock::new()))
     }
 }
 
@@ -325,6 +329,11 @@ impl File for RealFile {
 
     fn page_bytes(&self) -> u64 {
         cached_pages::page_bytes()
+    }
+
+    fn growth_step(&self) -> u64 {
+        let ask = || rustix::fs::fstatfs(&self.0).is_ok_and(|stat| kernel::writes_large_folios(stat.f_type as u32));
+        if *self.3.get_or_init(ask) { GROWTH_STEP_BYTES } else { 0 }
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -130,6 +130,11 @@ impl MemFs {
         self.state.lock().capacity_bytes = bytes;
     }
 
+    /// Sets [`File::growth_step`] of all files.
+    pub fn set_growth_step(&self, bytes: u64) {
+        self.state.lock().growth_step = bytes;
+    }
+
     /// An image of this disk: another one with the same content, all of it durable, nothing open and nothing locked.
     pub fn copy(&self) -> Self {
         let state = &*self.state.lock();
@@ -419,6 +424,10 @@ impl MemFile {
 }
 
 impl File for MemFile {
+    fn growth_step(&self) -> u64 {
+        self.fs.state.lock().growth_step
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.with(Operation::Read, |inode| {
             let rest = inode.content.get(offset as usize..).unwrap_or_default();

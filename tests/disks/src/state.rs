@@ -51,6 +51,7 @@ pub struct DiskState {
     pub identity: Option<u64>,
     pub locks: BTreeSet<PathBuf>,
     pub capacity_bytes: Option<u64>,
+    pub growth_step: u64,
     pub fault: Option<Fault>,
     pub mutations: u64,
     pub power_off_after: Option<u64>,

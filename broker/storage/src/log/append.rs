@@ -35,7 +35,7 @@ impl Log {
             Placement::Duplicate(info) => return Ok(info),
             Placement::New(placed) => placed,
         };
-        let written = self.active().write(&self.dir, &placed.buffers(&batch));
+        let written = last_mut(&mut self.segments).write(&self.dir, &placed.buffers(&batch), now);
         self.complete(placed, written, now)
     }
 
@@ -190,7 +190,7 @@ impl Log {
             self.epochs.save(&self.dir)?;
             let result = match &written {
                 Some(ahead) if ahead.is_at_end(self.active(), group_bytes) => Ok(()),
-                _ => self.active().write(&self.dir, &[IoSlice::new(group_bytes)]),
+                _ => last_mut(&mut self.segments).write(&self.dir, &[IoSlice::new(group_bytes)], now),
             };
             self.note_written(result, group)?;
             let mut batches = group_bytes;

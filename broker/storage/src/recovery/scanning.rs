@@ -193,7 +193,7 @@ impl Loader {
             None => false,
         };
         if is_unwritten {
-            // The space was preallocated, or belongs to a write that never reached the disk. No durable record is missing.
+            // This is preallocated space, padding, or a write that never reached the disk. No durable record is missing.
             let path = segment.path(dir);
             let cut = size - segment.size;
             tracing::debug!("cutting {cut} bytes of zeros from the end of {}", path.display());

@@ -170,7 +170,9 @@ impl Segment {
         indexes: &PartitionDir,
         index_interval_bytes: u32,
     ) -> Result<bool, LogError> {
-        (self.dirty, self.is_preallocated) = (current.dirty, current.is_preallocated);
+        self.dirty = current.dirty;
+        self.is_preallocated = current.is_preallocated;
+        self.padding = current.padding;
         let file = current.file(dir)?;
         let mut scan = Scan::new(&*file, self.size, current.size, LOOKUP_BUFFER_BYTES);
         let mut has_control = false;

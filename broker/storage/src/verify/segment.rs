@@ -80,7 +80,7 @@ impl Verifier<'_> {
             match found {
                 Ok(found) => self.batch(&mut walk, chain, &file, &found)?,
                 Err(FileDamage::Io(error)) => return Err(error),
-                // Preallocated space, which the next start cuts off.
+                // Preallocated space or padding, which the next start cuts off.
                 Err(FileDamage::Batch { position, .. }) if place.is_read && file.is_unwritten_from(position)? => {}
                 Err(FileDamage::Batch { position, error }) => {
                     is_cut_short = true;

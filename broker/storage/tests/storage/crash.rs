@@ -75,6 +75,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let fs = MemFs::new();
+        fs.set_growth_step([0, 32, 100][seed as usize % 3]);
         let mut rng = SplitMix64::new(seed);
         let dirs = [PathBuf::from("/logs")];
         format_all(&fs, &dirs, "cluster", 1, false, &mut rng).expect("formatted");

@@ -212,6 +212,32 @@ fn zeros_behind_the_last_batch_are_no_damage_after_a_crash() {
 }
 
 #[test]
+fn the_padding_of_a_fast_log_ends_with_a_crash_a_pause_a_roll_and_a_stop() {
+    const STEP: u64 = 1024;
+    let config = LogConfig::default();
+    for end in ["crash", "pause", "roll", "stop"] {
+        let fs = MemFs::new();
+        fs.set_growth_step(STEP);
+        let home = Home::memory(&fs);
+        let len = || fs.len(&home.file("00000000000000000000.log")).expect("there");
+        let mut log = home.open(&config, Recovery::NEW);
+        for _ in 0..100 {
+            append(&mut log, &batch(2, 100, NOW)).expect("appended");
+        }
+        let size = log.size_bytes();
+        assert!(len() > size && len().is_multiple_of(STEP), "{} for {size}", len());
+        match end {
+            "crash" => log = home.reopen_after_crash(&config),
+            "pause" => (0..2).for_each(|_| log.release_idle_memory().expect("released")),
+            "roll" => log.roll(None, NOW).expect("rolled"),
+            _ => log.close(NOW).expect("closed"),
+        }
+        assert_eq!((len(), &log.recovery().damage), (size, &None), "{end}");
+        assert_eq!(offsets(&read_all(&log, Offset(0))), (0..200).collect::<Vec<_>>(), "{end}");
+    }
+}
+
+#[test]
 fn the_trim_of_a_closed_segment_may_be_lost_with_the_power() {
     let home = Home::real();
     let mut log = home.open(&preallocated(), Recovery::NEW);

@@ -1,0 +1,110 @@
+//! Zeros behind the last batch of a segment that grows fast.
+//!
+//! The kernel sizes a new folio of the page cache by the length and the alignment of the write that needs it. Batches end anywhere,
+//! so a file of appends consists of small folios, and each is allocated, sent, written back and freed by itself. A write that ends at
+//! a multiple of [`File::growth_step`] gets a large one, which the next batches overwrite.
+//!
+//! Recovery cuts such zeros off, as it does with preallocated space. So does a roll, a clean stop, and the end of the log's activity.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+
+use odradek_common::fs::File;
+use odradek_common::time::Timestamp;
+
+use crate::scan::UNWRITTEN_BYTES_MIN;
+
+/// A file that takes longer to grow by one step is not padded: its zeros would stay in memory, and reach the disk.
+const STEP_MS_MAX: i64 = 1_000;
+/// A shorter file is not padded, so the zeros are a small part of any file.
+const STEPS_MIN: u64 = 16;
+/// Kafka does not open a longer segment.
+const FILE_BYTES_MAX: u64 = i32::MAX as u64;
+
+/// Small, so that the kernel copies it from the processor's cache.
+static ZEROS: [u8; 16 * 1024] = [0; _];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SegmentPadding {
+    /// The end of the last zeros that were written.
+    end: u64,
+    /// When a write last came near a multiple of the step.
+    stepped_at: Timestamp,
+}
+
+impl SegmentPadding {
+    /// Whether there are zeros behind a segment of this size.
+    pub fn exceeds(&self, size: u64) -> bool {
+        self.end > size
+    }
+
+    /// Writes batches at `position`, with zeros behind them if it is time for that.
+    pub fn write(&mut self, file: &dyn File, buffers: &[IoSlice<'_>], position: u64, now: Timestamp) -> io::Result<()> {
+        let end = position + buffers.iter().map(|buffer| buffer.len() as u64).sum::<u64>();
+        let zeros = self.zeros_behind(position..end, file.growth_step(), now) as usize;
+        if zeros == 0 {
+            return file.write_all_at(buffers, position);
+        }
+        let lengths = (0..zeros).step_by(ZEROS.len()).map(|at| ZEROS.len().min(zeros - at));
+        let zeros = lengths.map(|len| IoSlice::new(ZEROS.split_at(len).0));
+        file.write_all_at(&buffers.iter().copied().chain(zeros).collect::<Vec<_>>(), position)
+    }
+
+    fn zeros_behind(&mut self, written: Range<u64>, step: u64, now: Timestamp) -> u64 {
+        // Recovery would take fewer zeros for the start of a torn batch.
+        let needed = written.end + UNWRITTEN_BYTES_MIN;
+        if step == 0 || needed <= self.end || written.start / step == needed / step {
+            return 0;
+        }
+        let is_fast = now.0.saturating_sub(std::mem::replace(&mut self.stepped_at, now).0) <= STEP_MS_MAX;
+        let end = (needed / step + 1) * step;
+        let is_wanted = (is_fast && written.end >= STEPS_MIN * step) || self.exceeds(written.end);
+        if !is_wanted || end > FILE_BYTES_MAX {
+            return 0;
+        }
+        self.end = end;
+        end - written.end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: u64 = 1_000;
+
+    /// The zeros at the end of the file after each append of `bytes`, one each `interval_ms`.
+    fn zeros(from: u64, bytes: u64, interval_ms: impl Fn(u64) -> i64) -> Vec<u64> {
+        let mut padding = SegmentPadding::default();
+        let mut now = Timestamp(1_000_000);
+        let append = |number| {
+            let written = from + number * bytes..from + (number + 1) * bytes;
+            now.0 += interval_ms(number);
+            let added = padding.zeros_behind(written.clone(), STEP, now);
+            assert!(added == 0 || (written.end + added).is_multiple_of(STEP));
+            padding.end.saturating_sub(written.end)
+        };
+        (0..100).map(append).collect()
+    }
+
+    #[test]
+    fn only_a_large_file_that_grows_fast_is_padded() {
+        let large = STEPS_MIN * STEP;
+        assert!(zeros(large, 130, |_| 10).iter().skip(20).all(|zeros| *zeros > 0));
+        assert_eq!(zeros(large, 130, |_| 200), [0; 100]);
+        assert_eq!(zeros(0, 130, |_| 10), [0; 100]);
+        assert_eq!(zeros(FILE_BYTES_MAX - 13_000, 130, |_| 10).last(), Some(&0));
+        assert_eq!(zeros(large, 130, |number| if number < 50 { 10 } else { 200 }).last(), Some(&0));
+    }
+
+    #[test]
+    fn the_zeros_are_never_too_few_for_recovery() {
+        for bytes in 61..2 * STEP {
+            let found = zeros(STEPS_MIN * STEP, bytes, |number| if number % 30 < 20 { 1 } else { 2_000 });
+            let allowed = UNWRITTEN_BYTES_MIN..=STEP + UNWRITTEN_BYTES_MIN;
+            assert!(found.iter().all(|zeros| *zeros == 0 || allowed.contains(zeros)), "{bytes}: {found:?}");
+        }
+    }
+}
