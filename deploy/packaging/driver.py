@@ -13,6 +13,7 @@ from pathlib import Path
 from .architectures import BY_NAME, X86_64
 from .release import Release
 from .tools import PackageError, note
+from .training import TrainingChoice, is_profile
 
 ROOT = Path(__file__).resolve().parents[2]
 KINDS = {
@@ -27,7 +28,8 @@ EPILOG = """kinds:
 
 Without --programs, the programs are built for Linux with glibc 2.28 or newer.
 The first build takes many minutes, and installs cargo-zigbuild and Zig from PyPI below
-target/portable. All kinds share that build.
+target/portable. All kinds share that build. If Rust has its component llvm-tools, the
+programs are trained: optimised as a whole, by a profile of usual loads.
 
 The files in a package carry the time of the commit, or SOURCE_DATE_EPOCH."""
 
@@ -63,14 +65,16 @@ def parse_arguments(target: Path) -> argparse.Namespace:
         help="the processor of the programs: x86-64 or arm64 (default: %(default)s)",
     )
     parser.add_argument("--fast", action="store_true", help="compress quickly; the package is larger")
-    parser.add_argument(
-        "--trained",
-        action="store_true",
-        help="optimise the programs as a whole, by a profile of usual loads; the build takes much longer",
-    )
+    training = parser.add_mutually_exclusive_group().add_argument
+    training("--trained", action="store_true", help="fail if the programs cannot be trained on this machine")
+    training("--untrained", action="store_true", help="omit the training: a shorter build, and slower brokers")
+    training("--profile", metavar="FILE", type=Path, help="use the profile of an earlier training, for the same bytes")
     arguments = parser.parse_args()
-    if arguments.trained and arguments.programs:
-        parser.error("--trained builds the programs; omit --programs, and unset ODRADEK_BIN_DIR")
+    if (arguments.trained or arguments.profile) and arguments.programs:
+        flag = "--trained" if arguments.trained else "--profile"
+        parser.error(f"{flag} builds the programs; omit --programs, and unset ODRADEK_BIN_DIR")
+    if arguments.profile and not is_profile(arguments.profile):
+        parser.error(f"--profile takes the .profdata file that a trained build has named; {arguments.profile} is none")
     if arguments.trained and not BY_NAME[arguments.arch].is_native:
         parser.error(f"--trained runs the programs under load; use it on a machine with {arguments.arch}")
     return arguments
@@ -87,7 +91,8 @@ def build(arguments: argparse.Namespace, target: Path) -> Path:
         scratch, staging = Path(temporary, "scratch"), Path(temporary, "out")
         scratch.mkdir()
         staging.mkdir()
-        release = Release(ROOT, target, programs, scratch, arguments.fast, arguments.trained, BY_NAME[arguments.arch])
+        choice = TrainingChoice(arguments.trained, arguments.untrained, arguments.profile)
+        release = Release(ROOT, target, programs, scratch, arguments.fast, choice, BY_NAME[arguments.arch])
         built: Path = importlib.import_module(f".{arguments.kind}", __package__).build(release, staging)
         destination = out / built.name
         if destination.is_dir():

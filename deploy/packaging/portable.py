@@ -15,6 +15,7 @@ from pathlib import Path
 from . import elf, training
 from .architectures import BY_NAME, Architecture
 from .tools import PackageError, note, run
+from .training import TrainingChoice
 
 # Debian 10, Ubuntu 20.04 and RHEL 8 have this version or a later one.
 GLIBC = (2, 28)
@@ -34,7 +35,7 @@ OPTIMISED_CRATES = (
 TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
 
 
-def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bool, arch: Architecture) -> Path:
+def build(root: Path, directory: Path, crates: Mapping[str, str], choice: TrainingChoice, arch: Architecture) -> Path:
     """Builds the programs of `crates` (program: crate) below `directory`, and returns their directory."""
     if platform.system() != "Linux" or platform.machine() not in BY_NAME:
         raise PackageError("packages are built on Linux with x86-64 or arm64; on this machine, use `cargo install`")
@@ -44,8 +45,8 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
     # A missing tool is named before the long build.
     arch.strip()
     arch.emulator()
-    merger = training.find_merger(sysroot, arch.target) if is_trained else None
-    profile = "trained" if is_trained else "release"
+    merger = choice.merger(sysroot, arch)
+    profile = "trained" if merger or choice.profile else "release"
     programs = directory / arch.target / profile
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
@@ -58,8 +59,8 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
         command += ["--config=profile.release.opt-level='s'"]
         command += [f"--config=profile.release.package.{setting}" for setting in crate_settings(root)]
         variables = environment(root, directory, tools, sysroot)
-        if merger:
-            variables = train(root, programs, command, variables, merger)
+        if profile == "trained":
+            variables = train(root, programs, command, variables, merger, choice.profile)
         run(command, cwd=root, env=variables, stdout=sys.stderr, stderr=None)
     for name in crates:
         needed = elf.requirements(programs / name, arch).glibc
@@ -84,27 +85,35 @@ def crate_settings(root: Path) -> list[str]:
     ]
 
 
-def train(root: Path, programs: Path, command: list[str], variables: dict[str, str], merger: str) -> dict[str, str]:
-    """Trains instrumented programs, once for the same sources. Returns the variables of the build that uses the result."""
+def train(
+    root: Path, programs: Path, command: list[str], variables: dict[str, str], merger: str | None, given: Path | None
+) -> dict[str, str]:
+    """Takes the given profile, or trains once for the same sources. Returns the variables of the build that uses it."""
     variables = {
         **variables,
         "RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc")),
         "ODRADEK_TRAINED_CRATES": " ".join(training.CRATES),
     }
     profile = programs.with_name(f"{fingerprint(root)}.profdata")
-    if not profile.is_file():
+    counts = given.read_bytes() if given else None
+    if not profile.is_file() or counts not in (None, profile.read_bytes()):
         # Cargo does not see the flags that the wrapper adds.
         clean = ["cargo", "clean", "--profile=trained", f"--target={programs.parent.name}"]
         clean += [f"--package={crate}" for crate in training.CRATES]
+        profile.parent.mkdir(exist_ok=True)
         for former in profile.parent.glob("*.profdata"):
             former.unlink()
         run(clean, cwd=root, env=variables)
-        counting = {**variables, "ODRADEK_PROFILE_FLAG": "-Cprofile-generate"}
-        bins = [f"--bin={name}" for name in training.PROGRAMS]
-        run([*command, *bins], cwd=root, env=counting, stdout=sys.stderr, stderr=None)
-        training.train(root, programs, merger, profile.with_suffix(".new"))
-        run(clean, cwd=root, env=variables)
+        if counts:
+            profile.with_suffix(".new").write_bytes(counts)
+        elif merger:
+            counting = {**variables, "ODRADEK_PROFILE_FLAG": "-Cprofile-generate"}
+            bins = [f"--bin={name}" for name in training.PROGRAMS]
+            run([*command, *bins], cwd=root, env=counting, stdout=sys.stderr, stderr=None)
+            training.train(root, programs, merger, profile.with_suffix(".new"))
+            run(clean, cwd=root, env=variables)
         profile.with_suffix(".new").replace(profile)
+    note(f"the profile is {profile}; keep it with the package, as --profile needs it to build the same programs")
     return {**variables, "ODRADEK_PROFILE_FLAG": f"-Cprofile-use={profile}"}
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from . import elf, licences, portable
 from .architectures import Architecture
 from .tools import PackageError, note, run
+from .training import TrainingChoice
 
 __all__ = ["PROGRAMS", "PackageError", "Release", "note", "run"]
 
@@ -39,7 +40,7 @@ class Release:
         programs: Path | None,
         scratch: Path,
         fast: bool,
-        is_trained: bool,
+        training: TrainingChoice,
         arch: Architecture,
     ) -> None:
         self.root = root
@@ -50,7 +51,7 @@ class Release:
         self.epoch = source_time(root)
         self._target = target
         self._given = programs
-        self._is_trained = is_trained
+        self._training = training
         self._stripped: dict[str, Path] = {}
 
     @cached_property
@@ -65,7 +66,7 @@ class Release:
 
     @cached_property
     def _directory(self) -> Path:
-        return self._given or portable.build(self.root, self._target / "portable", CRATES, self._is_trained, self.arch)
+        return self._given or portable.build(self.root, self._target / "portable", CRATES, self._training, self.arch)
 
     def program(self, name: str) -> Path:
         """Returns a copy of a program without debug sections. `odradek report` needs the symbol table for stacks."""

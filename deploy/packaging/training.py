@@ -1,4 +1,4 @@
-"""The training of `deploy/package --trained`: runs usual loads on instrumented programs, and merges what they have counted.
+"""The training of `deploy/package`: runs usual loads on instrumented programs, and merges what they have counted.
 
 Code that no load reaches is optimised for size. A load that matters to users therefore belongs here.
 """
@@ -14,16 +14,20 @@ import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
+from .architectures import Architecture
 from .tools import PackageError, note, run
 
 # Requests pass through these crates. The others would only lose by the training.
-CRATES = tuple(
-    f"odradek-{name}"
-    for name in ("broker", "broker-core", "broker-storage", "common", "metadata", "node", "records", "tls", "wire")
+CRATES = (
+    "odradek-broker",
+    *(f"odradek-broker-{name}" for name in ("core", "replica", "storage")),
+    *(f"odradek-{name}" for name in ("common", "metadata", "node", "records", "tls", "wire")),
 )
 PROGRAMS = ("odradek", "odradek-broker", "odradek-controller")
+PROFILE_MAGIC = b"\xfflprofi\x81"
 # The ports of `deploy/cluster` lie within this distance of its first one.
 PORTS = 310
 KEYED_LINES = "".join(f"key-{number % 5000}:value {number}\n" for number in range(200_000)).encode()
@@ -31,15 +35,39 @@ KEYED_LINES = "".join(f"key-{number % 5000}:value {number}\n" for number in rang
 SETTINGS = ("log.segment.bytes=16777216", "log.cleaner.backoff.ms=500", "group.initial.rebalance.delay.ms=0")
 
 
-def find_merger(sysroot: str, target: str) -> str:
-    """Only the llvm-profdata of the compiler's own LLVM reads its counts."""
-    found = shutil.which(os.environ.get("LLVM_PROFDATA") or f"{sysroot}/lib/rustlib/{target}/bin/llvm-profdata")
-    if not found:
-        raise PackageError(
-            "--trained needs llvm-profdata: run `rustup component add llvm-tools`, "
-            "or set LLVM_PROFDATA to that of the LLVM which `rustc -vV` names"
-        )
-    return found
+@dataclass(frozen=True)
+class TrainingChoice:
+    """Without any of these, the programs are trained if this machine can do that."""
+
+    is_required: bool
+    is_refused: bool
+    profile: Path | None
+
+    def merger(self, sysroot: str, arch: Architecture) -> str | None:
+        """The llvm-profdata for a training, if there is to be one. Only that of the compiler's own LLVM reads its counts."""
+        if self.is_refused or self.profile:
+            return None
+        if not arch.is_native:
+            note(f"the programs are not trained, as that needs a machine with {arch.name}; --profile takes its profile")
+            return None
+        named = os.environ.get("LLVM_PROFDATA")
+        found = shutil.which(named or f"{sysroot}/lib/rustlib/{arch.target}/bin/llvm-profdata")
+        if not found:
+            remedy = (
+                "needs llvm-profdata: run `rustup component add llvm-tools`, "
+                "or set LLVM_PROFDATA to that of the LLVM which `rustc -vV` names"
+            )
+            if self.is_required or named:
+                raise PackageError(f"the training {remedy}")
+            note(f"the programs are not trained, so brokers need more processor time. A training {remedy}")
+        return found
+
+
+def is_profile(path: Path) -> bool:
+    """The compiler only warns of a file that is none, and then builds untrained programs."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return file.read(len(PROFILE_MAGIC)) == PROFILE_MAGIC
+    return False
 
 
 def train(root: Path, programs: Path, merger: str, profile: Path) -> None:
@@ -88,6 +116,7 @@ class TrainingCluster:
             for codec in ("gzip", "snappy", "lz4", "zstd"):
                 self.odradek(f"{produce} --records 50000 --compression {codec}")
             self.odradek(f"perf e2e {topic} --records 5000")
+            self.odradek(f"perf e2e {topic} --records 2000 --record-bytes 60000")
             self.odradek(f"perf consume {topic}")
             self.odradek(f"perf consume {topic} --partition-bytes 8192")
 

@@ -15,6 +15,7 @@ from packaging import archive, elf, release, wheel
 from packaging.architectures import BY_NAME
 from packaging.archive import File
 from packaging.tools import PackageError
+from packaging.training import PROFILE_MAGIC, TrainingChoice, is_profile
 
 
 class PackagingTest(unittest.TestCase):
@@ -63,6 +64,26 @@ class PackagingTest(unittest.TestCase):
         self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libm.so.6"], "x86_64"), "manylinux_2_28_x86_64")
         self.assertEqual(wheel.platform_tag((2, 34), ["ld-linux-aarch64.so.1"], "aarch64"), "manylinux_2_34_aarch64")
         self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libzstd.so.1"], "x86_64"), "linux_x86_64")
+
+    @mock.patch.dict(os.environ, LLVM_PROFDATA="")
+    def test_programs_are_trained_where_that_is_possible_and_not_refused(self) -> None:
+        native = BY_NAME[platform.machine()]
+        other = next(arch for arch in BY_NAME.values() if not arch.is_native)
+        sysroot = str(self.directory)
+        default = TrainingChoice(False, False, None)
+        self.assertIsNone(default.merger(sysroot, native))
+        self.assertRaisesRegex(PackageError, "llvm-tools", TrainingChoice(True, False, None).merger, sysroot, native)
+        for arch in (native, other):
+            merger = self.directory / "lib/rustlib" / arch.target / "bin/llvm-profdata"
+            merger.parent.mkdir(parents=True)
+            merger.touch(0o755)
+            self.assertEqual(default.merger(sysroot, arch), str(merger) if arch.is_native else None)
+        profile = self.directory / "old.profdata"
+        self.assertIsNone(TrainingChoice(False, True, None).merger(sysroot, native))
+        self.assertIsNone(TrainingChoice(False, False, profile).merger(sysroot, native))
+        profile.write_bytes(PROFILE_MAGIC + bytes(8))
+        found = [is_profile(path) for path in (profile, merger, self.directory, self.directory / "none")]
+        self.assertEqual(found, [True, False, False, False])
 
     def test_versions_take_pythons_form(self) -> None:
         forms = {"0.1.0": "0.1.0", "1.0.0-rc.2": "1.0.0rc2", "1.0.0-alpha": "1.0.0a0", "2.1.0-dev": "2.1.0.dev0"}
