@@ -48,6 +48,8 @@ pub struct Decision {
     pub is_removal: bool,
     /// The id of a new version, or 0.
     pub(crate) added_id: i32,
+    /// The id that ends the gap of an import, or 0.
+    pub(crate) gap_end: i32,
     /// New ids begin above this one from now on, because of a loss.
     pub skipped_to: Option<i32>,
 }
@@ -72,6 +74,19 @@ impl Decision {
 
     pub(crate) fn write(records: Vec<RegistryRecord>, response: &impl Serialize) -> Self {
         Self { records, response: to_json(response), ..Self::default() }
+    }
+
+    fn permitted(self, context: DecisionContext<'_>) -> Result<Self, RegistryError> {
+        match context.topic {
+            TopicCondition::Mirrored if self.has_records() => Err(Problem::NotPermitted.because(
+                "The registry is in read-only mode, because _schemas is a mirror. Make the change at the mirror's source, \
+                 or promote the topic.",
+            )),
+            TopicCondition::NotCompacted if self.has_records() => Err(Problem::StoreFailed.because(
+                "Retention would delete the schemas. Run `odradek config set topic/_schemas cleanup.policy=compact`.",
+            )),
+            _ => Ok(self),
+        }
     }
 
     pub fn has_records(&self) -> bool {
@@ -125,17 +140,22 @@ impl RegistryState {
             Route::DeleteVersion(subject, choice) => self.delete_version(subject, *choice, query.permanent)?,
             Route::Setting(setting, method, subject) => self.setting(*setting, *method, subject, request, context)?,
         };
-        self.with_mark(decision, context)
+        self.with_mark(decision, context).permitted(context)
     }
 
     /// Whether [`Self::repair`] has records.
     pub fn needs_repair(&self) -> bool {
-        self.overwritten_versions().next().is_some()
+        self.overwritten_versions().next().is_some() || !self.unsealed.is_empty()
     }
 
-    /// Writes the versions again that another writer has overwritten. Compaction would keep only that writer's records.
+    /// Writes the versions again that another writer has overwritten. Compaction would keep only that writer's records. It also
+    /// records the meanings of the ids that such a writer has deleted.
     pub fn repair(&self, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
-        self.with_mark(Decision { records: self.overwritten_versions().collect(), ..Decision::default() }, context)
+        let seals = self.unsealed.iter().filter_map(|id| Some(RecordKey::RetiredId(*id).with(self.retired.get(id)?)));
+        let decision = Decision { records: self.overwritten_versions().chain(seals).collect(), ..Decision::default() };
+        // A skip waits for a client's change, so that the other writer cannot use up the ids.
+        let decision = if self.needs_skip(context) { decision } else { self.with_mark(decision, context) };
+        decision.permitted(context)
     }
 
     fn overwritten_versions(&self) -> impl Iterator<Item = RegistryRecord> {
@@ -147,20 +167,11 @@ impl RegistryState {
         })
     }
 
-    fn with_mark(&self, mut decision: Decision, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
+    fn with_mark(&self, mut decision: Decision, context: DecisionContext<'_>) -> Decision {
         if decision.has_records() {
-            decision.records.push(self.next_mark(decision.added_id, context));
+            decision.records.push(self.next_mark(&decision, context));
             decision.skipped_to = self.needs_skip(context).then(|| self.id_ceiling(context));
         }
-        match context.topic {
-            TopicCondition::Mirrored if decision.has_records() => Err(Problem::NotPermitted.because(
-                "The registry is in read-only mode, because _schemas is a mirror. Make the change at the mirror's source, \
-                 or promote the topic.",
-            )),
-            TopicCondition::NotCompacted if decision.has_records() => Err(Problem::StoreFailed.because(
-                "Retention would delete the schemas. Run `odradek config set topic/_schemas cleanup.policy=compact`.",
-            )),
-            _ => Ok(decision),
-        }
+        decision
     }
 }

@@ -10,7 +10,7 @@ use odradek_formats::SchemaLanguage;
 use crate::parsing::content_guid;
 use crate::records::{IdMark, RecordKey, RegistryRecord, RetiredSchema, SchemaReference};
 use crate::subject::SchemaKey;
-use crate::{DecisionContext, Problem, RegistryError, RegistryState, subject};
+use crate::{Decision, DecisionContext, Problem, RegistryError, RegistryState, subject};
 
 /// More ids than a registry hands out between a backup and its restore.
 const SKIPPED_IDS_MIN: i32 = 1_000_000;
@@ -20,10 +20,20 @@ const SKIPPED_FRACTION: i32 = 16;
 const SKIPPED_FRACTION_AFTER_CRASH: i32 = 2_048;
 /// Begins the name of the loss that the controllers note for a crash.
 const GENERATION: &str = "generation ";
+/// The controllers raise the generation by one for each crash. From this step on, an operator has raised it.
+const GENERATION_STEP_BY_HAND: i64 = 1_000;
 /// An import or another registry cannot move the count beyond this id, so ids are left for all other subjects.
 pub(crate) const ORDINARY_ID_MAX: i32 = i32::MAX - (1 << 28);
 /// Beyond that, the count follows only an id that is this near.
 const FOLLOWED_IDS_MAX: i32 = 1_000;
+/// The gap of an import moves the count up to this id.
+pub(crate) const GAP_END_MAX: i32 = i32::MAX - (1 << 26);
+/// With fewer ids, about 25 skips are left before they get shorter than a million.
+const FEW_IDS: i32 = 50_000_000;
+
+fn generation(losses: &[String]) -> i64 {
+    losses.iter().find_map(|loss| loss.strip_prefix(GENERATION)?.trim().parse().ok()).unwrap_or(0)
+}
 
 /// The highest id that counts, once `id` is in use.
 pub(crate) fn highest_with(highest: i32, id: i32) -> i32 {
@@ -31,6 +41,16 @@ pub(crate) fn highest_with(highest: i32, id: i32) -> i32 {
 }
 
 impl RegistryState {
+    /// The number of ids above the count, if they are few.
+    pub fn few_ids_left(&self) -> Option<i32> {
+        Some(i32::MAX - self.highest_id).filter(|left| *left < FEW_IDS)
+    }
+
+    /// Call it when the names of the losses have changed. A generation that goes back may equal the mark's again, and hide a crash.
+    pub fn note_changed_losses(&mut self, former: &[String], current: &[String]) {
+        self.has_hole |= generation(current) < generation(former);
+    }
+
     /// Whether the log may lack ids that were handed out, here or in the cluster that it was copied from.
     pub(crate) fn needs_skip(&self, context: DecisionContext<'_>) -> bool {
         self.skipped_fraction(context).is_some()
@@ -45,7 +65,11 @@ impl RegistryState {
         if self.has_hole || mark.origin != context.origin || news.clone().any(|loss| !loss.starts_with(GENERATION)) {
             return Some(SKIPPED_FRACTION);
         }
-        news.next().map(|_| SKIPPED_FRACTION_AFTER_CRASH)
+        match generation(context.losses).saturating_sub(generation(&mark.losses)) {
+            0 => news.next().map(|_| SKIPPED_FRACTION),
+            1..GENERATION_STEP_BY_HAND => Some(SKIPPED_FRACTION_AFTER_CRASH),
+            _ => Some(SKIPPED_FRACTION),
+        }
     }
 
     /// No id above this one can be in use, but for single ones above [`ORDINARY_ID_MAX`].
@@ -67,9 +91,9 @@ impl RegistryState {
     }
 
     /// The last record of a change. Compaction never removes the newest one, so an offset that is missing after it is a loss.
-    pub(crate) fn next_mark(&self, added_id: i32, context: DecisionContext<'_>) -> RegistryRecord {
+    pub(crate) fn next_mark(&self, decision: &Decision, context: DecisionContext<'_>) -> RegistryRecord {
         RecordKey::IdMark.with(&IdMark {
-            highest_id: highest_with(self.id_ceiling(context), added_id),
+            highest_id: highest_with(self.id_ceiling(context), decision.added_id).max(decision.gap_end),
             origin: context.origin.to_owned(),
             losses: context.losses.to_vec(),
         })

@@ -172,6 +172,12 @@ pub(crate) struct SchemaValue<'a> {
     pub deleted: Option<bool>,
 }
 
+/// The id in a version's record, whatever its other fields are.
+#[derive(Deserialize)]
+pub(crate) struct IdValue {
+    pub id: i32,
+}
+
 /// What the next id must exceed, and the losses that have been skipped already.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::ids::ORDINARY_ID_MAX;
+use crate::ids::{GAP_END_MAX, ORDINARY_ID_MAX};
 use crate::parsing::{SchemaParser, WantedSchema, has_same_references, missing_reference};
 use crate::records::{SchemaReference, guid_of, is_blank};
 use crate::request::VersionChoice;
@@ -34,6 +34,7 @@ struct SchemaBody {
     version: Option<i32>,
     guid: Option<String>,
     deleted: Option<bool>,
+    ends_gap: Option<bool>,
 }
 
 /// The checked body of a request.
@@ -46,6 +47,8 @@ struct SubmittedSchema {
     guid: Option<Uuid>,
     /// An import is soft-deleted from the start, so that it is never the latest version.
     is_deleted: bool,
+    /// New ids begin above that of this import, also in the range in which single ids do not move the count.
+    ends_gap: bool,
     normalizes: bool,
 }
 
@@ -254,11 +257,9 @@ impl RegistryState {
             }
             None => {
                 let version = submitted.version.map_or_else(|| self.next_version(subject), Ok)?;
-                Ok(added(
-                    subject,
-                    SubjectVersion { version, id, is_deleted: submitted.is_deleted, is_own: true },
-                    schema,
-                ))
+                let version = SubjectVersion { version, id, is_deleted: submitted.is_deleted, is_own: true };
+                let gap_end = if submitted.ends_gap { id.min(GAP_END_MAX) } else { 0 };
+                Ok(Decision { gap_end, ..added(subject, version, schema) })
             }
         }
     }
@@ -316,6 +317,7 @@ impl RegistryState {
             version: body.version.filter(|version| *version > 0),
             guid: guid.map_err(|_| RegistryError::invalid_schema("the field `guid` is no UUID"))?,
             is_deleted: body.deleted == Some(true),
+            ends_gap: body.ends_gap == Some(true),
             normalizes,
         })
     }

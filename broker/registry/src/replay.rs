@@ -15,7 +15,8 @@ use uuid::Uuid;
 use crate::ids::highest_with;
 use crate::parsing::{content_guid, has_same_references};
 use crate::records::{
-    DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredSchema, SchemaValue, TextForm, is_blank,
+    DeleteSubjectValue, IdMark, IdValue, OWN_HEADER, RecordError, RecordKey, RetiredSchema, SchemaValue, TextForm,
+    is_blank,
 };
 use crate::settings::{LEVEL, Mode};
 use crate::state::{SchemaExtras, StoredSchema, SubjectVersion, short_guid};
@@ -137,9 +138,9 @@ impl RegistryState {
     /// An open transaction stops nothing. Its ids count as used, also after an abort: other registries read uncommitted.
     fn hold_back(&mut self, key: &[u8], record: OpenRecord) {
         if let Ok(Some(RecordKey::Schema(subject, _))) = RecordKey::parse(key)
-            && let Some(Ok(value)) = record.value.as_deref().map(serde_json::from_slice::<SchemaValue<'_>>)
+            && let Some(value) = &record.value
         {
-            self.note_id(SchemaKey::in_context_of(&subject, value.id));
+            self.note_id_in(&subject, value);
         }
         self.uncommitted.insert((key.into(), record.origin.offset), record);
     }
@@ -177,15 +178,25 @@ impl RegistryState {
                 self.uncommitted.remove(&place);
             }
         }
-        let (Err(error), Some(_)) = (result, value) else { return };
-        let parsed = RecordKey::parse(key).ok().flatten();
-        self.has_hole |= matches!(parsed, Some(RecordKey::Schema(..) | RecordKey::IdMark));
-        if let Some(RecordKey::Schema(subject, number)) = parsed
-            && self.version(&subject, number).is_some_and(|version| version.is_own)
-        {
-            self.overwritten.insert(key.into());
+        let (Err(error), Some(value)) = (result, value) else { return };
+        match RecordKey::parse(key) {
+            // No skip is needed. A value without an id has given none to a client, and what it replaces leaves a gap if it goes.
+            Ok(Some(RecordKey::Schema(subject, number))) => {
+                self.note_id_in(&subject, value);
+                if self.version(&subject, number).is_some_and(|version| version.is_own) {
+                    self.overwritten.insert(key.into());
+                }
+            }
+            Ok(Some(RecordKey::IdMark)) => self.has_hole |= origin.is_own,
+            _ => {}
         }
         self.unreadable.insert(key.into(), UnreadableRecord { offset: origin.offset, reason: error.to_string() });
+    }
+
+    fn note_id_in(&mut self, subject: &str, value: &[u8]) {
+        if let Ok(IdValue { id }) = serde_json::from_slice(value) {
+            self.note_id(SchemaKey::in_context_of(subject, id));
+        }
     }
 
     fn note_id(&mut self, key: SchemaKey) {
@@ -214,7 +225,7 @@ impl RegistryState {
             (RecordKey::Schema(subject, version), Some(value)) => {
                 self.replay_version(subject, version, serde_json::from_slice(value)?, origin)?;
             }
-            (RecordKey::Schema(subject, version), None) => self.remove_version(&subject, version),
+            (RecordKey::Schema(subject, version), None) => self.delete_for_good(&subject, version, origin),
             (RecordKey::Config(subject), Some(value)) => {
                 self.configs.insert(subject, Arc::new(read_config(value)?));
             }
@@ -231,7 +242,7 @@ impl RegistryState {
                 let versions = self.subjects.get_mut(&subject).map(Arc::make_mut).into_iter().flatten();
                 versions.filter(|version| version.version <= last).for_each(|version| version.is_deleted = true);
             }
-            (RecordKey::ClearSubject(subject), Some(_)) => self.clear(&subject),
+            (RecordKey::ClearSubject(subject), Some(_)) => self.clear(&subject, origin),
             (RecordKey::IdMark, Some(value)) => {
                 let mark: IdMark = serde_json::from_slice(value)?;
                 self.highest_id = self.highest_id.max(mark.highest_id);
@@ -246,6 +257,8 @@ impl RegistryState {
                     self.evict(SchemaKey::new(id), origin.offset);
                 }
                 self.retired.insert(id, retired);
+                self.guarded.insert(id);
+                self.unsealed.remove(&id);
             }
             (_, None) => {}
         }
@@ -275,7 +288,11 @@ impl RegistryState {
         let own_version = self.version(&subject, number).filter(|former| former.is_own);
         let is_own = origin.is_own || own_version.is_some();
         let version = SubjectVersion { version: number, id: value.id, is_deleted: value.deleted == Some(true), is_own };
-        let schema = StoredSchema { is_own: origin.is_own, form: origin.form, ..read_schema(value)? };
+        let schema = read_schema(value)?;
+        // A JSON Schema is found only by the hash of its sorted text, which this header lacks.
+        let lacks_hash = origin.form == TextForm::Canonical && schema.language == SchemaLanguage::Json;
+        let form = if lacks_hash { TextForm::Unknown } else { origin.form };
+        let schema = StoredSchema { is_own: origin.is_own, form, ..schema };
         self.note_id(key);
         if !origin.is_own
             && let Some(former) = own_version.filter(|former| former.id != key.id)
@@ -284,6 +301,9 @@ impl RegistryState {
         }
         let held = self.schemas.get(&key);
         let is_same = held.is_some_and(|held| looks_same(held, &schema));
+        if !is_same && !origin.is_own && self.contradicts_deleted(key, &schema) {
+            return Err(RecordError::SecondMeaning(key.id));
+        }
         // Compaction keeps only the later record of one version, so that one counts among those of other registries.
         let is_own_use = |(name, version): &(Arc<str>, i32)| *name == subject && *version == number;
         if !is_same
@@ -314,6 +334,14 @@ impl RegistryState {
         Ok(())
     }
 
+    /// It compares as the replay of a [`RetiredSchema`] does, so the order of the two records does not matter.
+    fn contradicts_deleted(&self, key: SchemaKey, schema: &StoredSchema) -> bool {
+        let hash = || self.meaning(schema.language, &schema.text, schema.references()).hash;
+        !key.has_context()
+            && self.guarded.contains(&key.id)
+            && self.retired.get(&key.id).is_some_and(|retired| retired.hash != hash())
+    }
+
     /// Leaves out the versions by which another registry has given an id a second meaning. They come first in the log once compaction
     /// has removed the earlier records of the id's true schema.
     fn evict(&mut self, key: SchemaKey, offset: Offset) {
@@ -330,6 +358,7 @@ impl RegistryState {
             self.referrers.insert((subject::referenced(subject, &reference.subject).into(), reference.version, key));
         }
         if !key.has_context() {
+            self.unsealed.remove(&key.id);
             self.by_guid.insert((short_guid(schema.guid), key.id));
             match schema.form {
                 TextForm::Unknown => _ = self.unindexed.insert(key.id),
@@ -341,6 +370,18 @@ impl RegistryState {
             }
         }
         self.schemas.insert(key, Arc::new(schema));
+    }
+
+    /// The ids that only other registries have used follow their rules, which may give a deleted one to another schema.
+    fn delete_for_good(&mut self, subject: &Arc<str>, number: i32, origin: RecordOrigin) {
+        let Some(version) = self.version(subject, number) else { return };
+        let key = SchemaKey::in_context_of(subject, version.id);
+        let was_own = version.is_own || self.schema_of(subject, version).is_own;
+        self.remove_version(subject, number);
+        if was_own && !origin.is_own && !key.has_context() && !self.schemas.contains_key(&key) {
+            self.guarded.insert(key.id);
+            self.unsealed.insert(key.id);
+        }
     }
 
     fn remove_version(&mut self, subject: &Arc<str>, number: i32) {
@@ -369,13 +410,13 @@ impl RegistryState {
         }
     }
 
-    fn clear(&mut self, scope: &str) {
+    fn clear(&mut self, scope: &str, origin: RecordOrigin) {
         let subjects = self.subjects.iter().filter(|(name, _)| scope.is_empty() || ***name == *scope);
         let deleted = subjects.flat_map(|(name, versions)| {
             versions.iter().filter(|version| version.is_deleted).map(move |version| (name.clone(), version.version))
         });
         for (subject, version) in Vec::from_iter(deleted) {
-            self.remove_version(&subject, version);
+            self.delete_for_good(&subject, version, origin);
         }
     }
 }

@@ -40,10 +40,14 @@ pub struct RegistryState {
     pub(crate) spellings: OrdMap<RecordKey, Vec<Box<[u8]>>>,
     /// The ids that were deleted for good.
     pub(crate) retired: OrdMap<i32, RetiredSchema>,
+    /// Those that no other writer may give to another schema: this registry has deleted them, or has written their versions.
+    pub(crate) guarded: OrdSet<i32>,
+    /// Those of these that another writer has deleted, so that no record keeps their meaning yet. Invariant: none is in `schemas`.
+    pub(crate) unsealed: OrdSet<i32>,
     /// Of all records, also of deleted ones, as far as `highest_with` counts them. Invariant: not negative.
     pub(crate) highest_id: i32,
     pub(crate) mark: Option<Arc<IdMark>>,
-    /// After the last mark, a record is missing, or that of a schema cannot be read. It may have had any id.
+    /// After the last mark, a record is or may be missing. It may have had any id.
     pub(crate) has_hole: bool,
     /// By key, until a later record replaces them.
     pub(crate) unreadable: OrdMap<Arc<[u8]>, UnreadableRecord>,

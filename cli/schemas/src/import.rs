@@ -21,6 +21,12 @@ use crate::{ParsedSchema, SchemaLanguage, SchemaSource};
 /// The target leaves at least this many ids above the source's highest one. The source may have deleted higher ids that records
 /// still name, and it goes on counting until its last client has moved.
 const ID_GAP: u32 = 100_000;
+/// A gap above a higher id would leave the target too few.
+const GAP_START_MAX: u32 = 2_080_000_000;
+/// A higher id counts as this one. Odradek does not follow such an id, and counts from a little below this one.
+const GAP_START_INSTEAD: u32 = 2_000_000_000;
+/// Up to here, each imported id moves Odradek's count.
+const ORDINARY_ID_MAX: u32 = (1 << 31) - 1 - (1 << 28);
 /// The registry's code for an id or a version that has another meaning.
 const TAKEN: u32 = 42205;
 const IMPORT: &str = "IMPORT";
@@ -133,7 +139,7 @@ pub struct ImportPlan<'a> {
     /// The versions of subjects to which both sides have added, with their numbers in the target. They come soft-deleted: their ids
     /// become readable, and the latest version stays the target's.
     pub displaced: Vec<(&'a SchemaVersion, i32)>,
-    /// The versions that are left out, because one of their references means another schema in the target.
+    /// The versions that are left out, because one of their references means another schema in the target, or is left out.
     pub misdirected: Vec<&'a SchemaVersion>,
     /// The versions to delete softly, after the additions.
     pub deletions: Vec<&'a SchemaVersion>,
@@ -167,10 +173,8 @@ impl<'a> ImportPlan<'a> {
         let is_replaced =
             |one: &&SchemaVersion| id_in(target, &one.subject, one.version).is_some_and(|id| id != one.id);
         let forked = BTreeSet::from_iter(source.versions().filter(is_replaced).map(|one| one.subject.as_str()));
-        let is_misdirected = |to: &SchemaReference| {
-            forked.contains(to.subject.as_str())
-                && id_in(target, &to.subject, to.version) != id_in(source, &to.subject, to.version)
-        };
+        let unusable = unusable_references(source, target, &forked);
+        let is_misdirected = |to: &SchemaReference| unusable.contains(&(to.subject.as_str(), to.version));
         for (name, wanted) in &source.subjects {
             let present = target.subjects.get(name).unwrap_or(&absent);
             let mut last_number = wanted.versions.keys().chain(present.versions.keys()).copied().max().unwrap_or(0);
@@ -291,21 +295,31 @@ impl<'a> ImportPlan<'a> {
         self.additions.iter().chain(displaced).chain(&self.deletions).map(|one| one.subject.as_str()).collect()
     }
 
+    /// The target's new ids begin above this one.
+    fn gap_end(&self) -> u32 {
+        let counted = self.source.versions().map(|one| if one.id > GAP_START_MAX { GAP_START_INSTEAD } else { one.id });
+        // Rounded, so that a repeated import reserves the same id.
+        (counted.max().unwrap_or_default().div_ceil(ID_GAP) + 1) * ID_GAP
+    }
+
+    /// The source's highest id, if the gap does not lie above it.
+    pub fn id_without_gap(&self) -> Option<u32> {
+        self.source.versions().map(|one| one.id).max().filter(|id| *id > GAP_START_MAX)
+    }
+
     /// Imports a schema at the end of the gap, and deletes it. This comes first, so that no client takes an id of the source meanwhile.
     async fn leave_gap(&self, target: &RegistryClient) -> Outcome<()> {
-        let highest = self.source.versions().map(|one| one.id).max().unwrap_or_default();
-        // Rounded, so that a repeated import reserves the same id.
-        let id = (highest.div_ceil(ID_GAP) + 1).saturating_mul(ID_GAP);
-        if id > i32::MAX as u32 - ID_GAP {
-            return Ok(());
-        }
+        let id = self.gap_end();
         let text = SchemaText::new(
             SchemaLanguage::Avro,
             format!(r#"{{"type":"fixed","name":"Gap{id}","size":1}}"#),
             Vec::new(),
         );
         let subject = format!("odradek-import-gap-{id}");
-        let marker = SchemaVersion { id, version: 1, text, ..Default::default() };
+        let mut marker = json!(SchemaVersion { id, version: 1, text, ..Default::default() });
+        if id > ORDINARY_ID_MAX {
+            marker["endsGap"] = true.into();
+        }
         target.set(Mode, Some(&subject), Some(IMPORT), true).await?;
         let reserved = match target.register(&subject, &marker).await {
             // The id is taken, so the target counts above it already.
@@ -318,6 +332,38 @@ impl<'a> ImportPlan<'a> {
             target.delete(&subject, None, is_permanent).await?;
         }
         target.set(Mode, Some(&subject), None, false).await.and(reserved)
+    }
+}
+
+/// The subjects and numbers that will not name the source's schema in the target. Both sides have added to the subjects `forked`.
+fn unusable_references<'a>(
+    source: &'a RegistryContents,
+    target: &'a RegistryContents,
+    forked: &BTreeSet<&str>,
+) -> BTreeSet<(&'a str, i32)> {
+    let place = |one: &'a SchemaVersion| (one.subject.as_str(), one.version);
+    let is_forked = |one: &SchemaVersion| forked.contains(one.subject.as_str());
+    let only_in_target = |one: &&SchemaVersion| is_forked(one) && source.version(&one.subject, one.version).is_none();
+    let mut unusable = BTreeSet::from_iter(target.versions().filter(only_in_target).map(place));
+    let mut open = Vec::new();
+    for one in source.versions() {
+        match target.version(&one.subject, one.version) {
+            Some(copy) if copy.id == one.id => {}
+            Some(other) if is_same_schema((source, &one.text), (target, &other.text)) => open.push(one),
+            None if !is_forked(one) => open.push(one),
+            _ => _ = unusable.insert(place(one)),
+        }
+    }
+    loop {
+        let is_affected = |one: &&SchemaVersion| {
+            one.text.references.iter().any(|to| unusable.contains(&(to.subject.as_str(), to.version)))
+        };
+        let (affected, rest): (Vec<_>, Vec<_>) = open.into_iter().partition(is_affected);
+        if affected.is_empty() {
+            return unusable;
+        }
+        unusable.extend(affected.into_iter().map(place));
+        open = rest;
     }
 }
 
@@ -445,6 +491,40 @@ mod tests {
         assert_eq!((ids(&plan.additions), ids(&plan.misdirected), plan.conflicts), (vec![], vec![4], vec![]));
         let copied = contents(&[shared, own, ("a", 4, 2, "y", true), ("a", 5, 3, "z", true)]);
         assert!(ImportPlan::between(&source, &copied).is_empty());
+    }
+
+    #[test]
+    fn a_reference_counts_by_its_schema_and_by_what_that_refers_to() {
+        let both = |all: &[(&str, i32, u32, &str, bool)]| {
+            let mut all = contents(all);
+            for (from, to) in [("of-same", "same"), ("mid", "other"), ("top", "mid"), ("peak", "top")] {
+                if let Some(one) = all.subjects.get_mut(from).and_then(|it| it.versions.get_mut(&1)) {
+                    let subject = to.to_owned();
+                    one.text.references.push(SchemaReference { name: String::new(), subject, version: 1 });
+                }
+            }
+            all
+        };
+        let names = ["same", "other", "of-same", "mid", "top", "peak"];
+        let source = both(&Vec::from_iter(names.into_iter().zip(1..).map(|(name, id)| (name, 1, id, name, false))));
+        let target =
+            both(&[("same", 1, 91, "same", false), ("other", 1, 92, "x", false), ("mid", 1, 94, "mid", false)]);
+        let plan = ImportPlan::between(&source, &target);
+        assert_eq!([ids(&plan.additions), ids(&plan.misdirected)], [vec![3], vec![4, 6, 5]]);
+    }
+
+    #[test]
+    fn the_gap_lies_above_each_id_that_leaves_room() {
+        for (low, high, expected) in [
+            (1, 7, (200_000, None)),
+            (1_879_048_192, 2_000_000_000, (2_000_100_000, None)),
+            (1, 2_147_483_647, (2_000_100_000, Some(2_147_483_647))),
+            (2_000_100_001, 2_147_483_647, (2_000_300_000, Some(2_147_483_647))),
+        ] {
+            let source = contents(&[("a", 1, low, "x", false), ("b", 1, high, "y", false)]);
+            let plan = ImportPlan::between(&source, &RegistryContents::default());
+            assert_eq!((plan.gap_end(), plan.id_without_gap()), expected);
+        }
     }
 
     #[test]

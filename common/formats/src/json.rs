@@ -96,7 +96,7 @@ impl JsonValue {
         match self {
             Self::Null => out.push_str("null"),
             Self::Bool(truth) => out.push_str(if *truth { "true" } else { "false" }),
-            Self::Number(text) if style.is_key && text.contains(['.', 'e', 'E']) => {
+            Self::Number(text) if style.is_key && text.contains(['.', 'e', 'E', '-']) => {
                 out.push_str(number_key(text).as_deref().unwrap_or(text));
             }
             Self::Number(text) => out.push_str(text),

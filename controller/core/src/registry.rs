@@ -13,6 +13,7 @@ use crate::configs::config_record;
 use crate::decider::Draft;
 
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
+const GENERATION_MAX: i64 = 1 << 62;
 
 /// # Errors
 /// TOPIC_DELETION_DISABLED for the topic of a registry that is on, unless it is only a mirror's copy.
@@ -52,19 +53,29 @@ pub(crate) fn check_validators(image: &Image, name: &str) -> Result<(), ApiError
 }
 
 /// # Errors
-/// INVALID_CONFIG for the removal of the generation. Any other value only makes the registry skip ids once more.
+/// INVALID_CONFIG for the removal of the generation, for a lower one, and for one that leaves no room to raise it.
 pub(crate) fn check_generation_kept(
     image: &Image,
     resource: &ConfigResource,
     wanted: &BTreeMap<String, Option<String>>,
 ) -> Result<(), ApiError> {
-    let is_set = resource.name.is_empty() && image.config(resource, REGISTRY_GENERATION).is_some();
-    if !is_set || wanted.get(REGISTRY_GENERATION) != Some(&None) {
-        return Ok(());
-    }
-    let message =
-        format!("{REGISTRY_GENERATION} cannot be removed: the schema registry would hand out former ids again.");
-    Err(ApiError::new(ErrorCode::InvalidConfig, message))
+    let Some(value) = wanted.get(REGISTRY_GENERATION).filter(|_| resource.name.is_empty()) else { return Ok(()) };
+    let current = generation(image);
+    let message = match (current, value.as_deref().map(|text| text.trim().parse::<i64>())) {
+        (Some(_), None) => "cannot be removed: the schema registry would hand out former ids again".to_owned(),
+        (Some(current), Some(Ok(number))) if number < current => {
+            format!("is {current}, and cannot be lowered: the schema registry would hand out former ids again")
+        }
+        (_, Some(Ok(number))) if number > GENERATION_MAX && Some(number) != current => {
+            format!("can be set to {GENERATION_MAX} at most, because the controllers must be able to raise it")
+        }
+        _ => return Ok(()),
+    };
+    Err(ApiError::new(ErrorCode::InvalidConfig, format!("{REGISTRY_GENERATION} {message}.")))
+}
+
+fn generation(image: &Image) -> Option<i64> {
+    image.config(&ConfigResource::cluster(), REGISTRY_GENERATION)?.trim().parse().ok()
 }
 
 impl Draft {
@@ -99,8 +110,7 @@ impl Draft {
 
     fn raise_registry_generation(&mut self) {
         let cluster = ConfigResource::cluster();
-        let former = self.image.config(&cluster, REGISTRY_GENERATION).and_then(|text| text.trim().parse().ok());
-        let next = former.unwrap_or(0_i64).saturating_add(1);
+        let next = generation(&self.image).unwrap_or(0).saturating_add(1);
         self.push(config_record(&cluster, REGISTRY_GENERATION, Some(&next.to_string())));
     }
 }

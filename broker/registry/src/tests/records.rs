@@ -84,11 +84,11 @@ fn an_unreadable_record_is_reported_until_it_is_replaced_and_keeps_its_id() {
     it.write("garbage", Some("x"));
     it.write(&key("a", 1), Some(&value(1, "\"int\"")));
     it.write(&key("b", 1), Some(&value(1, "\"long\"")));
-    it.write(&key("c", 1), Some(r#"{"id": 20, "schema": "#));
+    it.write(&key("c", 1), Some(r#"{"id": 20, "schema": 5}"#));
     let offsets = |it: &TestRegistry| Vec::from_iter(it.state.unreadable().map(|(_, record)| record.offset.0));
     assert_eq!(offsets(it), [0, 2, 3]);
     assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int");
-    assert!(it.register("d", &order(&["x"])) > 1_000_000);
+    assert_eq!(it.register("d", &order(&["x"])), 21);
     it.write("garbage", None);
     assert_eq!(offsets(it), [2, 3]);
 }
@@ -190,4 +190,89 @@ fn the_records_of_a_transaction_count_from_its_commit_on() {
         append(it, marker(true, 7).to_vec());
         assert_eq!(it.ask("GET /schemas/ids/50/schema"), expected);
     }
+}
+
+fn repair(it: &mut TestRegistry) {
+    it.commit(|state, context| state.repair(context)).expect("it is writable");
+    assert!(!it.state.needs_repair());
+}
+
+#[test]
+fn a_writer_that_never_stops_uses_up_no_ids() {
+    let mark = r#"{"keytype":"NOOP","subject":"odradek:ids","magic":0}"#;
+    let unknown = json!({ "id": 1, "schemaType": "XML", "schema": "<a/>" }).to_string();
+    for foreign in [Some(value(1, "\"long\"")), Some(unknown), Some("oops".to_owned()), None] {
+        let it = &mut TestRegistry::default();
+        it.register("a", &json!({ "schema": "\"int\"" }));
+        for id in 2..6 {
+            for key in [key("other", 1).as_str(), mark, key("a", 1).as_str()] {
+                it.write(key, foreign.as_deref());
+            }
+            repair(it);
+            assert_eq!(it.register(&format!("s{id}"), &order(&[&format!("f{id}")])), id, "{foreign:?}");
+            it.compact();
+            it.reload();
+        }
+    }
+}
+
+#[test]
+fn a_repair_leaves_a_skip_to_the_next_change() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &json!({ "schema": "\"int\"" }));
+    for _ in 0..3 {
+        it.write(&key("a", 1), Some("oops"));
+        it.write(&key("a", 1), Some("oops"));
+        it.log.remove(it.log.len() - 2);
+        it.reload();
+        repair(it);
+    }
+    it.compact();
+    it.reload();
+    assert_eq!(it.register("b", &order(&["x"])), 1_000_002);
+}
+
+#[test]
+fn another_writer_cannot_give_a_deleted_id_to_another_schema() {
+    for is_own_deletion in [true, false] {
+        let it = &mut TestRegistry::default();
+        it.register("a", &json!({ "schema": "\"int\"" }));
+        if is_own_deletion {
+            it.ask("DELETE /subjects/a");
+            it.ask("DELETE /subjects/a?permanent=true");
+        } else {
+            it.write(&key("a", 1), None);
+        }
+        it.write(&key("b", 1), Some(&value(1, "\"long\"")));
+        assert_eq!(it.state.needs_repair(), !is_own_deletion);
+        repair(it);
+        for _ in 0..2 {
+            assert_eq!((it.ask("GET /schemas/ids/1/schema"), it.state.unreadable().len()), (json!(40403), 1));
+            it.compact();
+            it.reload();
+        }
+        for text in ["\"int\"", "\"long\""] {
+            it.write(&key("c", 1), Some(&value(1, text)));
+            assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int");
+        }
+    }
+}
+
+#[test]
+fn an_id_that_only_another_registry_has_used_keeps_its_latest_meaning() {
+    let it = &mut TestRegistry::default();
+    it.write(&key("a", 1), Some(&value(1, "\"int\"")));
+    it.write(&key("a", 1), None);
+    it.write(&key("b", 1), Some(&value(1, "\"long\"")));
+    assert_eq!((it.ask("GET /schemas/ids/1/schema"), it.state.needs_repair()), (json!("long"), false));
+}
+
+#[test]
+fn a_json_schema_without_its_hash_is_found_in_any_order() {
+    let it = &mut TestRegistry::default();
+    let body = |text: &str| json!({ "schemaType": "JSON", "schema": text });
+    it.register("a", &body(r#"{"type":"null","title":"T"}"#));
+    it.log[0].headers[0].value = Some("canonical".into());
+    it.reload();
+    assert_eq!(it.call("POST /subjects/a", &body(r#"{"title":"T","type":"null"}"#))["id"], 1);
 }

@@ -351,4 +351,41 @@ fn a_json_schema_is_found_by_the_index_in_any_order() {
         assert_eq!(it.register(subject, &body(text)), id, "{subject}");
     }
     assert_eq!(it.ask("GET /subjects/a/versions"), json!([1]));
+    let numbers = ["0", "-0", "-0.0", "-10", "-1e1"];
+    let ids = numbers.map(|number| it.register(&format!("n{number}"), &body(&format!(r#"{{"const":{number}}}"#))));
+    assert_eq!(ids, [10, 10, 10, 11, 11]);
+}
+
+#[test]
+fn a_generation_that_is_set_by_hand_makes_a_long_skip() {
+    let losses = |generation: i32| vec![format!("generation {generation}")];
+    for steps in [&[1_005][..], &[4], &[6, 5]] {
+        let it = &mut TestRegistry { losses: losses(5), ..TestRegistry::default() };
+        it.register("a", &order(&["x"]));
+        for step in steps {
+            it.state.note_changed_losses(&it.losses, &losses(*step));
+            it.losses = losses(*step);
+        }
+        it.random = 100_000_000;
+        assert_eq!([it.register("b", &order(&["y"])), it.register("c", &order(&["z"]))], [102_000_002, 102_000_003]);
+    }
+}
+
+#[test]
+fn the_gap_of_an_import_moves_the_count_among_the_highest_ids() {
+    for (id, expected) in [(2_000_100_000, 2_000_100_000), (i32::MAX, crate::ids::GAP_END_MAX)] {
+        let it = &mut TestRegistry::default();
+        let mut gap = imported(id, 1, "\"int\"");
+        gap["endsGap"] = true.into();
+        it.call("PUT /mode/gap", &json!({ "mode": "IMPORT" }));
+        it.register("gap", &gap);
+        it.ask("DELETE /subjects/gap");
+        it.ask("DELETE /subjects/gap?permanent=true");
+        it.compact();
+        it.reload();
+        assert_eq!(it.register("a", &order(&["x"])), i64::from(expected) + 1);
+        assert_eq!(it.state.few_ids_left(), None);
+        it.state.highest_id = i32::MAX - 7;
+        assert_eq!(it.state.few_ids_left(), Some(7));
+    }
 }

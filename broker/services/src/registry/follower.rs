@@ -218,11 +218,12 @@ impl SchemaRegistry {
         let continued =
             if is_same_log { self.continue_state(leader, topic, &current.state, confirms).await? } else { None };
         let condition = self.condition(&image, topic);
-        let state = match continued {
+        let mut state = match continued {
             Some(state) if state.progress == current.state.progress && condition == current.condition => return Ok(()),
             Some(state) => state,
             None => self.load(leader, confirms).await?,
         };
+        state.note_changed_losses(&current.losses, &losses);
         let origin = format!("{} {}", image.cluster_id(), topic.id).into();
         self.follower.current.replace(FollowedState { state, topic: Some(topic.id), condition, origin, losses });
         Ok(())

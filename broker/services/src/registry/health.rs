@@ -106,6 +106,16 @@ impl SchemaRegistry {
             ),
             None => log::ended("registry.unreadable_records", "", "the registry reads all records of _schemas"),
         }
+        match followed.state.few_ids_left() {
+            Some(left) => tracing::warn!(
+                event = "registry.few_ids",
+                ongoing = "",
+                left,
+                remedy = "copy the schemas into a new cluster with `odradek schema import`",
+                "the schema registry has few ids left, and each loss or crash of {SCHEMAS_TOPIC} skips some"
+            ),
+            None => log::ended("registry.few_ids", "", "the schema registry has enough ids"),
+        }
         if followed.condition == TopicCondition::NotCompacted && self.parts.cache.image().has_registry() {
             tracing::warn!(
                 event = "registry.topic_not_compacted",

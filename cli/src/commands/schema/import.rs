@@ -43,6 +43,8 @@ struct ImportReport {
     only_here: Vec<String>,
     /// The new versions that Odradek's parsers refuse.
     unparsable: Vec<String>,
+    /// The source's highest id, if it is too high for new ids to begin above it.
+    id_without_gap: Option<u32>,
 }
 
 pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_run: bool) -> Result<(), ClientError> {
@@ -73,6 +75,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         omissions: wanted.omissions.clone(),
         only_here: present.versions().filter(|one| !has_id(&wanted, one)).map(place).collect(),
         unparsable: missing(&plan).filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
+        id_without_gap: plan.id_without_gap(),
     };
     if wanted.mode != present.mode
         && let Some(mode) = &wanted.mode
@@ -139,8 +142,9 @@ fn missing<'a>(plan: &ImportPlan<'a>) -> impl Iterator<Item = &'a SchemaVersion>
 /// The differences that no request of an import removes.
 fn left_out(plan: &ImportPlan<'_>) -> impl Iterator<Item = String> {
     let misdirected = plan.misdirected.iter().map(|one| {
-        let remedy = format!("register it anew, and produce the records with id {} again", one.id);
-        format!("{} refers to a version that is another schema here; {remedy}", place(one))
+        let remedy =
+            format!("register it anew, produce the records with id {} again, and delete it permanently there", one.id);
+        format!("{} refers to a version that is another schema here, or is left out; {remedy}", place(one))
     });
     let hidden = plan.hidden.iter().map(|one| {
         format!("{} is soft-deleted only here; delete it there too, or permanently here, and repeat", place(one))
@@ -188,7 +192,10 @@ fn page(report: &ImportReport) -> Page {
         .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")))
         .lines(named("soft-deleted, as both registries have added to the subject", &report.renumbered))
         .lines(named("only in this registry", &report.only_here))
-        .lines(named("cannot be parsed, so not decoded or compared here", &report.unparsable));
+        .lines(named("cannot be parsed, so not decoded or compared here", &report.unparsable))
+        .lines(report.id_without_gap.iter().map(|id| {
+            format!("  no room above id {id}: new ids begin below it, and may meet those that the other registry deletes or adds")
+        }));
     if report.verified {
         page.line("Verified: this registry has all of them, with the same ids.")
     } else if report.dry_run {

@@ -6,6 +6,7 @@ use odradek_controller_core::configs::{ConfigChange, ConfigOperation, ConfigRepl
 use odradek_controller_core::effective::TopicSettings;
 use odradek_controller_core::topics::NewTopic;
 use odradek_metadata::proto::{ConfigRecord, Record, record::Kind};
+use odradek_metadata::registry::REGISTRY_GENERATION;
 use odradek_metadata::{ConfigResource, ResourceType};
 
 use crate::cluster::{Cluster, settings};
@@ -249,5 +250,24 @@ fn elections_pass_over_values_that_cannot_be_read() {
         let settings = TopicSettings::of(found, &cluster.image, &settings(&["min.insync.replicas=2"]));
         assert_eq!(settings.min_insync_replicas, expected, "{of_topic} {of_brokers}");
         assert!(!settings.unclean_leader_election);
+    }
+}
+
+#[test]
+fn the_generation_of_the_registry_only_rises() {
+    let (mut cluster, _) = Cluster::with_brokers(1);
+    let all = ConfigResource::cluster();
+    for (operation, expected) in [
+        (set("5"), "5"),
+        (set("4"), "5"),
+        (set(" +4 "), "5"),
+        (ConfigOperation::Delete, "5"),
+        (set("9223372036854775807"), "5"),
+        (set("5"), "5"),
+        (set("10"), "10"),
+    ] {
+        let is_taken = matches!(&operation, ConfigOperation::Set(value) if value == expected);
+        assert_eq!(alter(&mut cluster, &all, &[(REGISTRY_GENERATION, operation)]).is_ok(), is_taken);
+        assert_eq!(cluster.image.config(&all, REGISTRY_GENERATION), Some(expected));
     }
 }
