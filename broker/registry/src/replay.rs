@@ -165,10 +165,12 @@ impl RegistryState {
     }
 
     fn replay_committed(&mut self, key: &[u8], value: Option<&[u8]>, origin: RecordOrigin) {
+        if !self.overwritten.is_empty() {
+            self.overwritten.remove(key);
+        }
         let result = self.replay_record(key, value, origin);
         if !self.unreadable.is_empty() {
             self.unreadable.remove(key);
-            self.overwritten.remove(key);
         }
         if !self.uncommitted.is_empty() {
             // As in compaction, the later offset counts, and not the later commit.
@@ -223,7 +225,11 @@ impl RegistryState {
         }
         match (key, value) {
             (RecordKey::Schema(subject, version), Some(value)) => {
-                self.replay_version(subject, version, serde_json::from_slice(value)?, origin)?;
+                self.replay_version(subject.clone(), version, serde_json::from_slice(value)?, origin)?;
+                // Another writer may soft-delete a version. Only a record with the header keeps it ours through compaction.
+                if !origin.is_own && self.version(&subject, version).is_some_and(|version| version.is_own) {
+                    self.overwritten.insert(spelling.into());
+                }
             }
             (RecordKey::Schema(subject, version), None) => self.delete_for_good(&subject, version, origin),
             (RecordKey::Config(subject), Some(value)) => {

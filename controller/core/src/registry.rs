@@ -53,15 +53,18 @@ pub(crate) fn check_validators(image: &Image, name: &str) -> Result<(), ApiError
 }
 
 /// # Errors
-/// INVALID_CONFIG for the removal of the generation, for a lower one, and for one that leaves no room to raise it.
+/// INVALID_CONFIG for the removal of the generation, for a lower one, for one that leaves no room to raise it, and for that of a
+/// single broker.
 pub(crate) fn check_generation_kept(
     image: &Image,
     resource: &ConfigResource,
     wanted: &BTreeMap<String, Option<String>>,
 ) -> Result<(), ApiError> {
-    let Some(value) = wanted.get(REGISTRY_GENERATION).filter(|_| resource.name.is_empty()) else { return Ok(()) };
+    let Some(value) = wanted.get(REGISTRY_GENERATION) else { return Ok(()) };
     let current = generation(image);
     let message = match (current, value.as_deref().map(|text| text.trim().parse::<i64>())) {
+        (_, None) if !resource.name.is_empty() => return Ok(()),
+        _ if !resource.name.is_empty() => "has no effect on a single broker: set it for all brokers".to_owned(),
         (Some(_), None) => "cannot be removed: the schema registry would hand out former ids again".to_owned(),
         (Some(current), Some(Ok(number))) if number < current => {
             format!("is {current}, and cannot be lowered: the schema registry would hand out former ids again")

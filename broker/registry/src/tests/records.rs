@@ -259,6 +259,19 @@ fn another_writer_cannot_give_a_deleted_id_to_another_schema() {
 }
 
 #[test]
+fn a_version_that_another_writer_has_soft_deleted_keeps_its_meaning() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &json!({ "schema": "\"int\"" }));
+    it.write(&key("a", 1), Some(&json!({ "id": 1, "schema": "\"int\"", "deleted": true }).to_string()));
+    repair(it);
+    it.compact();
+    it.reload();
+    assert_eq!(it.ask("GET /subjects"), json!([]));
+    it.write(&key("a", 1), Some(&value(1, "\"long\"")));
+    assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int");
+}
+
+#[test]
 fn an_id_that_only_another_registry_has_used_keeps_its_latest_meaning() {
     let it = &mut TestRegistry::default();
     it.write(&key("a", 1), Some(&value(1, "\"int\"")));

@@ -270,4 +270,6 @@ fn the_generation_of_the_registry_only_rises() {
         assert_eq!(alter(&mut cluster, &all, &[(REGISTRY_GENERATION, operation)]).is_ok(), is_taken);
         assert_eq!(cluster.image.config(&all, REGISTRY_GENERATION), Some(expected));
     }
+    let one = ConfigResource { kind: ResourceType::Broker, name: "1".into() };
+    assert!(alter(&mut cluster, &one, &[(REGISTRY_GENERATION, set("20"))]).is_err());
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_metadata::registry::REGISTRY_GENERATION;
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 
 use super::super::contents::{
@@ -193,7 +194,12 @@ impl RestorePlan {
         let mut destroying = Vec::new();
         for config in saved.configs.iter().filter(|config| is_due(options, values.get(&key(config)), &&config.value)) {
             let is_of_one_broker = config.owner == ConfigEntryOwner::Broker && !config.owner_name.is_empty();
-            if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name) {
+            let number = |value: &Option<String>| value.as_deref()?.trim().parse::<i64>().ok();
+            let held = || values.get(&key(config)).and_then(|value| number(value));
+            if config.name == REGISTRY_GENERATION && held() > number(&config.value) {
+                self.notes.push(format!("{REGISTRY_GENERATION} keeps the cluster's value, which is higher."));
+            } else if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name)
+            {
                 ownerless.insert(&config.owner_name);
             } else if config.value.is_none() {
                 unknown.push(format!("{} of {}", config.name, config.owner_text()));
@@ -420,6 +426,26 @@ mod tests {
                 .expect("a plan");
             assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), restored);
             assert_eq!(plan.notes.len(), notes);
+        }
+    }
+
+    #[test]
+    fn the_higher_generation_of_the_registry_stays() {
+        let contents = |value: &str| {
+            let generation = ConfigEntry {
+                owner: ConfigEntryOwner::Broker,
+                owner_name: String::new(),
+                name: REGISTRY_GENERATION.to_owned(),
+                value: Some(value.to_owned()),
+                secret: false,
+            };
+            ClusterContents { configs: vec![generation], ..Default::default() }
+        };
+        for (saved, present, written) in [("9", "10", 0), ("10", "9", 1)] {
+            let options = RestoreOptions::default();
+            let plan = RestorePlan::new(&options, &contents(saved), &contents(present), &[], &BTreeMap::new())
+                .expect("a plan");
+            assert_eq!((plan.missing.configs.len(), plan.notes.len()), (written, 1 - written));
         }
     }
 
