@@ -76,7 +76,7 @@ pub(crate) struct Segment {
     first_timestamp: Option<i64>,
     /// When this process has created or opened the segment.
     pub created: Timestamp,
-    bytes_since_index_entry: u64,
+    bytes_since_index_entry: u32,
     /// Written since the last sync.
     dirty: bool,
     /// The file was created with the length of a full segment.
@@ -313,12 +313,12 @@ impl Segment {
             }
             _ => *max.insert((header.max_timestamp.0, last_offset)),
         };
-        if self.bytes_since_index_entry > u64::from(index_interval_bytes) {
+        if self.bytes_since_index_entry > index_interval_bytes {
             self.offset_index.append(dir, last_offset, self.size)?;
             self.time_index.maybe_append(dir, max.0, max.1)?;
             self.bytes_since_index_entry = 0;
         }
-        self.bytes_since_index_entry += header.size as u64;
+        self.bytes_since_index_entry = self.bytes_since_index_entry.saturating_add(header.size as u32);
         self.size += header.size as u64;
         Ok(())
     }

@@ -17,27 +17,26 @@ use odradek_common::time::Timestamp;
 use crate::scan::UNWRITTEN_BYTES_MIN;
 
 /// A file that takes longer to grow by one step is not padded: its zeros would stay in memory, and reach the disk.
-const STEP_MS_MAX: i64 = 1_000;
+const STEP_MS_MAX: u32 = 1_000;
 /// A shorter file is not padded, so the zeros are a small part of any file.
 const STEPS_MIN: u64 = 16;
-/// Kafka does not open a longer segment.
-const FILE_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// Small, so that the kernel copies it from the processor's cache.
 static ZEROS: [u8; 16 * 1024] = [0; _];
 
+/// Small, because each idle partition has one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SegmentPadding {
-    /// The end of the last zeros that were written.
-    end: u64,
-    /// When a write last came near a multiple of the step.
-    stepped_at: Timestamp,
+    /// The end of the last zeros that were written. Kafka does not open a segment whose length exceeds this type.
+    end: i32,
+    /// The low bits of the time at which a write last came near a multiple of the step.
+    stepped_at_ms: u32,
 }
 
 impl SegmentPadding {
     /// Whether there are zeros behind a segment of this size.
     pub fn exceeds(&self, size: u64) -> bool {
-        self.end > size
+        u64::from(self.end.cast_unsigned()) > size
     }
 
     /// Writes batches at `position`, with zeros behind them if it is time for that.
@@ -53,18 +52,20 @@ impl SegmentPadding {
     }
 
     fn zeros_behind(&mut self, written: Range<u64>, step: u64, now: Timestamp) -> u64 {
+        if step == 0 {
+            return 0;
+        }
         // Recovery would take fewer zeros for the start of a torn batch.
-        let needed = written.end + UNWRITTEN_BYTES_MIN;
-        if step == 0 || needed <= self.end || written.start / step == needed / step {
+        let needed_end = |size: u64| (size + UNWRITTEN_BYTES_MIN).next_multiple_of(step);
+        let end = needed_end(written.end);
+        if end == needed_end(written.start) {
             return 0;
         }
-        let is_fast = now.0.saturating_sub(std::mem::replace(&mut self.stepped_at, now).0) <= STEP_MS_MAX;
-        let end = (needed / step + 1) * step;
+        let now_ms = now.0 as u32;
+        let is_fast = now_ms.wrapping_sub(std::mem::replace(&mut self.stepped_at_ms, now_ms)) <= STEP_MS_MAX;
         let is_wanted = (is_fast && written.end >= STEPS_MIN * step) || self.exceeds(written.end);
-        if !is_wanted || end > FILE_BYTES_MAX {
-            return 0;
-        }
-        self.end = end;
+        let (true, Ok(padded_end)) = (is_wanted, i32::try_from(end)) else { return 0 };
+        self.end = padded_end;
         end - written.end
     }
 }
@@ -84,7 +85,7 @@ mod tests {
             now.0 += interval_ms(number);
             let added = padding.zeros_behind(written.clone(), STEP, now);
             assert!(added == 0 || (written.end + added).is_multiple_of(STEP));
-            padding.end.saturating_sub(written.end)
+            (padding.end as u64).saturating_sub(written.end)
         };
         (0..100).map(append).collect()
     }
@@ -95,7 +96,7 @@ mod tests {
         assert!(zeros(large, 130, |_| 10).iter().skip(20).all(|zeros| *zeros > 0));
         assert_eq!(zeros(large, 130, |_| 200), [0; 100]);
         assert_eq!(zeros(0, 130, |_| 10), [0; 100]);
-        assert_eq!(zeros(FILE_BYTES_MAX - 13_000, 130, |_| 10).last(), Some(&0));
+        assert_eq!(zeros(i32::MAX as u64 - 13_000, 130, |_| 10).last(), Some(&0));
         assert_eq!(zeros(large, 130, |number| if number < 50 { 10 } else { 200 }).last(), Some(&0));
     }
 

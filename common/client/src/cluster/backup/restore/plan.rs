@@ -441,9 +441,10 @@ mod tests {
             };
             ClusterContents { configs: vec![generation], ..Default::default() }
         };
+        let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
         for (saved, present, written) in [("9", "10", 0), ("10", "9", 1)] {
             let options = RestoreOptions::default();
-            let plan = RestorePlan::new(&options, &contents(saved), &contents(present), &[], &BTreeMap::new())
+            let plan = RestorePlan::new(&options, &contents(saved), &contents(present), &brokers, &BTreeMap::new())
                 .expect("a plan");
             assert_eq!((plan.missing.configs.len(), plan.notes.len()), (written, 1 - written));
         }
