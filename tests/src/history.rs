@@ -129,20 +129,33 @@ fn check_partition(
 /// The length and a 64-bit hash of all the bytes of a batch.
 type Fingerprint = (usize, u64);
 
+/// The bytes of an active segment, without the zeros that a busy log has behind its last batch.
+pub fn read_active_segment(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut data = fs::read(path)?;
+    let mut end = 0;
+    while let Some(length @ 1..) = data.get(end + 8..).and_then(<[u8]>::first_chunk).map(|it| u32::from_be_bytes(*it)) {
+        end += 12 + length as usize;
+    }
+    if data.get(end..).is_some_and(|rest| rest.iter().all(|byte| *byte == 0)) {
+        data.truncate(end);
+    }
+    Ok(data)
+}
+
 /// Base offset to the fingerprint of every batch in a partition's directory. A torn last batch is left out.
 pub fn stored_batches(partition_dir: &Path) -> anyhow::Result<BTreeMap<i64, Fingerprint>> {
     let mut out = BTreeMap::new();
     let entries = fs::read_dir(partition_dir).with_context(|| format!("read {}", partition_dir.display()))?;
-    for entry in entries {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "log") {
-            let data = fs::read(&path)?;
-            for batch in batches(&data).with_context(|| path.display().to_string())? {
-                let mut hasher = DefaultHasher::new();
-                hasher.write(batch.bytes);
-                let before = out.insert(batch.base_offset, (batch.bytes.len(), hasher.finish()));
-                ensure!(before.is_none(), "{}: two batches at offset {}", path.display(), batch.base_offset);
-            }
+    let mut segments = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+    segments.sort();
+    for path in &segments {
+        let data = if Some(path) == segments.last() { read_active_segment(path)? } else { fs::read(path)? };
+        for batch in batches(&data).with_context(|| path.display().to_string())? {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(batch.bytes);
+            let before = out.insert(batch.base_offset, (batch.bytes.len(), hasher.finish()));
+            ensure!(before.is_none(), "{}: two batches at offset {}", path.display(), batch.base_offset);
         }
     }
     Ok(out)

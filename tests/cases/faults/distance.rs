@@ -7,6 +7,7 @@ use odradek_common::config::SecurityProtocol;
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{Permit, free_port};
 use odradek_tests::faults::{LinkEnd, LinkShape};
+use odradek_tests::history::read_active_segment;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::slow_links::{add_replica, beside_producer, deliver_backlogs, fill};
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
@@ -127,7 +128,7 @@ fn a_busy_broker_catches_up_with_a_far_leader() {
         beside_producer(&follower.address, "own", || add_replica(&leader.address, "moved", LIMIT))?;
         let [original, copy] =
             [leader, follower].map(|node| node.partition_dir("moved-0").join(format!("{:020}.log", 0)));
-        ensure!(std::fs::read(original)? == std::fs::read(copy)?, "the replicas differ");
+        ensure!(read_active_segment(&original)? == read_active_segment(&copy)?, "the replicas differ");
         Ok(())
     });
 }
