@@ -217,7 +217,7 @@ def place_brokers(side: Side) -> None:
 def add_arguments(parser: argparse.ArgumentParser, positive: Callable[[type], Callable[[str], Any]]) -> None:
     for name, kind, default, unit, about in [
         ("seconds", float, 600, "SECONDS", "of each steady load on each side, all rounds together"),
-        ("mb", float, 20, "MB", "a second of steady/sat"),
+        ("mb", float, 10, "MB", "a second of steady/sat"),
         ("client-mb", float, 5, "MB", "a second of steady/java and steady/librdkafka"),
         ("round-trip-us", int, 1_000, "US", "that are added between two brokers"),
         ("warm-up", float, 240, "SECONDS", "after which Kafka's warm-up ends, if it still compiles"),
