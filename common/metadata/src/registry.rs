@@ -14,8 +14,13 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 pub const REGISTRY_FEATURE: &str = "odradek.registry";
 /// The broker has `odradek.registry.listener`.
 pub const REGISTRY_LISTENER_FEATURE: &str = "odradek.registry.listener";
-/// The dynamic config of all brokers that counts the deletions of the topic. Removed topics leave no name in the metadata.
+/// The dynamic config of all brokers that counts the deletions of the topic and its unclean restarts. Removed topics leave no name in the metadata.
 pub const REGISTRY_GENERATION: &str = "odradek.registry.generation";
+
+/// Reads a value of [`REGISTRY_GENERATION`].
+pub fn parse_generation(text: &str) -> Option<i64> {
+    text.trim().parse().ok()
+}
 
 impl BrokerRegistration {
     pub fn has_feature(&self, name: &str) -> bool {

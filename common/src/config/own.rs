@@ -377,7 +377,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "0",
         "[0,...]",
         "After a change of this dynamic config of all brokers, the schema registry skips far ahead with its ids. The \
-         controllers raise it when _schemas is deleted. Raise it if that topic has lost records in a way that they cannot see.",
+         controllers raise it when _schemas is deleted, or goes on after a crash of its last replica. Raise it if that topic has \
+         lost records in a way that they cannot see.",
     ),
     own(
         "odradek.registry.listener",

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
-use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
+use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC, parse_generation};
 use odradek_metadata::{ConfigResource, Image, Topic};
 
 use crate::configs::config_record;
@@ -62,14 +62,14 @@ pub(crate) fn check_generation_kept(
 ) -> Result<(), ApiError> {
     let Some(value) = wanted.get(REGISTRY_GENERATION) else { return Ok(()) };
     let current = generation(image);
-    let message = match (current, value.as_deref().map(|text| text.trim().parse::<i64>())) {
+    let message = match (current, value.as_deref().map(parse_generation)) {
         (_, None) if !resource.name.is_empty() => return Ok(()),
         _ if !resource.name.is_empty() => "has no effect on a single broker: set it for all brokers".to_owned(),
         (Some(_), None) => "cannot be removed: the schema registry would hand out former ids again".to_owned(),
-        (Some(current), Some(Ok(number))) if number < current => {
+        (Some(current), Some(Some(number))) if number < current => {
             format!("is {current}, and cannot be lowered: the schema registry would hand out former ids again")
         }
-        (_, Some(Ok(number))) if number > GENERATION_MAX && Some(number) != current => {
+        (_, Some(Some(number))) if number > GENERATION_MAX && Some(number) != current => {
             format!("can be set to {GENERATION_MAX} at most, because the controllers must be able to raise it")
         }
         _ => return Ok(()),
@@ -78,7 +78,7 @@ pub(crate) fn check_generation_kept(
 }
 
 fn generation(image: &Image) -> Option<i64> {
-    image.config(&ConfigResource::cluster(), REGISTRY_GENERATION)?.trim().parse().ok()
+    parse_generation(image.config(&ConfigResource::cluster(), REGISTRY_GENERATION)?)
 }
 
 impl Draft {

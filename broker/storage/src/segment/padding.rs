@@ -56,9 +56,8 @@ impl SegmentPadding {
             return 0;
         }
         // Recovery would take fewer zeros for the start of a torn batch.
-        let needed_end = |size: u64| (size + UNWRITTEN_BYTES_MIN).next_multiple_of(step);
-        let end = needed_end(written.end);
-        if end == needed_end(written.start) {
+        let end = (written.end + UNWRITTEN_BYTES_MIN).next_multiple_of(step);
+        if written.start + UNWRITTEN_BYTES_MIN > end - step {
             return 0;
         }
         let now_ms = now.0 as u32;

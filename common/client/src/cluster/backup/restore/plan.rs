@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_metadata::registry::REGISTRY_GENERATION;
+use odradek_metadata::registry::{REGISTRY_GENERATION, parse_generation};
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 
 use super::super::contents::{
@@ -194,7 +194,7 @@ impl RestorePlan {
         let mut destroying = Vec::new();
         for config in saved.configs.iter().filter(|config| is_due(options, values.get(&key(config)), &&config.value)) {
             let is_of_one_broker = config.owner == ConfigEntryOwner::Broker && !config.owner_name.is_empty();
-            let number = |value: &Option<String>| value.as_deref()?.trim().parse::<i64>().ok();
+            let number = |value: &Option<String>| parse_generation(value.as_deref()?);
             let held = || values.get(&key(config)).and_then(|value| number(value));
             if config.name == REGISTRY_GENERATION && held() > number(&config.value) {
                 self.notes.push(format!("{REGISTRY_GENERATION} keeps the cluster's value, which is higher."));
