@@ -128,6 +128,7 @@ impl RegistryState {
         let decision = match &request.route {
             Route::Root => Decision::answer(&serde_json::Map::new()),
             Route::Types => Decision::answer(&SchemaLanguage::ALL.map(SchemaLanguage::name)),
+            Route::HighestId => Decision::answer(&serde_json::json!({ "id": self.highest_id })),
             Route::Subjects => self.list_subjects(query, context),
             Route::Schemas => self.list_schemas(query, context),
             Route::Schema(choice, part) => self.read_schema(*choice, *part, query, context)?,

@@ -25,6 +25,7 @@ pub struct RegistryRequest {
 pub(crate) enum Route {
     Root,
     Types,
+    HighestId,
     Subjects,
     Schemas,
     Schema(SchemaChoice, SchemaPart),
@@ -142,6 +143,7 @@ impl RegistryRequest {
     pub fn permission(&self) -> Option<Permission> {
         let (operation, subject) = match &self.route {
             Route::Root | Route::Types | Route::Subjects | Route::Schemas | Route::Schema(..) => return None,
+            Route::HighestId => return None,
             Route::Setting(_, Method::Get, subject) if subject.is_empty() => return None,
             Route::Versions(subject)
             | Route::Version(subject, ..)
@@ -194,7 +196,7 @@ impl RegistryRequest {
     /// Whether the decision may parse or walk through a long list, and so needs a thread that may block.
     pub fn is_costly(&self) -> bool {
         match self.route {
-            Route::Root | Route::Types | Route::Setting(_, Method::Get, _) => false,
+            Route::Root | Route::Types | Route::HighestId | Route::Setting(_, Method::Get, _) => false,
             Route::Schema(_, SchemaPart::Whole | SchemaPart::Text)
             | Route::Version(_, _, VersionPart::Whole | VersionPart::Text) => self.query.is_serialized,
             _ => true,
@@ -228,6 +230,7 @@ fn route(method: Method, segments: &[&str]) -> Result<Option<Route>, RegistryErr
         (Get | Post, [""]) => Route::Root,
         (Get, ["schemas"]) => Route::Schemas,
         (Get, ["schemas", "types"]) => Route::Types,
+        (Get, ["odradek", "highest-id"]) => Route::HighestId,
         (Get, ["schemas", kind @ ("ids" | "guids"), name, rest @ ..]) => {
             let part = match rest {
                 [] => SchemaPart::Whole,

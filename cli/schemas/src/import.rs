@@ -40,6 +40,8 @@ pub struct RegistryContents {
     pub mode: Option<String>,
     /// What an import leaves out.
     pub omissions: Vec<String>,
+    /// It lies above all versions' ids after a permanent deletion, and after an import.
+    highest_id: Option<u32>,
 }
 
 #[derive(Default)]
@@ -72,7 +74,18 @@ impl RegistryContents {
         let omissions = omissions
             .filter(|(_, names)| !names.is_empty())
             .map(|(kind, names)| format!("the {kind} {}", some_of(names)));
-        Ok(Self { level, mode: registry.own_setting(Mode, None).await?, omissions: omissions.collect(), subjects })
+        Ok(Self {
+            level,
+            mode: registry.own_setting(Mode, None).await?,
+            omissions: omissions.collect(),
+            highest_id: registry.highest_id().await?,
+            subjects,
+        })
+    }
+
+    /// The ids of all versions, and the one from which the registry counts on.
+    fn known_ids(&self) -> impl Iterator<Item = u32> {
+        self.versions().map(|one| one.id).chain(self.highest_id)
     }
 
     pub fn versions(&self) -> impl Iterator<Item = &SchemaVersion> {
@@ -297,14 +310,14 @@ impl<'a> ImportPlan<'a> {
 
     /// The target's new ids begin above this one.
     fn gap_end(&self) -> u32 {
-        let counted = self.source.versions().map(|one| if one.id > GAP_START_MAX { GAP_START_INSTEAD } else { one.id });
+        let counted = self.source.known_ids().map(|id| if id > GAP_START_MAX { GAP_START_INSTEAD } else { id });
         // Rounded, so that a repeated import reserves the same id.
         (counted.max().unwrap_or_default().div_ceil(ID_GAP) + 1) * ID_GAP
     }
 
     /// The source's highest id, if the gap does not lie above it.
     pub fn id_without_gap(&self) -> Option<u32> {
-        self.source.versions().map(|one| one.id).max().filter(|id| *id > GAP_START_MAX)
+        self.source.known_ids().max().filter(|id| *id > GAP_START_MAX)
     }
 
     /// Imports a schema at the end of the gap, and deletes it. This comes first, so that no client takes an id of the source meanwhile.
@@ -525,6 +538,12 @@ mod tests {
             let plan = ImportPlan::between(&source, &RegistryContents::default());
             assert_eq!((plan.gap_end(), plan.id_without_gap()), expected);
         }
+    }
+
+    #[test]
+    fn the_gap_lies_above_that_of_the_source() {
+        let source = RegistryContents { highest_id: Some(200_000), ..contents(&[("a", 1, 7, "x", false)]) };
+        assert_eq!(ImportPlan::between(&source, &RegistryContents::default()).gap_end(), 300_000);
     }
 
     #[test]

@@ -383,6 +383,7 @@ fn the_gap_of_an_import_moves_the_count_among_the_highest_ids() {
         it.ask("DELETE /subjects/gap?permanent=true");
         it.compact();
         it.reload();
+        assert_eq!(it.ask("GET /odradek/highest-id"), json!({ "id": expected }));
         assert_eq!(it.register("a", &order(&["x"])), i64::from(expected) + 1);
         assert_eq!(it.state.few_ids_left(), None);
         it.state.highest_id = i32::MAX - 7;

@@ -306,6 +306,16 @@ impl RegistryClient {
         let all: Vec<String> = self.call(Get, "/contexts").await.unwrap_or_default();
         all.into_iter().filter(|name| !matches!(name.as_str(), "." | ":.:")).collect()
     }
+
+    /// The id from which the registry counts on, even if no version has it. Only Odradek tells it.
+    pub async fn highest_id(&self) -> Result<Option<u32>, RegistryFailure> {
+        match self.call::<Value>(Get, "/odradek/highest-id").await {
+            Ok(answer) => Ok(answer["id"].as_u64().and_then(|id| id.try_into().ok())),
+            Err(failure @ RegistryFailure::Unreachable(_)) => Err(failure),
+            // Other registries and their proxies refuse an unknown route in many ways.
+            Err(_) => Ok(None),
+        }
+    }
 }
 
 impl RegistrySetting {
