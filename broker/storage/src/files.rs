@@ -16,7 +16,7 @@ use odradek_records::{Batch, BatchError, BatchHeader};
 use crate::leader_epochs::{EpochEntry, LeaderEpochs};
 use crate::offset_index::OffsetPosition;
 use crate::recovery::base_of;
-use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError, is_unwritten};
+use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError, UNWRITTEN_BYTES_MIN, is_unwritten};
 use crate::segment::LOG_SUFFIX;
 use crate::txn_index::AbortedTxn;
 use crate::{checkpoints, leader_epochs, offset_index, producer_snapshot, time_index, txn_index};
@@ -208,6 +208,23 @@ fn entries<const N: usize, T>(fs: &dyn Fs, path: &Path, decode: impl Fn([u8; N])
 /// Reads the offset index of the segment with this base offset.
 pub fn read_offset_index(fs: &dyn Fs, path: &Path, base: Offset) -> io::Result<IndexEntries<OffsetPosition>> {
     entries(fs, path, |entry| offset_index::decode(base.0, entry))
+}
+
+/// The length of a segment's file, without the zeros of padding or preallocation.
+pub(crate) fn written_len(fs: &dyn Fs, path: &Path) -> io::Result<u64> {
+    let file = BatchFile::open(fs, path)?;
+    if !file.is_unwritten_from(file.len.saturating_sub(UNWRITTEN_BYTES_MIN))? {
+        return Ok(file.len);
+    }
+    let end_from = |start: u64| {
+        let valid = file.batches(start).map_while(Result::ok);
+        valid.last().map(|last| last.position + last.header.size as u64)
+    };
+    // The index saves reading the whole file, unless a crash has left it wrong.
+    let index = path.with_extension(offset_index::SUFFIX.trim_start_matches('.'));
+    let indexed =
+        read_offset_index(fs, &index, Offset::ZERO).ok().and_then(|index| Some(index.entries.last()?.position));
+    Ok(indexed.and_then(end_from).or_else(|| end_from(0)).unwrap_or(0))
 }
 
 /// An entry of a time index: no record up to the batch with `offset` has a larger timestamp.

@@ -23,6 +23,7 @@ use odradek_records::BatchHeader;
 use parking_lot::Mutex;
 
 use self::padding::SegmentPadding;
+use crate::config::LogConfig;
 use crate::error::{Corruption, LogError, StorageError};
 use crate::log_file::LazyFile;
 use crate::offset_index::OffsetIndex;
@@ -270,9 +271,17 @@ impl Segment {
     }
 
     /// Writes behind the last batch of the active segment. [`Segment::note_written`] adds the batches to it.
-    pub fn write(&mut self, dir: &PartitionDir, buffers: &[IoSlice<'_>], now: Timestamp) -> Result<(), StorageError> {
+    pub fn write(
+        &mut self,
+        dir: &PartitionDir,
+        buffers: &[IoSlice<'_>],
+        config: &LogConfig,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
         let file = self.file(dir)?;
-        let written = self.padding.write(&*file, buffers, self.size, now);
+        // Synced zeros cost a second write. Batches that overwrite them may also reach the disk out of order, which looks like damage.
+        let may_pad = config.flush_messages == i64::MAX && config.flush_ms == i64::MAX;
+        let written = self.padding.write(&*file, buffers, self.size, may_pad.then_some(now));
         dir.guard("writing", || self.path(dir), written)
     }
 

@@ -35,7 +35,7 @@ impl Log {
             Placement::Duplicate(info) => return Ok(info),
             Placement::New(placed) => placed,
         };
-        let written = last_mut(&mut self.segments).write(&self.dir, &placed.buffers(&batch), now);
+        let written = last_mut(&mut self.segments).write(&self.dir, &placed.buffers(&batch), &self.config, now);
         self.complete(placed, written, now)
     }
 
@@ -190,7 +190,7 @@ impl Log {
             self.epochs.save(&self.dir)?;
             let result = match &written {
                 Some(ahead) if ahead.is_at_end(self.active(), group_bytes) => Ok(()),
-                _ => last_mut(&mut self.segments).write(&self.dir, &[IoSlice::new(group_bytes)], now),
+                _ => last_mut(&mut self.segments).write(&self.dir, &[IoSlice::new(group_bytes)], &self.config, now),
             };
             self.note_written(result, group)?;
             let mut batches = group_bytes;

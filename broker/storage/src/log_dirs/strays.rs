@@ -40,7 +40,7 @@ pub struct StrayLog {
     pub is_superseded: bool,
     /// Set if it is no whole log, but what a cut has taken out of one.
     pub tail: Option<TailFacts>,
-    /// The name and the size of the last segment, which order the logs of one leader epoch.
+    /// The name of the last segment and the size of its batches, which order the logs of one leader epoch.
     last_segment: Option<(String, u64)>,
     is_claimed: bool,
 }
@@ -123,6 +123,9 @@ impl LogDirs {
         let topic_id = checkpoints::read_topic_id(&*self.fs, &path).ok().flatten().unwrap_or_default();
         let last_epoch = files::last_leader_epoch(&*self.fs, &path);
         let files = file_sizes(&*self.fs, &path);
+        let last_segment = files.iter().filter(|(name, _)| name.ends_with(LOG_SUFFIX)).max();
+        let last_segment = last_segment
+            .map(|(name, bytes)| (name.clone(), files::written_len(&*self.fs, &path.join(name)).unwrap_or(*bytes)));
         let stray = StrayLog {
             tail: TailFacts::read(&*self.fs, &path),
             place: KeptLog { id: TopicIdPartition { topic_id, partition: name.partition }, dir, path },
@@ -130,7 +133,7 @@ impl LogDirs {
             bytes: files.iter().map(|(_, bytes)| bytes).sum(),
             last_epoch,
             is_superseded: files.iter().any(|(name, _)| name == SUPERSEDED),
-            last_segment: files.into_iter().filter(|(name, _)| name.ends_with(LOG_SUFFIX)).max(),
+            last_segment,
             is_claimed: false,
         };
         let mut strays = self.strays.lock();
@@ -141,6 +144,14 @@ impl LogDirs {
     /// The strays of the usable directories, ordered by partition. Reads nothing from a disk.
     pub fn strays(&self) -> Vec<StrayLog> {
         self.strays.lock().values().filter(|stray| stray.place.dir.failure().is_none()).cloned().collect()
+    }
+
+    /// Whether a directory has a log of this name, in use or among the strays that were found.
+    pub fn has_log_or_stray(&self, partition: &TopicPartition) -> bool {
+        let is_it =
+            |stray: &StrayLog| stray.topic == partition.topic && stray.place.id.partition == partition.partition;
+        self.online().any(|dir| self.fs.exists(&dir.path.join(partition.to_string())).unwrap_or(false))
+            || self.strays().iter().any(is_it)
     }
 
     /// The size of a directory's strays. Reads nothing from a disk.

@@ -39,8 +39,14 @@ impl SegmentPadding {
         u64::from(self.end.cast_unsigned()) > size
     }
 
-    /// Writes batches at `position`, with zeros behind them if it is time for that.
-    pub fn write(&mut self, file: &dyn File, buffers: &[IoSlice<'_>], position: u64, now: Timestamp) -> io::Result<()> {
+    /// Writes batches at `position`, with zeros behind them if it is time for that. Without `now`, no padding begins.
+    pub fn write(
+        &mut self,
+        file: &dyn File,
+        buffers: &[IoSlice<'_>],
+        position: u64,
+        now: Option<Timestamp>,
+    ) -> io::Result<()> {
         let end = position + buffers.iter().map(|buffer| buffer.len() as u64).sum::<u64>();
         let zeros = self.zeros_behind(position..end, file.growth_step(), now) as usize;
         if zeros == 0 {
@@ -51,7 +57,7 @@ impl SegmentPadding {
         file.write_all_at(&buffers.iter().copied().chain(zeros).collect::<Vec<_>>(), position)
     }
 
-    fn zeros_behind(&mut self, written: Range<u64>, step: u64, now: Timestamp) -> u64 {
+    fn zeros_behind(&mut self, written: Range<u64>, step: u64, now: Option<Timestamp>) -> u64 {
         if step == 0 {
             return 0;
         }
@@ -60,8 +66,9 @@ impl SegmentPadding {
         if written.start + UNWRITTEN_BYTES_MIN > end - step {
             return 0;
         }
-        let now_ms = now.0 as u32;
-        let is_fast = now_ms.wrapping_sub(std::mem::replace(&mut self.stepped_at_ms, now_ms)) <= STEP_MS_MAX;
+        let is_fast = now.map(|now| now.0 as u32).is_some_and(|now_ms| {
+            now_ms.wrapping_sub(std::mem::replace(&mut self.stepped_at_ms, now_ms)) <= STEP_MS_MAX
+        });
         let is_wanted = (is_fast && written.end >= STEPS_MIN * step) || self.exceeds(written.end);
         let (true, Ok(padded_end)) = (is_wanted, i32::try_from(end)) else { return 0 };
         self.end = padded_end;
@@ -82,7 +89,7 @@ mod tests {
         let append = |number| {
             let written = from + number * bytes..from + (number + 1) * bytes;
             now.0 += interval_ms(number);
-            let added = padding.zeros_behind(written.clone(), STEP, now);
+            let added = padding.zeros_behind(written.clone(), STEP, Some(now));
             assert!(added == 0 || (written.end + added).is_multiple_of(STEP));
             (padding.end as u64).saturating_sub(written.end)
         };

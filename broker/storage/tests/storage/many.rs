@@ -238,6 +238,22 @@ fn the_padding_of_a_fast_log_ends_with_a_crash_a_pause_a_roll_and_a_stop() {
 }
 
 #[test]
+fn a_log_with_a_flush_policy_is_not_padded() {
+    for config in
+        [LogConfig { flush_messages: 1, ..LogConfig::default() }, LogConfig { flush_ms: 100, ..LogConfig::default() }]
+    {
+        let fs = MemFs::new();
+        fs.set_growth_step(1024);
+        let home = Home::memory(&fs);
+        let mut log = home.open(&config, Recovery::NEW);
+        for _ in 0..100 {
+            append(&mut log, &batch(2, 100, NOW)).expect("appended");
+        }
+        assert_eq!(fs.len(&home.file("00000000000000000000.log")).expect("there"), log.size_bytes());
+    }
+}
+
+#[test]
 fn the_trim_of_a_closed_segment_may_be_lost_with_the_power() {
     let home = Home::real();
     let mut log = home.open(&preallocated(), Recovery::NEW);

@@ -112,6 +112,26 @@ fn the_log_of_another_topic_is_set_aside_and_its_offsets_are_forgotten() {
 }
 
 #[test]
+fn the_zeros_behind_a_stray_do_not_make_it_the_longest() {
+    let fs = formatted();
+    let dirs = open(&fs);
+    let name = TopicPartition::new("orders", 0);
+    for (records, segment_bytes, preallocate) in [(3, 60_000, true), (5, 50_000, true), (4, 50_000, false)] {
+        let config = Arc::new(LogConfig { segment_bytes, preallocate, ..LogConfig::default() });
+        let created = dirs.create(name.clone(), OLD, None, config, ProducerStateConfig::default(), NOW);
+        let mut log = created.expect("usable").expect("made");
+        for _ in 0..records {
+            append(&mut log, &batch(1, 40, NOW)).expect("appended");
+        }
+        let dir = log.log_dir().clone();
+        drop(log);
+        dirs.set_aside(&dir, &name, OLD).expect("renamed");
+    }
+    let longest = dirs.longest_stray(dirs.strays()[0].place.id).expect("one of three");
+    assert_eq!(longest.place.path, Path::new(&format!("/a/orders-0.{OLD}-1-stray")));
+}
+
+#[test]
 fn recreating_thousands_of_topics_rewrites_each_checkpoint_once() {
     const LOGS: i32 = 1000;
     let fs = formatted();

@@ -11,6 +11,7 @@ use odradek_common::fs::{Fs, read_file};
 use odradek_records::DECOMPRESSED_BYTES_MAX;
 use odradek_remote::ObjectKind;
 use odradek_schemas::internal::InternalTopic;
+use odradek_terminal::output;
 
 use super::super::Context;
 use super::decoders;
@@ -211,6 +212,17 @@ impl FileDumper<'_> {
             let found = match found {
                 Ok(found) => found,
                 Err(FileDamage::Io(error)) => return Err(failed(error)),
+                Err(FileDamage::Batch { position, .. }) if file.is_unwritten_from(position).map_err(failed)? => {
+                    output::note(&format!(
+                        "{}: only zeros follow byte {position}, as in an active segment",
+                        path.display()
+                    ));
+                    break;
+                }
+                // A running broker has overwritten the zeros meanwhile.
+                Err(FileDamage::Batch { position, .. }) if matches!(file.batches(position).next(), Some(Ok(_))) => {
+                    break;
+                }
                 Err(FileDamage::Batch { position, error }) => return self.damage(Some(position), &error),
             };
             if self.command.max_bytes.is_some_and(|max| found.position >= max) {
