@@ -166,6 +166,23 @@ fn a_silent_leader_is_replaced_and_what_it_holds_alone_is_cut() {
 }
 
 #[test]
+fn a_leader_that_dies_with_the_active_controller_is_reported_by_its_followers() {
+    Spec::new(3, 3).set("broker.session.timeout.ms", 60_000).run(|cluster| {
+        let mut client = replicated(cluster, "together")?;
+        client.produce("together", 0, &values("before", 10, 100))?;
+        cluster.active_controller()?.kill()?;
+        cluster.broker(1).kill()?;
+        let is_witnessed = |line: &str| line.contains("broker 1 is fenced") && line.contains("waits for it in vain");
+        wait_for("the log names a witness", Duration::from_secs(30), || {
+            Ok(cluster.controllers().any(|controller| controller.log_text().lines().any(is_witnessed)).then_some(()))
+        })?;
+        wait_other_leader(cluster, "together", 1)?;
+        ensure_eq!(cluster.client().read_all("together", 0, 0)?.len(), 10);
+        Ok(())
+    });
+}
+
+#[test]
 fn an_isolated_leader_acknowledges_nothing_and_is_truncated() {
     Spec::new(3, 3).proxied().run(|cluster| {
         let mut client = replicated(cluster, "isolated")?;

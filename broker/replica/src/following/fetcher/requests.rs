@@ -43,6 +43,11 @@ impl PollError {
         let Self::Io(error) = self else { return false };
         matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
     }
+
+    /// Whether nothing listens at the leader's port.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
 }
 
 pub(super) async fn connect(fetcher: &FetcherId, context: &FetcherContext) -> Result<Connection, PollError> {

@@ -44,6 +44,7 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
         load,
         timer,
         contact: None,
+        is_refused: false,
     };
     while !task.fetcher.source.as_ref().is_some_and(|source| source.is_retired()) {
         task.step().await;
@@ -74,6 +75,8 @@ pub(super) struct FetcherTask {
     window: FetchWindow,
     /// With the registration of the leader that the connection was opened to.
     contact: Option<PeerContact>,
+    /// The leader's port has refused the last connection. The contact stays awaited, so a new active controller learns of the death.
+    is_refused: bool,
     pub(super) load: FetcherLoad,
     /// For `replica.socket.timeout.ms`.
     timer: StandingTimer,
@@ -112,7 +115,10 @@ impl FetcherTask {
         }
         self.expect_response(now);
         let polled = self.poll(next, now).await;
-        self.contact.iter().for_each(PeerContact::on_response);
+        self.is_refused = polled.as_ref().is_err_and(PollError::is_refusal);
+        if !self.is_refused {
+            self.contact.iter().for_each(PeerContact::on_response);
+        }
         match polled {
             Ok(response) => {
                 self.backoff.reset();
@@ -171,8 +177,12 @@ impl FetcherTask {
     fn expect_response(&mut self, now: Instant) {
         if self.connection.is_none() {
             let image = self.context.registry.image();
-            let leader = image.broker(self.fetcher.id.leader);
-            self.contact = leader.map(|leader| self.context.contacts.open((leader.id, leader.epoch)));
+            let leader = image.broker(self.fetcher.id.leader).map(|leader| (leader.id, leader.epoch));
+            if self.is_refused && self.contact.as_ref().zip(leader).is_some_and(|(contact, peer)| contact.is_with(peer))
+            {
+                return;
+            }
+            self.contact = leader.map(|peer| self.context.contacts.open(peer));
         }
         if let Some(contact) = &self.contact {
             contact.on_fetch(self.context.config.replication.fetch_wait_max, now);
