@@ -94,27 +94,31 @@ def train(
         "RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc")),
         "ODRADEK_TRAINED_CRATES": " ".join(training.CRATES),
     }
-    profile = programs.with_name(f"{fingerprint(root)}.profdata")
-    counts = given.read_bytes() if given else None
-    if not profile.is_file() or counts not in (None, profile.read_bytes()):
-        # Cargo does not see the flags that the wrapper adds.
-        clean = ["cargo", "clean", "--profile=trained", f"--target={programs.parent.name}"]
-        clean += [f"--package={crate}" for crate in training.CRATES]
-        profile.parent.mkdir(exist_ok=True)
+    profile = given or programs.with_name(f"{fingerprint(root)}.profdata")
+    # Cargo does not see the flags that the wrapper adds. This copy shows with which counts the present crates were compiled.
+    used = programs.with_name("used.profile")
+    used.parent.mkdir(exist_ok=True)
+
+    def clean() -> None:
+        used.unlink(missing_ok=True)
+        line = ["cargo", "clean", "--profile=trained", f"--target={programs.parent.name}"]
+        run([*line, *(f"--package={crate}" for crate in training.CRATES)], cwd=root, env=variables)
+
+    if merger and not profile.is_file():
         for former in profile.parent.glob("*.profdata"):
             former.unlink()
-        run(clean, cwd=root, env=variables)
-        if counts:
-            profile.with_suffix(".new").write_bytes(counts)
-        elif merger:
-            counting = {**variables, "ODRADEK_PROFILE_FLAG": "-Cprofile-generate"}
-            bins = [f"--bin={name}" for name in training.PROGRAMS]
-            run([*command, *bins], cwd=root, env=counting, stdout=sys.stderr, stderr=None)
-            training.train(root, programs, merger, profile.with_suffix(".new"))
-            run(clean, cwd=root, env=variables)
+        clean()
+        counting = {**variables, "ODRADEK_PROFILE_FLAG": "-Cprofile-generate"}
+        bins = [f"--bin={name}" for name in training.PROGRAMS]
+        run([*command, *bins], cwd=root, env=counting, stdout=sys.stderr, stderr=None)
+        training.train(root, programs, merger, profile.with_suffix(".new"))
         profile.with_suffix(".new").replace(profile)
+    counts = profile.read_bytes()
+    if not used.is_file() or used.read_bytes() != counts:
+        clean()
+        used.write_bytes(counts)
     note(f"the profile is {profile}; keep it with the package, as --profile needs it to build the same programs")
-    return {**variables, "ODRADEK_PROFILE_FLAG": f"-Cprofile-use={profile}"}
+    return {**variables, "ODRADEK_PROFILE_FLAG": f"-Cprofile-use={used}"}
 
 
 def fingerprint(root: Path) -> str:

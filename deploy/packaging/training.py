@@ -45,13 +45,18 @@ class TrainingChoice:
 
     def merger(self, sysroot: str, arch: Architecture) -> str | None:
         """The llvm-profdata for a training, if there is to be one. Only that of the compiler's own LLVM reads its counts."""
-        if self.is_refused or self.profile:
+        if self.is_refused:
+            return None
+        named = os.environ.get("LLVM_PROFDATA")
+        found = shutil.which(named or f"{sysroot}/lib/rustlib/{arch.target}/bin/llvm-profdata")
+        if self.profile:
+            if found:
+                # The compiler only warns of a file that is cut off.
+                run([found, "show", self.profile])
             return None
         if not arch.is_native:
             note(f"the programs are not trained, as that needs a machine with {arch.name}; --profile takes its profile")
             return None
-        named = os.environ.get("LLVM_PROFDATA")
-        found = shutil.which(named or f"{sysroot}/lib/rustlib/{arch.target}/bin/llvm-profdata")
         if not found:
             remedy = (
                 "needs llvm-profdata: run `rustup component add llvm-tools`, "
