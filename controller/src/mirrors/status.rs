@@ -230,7 +230,11 @@ impl MirrorJudge<'_> {
             MirrorStopKind::OtherCluster => {
                 format!("correct the addresses with `odradek mirror alter {name} --source ...`, and resume the mirror")
             }
-            MirrorStopKind::TopicDeleted | MirrorStopKind::TopicRecreated => {
+            MirrorStopKind::TopicDeleted => format!(
+                "run `odradek mirror resume {name}` if the source has undeleted it; or delete it, and the mirror copies the source's \
+                 new topic of this name"
+            ),
+            MirrorStopKind::TopicRecreated => {
                 "delete it, and the mirror copies the source's new topic of this name".to_owned()
             }
             MirrorStopKind::Diverged => {

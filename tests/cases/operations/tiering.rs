@@ -38,8 +38,11 @@ const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 fn tiered(brokers: u16, url: &str) -> Spec {
-    Spec::new(1, brokers)
-        .set("remote.log.storage.system.enable", true)
+    with_store(Spec::new(1, brokers), url)
+}
+
+fn with_store(spec: Spec, url: &str) -> Spec {
+    spec.set("remote.log.storage.system.enable", true)
         .set("odradek.remote.url", url)
         .set("remote.log.manager.task.interval.ms", 100)
         .set("log.retention.check.interval.ms", 100)

@@ -139,7 +139,23 @@ impl TopicRound<'_> {
         self.push_partitions(id, 0, &partitions);
         self.draft.push(mirrored.record(id, None));
         self.note_fewer_replicas(source, replication_factor);
+        self.keep_tiering(source);
         Ok(())
+    }
+
+    /// A topic that was deleted here to be copied anew stays tiered. No mirror brings these configs back.
+    fn keep_tiering(&mut self, source: &SourceTopic) {
+        let former = self.draft.image.kept_topics().filter(|kept| *kept.topic.name == *source.name);
+        let Some(former) = former.max_by_key(|kept| kept.order()) else { return };
+        let configs = former.configs.iter().filter(|(name, _)| is_of_tiering(name));
+        let configs = BTreeMap::from_iter(configs.map(|(name, value)| (name.to_string(), Some(value.to_string()))));
+        if !configs.is_empty()
+            && let Err(error) = self.decider.write_configs(self.draft, &ConfigResource::topic(&*source.name), configs)
+        {
+            let reason =
+                format!("the deleted topic of this name was tiered, and the copy is not: {:.400}", error.message);
+            self.note(MirrorNoteKind::Config, source, reason);
+        }
     }
 
     fn update(
@@ -329,7 +345,11 @@ pub(super) fn followed_configs(image: &Image, topic: &Topic) -> Configs {
 
 /// Whether a config names brokers, or is about tiered storage.
 fn is_of_cluster(name: &str) -> bool {
-    name.ends_with(".throttled.replicas") || name.starts_with("remote.") || name.starts_with("local.retention.")
+    name.ends_with(".throttled.replicas") || is_of_tiering(name)
+}
+
+fn is_of_tiering(name: &str) -> bool {
+    name.starts_with("remote.") || name.starts_with("local.retention.")
 }
 
 /// The id of a deleted topic is not used again: a broker that was down would take its old logs for the new topic's.

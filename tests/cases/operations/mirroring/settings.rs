@@ -100,6 +100,7 @@ fn what_the_source_loses_is_named_and_stays_here() {
         target.broker(1).start()?;
         let findings = [
             "topic deleted has stopped, and keeps its records: it was deleted at the source",
+            "`odradek mirror resume m` if the source has undeleted it",
             "topic replaced has stopped",
             "overtaken-0: the source deleted offsets 3 to 5",
             "topic moved is promoted, and the source has 3 records",

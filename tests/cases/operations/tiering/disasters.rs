@@ -6,13 +6,18 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
-use super::{LIMIT, files, tiered};
+use super::{LIMIT, files, with_store};
 
 /// Both are tiered. A mirror writes the second one.
 const TOPICS: [&str; 2] = ["own", "copied"];
 
 pub fn spec(store: &Path) -> Spec {
-    tiered(1, &format!("file://{}", store.display())).set("odradek.remote.max.loss.ms", 1_000).small_internal_topics()
+    with_backups(Spec::new(1, 1), store).small_internal_topics()
+}
+
+/// Tiered storage in a directory, which gets a backup each second.
+pub fn with_backups(spec: Spec, store: &Path) -> Spec {
+    with_store(spec, &format!("file://{}", store.display())).set("odradek.remote.max.loss.ms", 1_000)
 }
 
 /// Adds the record at `offset` to each topic. The share group receives only that, and the store serves all.
@@ -38,6 +43,11 @@ pub fn advance(cluster: &Cluster, source: &Cluster, offset: i64) -> anyhow::Resu
 
 /// Creates the topics, the mirror `m` and the share group, with a first record.
 pub fn begin(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+    begin_without_records(cluster, source)?;
+    advance(cluster, source, 0)
+}
+
+pub fn begin_without_records(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let cli = cluster.cli();
     source.cli().ok("topic create copied -p 1")?;
     cli.ok("topic create own -p 1")?;
@@ -47,7 +57,7 @@ pub fn begin(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
         let line = format!("config set topic/{topic} remote.storage.enable=true local.retention.ms=1");
         wait_for("the topic", LIMIT, || cli.ok(&line).map(Some))?;
     }
-    advance(cluster, source, 0)
+    Ok(())
 }
 
 /// Waits for a backup in which both topics end at `end`, and the share group starts there.
@@ -76,6 +86,30 @@ fn undelete_and_recover(cluster: &Cluster, source: &Cluster) -> anyhow::Result<(
     controller.start()?;
     wait_for("the quorum", LIMIT, || cli.ok("mirror resume m").map(Some))?;
     advance(cluster, source, 2).context("after the recovery")
+}
+
+#[test]
+fn a_topic_that_is_copied_anew_stays_tiered() -> anyhow::Result<()> {
+    let store = tempfile::tempdir()?;
+    spec(store.path()).run(|cluster| {
+        Spec::new(1, 1).run_beside(cluster, |source| {
+            let cli = cluster.cli();
+            begin(cluster, source)?;
+            cli.ok("topic delete copied")?;
+            cli.ok("mirror alter m --topics copied")?;
+            wait_for("the new copy is in the store", LIMIT, || {
+                let segments = files(&cluster.broker(1).partition_dir("copied-0"), "log")?;
+                ensure!(
+                    segments.first().is_some_and(|first| first.ends_with(format!("{:020}.log", 1))),
+                    "{segments:?}"
+                );
+                Ok(Some(()))
+            })?;
+            ensure_eq!(cluster.client().read_all("copied", 0, 0)?.len(), 1);
+            Ok(())
+        })
+    });
+    Ok(())
 }
 
 #[test]
