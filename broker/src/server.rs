@@ -359,6 +359,10 @@ async fn open_logs(
     controller.history.start_at(position);
     let epoch = dirs.epoch_of_last_stop().map(BrokerEpoch);
     let stored_offset = position.map_or(0, |position| position.offset);
-    let previous = LastStop { epoch, has_lost: dirs.has_lost(), files_id, has_copied_files, stored_offset };
+    let on_disk = dirs.clone();
+    let schemas = odradek_common::TopicPartition::new(odradek_metadata::registry::SCHEMAS_TOPIC, 0);
+    let has_schemas = world.on_disk(move || on_disk.has_log_or_stray(&schemas)).await;
+    let previous =
+        LastStop { epoch, has_lost: dirs.has_lost(), has_schemas, files_id, has_copied_files, stored_offset };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })
 }

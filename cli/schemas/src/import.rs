@@ -164,6 +164,8 @@ pub struct ImportPlan<'a> {
     pub level: Option<&'a str>,
     /// The ids that mean something else in the target. With any of them, the plan must not be carried out.
     pub conflicts: Vec<String>,
+    /// The id above which the target's new ones will begin, unless they do already.
+    pub gap: Option<u32>,
 }
 
 impl<'a> ImportPlan<'a> {
@@ -179,6 +181,7 @@ impl<'a> ImportPlan<'a> {
             settings: BTreeSet::new(),
             level,
             conflicts: Vec::new(),
+            gap: None,
         };
         let by_id = BTreeMap::from_iter(target.versions().map(|one| (one.id, one)));
         let absent = SubjectContents::default();
@@ -228,11 +231,15 @@ impl<'a> ImportPlan<'a> {
                 }
             }
         }
+        // Two copies of one registry have the same versions, and count from the same id.
+        let is_near = |highest: u32| source.known_ids().any(|id| id > 0) && highest < plan.gap_end();
+        let needs_gap = target.highest_id.map_or(!plan.additions.is_empty(), is_near);
+        plan.gap = needs_gap.then(|| plan.gap_end());
         plan
     }
 
     pub fn is_empty(&self) -> bool {
-        self.written_subjects().is_empty() && self.settings.is_empty() && self.level.is_none()
+        self.written_subjects().is_empty() && self.settings.is_empty() && self.level.is_none() && self.gap.is_none()
     }
 
     /// Tries the lowest id before a first import, and returns the conflict. No route lists the ids that a registry has deleted
@@ -255,8 +262,8 @@ impl<'a> ImportPlan<'a> {
 
     /// Adds and deletes the versions. Returns the refusals of single ones. [`Self::settle`] must follow, whatever the result is.
     pub async fn copy_versions(&self, target: &RegistryClient) -> Outcome<Vec<String>> {
-        if !self.additions.is_empty() {
-            self.leave_gap(target).await?;
+        if let Some(id) = self.gap {
+            Self::leave_gap(target, id).await?;
         }
         let opening =
             stream::iter(self.written_subjects()).map(|name| target.set(Mode, Some(name), Some(IMPORT), true));
@@ -321,8 +328,7 @@ impl<'a> ImportPlan<'a> {
     }
 
     /// Imports a schema at the end of the gap, and deletes it. This comes first, so that no client takes an id of the source meanwhile.
-    async fn leave_gap(&self, target: &RegistryClient) -> Outcome<()> {
-        let id = self.gap_end();
+    async fn leave_gap(target: &RegistryClient, id: u32) -> Outcome<()> {
         let text = SchemaText::new(
             SchemaLanguage::Avro,
             format!(r#"{{"type":"fixed","name":"Gap{id}","size":1}}"#),
@@ -542,8 +548,14 @@ mod tests {
 
     #[test]
     fn the_gap_lies_above_that_of_the_source() {
-        let source = RegistryContents { highest_id: Some(200_000), ..contents(&[("a", 1, 7, "x", false)]) };
-        assert_eq!(ImportPlan::between(&source, &RegistryContents::default()).gap_end(), 300_000);
+        let copy = |highest| RegistryContents { highest_id: Some(highest), ..contents(&[("a", 1, 7, "x", false)]) };
+        let source = copy(200_000);
+        for (target, gap) in
+            [(RegistryContents::default(), Some(300_000)), (copy(200_000), Some(300_000)), (copy(300_000), None)]
+        {
+            let plan = ImportPlan::between(&source, &target);
+            assert_eq!((plan.gap, plan.is_empty()), (gap, gap.is_none()));
+        }
     }
 
     #[test]

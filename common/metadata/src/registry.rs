@@ -1,6 +1,6 @@
 //! The schema registry in the metadata: which brokers have it, and whether its topic may have lost records.
 //!
-//! A broker states both facts as ranges of features in its registration, which controllers of all releases store. No level of them
+//! A broker states its facts as ranges of features in its registration, which controllers of all releases store. No level of them
 //! is ever finalized.
 
 use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition};
@@ -14,6 +14,8 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 pub const REGISTRY_FEATURE: &str = "odradek.registry";
 /// The broker has `odradek.registry.listener`.
 pub const REGISTRY_LISTENER_FEATURE: &str = "odradek.registry.listener";
+/// The broker had a log of the topic when it started, in use or as a stray.
+pub const REGISTRY_LOG_FEATURE: &str = "odradek.registry.log";
 /// The dynamic config of all brokers that counts the deletions of the topic and its unclean restarts. Removed topics leave no name in the metadata.
 pub const REGISTRY_GENERATION: &str = "odradek.registry.generation";
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
-use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC, parse_generation};
+use odradek_metadata::registry::{REGISTRY_GENERATION, REGISTRY_LOG_FEATURE, SCHEMAS_TOPIC, parse_generation};
 use odradek_metadata::{ConfigResource, Image, Topic};
 
 use crate::configs::config_record;
@@ -85,6 +85,13 @@ impl Draft {
     /// A later topic of this name must not hand out the ids of the deleted one.
     pub(crate) fn note_deletion_for_registry(&mut self, topic: &Topic) {
         if *topic.name == *SCHEMAS_TOPIC {
+            self.raise_registry_generation();
+        }
+    }
+
+    /// Metadata that was put back or lost does not know the former topic of this name. The brokers' disks still do.
+    pub(crate) fn note_creation_for_registry(&mut self, name: &str) {
+        if name == SCHEMAS_TOPIC && self.image.brokers().any(|broker| broker.has_feature(REGISTRY_LOG_FEATURE)) {
             self.raise_registry_generation();
         }
     }

@@ -15,8 +15,8 @@ use crate::protocol::transactions::{LIMIT, producer, read, send};
 use crate::values;
 
 /// Starts the cluster with new metadata. The brokers keep only their checkpoints, and the logs of the topics whose names begin with
-/// `log`.
-fn forget_metadata(cluster: &Cluster) -> anyhow::Result<()> {
+/// `log` or `_schemas`.
+pub fn forget_metadata(cluster: &Cluster) -> anyhow::Result<()> {
     for node in cluster.brokers().chain(cluster.controllers()) {
         if node.is_running() {
             node.stop()?;
@@ -24,7 +24,7 @@ fn forget_metadata(cluster: &Cluster) -> anyhow::Result<()> {
         for entry in fs::read_dir(node.data())? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.starts_with("log") && !name.ends_with("-checkpoint") {
+            if !name.starts_with("log") && !name.starts_with("_schemas") && !name.ends_with("-checkpoint") {
                 fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()))?;
             }
         }
@@ -34,7 +34,7 @@ fn forget_metadata(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait_served()
 }
 
-fn wait_strays(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Value>> {
+pub fn wait_strays(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Value>> {
     wait_for(&format!("{count} logs are set aside"), LIMIT, || {
         let strays = ok(cluster, "broker strays")?["strays"].as_array().context("a list")?.clone();
         ensure!(strays.len() == count, "{strays:?}");

@@ -226,7 +226,8 @@ fn report(error: &ClaimError) {
     if let ClaimError::Outdated(_) = error {
         return tracing::error!(
             event = "remote.newer_backup", ongoing = "", grace_ms = 5_000, %error,
-            remedy = "if the cluster was put back from snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
+            remedy = "none if this broker is cut off from the controllers: it ends when the broker has caught up; \
+                      if the cluster was put back from snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
                       empty one; `odradek remote discard-newer` gives the newer records up instead",
             "the store has a later state of this cluster: this broker uploads and deletes nothing"
         );

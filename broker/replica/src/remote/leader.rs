@@ -15,6 +15,7 @@ use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{LeaderEpoch, Offset, Uuid};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_node::world::{Backoff, DiskWork};
 use odradek_remote::{Manifest, ObjectKey, ObjectKind, SegmentEntry};
 
@@ -25,6 +26,8 @@ use crate::partition::{LedTiers, Partition};
 
 /// Segments that expire in one commit.
 const EXPIRED_AT_ONCE: usize = 1_000;
+/// A schema must reach the store before the records that name it. A busy topic closes a segment within seconds.
+const SCHEMAS_WAIT: Duration = Duration::from_secs(1);
 
 /// What a leader remembers of one partition. Its successor finds the same by a sweep.
 #[derive(Debug)]
@@ -63,9 +66,10 @@ pub(super) struct ScanFacts {
 
 impl LeaderMemory {
     /// Notes since when the active segment has records that the store lacks.
-    pub fn watch_active_segment(&mut self, tiers: &LedTiers, scan: &ScanFacts) {
+    pub fn watch_active_segment(&mut self, topic: &str, tiers: &LedTiers, scan: &ScanFacts) {
         let known = self.closing.filter(|(base, _)| *base == tiers.active_base);
         let interval = scan.backup_interval.filter(|_| tiers.has_unsaved_records());
+        let interval = interval.map(|usual| if topic == SCHEMAS_TOPIC { usual.min(SCHEMAS_WAIT) } else { usual });
         self.closing = interval.map(|interval| known.unwrap_or((tiers.active_base, scan.now + interval)));
     }
 

@@ -177,7 +177,7 @@ impl RemoteTier {
             if std::mem::replace(&mut known.replica_count, tiers.replica_count) > tiers.replica_count {
                 memory.sweep_at = memory.sweep_at.min(scan.now);
             }
-            memory.watch_active_segment(&tiers, &scan);
+            memory.watch_active_segment(&partition.name.topic, &tiers, &scan);
             if known.paused_until <= scan.now && memory.has_work(&tiers, &scan) {
                 queue.push(partition.id);
             }

@@ -6,7 +6,7 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::LogPosition;
 use odradek_metadata::broker_copy::FILE_NAME;
-use odradek_metadata::registry::{REGISTRY_FEATURE, REGISTRY_LISTENER_FEATURE};
+use odradek_metadata::registry::{REGISTRY_FEATURE, REGISTRY_LISTENER_FEATURE, REGISTRY_LOG_FEATURE};
 use odradek_node::World;
 use odradek_proto::broker::RegisterBrokerRequest;
 use odradek_proto::metadata::{Endpoint, FeatureRange};
@@ -95,6 +95,8 @@ pub struct LastStop {
     pub epoch: Option<BrokerEpoch>,
     /// Whether a log has lost records since.
     pub has_lost: bool,
+    /// Whether it has left a log of `_schemas`.
+    pub has_schemas: bool,
     /// As in the request.
     pub files_id: u64,
     pub has_copied_files: bool,
@@ -111,7 +113,11 @@ pub fn request(
     previous: LastStop,
 ) -> RegisterBrokerRequest {
     let epoch = previous.epoch.unwrap_or(BrokerEpoch::NONE);
-    let of_registry = [Some(REGISTRY_FEATURE), config.registry.as_ref().map(|_| REGISTRY_LISTENER_FEATURE)];
+    let of_registry = [
+        Some(REGISTRY_FEATURE),
+        config.registry.as_ref().map(|_| REGISTRY_LISTENER_FEATURE),
+        previous.has_schemas.then_some(REGISTRY_LOG_FEATURE),
+    ];
     let range = |name: &str| FeatureRange { name: name.to_owned(), min_level: 0, max_level: 1 };
     RegisterBrokerRequest {
         cluster_id: cluster_id.to_owned(),

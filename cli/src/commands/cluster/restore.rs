@@ -6,6 +6,7 @@ use odradek_client::cluster::backup::restore::{RestoreOptions, RestoreOutcome, r
 use odradek_client::error::ClientError;
 use odradek_client::text::{quote, some_of};
 use odradek_common::Uuid;
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_remote::{GroupRewind, InterruptedProducer, PartitionLoss, RestoreSurvey, hex};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
@@ -154,8 +155,17 @@ fn page(report: &BucketRestoreReport, format: OutputFormat) -> Page {
             some_of(&one.partitions)
         )
     });
+    let schemas = report.logs.iter().any(|one| one.topic == SCHEMAS_TOPIC).then(|| {
+        "The newest records may name schemas that are lost. Import those with their ids; no other schema gets these ids.".to_owned()
+    });
     Page::from(table)
         .line(summary(&report.outcome, &format!("the backup of {}", report.backup_created)))
         .line("LOST counts the offsets up to that time. All that was written later is lost too.".to_owned())
-        .lines(problems.chain(producers).chain(rewind_lines(report)).chain(report.outcome.notes.iter().cloned()))
+        .lines(
+            problems
+                .chain(producers)
+                .chain(schemas)
+                .chain(rewind_lines(report))
+                .chain(report.outcome.notes.iter().cloned()),
+        )
 }

@@ -45,6 +45,8 @@ struct ImportReport {
     unparsable: Vec<String>,
     /// The source's highest id, if it is too high for new ids to begin above it.
     id_without_gap: Option<u32>,
+    /// New ids begin above this one, if the import moves them.
+    new_ids_above: Option<u32>,
 }
 
 pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_run: bool) -> Result<(), ClientError> {
@@ -76,6 +78,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         only_here: present.versions().filter(|one| !has_id(&wanted, one)).map(place).collect(),
         unparsable: missing(&plan).filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
         id_without_gap: plan.id_without_gap(),
+        new_ids_above: plan.gap,
     };
     if wanted.mode != present.mode
         && let Some(mode) = &wanted.mode
@@ -188,6 +191,7 @@ fn page(report: &ImportReport) -> Page {
         .map(|(step, count, noun)| format!("  {step}: {}", counted(count, noun)));
     let page = page
         .lines(steps)
+        .lines(report.new_ids_above.iter().map(|id| format!("  new ids begin above {id}")))
         .lines(report.level.iter().map(|level| format!("  the registry's level: {level}")))
         .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")))
         .lines(named("soft-deleted, as both registries have added to the subject", &report.renumbered))

@@ -145,7 +145,9 @@ impl TopicClient {
         let is_portable = |name: &str| {
             let needs_replicas = name == "min.insync.replicas" && replicas < wanted_replicas;
             // Rules for timestamps would replace or refuse those of old records.
-            !(needs_replicas || name.starts_with("message.timestamp.") || name.ends_with(".throttled.replicas"))
+            // A validation would refuse all records, as the new topic's subjects have no schemas.
+            let refuses = name.starts_with("message.timestamp.") || name.ends_with(".schema.validation");
+            !(needs_replicas || refuses || name.ends_with(".throttled.replicas"))
         };
         let needed = [(ResourcePattern::single(Resource::Topic(&source.topic)), Operation::DescribeConfigs)];
         let configs =

@@ -7,6 +7,8 @@ use odradek_tests::{Cluster, ensure_eq, wait_for};
 use serde_json::json;
 
 use super::{LIMIT, SCHEMAS, code_of, one_broker, record, text_of};
+use crate::operations::strays::{forget_metadata, wait_strays};
+use crate::operations::tiering::disasters::with_backups;
 use crate::operations::tiering::files;
 
 const SKIPPED_IDS_MIN: u32 = 1_000_000;
@@ -73,7 +75,7 @@ fn a_restore_brings_the_ids_back_and_skips_those_that_it_may_have_lost() -> Resu
     spec().run(|cluster| {
         let registry = cluster.registry(1);
         ensure_eq!(registry.get("/subjects")?, json!([]));
-        cluster.cli().ok(&format!("cluster restore --from-bucket {url}"))?;
+        cluster.cli().says(&format!("cluster restore --from-bucket {url}"), 0, "may name schemas that are lost")?;
         ensure_eq!(
             wait_for("the schema", LIMIT, || text_of(&registry, saved).map(Some))?,
             json!(record("orders", &[]))
@@ -81,6 +83,41 @@ fn a_restore_brings_the_ids_back_and_skips_those_that_it_may_have_lost() -> Resu
         let next = add(&registry, "payments")?;
         ensure!(next >= saved + SKIPPED_IDS_MIN, "id {next} follows {saved}, and the lost cluster may have given it");
         Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn the_ids_of_a_stray_log_are_not_given_again() {
+    one_broker().run(|cluster| {
+        let registry = cluster.registry(1);
+        let first = add(&registry, "orders")?;
+        forget_metadata(cluster)?;
+        wait_strays(cluster, 1)?;
+        cluster.cli().ok("broker strays adopt _schemas --execute")?;
+        let text = wait_for("the adopted schema", LIMIT, || text_of(&registry, first).map(Some))?;
+        ensure_eq!(text, json!(record("orders", &[])));
+        ensure!(add(&registry, "payments")? > first, "the adopted topic takes new schemas");
+
+        forget_metadata(cluster)?;
+        wait_strays(cluster, 1)?;
+        let next = add(&registry, "refunds")?;
+        ensure!(next >= SKIPPED_IDS_MIN, "a new topic counts from {next} beside the former one");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_schema_does_not_wait_for_the_interval_of_backups() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let spec = with_backups(one_broker(), store.path()).set("odradek.remote.max.loss.ms", 3_600_000);
+    spec.run(|cluster| {
+        add(&cluster.registry(1), "orders")?;
+        wait_for("an object has the schema", LIMIT, || {
+            let objects = files(store.path(), "segment")?.into_iter().map(std::fs::read);
+            let objects = objects.collect::<std::io::Result<Vec<_>>>()?;
+            Ok(objects.iter().any(|bytes| String::from_utf8_lossy(bytes).contains("orders-value")).then_some(()))
+        })
     });
     Ok(())
 }

@@ -56,6 +56,8 @@ fn a_record_must_name_a_schema_of_its_subject() {
             ensure!(reason.contains("schema"), "{wrong:?}: {reason}");
         }
         ensure_eq!(client.end_offset(TOPIC, 0)?, 2, "a refused batch leaves no record");
+        cluster.cli().ok("topic copy orders copied")?;
+        ensure_eq!(client.end_offset("copied", 0)?, 2, "a copy has no subject, so it is not checked");
 
         cluster.cli().ok("config set topic/orders confluent.key.schema.validation=true")?;
         cluster.cli().says(
