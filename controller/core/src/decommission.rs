@@ -86,8 +86,13 @@ impl Decider {
             return self.answer(Err(error));
         }
         if validate_only {
-            let progress = progress(&self.overlay, id);
-            return self.answer(progress);
+            // A replica that only an unfinished reassignment has is dropped at once, and nothing moves for it.
+            draft.move_away(id, &self.settings);
+            let held = draft.held(id).map(|(topic, index, _)| TopicPartition::new(&*topic.name, index.0));
+            let held = BTreeSet::from_iter(held);
+            let mut preview = progress(&self.overlay, id);
+            preview.iter_mut().for_each(|preview| preview.left.retain(|one| held.contains(&one.partition)));
+            return self.answer(preview);
         }
         self.continue_decommissions(&mut draft, context.now.instant);
         // A broker without replicas is already unregistered.

@@ -1,6 +1,6 @@
 //! Brokers that are retired, and the plans that say what goes where.
 
-use odradek_common::{ApiError, BrokerId, ErrorCode, PartitionIndex};
+use odradek_common::{ApiError, BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 use odradek_controller_core::Event;
 use odradek_controller_core::decommission::{DecommissionProgress, MOVES_AT_ONCE, progress};
 use odradek_controller_core::reassignment::Reassignment;
@@ -48,6 +48,21 @@ fn catch_up(cluster: &mut Cluster, brokers: &[Broker]) {
 
 fn replicas_on(image: &Image, id: i32) -> usize {
     image.partitions().filter(|(_, _, partition)| partition.replicas.contains(&BrokerId(id))).count()
+}
+
+#[test]
+fn a_preview_leaves_out_a_replica_that_is_dropped_at_once() {
+    let (mut cluster, _) = Cluster::with_brokers(4);
+    cluster.create_on("held", &[1, 2, 3]);
+    cluster.create_on("coming", &[2, 1, 4]);
+    let replicas = Some([2, 3, 4].map(BrokerId).into());
+    let wanted = [Reassignment { partition: TopicPartition::new("coming", 0), replicas }];
+    cluster.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, false));
+    for validate_only in [true, false] {
+        let decided = cluster.run(|decider, context| decider.decommission_broker(context, BrokerId(3), validate_only));
+        let left = decided.expect("there is room").left;
+        assert_eq!(Vec::from_iter(left.iter().map(|one| &*one.partition.topic)), ["held"], "{validate_only}");
+    }
 }
 
 #[test]
