@@ -133,9 +133,13 @@ fn damage_is_told(from: &Path) -> anyhow::Result<()> {
     let segment = copy.join("00000000000000000000.log");
     let mut bytes = std::fs::read(&segment)?;
     // The zeros behind the last batch of a busy log are no damage.
-    std::fs::write(&segment, [&bytes[..], &[0; 1_000]].concat())?;
-    let said = run_ok(log(&["dump", segment.to_str().context("a path")?]), LIMIT)?;
+    let active = home.path().join("00000000000000000000.log");
+    std::fs::write(&active, [&bytes[..], &[0; 1_000]].concat())?;
+    let said = run_ok(log(&["dump", active.to_str().context("a path")?]), LIMIT)?;
     ensure!(said.contains(&format!("only zeros follow byte {}", bytes.len())), "{said}");
+    std::fs::write(home.path().join("00000000000000900000.log"), [])?;
+    let said = run(log(&["dump", active.to_str().context("a path")?]), LIMIT)?;
+    ensure!(said.status.code() == Some(1), "a closed segment ends with zeros: {}", said.output);
     bytes[100_000] ^= 4;
     std::fs::write(&segment, bytes)?;
     let said = run(log(&["verify", copy.to_str().context("a path")?]), LIMIT)?;

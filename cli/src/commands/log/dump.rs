@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use odradek_broker_storage::files::{self, BatchEntry, BatchFile, FileDamage, FileKind};
 use odradek_broker_storage::{checkpoints, verify};
@@ -19,6 +20,9 @@ use super::objects::{self, ChunkRow, ObjectRow};
 use super::printer::RowPrinter;
 use super::rows::{BatchRow, CheckpointRow, ControlRow, DamageRow, FileEntry, RecordRow, pairs};
 use crate::args::LogDumpArgs;
+
+/// Ample time for a broker to finish the write of a batch.
+const WRITE_TIME: Duration = Duration::from_millis(100);
 
 /// Far larger than any `meta.properties` or marker file.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
@@ -212,17 +216,16 @@ impl FileDumper<'_> {
             let found = match found {
                 Ok(found) => found,
                 Err(FileDamage::Io(error)) => return Err(failed(error)),
-                Err(FileDamage::Batch { position, .. }) if file.is_unwritten_from(position).map_err(failed)? => {
+                Err(FileDamage::Batch { position, .. })
+                    if !self.has_successor(path) && file.is_unwritten_from(position).map_err(failed)? =>
+                {
                     output::note(&format!(
                         "{}: only zeros follow byte {position}, as in an active segment",
                         path.display()
                     ));
                     break;
                 }
-                // A running broker has overwritten the zeros meanwhile.
-                Err(FileDamage::Batch { position, .. }) if matches!(file.batches(position).next(), Some(Ok(_))) => {
-                    break;
-                }
+                Err(FileDamage::Batch { position, .. }) if self.was_being_written(path, position) => break,
                 Err(FileDamage::Batch { position, error }) => return self.damage(Some(position), &error),
             };
             if self.command.max_bytes.is_some_and(|max| found.position >= max) {
@@ -232,6 +235,9 @@ impl FileDumper<'_> {
             if !self.wants(header.base_offset, header.last_offset()) {
                 continue;
             }
+            if found.crc.is_err() && self.was_being_written(path, found.position) {
+                break;
+            }
             self.printer.row(&BatchRow::new(&found))?;
             if let Err(error) = found.crc {
                 self.damage(Some(found.position), &error)?;
@@ -240,6 +246,26 @@ impl FileDumper<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a later segment lies beside this file.
+    fn has_successor(&self, path: &Path) -> bool {
+        let Some(FileKind::Log { base: own }) = FileKind::of(path) else { return true };
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let beside = files::list(self.fs, dir).unwrap_or_default();
+        beside.iter().any(|(_, kind)| matches!(kind, FileKind::Log { base } if *base > own))
+    }
+
+    /// Whether the first bad batch is whole a moment later, because a running broker was writing it.
+    fn was_being_written(&self, path: &Path, position: u64) -> bool {
+        if self.damaged > 0 {
+            return false;
+        }
+        std::thread::sleep(WRITE_TIME);
+        let Ok(file) = BatchFile::open(self.fs, path) else { return false };
+        // A roll has cut the zeros off.
+        let is_trimmed = file.len() == position;
+        is_trimmed || file.batches(position).next().is_some_and(|found| found.is_ok_and(|found| found.crc.is_ok()))
     }
 
     fn records(
