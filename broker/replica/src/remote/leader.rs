@@ -26,8 +26,6 @@ use crate::partition::{LedTiers, Partition};
 
 /// Segments that expire in one commit.
 const EXPIRED_AT_ONCE: usize = 1_000;
-/// A schema must reach the store before the records that name it. A busy topic closes a segment within seconds.
-const SCHEMAS_WAIT: Duration = Duration::from_secs(1);
 
 /// What a leader remembers of one partition. Its successor finds the same by a sweep.
 #[derive(Debug)]
@@ -69,7 +67,8 @@ impl LeaderMemory {
     pub fn watch_active_segment(&mut self, topic: &str, tiers: &LedTiers, scan: &ScanFacts) {
         let known = self.closing.filter(|(base, _)| *base == tiers.active_base);
         let interval = scan.backup_interval.filter(|_| tiers.has_unsaved_records());
-        let interval = interval.map(|usual| if topic == SCHEMAS_TOPIC { usual.min(SCHEMAS_WAIT) } else { usual });
+        // Each scan may upload records of a busy topic that name the newest schema.
+        let interval = interval.map(|usual| if topic == SCHEMAS_TOPIC { Duration::ZERO } else { usual });
         self.closing = interval.map(|interval| known.unwrap_or((tiers.active_base, scan.now + interval)));
     }
 
