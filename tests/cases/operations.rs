@@ -18,5 +18,6 @@ mod roll;
 mod share_state;
 mod strays;
 pub mod tiering;
+mod together;
 pub mod undelete;
 mod upgrades;

@@ -1,5 +1,6 @@
 //! Clusters with nodes of a release and of the present version: the way up, the way back, and the upgrade of features.
 
+mod features;
 mod load;
 
 use std::fs;
@@ -37,10 +38,10 @@ fn replace(cluster: &Cluster, load: &UpgradeLoad, node: &Node, programs: &Path) 
     load.await_progress().with_context(|| format!("after the restart of {}", node.name))
 }
 
-/// Runs `body` on three controllers and three brokers that a release has formatted and started.
-fn run_released(released: &Path, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
+/// Runs `body` on a cluster that a release has formatted and started.
+fn run_released(spec: Spec, released: &Path, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
     // Frequent snapshots, so that each version reads those of the other.
-    let spec = Spec::new(3, 3).set("metadata.log.max.record.bytes.between.snapshots", 4_000);
+    let spec = spec.set("metadata.log.max.record.bytes.between.snapshots", 4_000);
     let spec = spec.set("offsets.topic.num.partitions", 3).set("transaction.state.log.num.partitions", 3);
     let prepare = |cluster: &Cluster| {
         cluster.nodes().iter().try_for_each(|node| {
@@ -54,7 +55,7 @@ fn run_released(released: &Path, body: impl FnOnce(&Cluster) -> anyhow::Result<(
 #[test]
 fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
     let Some(released) = released_bin_dir() else { return };
-    run_released(&released, |cluster| {
+    run_released(Spec::new(3, 3), &released, |cluster| {
         let directories = crate::operations::compat::later::directories(cluster)?;
         UpgradeLoad::during(cluster, |load| {
             let present = bin_dir();
@@ -79,7 +80,7 @@ fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
 #[test]
 fn a_cluster_of_the_first_release_goes_up_and_back_and_up_for_good() {
     let Some(released) = first_release_bin_dir() else { return };
-    run_released(&released, |cluster| {
+    run_released(Spec::new(3, 3), &released, |cluster| {
         UpgradeLoad::during(cluster, |load| {
             let present = bin_dir();
             let upgrade = "quorum features upgrade --execute";

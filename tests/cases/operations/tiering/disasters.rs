@@ -43,18 +43,18 @@ pub fn advance(cluster: &Cluster, source: &Cluster, offset: i64) -> anyhow::Resu
 
 /// Creates the topics, the mirror `m` and the share group, with a first record.
 pub fn begin(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
-    begin_without_records(cluster, source)?;
+    begin_without_records(cluster, source, "1")?;
     advance(cluster, source, 0)
 }
 
-pub fn begin_without_records(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+pub fn begin_without_records(cluster: &Cluster, source: &Cluster, local_retention: &str) -> anyhow::Result<()> {
     let cli = cluster.cli();
     source.cli().ok("topic create copied -p 1")?;
     cli.ok("topic create own -p 1")?;
     cli.ok(&format!("mirror create m --source {} --topics copied", source.bootstrap()))?;
     cli.ok("config set group/workers share.auto.offset.reset=earliest")?;
     for topic in TOPICS {
-        let line = format!("config set topic/{topic} remote.storage.enable=true local.retention.ms=1");
+        let line = format!("config set topic/{topic} remote.storage.enable=true local.retention.ms={local_retention}");
         wait_for("the topic", LIMIT, || cli.ok(&line).map(Some))?;
     }
     Ok(())
