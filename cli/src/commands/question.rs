@@ -17,7 +17,8 @@ const ANSWER_BYTES_MAX: u64 = 1024;
 
 /// Whether a person can answer, and has not done so by `--yes`. A command in a pipe or in the background must not wait for one.
 pub fn is_due(yes: bool) -> bool {
-    let is_foreground = rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
+    // In this order: rustix cannot represent the group 0, which a process has after it has entered a namespace of pids.
+    let is_foreground = rustix::termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
     !yes && is_foreground && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
