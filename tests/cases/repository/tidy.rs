@@ -562,6 +562,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             (
                 "segment",
                 &[
+                    "config",
                     "error",
                     "index_file",
                     "log_file",

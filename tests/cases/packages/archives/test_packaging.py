@@ -11,7 +11,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from packaging import archive, elf, release, wheel
+from packaging import archive, elf, portable, release, wheel
 from packaging.architectures import BY_NAME
 from packaging.archive import File
 from packaging.tools import PackageError
@@ -76,14 +76,33 @@ class PackagingTest(unittest.TestCase):
         for arch in (native, other):
             merger = self.directory / "lib/rustlib" / arch.target / "bin/llvm-profdata"
             merger.parent.mkdir(parents=True)
-            merger.touch(0o755)
+            merger.write_text('#!/bin/sh\ntest -s "$2"\n')
+            merger.chmod(0o755)
             self.assertEqual(default.merger(sysroot, arch), str(merger) if arch.is_native else None)
         profile = self.directory / "old.profdata"
         self.assertIsNone(TrainingChoice(False, True, None).merger(sysroot, native))
-        self.assertIsNone(TrainingChoice(False, False, profile).merger(sysroot, native))
+        self.assertRaises(PackageError, TrainingChoice(False, False, profile).merger, sysroot, native)
         profile.write_bytes(PROFILE_MAGIC + bytes(8))
+        self.assertIsNone(TrainingChoice(False, False, profile).merger(sysroot, native))
         found = [is_profile(path) for path in (profile, merger, self.directory, self.directory / "none")]
         self.assertEqual(found, [True, False, False, False])
+
+    @mock.patch.object(portable, "run", return_value=b"")
+    @mock.patch.object(portable, "fingerprint", return_value="sources")
+    def test_a_given_profile_does_not_replace_the_trained_one(self, *_: mock.Mock) -> None:
+        given = self.directory / "given"
+        given.write_bytes(b"given")
+        programs = self.directory / "target" / "trained"
+        with mock.patch.object(portable.training, "train") as train:
+            train.side_effect = lambda *arguments: arguments[-1].write_bytes(b"trained")
+            for merger, profile, expected in [
+                ("m", None, b"trained"),
+                (None, given, b"given"),
+                ("m", None, b"trained"),
+            ]:
+                flag = portable.train(self.directory, programs, [], {}, merger, profile)["ODRADEK_PROFILE_FLAG"]
+                self.assertEqual(Path(flag.removeprefix("-Cprofile-use=")).read_bytes(), expected)
+        self.assertEqual(train.call_count, 1)
 
     def test_versions_take_pythons_form(self) -> None:
         forms = {"0.1.0": "0.1.0", "1.0.0-rc.2": "1.0.0rc2", "1.0.0-alpha": "1.0.0a0", "2.1.0-dev": "2.1.0.dev0"}
