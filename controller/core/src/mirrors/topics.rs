@@ -13,7 +13,9 @@ use odradek_metadata::mirrors::{
     FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic,
 };
 use odradek_metadata::proto::{TopicRecord, record::Kind};
-use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, ResourceType, Topic, partition_record};
+use odradek_metadata::{
+    ConfigResource, Configs, Image, KeptTopic, PartitionRegistration, ResourceType, Topic, partition_record,
+};
 
 use super::checks::check_topic_count;
 use super::findings::stop;
@@ -60,7 +62,8 @@ impl Decider {
         topics: &[SourceTopic],
     ) -> Decision<Result<Vec<MirrorNote>, ApiError>> {
         self.decide_on_mirror(context, id, |decider, draft, context, mirror| {
-            let mut round = TopicRound { decider, draft, mirror, topic_count: None, notes: Vec::new() };
+            let mut round =
+                TopicRound { decider, draft, mirror, topic_count: None, last_deleted: None, notes: Vec::new() };
             for source in topics.iter().filter(|_| mirror.is_running()) {
                 if let Err(error) = round.follow(context, source) {
                     round.note(MirrorNoteKind::Topic, source, error.message);
@@ -72,6 +75,16 @@ impl Decider {
     }
 }
 
+fn last_deleted_by_name(image: &Image) -> BTreeMap<String, Arc<KeptTopic>> {
+    let mut deleted = Vec::from_iter(image.kept_topics());
+    deleted.sort_by_key(|kept| kept.order());
+    let mut last = BTreeMap::new();
+    for kept in deleted {
+        last.insert(kept.topic.name.to_string(), kept.clone());
+    }
+    last
+}
+
 /// One comparison with the source.
 struct TopicRound<'a> {
     decider: &'a Decider,
@@ -79,6 +92,8 @@ struct TopicRound<'a> {
     mirror: &'a Mirror,
     /// The mirror's topics, counted at the first creation.
     topic_count: Option<usize>,
+    /// The last deleted topic of each name, collected at the first creation.
+    last_deleted: Option<BTreeMap<String, Arc<KeptTopic>>>,
     notes: Vec<MirrorNote>,
 }
 
@@ -145,8 +160,8 @@ impl TopicRound<'_> {
 
     /// A topic that was deleted here to be copied anew stays tiered. No mirror brings these configs back.
     fn keep_tiering(&mut self, source: &SourceTopic) {
-        let former = self.draft.image.kept_topics().filter(|kept| *kept.topic.name == *source.name);
-        let Some(former) = former.max_by_key(|kept| kept.order()) else { return };
+        let last_deleted = self.last_deleted.get_or_insert_with(|| last_deleted_by_name(&self.draft.image));
+        let Some(former) = last_deleted.get(&source.name) else { return };
         let configs = former.configs.iter().filter(|(name, _)| is_of_tiering(name));
         let configs = BTreeMap::from_iter(configs.map(|(name, value)| (name.to_string(), Some(value.to_string()))));
         if !configs.is_empty()
