@@ -156,6 +156,11 @@ impl Topic {
     pub fn is_internal_name(name: &str) -> bool {
         matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
     }
+
+    /// Whether the name alone proves that a topic is compacted. Users' topics may begin with underscores too.
+    pub fn is_compacted_name(name: &str) -> bool {
+        Self::is_internal_name(name) || name == crate::registry::SCHEMAS_TOPIC
+    }
 }
 
 /// The address of a listener.

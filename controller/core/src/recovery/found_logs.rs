@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use odradek_metadata::proto::{self, Record, record::Kind};
-use odradek_metadata::{ConfigResource, Image, ReplayError};
+use odradek_metadata::{ConfigResource, Image, ReplayError, Topic};
 
 use crate::configs::config_record;
 
@@ -133,7 +133,7 @@ fn replay(image: &mut Image, kinds: impl IntoIterator<Item = Kind>) -> Result<()
 
 /// The topic's configs are unknown, so it gets one that deletes nothing.
 fn create(image: &mut Image, id: TopicId, name: &str) -> Result<(), ReplayError> {
-    let is_compacted = name.starts_with("__") || name == odradek_metadata::registry::SCHEMAS_TOPIC;
+    let is_compacted = Topic::is_compacted_name(name);
     let (config, value) = if is_compacted { ("cleanup.policy", "compact") } else { ("retention.ms", "-1") };
     let topic = Kind::Topic(proto::TopicRecord { name: name.to_owned(), topic_id: id.0.to_vec() });
     replay(image, [topic, config_record(&ConfigResource::topic(name), config, Some(value))])

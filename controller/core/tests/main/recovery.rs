@@ -166,3 +166,12 @@ fn logs_alone_make_a_cluster_whose_epochs_are_above_theirs() {
     assert_eq!((image.cluster_id(), image.topic_config("orders", "retention.ms")), ("cluster", Some("-1")));
     assert_eq!(image.partitions().map(|(.., it)| it.leader_epoch).collect::<Vec<_>>(), [LeaderEpoch(400_000)]);
 }
+
+#[test]
+fn a_found_topic_is_compacted_only_if_its_name_proves_it() {
+    for (name, policy) in [("__consumer_offsets", Some("compact")), ("_schemas", Some("compact")), ("__audit", None)] {
+        let mut metadata = SurvivingMetadata::default();
+        metadata.add_disks(BrokerId(2), None, vec![log(name, NEW_ID)]);
+        assert_eq!(plan(&metadata).recovered.image.topic_config(name, "cleanup.policy"), policy, "{name}");
+    }
+}

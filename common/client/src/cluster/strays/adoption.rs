@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use odradek_metadata::Topic;
-use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_node::unserved::StrayStanding;
 use odradek_proto::admin::{ExportedTopic, ReplicaAssignment, RestoreTopicsRequest};
 use serde::Serialize;
@@ -183,7 +182,7 @@ impl TopicAdoption {
         let assignment =
             |index| ReplicaAssignment { partition: Some(index as i32), brokers: self.holders.replicas(index, &[]) };
         // The former configs are unknown. These delete nothing that a reader could miss.
-        let configs: &[_] = if Topic::is_internal_name(&self.topic) || self.topic == SCHEMAS_TOPIC {
+        let configs: &[_] = if Topic::is_compacted_name(&self.topic) {
             &[("cleanup.policy", "compact")]
         } else {
             &[("cleanup.policy", "delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")]
