@@ -45,7 +45,7 @@ use odradek_broker_services::dead_letters::{DeadLetterParts, DeadLetters};
 use odradek_broker_services::life::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
 use odradek_broker_services::metadata::{
     ActiveController, ActiveControllerState, ControllerClient, Follower, ImageFiles, LiveConfig, MetadataCache,
-    TopicCreator, stored_position,
+    TopicCreator, may_have_seen_schemas, stored_position,
 };
 use odradek_broker_services::registry::{RegistryParts, SchemaRegistry};
 use odradek_broker_services::share::{ShareManager, ShareParts};
@@ -360,8 +360,7 @@ async fn open_logs(
     let epoch = dirs.epoch_of_last_stop().map(BrokerEpoch);
     let stored_offset = position.map_or(0, |position| position.offset);
     let on_disk = dirs.clone();
-    let schemas = odradek_common::TopicPartition::new(odradek_metadata::registry::SCHEMAS_TOPIC, 0);
-    let has_schemas = world.on_disk(move || on_disk.has_log_or_stray(&schemas)).await;
+    let has_schemas = world.on_disk(move || may_have_seen_schemas(&on_disk)).await;
     let previous =
         LastStop { epoch, has_lost: dirs.has_lost(), has_schemas, files_id, has_copied_files, stored_offset };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })

@@ -14,7 +14,7 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 pub const REGISTRY_FEATURE: &str = "odradek.registry";
 /// The broker has `odradek.registry.listener`.
 pub const REGISTRY_LISTENER_FEATURE: &str = "odradek.registry.listener";
-/// The broker had a log of the topic when it started, in use or as a stray.
+/// When the broker started, its log directories showed that the topic has existed.
 pub const REGISTRY_LOG_FEATURE: &str = "odradek.registry.log";
 /// The dynamic config of all brokers that counts the deletions of the topic and its unclean restarts. Removed topics leave no name in the metadata.
 pub const REGISTRY_GENERATION: &str = "odradek.registry.generation";

@@ -5,12 +5,14 @@
 use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::registry::{REGISTRY_GENERATION, REGISTRY_LOG_FEATURE, SCHEMAS_TOPIC, parse_generation};
-use odradek_metadata::{ConfigResource, Image, Topic};
+use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Topic};
 
 use crate::configs::config_record;
 use crate::decider::Draft;
+use crate::liveness::Liveness;
 
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 const GENERATION_MAX: i64 = 1 << 62;
@@ -89,9 +91,13 @@ impl Draft {
         }
     }
 
-    /// Metadata that was put back or lost does not know the former topic of this name. The brokers' disks still do.
-    pub(crate) fn note_creation_for_registry(&mut self, name: &str) {
-        if name == SCHEMAS_TOPIC && self.image.brokers().any(|broker| broker.has_feature(REGISTRY_LOG_FEATURE)) {
+    /// Metadata that was put back or lost does not know the former topic of this name. The brokers' disks still do. The registration
+    /// of a broker that is not connected may be as old as the metadata, so it proves nothing.
+    pub(crate) fn note_creation_for_registry(&mut self, name: &str, liveness: &Liveness, now: Instant) {
+        let may_know = |broker: &BrokerRegistration| {
+            broker.has_feature(REGISTRY_LOG_FEATURE) || !liveness.is_connected(broker.id, now)
+        };
+        if name == SCHEMAS_TOPIC && self.image.brokers().any(|broker| may_know(broker)) {
             self.raise_registry_generation();
         }
     }

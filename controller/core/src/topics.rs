@@ -137,7 +137,7 @@ impl Decider {
             self.mutations.charge(&self.overlay, context, assignments.len())?;
         }
         let id = self.new_topic_id(context);
-        draft.note_creation_for_registry(&topic.name);
+        draft.note_creation_for_registry(&topic.name, &self.liveness, context.now.instant);
         draft.push(Kind::Topic(proto::TopicRecord { name: topic.name.clone(), topic_id: id.0.to_vec() }));
         for (name, value) in &configs {
             draft.push(config_record(&odradek_metadata::ConfigResource::topic(&*topic.name), name, Some(value)));

@@ -95,7 +95,7 @@ pub struct LastStop {
     pub epoch: Option<BrokerEpoch>,
     /// Whether a log has lost records since.
     pub has_lost: bool,
-    /// Whether it has left a log of `_schemas`.
+    /// Whether it or an earlier run may have seen `_schemas`.
     pub has_schemas: bool,
     /// As in the request.
     pub files_id: u64,

@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_broker_storage::{LogDir, LogDirs};
+use odradek_common::TopicPartition;
 use odradek_common::fs::{FileCursor, replace_private_file};
 use odradek_metadata::broker_copy::FILE_NAME;
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{LogPosition, MetadataCopy, broker_copy};
 use odradek_node::world::{DiskWork, TaskHandle};
 use odradek_node::{Backoff, Shutdown, World, log};
@@ -29,6 +31,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKLOG_RECORDS_MAX: usize = 20_000;
 /// Entries may take this many bytes, or as many as the image.
 const ENTRY_BYTES_MIN: u64 = 256 * 1024;
+/// An empty file that says that the metadata has had `_schemas`. It stays when the image is given up, or the topic's logs are deleted.
+const SCHEMAS_SEEN_FILE: &str = "schemas-seen";
+
+/// Whether ids of schemas may have been handed out, according to the log directories. A directory that cannot be read may know of some.
+pub fn may_have_seen_schemas(dirs: &LogDirs) -> bool {
+    dirs.online().any(|dir| dirs.fs().exists(&dir.path.join(SCHEMAS_SEEN_FILE)).unwrap_or(true))
+        || dirs.has_failed()
+        || dirs.has_log_or_stray(&TopicPartition::new(SCHEMAS_TOPIC, 0))
+}
 
 /// The newest position in the log directories. A file that cannot be read is left out, and replaced after the registration.
 ///
@@ -133,8 +144,6 @@ impl ImageWriters {
     }
 }
 
-impl ImageBacklog {}
-
 struct ImageWriter {
     world: World,
     /// Keeps the directory locked.
@@ -193,8 +202,12 @@ impl ImageWriter {
     ) -> Option<ImageFile> {
         let dirs = self.dirs.clone();
         let path = self.dir.path.join(FILE_NAME);
+        let schemas_seen = self.dir.path.join(SCHEMAS_SEEN_FILE);
         let timestamp_ms = self.world.timestamp().0;
         let write = move || {
+            if copy.image.topic_id(SCHEMAS_TOPIC).is_some() && !dirs.fs().exists(&schemas_seen)? {
+                replace_private_file(&**dirs.fs(), &schemas_seen, |_| Ok(()))?;
+            }
             let appended = file.zip(entries).and_then(|(file, entries)| file.append(&entries, sync).ok());
             if let Some(file) = appended.filter(|file| !file.is_outgrown()) {
                 return Ok(file);

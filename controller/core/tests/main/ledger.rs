@@ -146,3 +146,20 @@ fn the_registry_learns_of_a_crash_of_its_last_complete_replica() {
         assert_eq!(cluster.image.config(&ConfigResource::cluster(), REGISTRY_GENERATION), expected, "{replicas:?}");
     }
 }
+
+#[test]
+fn a_new_registry_skips_ids_while_a_broker_is_not_connected() {
+    for (absence, expected) in [("none", None), ("killed", Some("1")), ("not heard yet", Some("1"))] {
+        let (mut cluster, mut brokers) = Cluster::with_brokers(2);
+        match absence {
+            "killed" => cluster.kill(&brokers[1]),
+            "not heard yet" => {
+                cluster.change_leader(crate::cluster::settings(&[]));
+                cluster.reconnect(&mut brokers[0]);
+            }
+            _ => {}
+        }
+        cluster.create_on(SCHEMAS_TOPIC, &[1]);
+        assert_eq!(cluster.image.config(&ConfigResource::cluster(), REGISTRY_GENERATION), expected, "{absence}");
+    }
+}

@@ -2,8 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::format_storage;
 use odradek_tests::registry::RegistryClient;
-use odradek_tests::{Cluster, ensure_eq, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::json;
 
 use super::{LIMIT, SCHEMAS, code_of, one_broker, record, text_of};
@@ -103,6 +104,26 @@ fn the_ids_of_a_stray_log_are_not_given_again() {
         wait_strays(cluster, 1)?;
         let next = add(&registry, "refunds")?;
         ensure!(next >= SKIPPED_IDS_MIN, "a new topic counts from {next} beside the former one");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_broker_without_a_replica_remembers_that_ids_were_given() {
+    Spec::new(1, 2).with_registry().set("offsets.topic.replication.factor", 1).run(|cluster| {
+        ensure_eq!(add(&cluster.registry(1), "orders")?, 1);
+        let other = if cluster.broker(1).data().join("_schemas-0").exists() { 2 } else { 1 };
+        text_of(&cluster.registry(other), 1)?;
+        cluster.brokers().chain(cluster.controllers()).try_for_each(|node| node.stop().map(drop))?;
+        std::fs::remove_file(cluster.broker(other).data().join("metadata.image"))?;
+        for controller in cluster.controllers() {
+            std::fs::remove_dir_all(controller.data())?;
+            format_storage(&cluster.cluster_id, &controller.config())?;
+            controller.start()?;
+        }
+        cluster.broker(other).start()?;
+        let next = wait_for("a registration", LIMIT, || add(&cluster.registry(other), "refunds").map(Some))?;
+        ensure!(next >= SKIPPED_IDS_MIN, "a new topic counts from {next} while the former one's broker is down");
         Ok(())
     });
 }
