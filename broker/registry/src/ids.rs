@@ -20,7 +20,7 @@ const SKIPPED_FRACTION: i32 = 16;
 const SKIPPED_FRACTION_AFTER_CRASH: i32 = 2_048;
 /// Begins the name of the loss that the controllers note for a crash.
 const GENERATION: &str = "generation ";
-/// The controllers raise the generation by one for each crash. From this step on, an operator has raised it.
+/// The controllers raise the generation by one for each crash. From this step on, an operator or a recovery has raised it.
 const GENERATION_STEP_BY_HAND: i64 = 1_000;
 /// An import or another registry cannot move the count beyond this id, so ids are left for all other subjects.
 pub(crate) const ORDINARY_ID_MAX: i32 = i32::MAX - (1 << 28);

@@ -43,7 +43,7 @@ pub use odradek_proto::metadata as proto;
 pub use deleted::KeptTopic;
 pub use delta::{Delta, DeltaTracker, TopicDelta};
 pub use image::{Configs, Image};
-pub use lineage::{Kinship, Lineage, LogPosition, MetadataCopy, OTHER_HISTORY_REMEDY};
+pub use lineage::{Kinship, Lineage, LogPosition, MetadataCopy, OTHER_HISTORY_REMEDY, RECOVERY_EPOCH_GAP};
 pub use records::{partition_record, register_broker_record};
 pub use replay::{ReplayError, registered_epoch};
 pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};

@@ -25,6 +25,9 @@ use crate::Image;
 pub const OTHER_HISTORY_REMEDY: &str =
     "leave the brokers running, stop all controllers, and run `odradek quorum recover` on one of them";
 
+/// A recovery of the quorum raises the epochs of each partition by more than the elections that it can have missed.
+pub const RECOVERY_EPOCH_GAP: i32 = 100_000;
+
 /// Earlier terms become unknown. A broker that was down for so many elections is not checked.
 const SPANS_MAX: usize = 1024;
 

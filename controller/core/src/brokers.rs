@@ -99,6 +99,7 @@ impl Decider {
                 wanted.past.fenced_offset = 0;
                 draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
                 draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });
+                draft.note_start_for_registry(&wanted, request.stored_offset, context.now.wall);
                 draft.leave(departure, &self.settings);
                 let had: &[DirectoryId] = existing.as_ref().map_or(&[], |existing| &existing.log_dirs);
                 draft.replace_lost_directory(&wanted, had, &self.settings);

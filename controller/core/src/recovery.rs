@@ -14,14 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::{BrokerId, PartitionIndex, TopicId, Uuid};
 use odradek_metadata::proto::{self, Record, record::Kind};
-use odradek_metadata::{ControllerRegistration, Image, Kinship, LogPosition, MetadataCopy, ReplayError, features};
+use odradek_metadata::{
+    ControllerRegistration, Image, Kinship, LogPosition, MetadataCopy, RECOVERY_EPOCH_GAP, ReplayError, features,
+};
 
 use self::found_logs::{DiskEvidence, add_found_logs};
 pub use self::found_logs::{DiskFindings, FoundLog};
+use crate::registry::generation_after_recovery;
 
-/// More than the entries, elections of one partition, and producer ids that a surviving controller can have missed.
+/// More than the entries and the producer ids that a surviving controller can have missed.
 const OFFSET_GAP: i64 = 1_000_000_000;
-const EPOCH_GAP: i32 = 100_000;
 const PRODUCER_ID_GAP: i64 = 1_000_000_000;
 
 /// The owner of a copy of the metadata.
@@ -186,8 +188,8 @@ impl SurvivingMetadata {
                     let known = || images().filter_map(|image| image.existing_or_kept_topic(id)?.partition(index));
                     let leader_epoch = known().map(|known| known.leader_epoch.0).fold(written, i32::max);
                     let partition_epoch = known().map(|known| known.partition_epoch.0).fold(written, i32::max);
-                    partition.leader_epoch = leader_epoch.saturating_add(EPOCH_GAP);
-                    partition.partition_epoch = partition_epoch.saturating_add(EPOCH_GAP);
+                    partition.leader_epoch = leader_epoch.saturating_add(RECOVERY_EPOCH_GAP);
+                    partition.partition_epoch = partition_epoch.saturating_add(RECOVERY_EPOCH_GAP);
                     // The replicas of a deleted topic report nothing.
                     if base.topic(id).is_some() && !is_vouched_for(partition, running) {
                         partition.leader = BrokerId::NONE.0;
@@ -203,7 +205,9 @@ impl SurvivingMetadata {
         }
         let next_producer_id = images().map(Image::next_producer_id).max().unwrap_or(0).saturating_add(PRODUCER_ID_GAP);
         let producer_ids = proto::ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
-        for kind in [Kind::ProducerIds(producer_ids), survivor.record()] {
+        for kind in
+            [Kind::ProducerIds(producer_ids), survivor.record()].into_iter().chain(generation_after_recovery(&image))
+        {
             image.replay(&Record { kind: Some(kind) }, offset)?;
         }
         Ok((image, waiting_partitions))

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
-use odradek_common::time::Instant;
+use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
+use odradek_metadata::proto::record::Kind;
 use odradek_metadata::registry::{REGISTRY_GENERATION, REGISTRY_LOG_FEATURE, SCHEMAS_TOPIC, parse_generation};
 use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Topic};
 
@@ -83,7 +84,28 @@ fn generation(image: &Image) -> Option<i64> {
     parse_generation(image.config(&ConfigResource::cluster(), REGISTRY_GENERATION)?)
 }
 
+/// The generation may have gone back with the metadata, so counting on could repeat the one that the log has noted. `step` is a
+/// large number that the lost metadata has not used.
+fn generation_leap(image: &Image, step: i64) -> Kind {
+    let next = generation(image).unwrap_or(0).saturating_add(step.max(1));
+    config_record(&ConfigResource::cluster(), REGISTRY_GENERATION, Some(&next.to_string()))
+}
+
+/// The logs that a recovery of the quorum continues may lack ids. Its leader epochs are above all that these logs have.
+pub(crate) fn generation_after_recovery(recovered: &Image) -> Option<Kind> {
+    let partition = recovered.topic_by_name(SCHEMAS_TOPIC)?.partition(PartitionIndex(0))?;
+    Some(generation_leap(recovered, partition.leader_epoch.0.into()))
+}
+
 impl Draft {
+    /// A broker that knows the topic and has no copy of the metadata may come from another history, which has handed out further ids.
+    /// The ledger learns of that only after the broker has cut its log.
+    pub(crate) fn note_start_for_registry(&mut self, broker: &BrokerRegistration, stored_offset: i64, now: Timestamp) {
+        if stored_offset == 0 && broker.has_feature(REGISTRY_LOG_FEATURE) && self.image.has_registry() {
+            self.push(generation_leap(&self.image, now.0));
+        }
+    }
+
     /// A later topic of this name must not hand out the ids of the deleted one.
     pub(crate) fn note_deletion_for_registry(&mut self, topic: &Topic) {
         if *topic.name == *SCHEMAS_TOPIC {

@@ -175,3 +175,17 @@ fn a_found_topic_is_compacted_only_if_its_name_proves_it() {
         assert_eq!(plan(&metadata).recovered.image.topic_config(name, "cleanup.policy"), policy, "{name}");
     }
 }
+
+#[test]
+fn each_recovery_gives_the_registry_a_generation_that_its_log_has_not_noted() {
+    for (last_epoch, expected) in [(3, "100003"), (100_004, "200004")] {
+        let mut metadata = SurvivingMetadata::default();
+        let found = FoundLog { last_epoch: LeaderEpoch(last_epoch), ..log("_schemas", NEW_ID) };
+        metadata.add_disks(BrokerId(2), None, vec![found]);
+        let image = plan(&metadata).recovered.image;
+        assert_eq!(
+            image.config(&odradek_metadata::ConfigResource::cluster(), "odradek.registry.generation"),
+            Some(expected)
+        );
+    }
+}

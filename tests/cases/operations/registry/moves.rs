@@ -129,6 +129,23 @@ fn a_broker_without_a_replica_remembers_that_ids_were_given() {
 }
 
 #[test]
+fn ids_skip_after_a_broker_has_given_up_its_metadata() {
+    one_broker().run(|cluster| {
+        let broker = cluster.broker(1);
+        ensure_eq!(add(&cluster.registry(1), "orders")?, 1);
+        broker.stop()?;
+        broker.start()?;
+        ensure_eq!(wait_for("a registration", LIMIT, || add(&cluster.registry(1), "payments").map(Some))?, 2);
+        broker.stop()?;
+        std::fs::remove_file(broker.data().join("metadata.image"))?;
+        broker.start()?;
+        let next = wait_for("a registration", LIMIT, || add(&cluster.registry(1), "refunds").map(Some))?;
+        ensure!(next >= SKIPPED_IDS_MIN, "id {next} may have been given in the history that the broker has left");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_schema_does_not_wait_for_the_interval_of_backups() -> Result<()> {
     let store = tempfile::tempdir()?;
     let spec = with_backups(one_broker(), store.path()).set("odradek.remote.max.loss.ms", 3_600_000);
