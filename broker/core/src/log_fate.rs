@@ -14,6 +14,8 @@ use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
+use crate::partition::follower::may_be_forked;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFate {
     Erase,
@@ -87,9 +89,16 @@ pub fn followed_start(id: TopicIdPartition, own: Offset, leader: Offset, image: 
 }
 
 /// Whether a follower that cuts its log at `offset` keeps the records behind it. Its high watermark lags, so after an unclean
-/// election the records above it may be committed too.
+/// election or a recovery of the quorum the records above it may be committed too.
 pub fn keeps_tail(id: TopicIdPartition, log: LogReach, offset: Offset, image: &Image) -> bool {
-    let may_be_committed = offset < log.high_watermark || later_elections(id, log, image).next().is_some();
+    // A mirrored log has the epochs of its source.
+    let partition = image
+        .topic(id.topic_id)
+        .filter(|topic| topic.mirrored().is_none())
+        .and_then(|topic| topic.partition(id.partition));
+    let is_recovered = partition.is_some_and(|partition| may_be_forked(log.last_epoch, partition.leader_epoch));
+    let may_be_committed =
+        offset < log.high_watermark || is_recovered || later_elections(id, log, image).next().is_some();
     offset < log.end && may_be_committed && !active(Bug::NameProvesLog)
 }
 
@@ -183,6 +192,21 @@ mod tests {
             image.apply_records(&records, 1).expect("they fit");
             let found = (keeps_tail(at, log, Offset(cut), &image), may_have_lost_records(at, log, &image));
             assert_eq!(found, expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_cut_after_a_recovery_keeps_the_records_above_the_high_watermark() {
+        let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
+        let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
+        for (leader_epoch, expected) in [(5, false), (odradek_metadata::RECOVERY_EPOCH_GAP, true)] {
+            let topic = proto::TopicRecord { name: "t".to_owned(), topic_id: vec![7; 16] };
+            let partition =
+                proto::PartitionRecord { topic_id: vec![7; 16], replicas: vec![1], leader_epoch, ..Default::default() };
+            let records = [Kind::Topic(topic), Kind::Partition(partition)].map(|kind| Record { kind: Some(kind) });
+            let mut image = Image::new();
+            image.apply_records(&records, 1).expect("they fit");
+            assert_eq!(keeps_tail(at, log, Offset(110), &image), expected, "{leader_epoch}");
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use odradek_broker_core::partition::{Isolation, Reader};
-use odradek_common::{ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
 use odradek_wire::list_offsets_response::{
@@ -78,7 +78,13 @@ impl Api {
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
             let resource = Resource::Topic(&asked.name);
-            let topic = if self.authorize(&context, ApiKey::ListOffsets, Operation::Describe, resource) {
+            // A broker may have no permission but that to follow.
+            let compares = |partition: &ListOffsetsPartition| {
+                own::field(&partition.unknown_tagged_fields, own::BATCH_HEADER).is_some()
+            };
+            let is_follower = asked.partitions.iter().any(compares)
+                && self.allows(&context, Operation::ClusterAction, Resource::Cluster);
+            let topic = if is_follower || self.authorize(&context, ApiKey::ListOffsets, Operation::Describe, resource) {
                 image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition)
             } else {
                 Err(ErrorCode::TopicAuthorizationFailed)
@@ -100,6 +106,8 @@ impl Api {
                     if let (Ok(topic), Ok(listed)) = (topic, listed) {
                         let producers = self.start_producers(&context, topic, partition, listed).await;
                         answer.unknown_tagged_fields.extend(producers);
+                        let header = self.batch_header(&context, topic, partition).await;
+                        answer.unknown_tagged_fields.extend(header);
                         let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
                         answer.unknown_tagged_fields.extend(self.refused_reads(topic, partition));
@@ -136,6 +144,21 @@ impl Api {
         }
         let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
         Some(RawTaggedField { tag: own::START_PRODUCERS, data: self.replicas.start_producers(id, start.offset).await? })
+    }
+
+    /// The field for a follower that compares its last batch.
+    async fn batch_header(
+        &self,
+        context: &RequestContext,
+        topic: &Topic,
+        asked: &ListOffsetsPartition,
+    ) -> Option<RawTaggedField> {
+        let offset = own::numbers(own::field(&asked.unknown_tagged_fields, own::BATCH_HEADER)?).next()?;
+        if !self.allows(context, Operation::ClusterAction, Resource::Cluster) {
+            return None;
+        }
+        let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        Some(RawTaggedField { tag: own::BATCH_HEADER, data: self.replicas.batch_header(id, Offset(offset)).await? })
     }
 
     /// The field for nodes that compute lag in seconds.

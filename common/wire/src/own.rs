@@ -95,6 +95,9 @@ pub const OFFSET_MIRRORED: u32 = 10_052;
 /// In a partition of ListOffsets for the first local offset, from a follower. The response has the producer state at that offset, as
 /// a snapshot file has it, unless the leader lacks that.
 pub const START_PRODUCERS: u32 = 10_080;
+/// In a partition of ListOffsets, from a follower: an offset. The response has the header of the leader's local batch at that offset
+/// or of the next one, unless it has none.
+pub const BATCH_HEADER: u32 = 10_081;
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
 /// In DescribeCluster, to a broker. The response has the URL of that broker's schema registry, if it serves one.

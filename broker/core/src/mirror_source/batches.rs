@@ -9,6 +9,8 @@ use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::{BatchError, BatchHeader, BatchSlice, slices};
 
+use crate::partition::follower::is_same_history;
+
 /// What the batches of one partition in a response must agree with.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchLimits {
@@ -113,17 +115,6 @@ fn misplacement(header: &BatchHeader, next: Offset, limits: BatchLimits) -> Opti
     let is_ahead = leader_epoch != LeaderEpoch::NONE && header.leader_epoch > leader_epoch;
     (is_ahead || header.leader_epoch.0 < 0)
         .then(|| format!("the batch claims leader epoch {}, and its leader has {leader_epoch}", header.leader_epoch))
-}
-
-/// Whether `found`, the source's first batch from the offset of `copied` on, can belong to the log that this was copied from.
-/// Compaction removes a batch or some of its records, and keeps its offsets and its producer.
-pub fn is_same_history(copied: &BatchHeader, found: &BatchHeader) -> bool {
-    let kept =
-        |it: &BatchHeader| (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence);
-    let is_cleaned = |it: &BatchHeader| it.record_count <= it.last_offset_delta || it.attributes.has_delete_horizon();
-    found.crc == copied.crc
-        || found.base_offset > copied.last_offset()
-        || (kept(found) == kept(copied) && (is_cleaned(found) || is_cleaned(copied)))
 }
 
 /// As [`is_same_history`], for a `found` that was converted from an old format. Compaction moves the bounds of such a message.

@@ -7,6 +7,8 @@
 //! truncates to the high watermark, which lags and may lie below committed records.
 
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
+use odradek_metadata::RECOVERY_EPOCH_GAP;
+use odradek_records::BatchHeader;
 
 /// A leader epoch and the offset at which the next one begins (or the log ends).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,6 +57,30 @@ pub fn truncation(leader: EpochEnd, own: Option<EpochEnd>, log_end: Offset) -> O
         Some(own) => own.end.min(log_end),
         None => leader.end.min(log_end),
     }
+}
+
+/// Whether the quorum may have been recovered since a follower's last record. Equal epochs then do not prove equal records. The
+/// follower may have seen elections that the recovery has missed.
+pub fn may_be_forked(last_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
+    last_epoch != LeaderEpoch::NONE && leader_epoch.0.saturating_sub(last_epoch.0) >= RECOVERY_EPOCH_GAP / 2
+}
+
+/// Whether the epoch of a follower's `last` batch belongs to another history. `of_leader` is the batch in its place, or the next one.
+/// If that has a later epoch, the logs may share a part of this one, and [`divergence`] finds its end. Both batches must have
+/// passed their checksums.
+pub fn is_forked(last: &BatchHeader, of_leader: &BatchHeader) -> bool {
+    of_leader.leader_epoch <= last.leader_epoch && !is_same_history(last, of_leader)
+}
+
+/// Whether `found`, the other log's first batch from the offset of `copied` on, can belong to the log that this was copied from.
+/// Compaction removes a batch or some of its records, and keeps its offsets and its producer.
+pub fn is_same_history(copied: &BatchHeader, found: &BatchHeader) -> bool {
+    let kept =
+        |it: &BatchHeader| (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence);
+    let is_cleaned = |it: &BatchHeader| it.record_count <= it.last_offset_delta || it.attributes.has_delete_horizon();
+    found.crc == copied.crc
+        || found.base_offset > copied.last_offset()
+        || (kept(found) == kept(copied) && (is_cleaned(found) || is_cleaned(copied)))
 }
 
 /// The high watermark that a follower may adopt: never beyond its log's end, and never backwards.
@@ -115,6 +141,28 @@ mod tests {
 
     fn end(epoch: i32, end: i64) -> EpochEnd {
         EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) }
+    }
+
+    #[test]
+    fn a_fork_needs_another_batch_in_the_same_or_an_earlier_epoch() {
+        let header = |time, epoch| {
+            let mut builder = odradek_records::RecordBatchBuilder::new();
+            builder.append(odradek_common::time::Timestamp(time), None, Some(&b"value"[..]));
+            let parsed = BatchHeader::parse(&builder.build().expect("a batch")).expect("a header");
+            BatchHeader { leader_epoch: LeaderEpoch(epoch), ..parsed }
+        };
+        let last = header(1, 5);
+        for (case, of_leader, expected) in [
+            ("equal", last, false),
+            ("other records", header(2, 5), true),
+            ("the epoch begins later there", header(2, 4), true),
+            ("the epoch ends earlier there", header(2, 6), false),
+            ("other values alone", BatchHeader { crc: !last.crc, ..last }, true),
+            ("emptied by compaction", BatchHeader { crc: !last.crc, record_count: 0, ..last }, false),
+            ("removed by compaction", BatchHeader { base_offset: Offset(7), ..header(2, 5) }, false),
+        ] {
+            assert_eq!(is_forked(&last, &of_leader), expected, "{case}");
+        }
     }
 
     #[test]

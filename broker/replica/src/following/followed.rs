@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_broker_core::fetch_session::{ClientPartition, FetchSessionClient, HIGH_WATERMARK_UNWANTED};
-use odradek_broker_core::partition::EpochEnd;
+use odradek_broker_core::partition::{EpochEnd, follower};
 use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::Backoff;
@@ -46,7 +46,7 @@ pub struct FollowedPartition {
     pub following: Following,
     position: FetchPosition,
     source_epoch: Option<LeaderEpoch>,
-    /// At a source: the log was compared with the leader's on this connection, and nothing has failed since.
+    /// The log was compared with the leader's, and nothing has failed since. At a source, this holds for one connection.
     is_checked: bool,
     /// The leader's high watermark from its last response; -1: not known yet.
     pub high_watermark: Offset,
@@ -58,12 +58,17 @@ impl FollowedPartition {
     fn target(&self) -> FetchTarget {
         FetchTarget { following: self.following, position: self.position, source_epoch: self.source_epoch }
     }
+
+    fn needs_check(&self) -> bool {
+        let may_be_forked = follower::may_be_forked(self.position.last_epoch, self.following.epoch);
+        !self.is_checked && (self.source_epoch.is_some() || may_be_forked)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FollowedState {
     Fetching,
-    /// At a source: the log is compared with the leader's first.
+    /// At a source, and after a recovery of the quorum: the log is compared with the leader's first.
     Unchecked,
     /// In a durable topic: the next fetch waits until the log is on disk, as its position acknowledges the records.
     Syncing,
@@ -173,7 +178,7 @@ impl FollowedPartitions {
 
     fn want(&mut self, id: TopicIdPartition) {
         let state = match self.all.get(&id) {
-            Some(followed) if followed.source_epoch.is_some() && !followed.is_checked => FollowedState::Unchecked,
+            Some(followed) if followed.needs_check() => FollowedState::Unchecked,
             Some(followed) if followed.position.is_flushed => FollowedState::Fetching,
             _ => FollowedState::Syncing,
         };
@@ -193,8 +198,8 @@ impl FollowedPartitions {
     }
 
     /// Ordered by id.
-    pub fn unchecked(&self) -> Vec<(Arc<Partition>, FetchTarget)> {
-        let unchecked = self.unchecked.iter().filter_map(|id| self.all.get(id));
+    pub fn unchecked(&self, count_max: usize) -> Vec<(Arc<Partition>, FetchTarget)> {
+        let unchecked = self.unchecked.iter().take(count_max).filter_map(|id| self.all.get(id));
         unchecked.map(|followed| (followed.partition.clone(), followed.target())).collect()
     }
 
@@ -203,7 +208,7 @@ impl FollowedPartitions {
         if self.unchecked.is_empty() { self.paused.first().map(|(until, _)| *until) } else { Some(now) }
     }
 
-    /// The source's log continues the one of `target`.
+    /// The leader's log continues the one of `target`.
     pub fn on_checked(&mut self, id: TopicIdPartition, target: FetchTarget) {
         if let Some(followed) = self.all.get_mut(&id).filter(|followed| followed.target() == target) {
             followed.is_checked = true;
@@ -214,7 +219,8 @@ impl FollowedPartitions {
     /// The connection has ended. At a source, the next one may lead to other logs.
     pub fn on_disconnect(&mut self) {
         self.session.on_disconnect();
-        let checked = self.all.iter_mut().filter_map(|(id, it)| std::mem::take(&mut it.is_checked).then_some(*id));
+        let mirrored = self.all.iter_mut().filter(|(_, it)| it.source_epoch.is_some());
+        let checked = mirrored.filter_map(|(id, it)| std::mem::take(&mut it.is_checked).then_some(*id));
         for id in checked.collect::<Vec<_>>() {
             self.want(id);
         }
@@ -255,6 +261,8 @@ impl FollowedPartitions {
     /// Continues to fetch from `position`, which the log has reached.
     pub fn go_on(&mut self, id: TopicIdPartition, following: Following, position: FetchPosition) {
         if let Some(followed) = self.followed_as(id, following) {
+            // A cut uncovers a batch that was not compared.
+            followed.is_checked &= position.log_end >= followed.position.log_end;
             followed.position = position;
             followed.backoff.reset();
             self.want(id);
@@ -329,6 +337,6 @@ impl FollowedPartitions {
 
     /// Whether another request should not wait for the response to the open poll.
     pub fn needs_request(&self) -> bool {
-        self.session.has_unsent() || !self.syncing.is_empty()
+        self.session.has_unsent() || !self.syncing.is_empty() || !self.unchecked.is_empty()
     }
 }

@@ -2,6 +2,7 @@
 
 use odradek_broker_core::log_fate;
 use odradek_broker_storage::{AppendError, ReplicatedBatches, WrittenAhead};
+use odradek_records::{BatchHeader, HEADER_BYTES};
 
 use super::*;
 
@@ -101,6 +102,25 @@ impl Partition {
         let log = inner.log.as_ref().filter(|_| !inner.is_being_cut())?;
         let following = Following { leader, epoch };
         (leader != BrokerId::NONE && leader != local).then(|| (following, position(log, inner.config.is_durable())))
+    }
+
+    /// The stored header of the batch at `offset`, or of the next one. `None` unless the batch matches its checksum, because damage
+    /// is no evidence of another history. Call it on the disk pool.
+    pub fn verified_header_at(&self, offset: Offset) -> Option<[u8; HEADER_BYTES]> {
+        let slice = self.first_batch(LeaderEpoch::NONE, offset, Reader::Debugger).ok()??;
+        let mut batch = vec![0; slice.len];
+        slice.file?.read_exact_at(&mut batch, slice.position).ok()?;
+        BatchHeader::parse(&batch).ok()?.check_crc(&batch).ok()?;
+        batch.first_chunk().copied()
+    }
+
+    /// The cut that removes all records of the last epoch. `None`: the log has changed, and has none.
+    pub fn cut_of_last_epoch(&self, fetched_from: FetchedFrom) -> Option<Cut> {
+        let inner = self.inner.lock();
+        let log = inner.log.as_ref()?;
+        let entry = log.epoch_entries().iter().rfind(|entry| entry.epoch == fetched_from.last_epoch)?;
+        let leader = EpochEnd { epoch: entry.epoch, end: entry.start.max(log.log_start()) };
+        Some(Cut::Diverging { fetched_from, leader })
     }
 
     /// Appends the leader's records, and adopts its high watermark and log start. Call it on the disk pool for a large

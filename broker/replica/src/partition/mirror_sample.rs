@@ -47,7 +47,7 @@ impl Partition {
         })
     }
 
-    /// The header of the leader's batch at `offset`, or of the next one. `None` if it has none that can be read. Call it on the
+    /// The header of this replica's batch at `offset`, or of the next one. `None` if it has none that can be read. Call it on the
     /// disk pool.
     pub fn header_at(&self, offset: Offset) -> Option<BatchHeader> {
         let slice = self.first_batch(LeaderEpoch::NONE, offset, Reader::Debugger).ok()??;

@@ -75,7 +75,7 @@ impl Partition {
         loop {
             let cold = {
                 let inner = self.inner.lock();
-                let (_, log) = inner.leader(epoch)?;
+                let log = if reader == Reader::Debugger { inner.replica(epoch)?.1 } else { inner.leader(epoch)?.1 };
                 let bound = inner.bound(log, reader);
                 let from = from.max(log.log_start());
                 if from >= bound {

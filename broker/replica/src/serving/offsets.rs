@@ -69,6 +69,14 @@ impl ReplicaManager {
         self.world.on_lane(partition.lane(DiskWork::Request), move || partition.start_producers(start)).await
     }
 
+    /// The header of the local batch at `offset` or of the next one, for a follower that compares its log.
+    pub async fn batch_header(&self, id: TopicIdPartition, offset: Offset) -> Option<bytes::Bytes> {
+        let partition = self.registry.get(id)?;
+        let header =
+            self.world.on_lane(partition.lane(DiskWork::Request), move || partition.verified_header_at(offset));
+        Some(bytes::Bytes::copy_from_slice(&header.await?))
+    }
+
     /// The first record at or above an offset that a client may be given. It reads from disks. The time of a remote record is an
     /// estimate, and is not available before its segment's footer has arrived.
     pub fn oldest_unread(

@@ -29,7 +29,8 @@ pub enum RegistrationError {
     OtherCluster { message: String },
     #[error(
         "broker {id} cannot join: {cause} with --broker-config or --broker-metadata. To give up this broker's metadata \
-         instead, remove {FILE_NAME} from its log directories; the logs of unknown topics are then set aside"
+         instead, remove {FILE_NAME} from its log directories before the recovery; the logs of topics that it does \
+         not find are then set aside"
     )]
     OtherHistory { id: BrokerId, cause: ControllerError },
     #[error("the controller refuses broker {id}: {code}: {message}")]

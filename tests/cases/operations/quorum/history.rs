@@ -1,6 +1,7 @@
 //! Controllers with another history than the brokers: put back from a copy, formatted, lost, or overtaken by the old majority.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 
 use anyhow::ensure;
 use odradek_tests::Cli;
@@ -15,6 +16,7 @@ use odradek_tests::{Cluster, Spec, wait_for};
 use super::recovery::{broker_configs, count, recover};
 use super::{LIMIT, expect, fill, wait_members};
 use crate::console::outages;
+use crate::operations::tiering::files;
 use crate::values;
 
 const REMEDY: &str = "odradek quorum recover";
@@ -118,6 +120,71 @@ fn a_broker_that_starts_does_not_join_a_controller_that_was_put_back() {
         controller.start()?;
         cluster.broker(1).start()?;
         check_whole(cluster, "newer", 10)
+    });
+}
+
+#[test]
+fn replicas_agree_after_two_histories_have_used_one_leader_epoch() {
+    // The records that broker 1 takes beside the controller that was put back. Broker 2 has taken two, and leads in the end.
+    for forked in [1, 3] {
+        Spec::new(1, 3).set("unclean.leader.election.enable", true).run(|cluster| {
+            let controller = cluster.node("controller-1");
+            let old = controller.dir.join("copy");
+            fill(cluster, "orders")?;
+            [3, 2, 1].iter().try_for_each(|id| cluster.broker(*id).stop().map(drop))?;
+            controller.stop()?;
+            copy(&controller.data(), &old)?;
+            let mut epochs = Vec::new();
+            for (id, name, records) in [(2, "first", 2), (1, "second", forked)] {
+                controller.start()?;
+                cluster.broker(id).start()?;
+                let mut client = cluster.client();
+                epochs.push(client.wait_isr("orders", 0, &[id])?.leader_epoch);
+                values(name, records, 20).chunks(1).try_for_each(|one| client.produce("orders", 0, one).map(drop))?;
+                cluster.broker(id).stop()?;
+                controller.stop()?;
+                fs::remove_dir_all(controller.data())?;
+                copy(&old, &controller.data())?;
+            }
+            assert_eq!(epochs[0], epochs[1]);
+            recover(cluster, controller, &(broker_configs(cluster) + " --execute"), true, "stopped: 1,2,3")?;
+            controller.start()?;
+            cluster.broker(2).start()?;
+            cluster.client().wait_isr("orders", 0, &[2])?;
+            [1, 3].iter().try_for_each(|id| cluster.broker(*id).start())?;
+            cluster.client().wait_isr("orders", 0, &[1, 2, 3])?;
+            let log = |id| fs::read(cluster.broker(id).data().join("orders-0/00000000000000000000.log"));
+            ensure!(log(1)? == log(2)? && log(2)? == log(3)?, "the replicas differ");
+            assert_eq!(String::from_utf8_lossy(&log(1)?).matches("first").count(), 2);
+            let kept =
+                files(&cluster.broker(1).data(), "log")?.into_iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
+            assert_eq!(
+                String::from_utf8_lossy(&kept.concat()).matches("second").count(),
+                forked,
+                "the cut records are kept"
+            );
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_damaged_batch_of_the_leader_is_not_taken_for_another_history() {
+    Spec::new(1, 2).run(|cluster| {
+        let controller = cluster.node("controller-1");
+        fill(cluster, "orders")?;
+        let segment = cluster.broker(1).data().join("orders-0/00000000000000000000.log");
+        let segment = fs::File::options().write(true).open(segment)?;
+        // The checksum, and a part of the first timestamp.
+        [17, 31].into_iter().try_for_each(|position| segment.write_all_at(&[0; 4], position))?;
+        controller.kill()?;
+        recover(cluster, controller, " --execute", true, "running: 1,2")?;
+        controller.start()?;
+        fill(cluster, "afterwards")?;
+        cluster.client().produce("orders", 0, &values("later", 1, 20))?;
+        cluster.broker(1).stop()?;
+        assert_eq!(count(cluster, "orders")?, 11);
+        Ok(())
     });
 }
 

@@ -83,6 +83,11 @@ impl FetcherTask {
                 cuts.push((partition, following, cut));
             }
         }
+        self.apply_cuts(cuts).await;
+        bytes
+    }
+
+    pub(super) async fn apply_cuts(&self, cuts: Vec<(Arc<Partition>, Following, Cut)>) {
         for (partition, following, result) in cut_logs(&self.context, cuts).await {
             let result = result.map(|position| (position, PartitionEffects::default()));
             match self.continue_after(&partition, following, result) {
@@ -91,7 +96,6 @@ impl FetcherTask {
                 _ => self.fetchers.refetch(&partition),
             }
         }
-        bytes
     }
 
     /// The partition's role has changed, or is about to. The pause prevents a tight loop if it follows the same leader

@@ -46,7 +46,7 @@ enum CopyFailure {
 impl FetcherTask {
     /// Compares logs, or waits for a throttle. Returns whether it has waited, so that the step starts over.
     pub(super) async fn prepare_source(&mut self, source: &MirrorSource) -> bool {
-        let unchecked = self.fetcher.followed.lock().unchecked();
+        let unchecked = self.fetcher.followed.lock().unchecked(usize::MAX);
         if !unchecked.is_empty() {
             match self.look_up(source, &unchecked).await {
                 Ok(logs) => self.compare_logs(source, unchecked.into_iter().zip(logs).collect()).await,
@@ -287,7 +287,7 @@ impl FetcherTask {
         };
         tracing::debug!(mirror = %source.mirror.name, %trouble, "copying again soon");
         let now = self.context.world.instant();
-        let unchecked = self.fetcher.followed.lock().unchecked();
+        let unchecked = self.fetcher.followed.lock().unchecked(usize::MAX);
         for (partition, target) in unchecked {
             source.on_trouble(partition.id, target.following.epoch, trouble.clone(), now);
         }

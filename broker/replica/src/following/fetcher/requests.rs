@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::fetch_session::ClientRequest;
-use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition, Uuid};
 use odradek_node::Connection;
+use odradek_records::BatchHeader;
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use odradek_wire::list_offsets_response::ListOffsetsPartitionResponse;
+use odradek_wire::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsResponse};
 use odradek_wire::{ApiVersionsRequest, RawTaggedField, Str, own};
 
 use super::{FetcherContext, FetcherId};
+use crate::following::followed::FetchTarget;
 use crate::following::source::trouble::SourceTrouble;
 use crate::partition::{Partition, RestartPoint};
 use crate::types::timestamp;
@@ -143,6 +146,56 @@ pub(super) async fn local_start(
     }))
 }
 
+/// Looks up the leader's batch in the place of each partition's last one. It leaves out the partitions that the leader refuses.
+/// `None`: the leader has no such batch, or is of a release up to 0.3.0.
+pub(super) async fn last_headers(
+    context: &FetcherContext,
+    connection: &mut Connection,
+    asked: &[(Arc<Partition>, FetchTarget)],
+) -> io::Result<BTreeMap<TopicPartition, Option<BatchHeader>>> {
+    let topics = Vec::from_iter(asked.iter().map(|(partition, target)| {
+        let last = own::numbers_field(own::BATCH_HEADER, [target.position.log_end.0 - 1]);
+        offset_query(partition, target.following.epoch, timestamp::LATEST, vec![last])
+    }));
+    let mut headers = BTreeMap::new();
+    for topic in ask_offsets(context, connection, topics).await?.topics {
+        for listed in topic.partitions.iter().filter(|listed| listed.error_code == 0) {
+            let bytes = own::field(&listed.unknown_tagged_fields, own::BATCH_HEADER);
+            let header = bytes.and_then(|bytes| BatchHeader::parse(bytes).ok());
+            headers.insert(TopicPartition::new(&*topic.name, listed.partition_index), header);
+        }
+    }
+    Ok(headers)
+}
+
+fn offset_query(
+    partition: &Partition,
+    epoch: LeaderEpoch,
+    wanted: i64,
+    fields: Vec<RawTaggedField>,
+) -> ListOffsetsTopic {
+    ListOffsetsTopic {
+        name: Str::from(partition.name.topic.as_str()),
+        partitions: vec![ListOffsetsPartition {
+            partition_index: partition.name.partition.0,
+            current_leader_epoch: epoch.0,
+            timestamp: wanted,
+            unknown_tagged_fields: fields.into_iter().collect(),
+        }],
+        ..ListOffsetsTopic::default()
+    }
+}
+
+async fn ask_offsets(
+    context: &FetcherContext,
+    connection: &mut Connection,
+    topics: Vec<ListOffsetsTopic>,
+) -> io::Result<ListOffsetsResponse> {
+    let request =
+        ListOffsetsRequest { replica_id: context.registry.local().0, topics, ..ListOffsetsRequest::default() };
+    context.world.timeout(REQUEST_TIMEOUT, connection.call(LIST_OFFSETS_VERSION, &request)).await?
+}
+
 async fn ask_offset(
     context: &FetcherContext,
     connection: &mut Connection,
@@ -150,21 +203,7 @@ async fn ask_offset(
     (epoch, wanted): (LeaderEpoch, i64),
     fields: Vec<RawTaggedField>,
 ) -> io::Result<Result<ListOffsetsPartitionResponse, ErrorCode>> {
-    let request = ListOffsetsRequest {
-        replica_id: context.registry.local().0,
-        topics: vec![ListOffsetsTopic {
-            name: Str::from(partition.name.topic.as_str()),
-            partitions: vec![ListOffsetsPartition {
-                partition_index: partition.name.partition.0,
-                current_leader_epoch: epoch.0,
-                timestamp: wanted,
-                unknown_tagged_fields: fields.into_iter().collect(),
-            }],
-            ..ListOffsetsTopic::default()
-        }],
-        ..ListOffsetsRequest::default()
-    };
-    let response = context.world.timeout(REQUEST_TIMEOUT, connection.call(LIST_OFFSETS_VERSION, &request)).await??;
+    let response = ask_offsets(context, connection, vec![offset_query(partition, epoch, wanted, fields)]).await?;
     let listed = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
     Ok(match listed {
         Some(listed) if listed.error_code == 0 => Ok(listed),

@@ -13,6 +13,7 @@ use odradek_node::{Backoff, Connection};
 use odradek_wire::fetch_request::FetchRequest;
 use odradek_wire::fetch_response::FetchResponse;
 
+use super::forks::COMPARED_PARTITIONS_MAX;
 use super::mirroring::SourceLink;
 use super::requests::{FETCH_VERSION, PollError, connect, fetch_request, round_trip};
 use super::{Fetcher, FetcherContext, Fetchers};
@@ -92,6 +93,16 @@ impl FetcherTask {
             }
             now = self.context.world.instant();
             next = self.fetcher.followed.lock().next_check(now);
+        } else {
+            let unchecked = self.fetcher.followed.lock().unchecked(COMPARED_PARTITIONS_MAX);
+            if !unchecked.is_empty() {
+                if let Err(error) = self.find_forks(&unchecked).await {
+                    return self.fail(&error).await;
+                }
+                // The poll does not wait, because further partitions may be left.
+                now = self.context.world.instant();
+                next = Some(now);
+            }
         }
         let (is_idle, syncing) = {
             let followed = self.fetcher.followed.lock();

@@ -1,0 +1,58 @@
+//! Compares a follower's last batch with its leader's, if that batch is from before a recovery of the quorum.
+//!
+//! Two histories of the metadata may have given one leader epoch to two leaders. Their logs then agree in epochs and offsets, and
+//! differ in records. The follower cuts such an epoch off, and compares again. It does not fetch meanwhile, so it cannot join the ISR.
+
+use std::sync::Arc;
+
+use odradek_broker_core::partition::follower;
+use odradek_node::world::DiskWork;
+use odradek_records::BatchHeader;
+
+use super::requests::{PollError, connect, last_headers};
+use super::task::FetcherTask;
+use crate::following::followed::FetchTarget;
+use crate::partition::{Cut, Partition};
+
+/// The other partitions of the fetcher wait for one request of this size.
+pub(super) const COMPARED_PARTITIONS_MAX: usize = 64;
+
+impl FetcherTask {
+    pub(super) async fn find_forks(&mut self, asked: &[(Arc<Partition>, FetchTarget)]) -> Result<(), PollError> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(connect(&self.fetcher.id, &self.context).await?),
+        };
+        let answers = last_headers(&self.context, connection, asked).await.inspect_err(|_| {
+            asked.iter().for_each(|(partition, target)| self.pause_partition(partition.id, target.following));
+        })?;
+        let mut cuts = Vec::new();
+        for (partition, target) in asked {
+            let Some(of_leader) = answers.get(&partition.name) else {
+                self.pause_partition(partition.id, target.following);
+                continue;
+            };
+            match self.cut_of_fork(partition, *target, *of_leader).await {
+                Some(cut) => cuts.push((partition.clone(), target.following, cut)),
+                None => self.fetcher.followed.lock().on_checked(partition.id, *target),
+            }
+        }
+        self.apply_cuts(cuts).await;
+        Ok(())
+    }
+
+    /// A batch that is missing or damaged on one side proves nothing.
+    async fn cut_of_fork(
+        &self,
+        partition: &Arc<Partition>,
+        target: FetchTarget,
+        of_leader: Option<BatchHeader>,
+    ) -> Option<Cut> {
+        let of_leader = of_leader?;
+        let last = target.position.log_end.plus(-1);
+        let read = partition.clone();
+        let own = self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.verified_header_at(last));
+        let own = BatchHeader::parse(&own.await?).ok()?;
+        if follower::is_forked(&own, &of_leader) { partition.cut_of_last_epoch(target.fetched_from()) } else { None }
+    }
+}
