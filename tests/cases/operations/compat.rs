@@ -19,7 +19,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::cluster::{format_storage_by, released_bin_dir, repository};
 use odradek_tests::process::run_ok;
 use odradek_tests::wire::now_ms;
-use odradek_tests::{Cluster, Spec, preload, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, preload, wait_for};
 use odradek_wire::update_features_request::FeatureUpdateKey;
 use odradek_wire::{UpdateFeaturesRequest, own};
 
@@ -223,10 +223,8 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         };
         check_kinds(recorded, kind)?;
         compare()?;
-        for node in cluster.nodes() {
-            let log = node.log_text();
-            ensure!(!log.contains(" ERROR "), "{} has logged an error", node.name);
-        }
+        let has_ledger = expected.contains("feature odradek.metadata.records 4\n");
+        check_errors(cluster, has_ledger && kind.is_killed)?;
         // The second start reads the files that the present programs wrote over the old ones.
         end(cluster, false)?;
         let written = formats(cluster)?;
@@ -241,12 +239,25 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         cluster.start_all()?;
         cluster.wait_served()?;
         compare().context("after the second start")?;
-        if released.is_none() && !expected.contains("feature odradek.metadata.records 4\n") {
+        if released.is_none() && !has_ledger {
             upgrade_features(cluster, &expected)?;
         }
         continue_clients(cluster, kind)?;
         if kind.is_first { Ok(()) } else { later::undelete(cluster) }
     });
+}
+
+/// The archive of a crash is a copy of all replicas, which the ledger must doubt. Nothing else is an error.
+fn check_errors(cluster: &Cluster, is_doubted: bool) -> anyhow::Result<()> {
+    let logs = String::from_iter(cluster.nodes().iter().map(|node| node.log_text()));
+    let events = logs.lines().filter_map(|line| line.split_once(" ERROR ")?.1.split(':').next());
+    ensure_eq!(BTreeSet::from_iter(events), BTreeSet::from_iter(is_doubted.then_some("loss.recorded")));
+    if is_doubted {
+        let ledger: serde_json::Value = serde_json::from_str(&cluster.cli().run("loss list --output json")?.out)?;
+        let causes = ledger["losses"].as_array().context("a list")?.iter().filter_map(|loss| loss["cause"].as_str());
+        ensure_eq!(BTreeSet::from_iter(causes), BTreeSet::from(["lost_replicas"]));
+    }
+    Ok(())
 }
 
 fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
