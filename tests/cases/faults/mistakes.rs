@@ -316,7 +316,8 @@ fn a_purge_of_more_topics_than_the_metadata_remembers_leaves_no_log() {
         }
         wait_for("all logs exist", 10 * LIMIT, || Ok((count_logs()? == names.len()).then_some(())))?;
         cli.ok("topic delete job-* --execute --timeout 300")?;
-        ensure_eq!(count_logs()?, names.len());
+        // A listing can miss a directory that the broker is renaming.
+        wait_for("all logs are kept", 10 * LIMIT, || Ok((count_logs()? == names.len()).then_some(())))?;
         cli.ok("topic delete job-* --deleted --execute --timeout 300")?;
         wait_for("no log is left", 10 * LIMIT, || Ok((count_logs()? == 0).then_some(())))?;
         await_status(cluster, 0, SAFE).map(drop)

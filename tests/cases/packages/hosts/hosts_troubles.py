@@ -311,4 +311,6 @@ class TroubleTest(unittest.TestCase):
 
 
 if __name__ == "__main__":
+    # A run in a shell's background ignores SIGINT, and the commands that these tests interrupt would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     unittest.main()

@@ -85,7 +85,8 @@ def test_a_fresh_cluster_is_empty(odradek_fresh_cluster: odradek.Cluster, odrade
 
 
 def test_a_schema_registry_serves_on_request(odradek_cluster: odradek.Cluster) -> None:
-    SchemaRegistryClient({"url": odradek_cluster.schema_registry}).register_schema("notes-value", Schema('"string"'))
+    with SchemaRegistryClient({"url": odradek_cluster.schema_registry}) as registry:
+        registry.register_schema("notes-value", Schema('"string"'))
     assert "notes-value" in odradek_cluster.run("schema", "list")
     assert odradek_cluster.environment["SCHEMA_REGISTRY"] == odradek_cluster.schema_registry
     with odradek.Cluster() as plain, pytest.raises(odradek.OdradekError, match="registry=True"):
