@@ -12,6 +12,13 @@ thread_local! {
     static CLAIM: Cell<Option<TcpListener>> = const { Cell::new(None) };
 }
 
+/// A child that another case is starting holds a copy of the probe until its exec. Unlike a close, a shutdown ends the listening there too.
+fn is_free(port: u16) -> bool {
+    let Ok(probe) = TcpListener::bind(("127.0.0.1", port)) else { return false };
+    let _ = std::net::TcpStream::from(std::os::fd::OwnedFd::from(probe)).shutdown(std::net::Shutdown::Both);
+    true
+}
+
 /// A port of the loopback interface that nobody listens on. Below the range from which the kernel takes ports for
 /// outgoing connections, so that a node that is down does not lose its port to one.
 pub fn free_port() -> u16 {
@@ -21,7 +28,7 @@ pub fn free_port() -> u16 {
     let spread = (std::process::id() as u16).wrapping_mul(97);
     for _ in 0..COUNT {
         let port = FIRST + spread.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if is_free(port) {
             return port;
         }
     }
@@ -38,7 +45,6 @@ pub fn free_port_range(count: u16) -> u16 {
     const ATTEMPTS: u16 = 3_000;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let spread = (std::process::id() as u16).wrapping_mul(7);
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     for _ in 0..ATTEMPTS {
         let range = spread.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % RANGES;
         let first = FIRST + range * 400;

@@ -15,7 +15,6 @@ use serde_json::json;
 use super::load::UpgradeLoad;
 use super::{replace, run_released};
 use crate::operations::tiering::disasters::{begin_without_records, with_backups};
-use crate::operations::tiering::files;
 use crate::protocol::transactions::LIMIT;
 
 /// Both are tiered. A mirror writes the second one.
@@ -90,6 +89,17 @@ impl QueueLoad {
     }
 }
 
+/// No broker has the first segment of a topic, so readers get it from the store.
+fn check_start_is_remote(cluster: &Cluster) -> Result<()> {
+    for broker in cluster.brokers() {
+        for topic in TOPICS {
+            let first = broker.partition_dir(&format!("{topic}-0")).join(format!("{:020}.log", 0));
+            ensure!(!first.exists(), "{} has the start of {topic} on its disk", broker.name);
+        }
+    }
+    Ok(())
+}
+
 /// Registers a schema at broker 1. Each broker must then know all of them, each by an id of its own.
 fn register(cluster: &Cluster, known: &mut Vec<(u32, String)>) -> Result<()> {
     let text = format!(r#"{{"type":"fixed","name":"F{}","size":1}}"#, known.len());
@@ -129,6 +139,11 @@ fn tiered_topics_a_queue_and_a_mirror_go_up_and_back_and_up_under_load() -> Resu
     let spec = spec.set("remote.log.manager.task.interval.ms", 1_000).set("log.retention.check.interval.ms", 1_000);
     let spec = spec.set("odradek.remote.max.loss.ms", 40_000).set("odradek.remote.delete.delay.ms", 10_000);
     let roll = |cluster: &Cluster, load: &UpgradeLoad, queue: &QueueLoad| {
+        for topic in TOPICS {
+            // Followers close a busy segment only for its age or size.
+            cluster.cli().ok(&format!("config set topic/{topic} segment.ms=5s"))?;
+        }
+        wait_for("the release has tiered records", LIMIT, || check_start_is_remote(cluster).map(Some))?;
         let present = bin_dir();
         let mut schemas = Vec::new();
         for programs in [&present, &released, &present] {
@@ -148,13 +163,7 @@ fn tiered_topics_a_queue_and_a_mirror_go_up_and_back_and_up_under_load() -> Resu
         Spec::new(1, 1).run_beside(cluster, |source| {
             QueueLoad::during(cluster, source, |queue| UpgradeLoad::during(cluster, |load| roll(cluster, load, queue)))
         })?;
-        for topic in TOPICS {
-            let segments = files(&cluster.broker(1).partition_dir(&format!("{topic}-0")), "log")?;
-            ensure!(
-                !segments.iter().any(|path| path.ends_with(format!("{:020}.log", 0))),
-                "{topic} was read from disk"
-            );
-        }
+        check_start_is_remote(cluster)?;
         ensure_eq!(cluster.cli().json("loss list")?["losses"], json!([]));
         cluster
             .cli()
