@@ -237,6 +237,8 @@ pub struct Node {
     /// The network that it is in, and its place there.
     seat: Option<(Arc<Network>, usize)>,
     process: Mutex<Option<Process>>,
+    /// The id of a process that [`Node::stop`] waits for. It serves until it has handed its partitions over.
+    stopping: Mutex<Option<u32>>,
 }
 
 impl Node {
@@ -295,7 +297,7 @@ impl Node {
     pub fn pid(&self) -> Option<u32> {
         match self.process.lock().as_ref() {
             Some(process) => Some(process.pid()),
-            None => self.stranger(),
+            None => self.stopping.lock().or_else(|| self.stranger()),
         }
     }
 
@@ -352,8 +354,10 @@ impl Node {
     /// SIGTERM, and waits for the end.
     pub fn stop(&self) -> anyhow::Result<ExitStatus> {
         let mut process = self.process.lock().take().with_context(|| format!("{} does not run", self.name))?;
-        process.signal(Signal::TERM)?;
-        process.wait(STOP_LIMIT).with_context(|| format!("stop {}", self.name))
+        *self.stopping.lock() = Some(process.pid());
+        let status = process.signal(Signal::TERM).and_then(|()| process.wait(STOP_LIMIT));
+        *self.stopping.lock() = None;
+        status.with_context(|| format!("stop {}", self.name))
     }
 
     /// SIGSTOP: alive, and silent.
@@ -422,7 +426,7 @@ impl Cluster {
             let bin = Mutex::default();
             let environment = Mutex::default();
             let process = Mutex::default();
-            Node { name, id, role, address, dir, bin, environment, seat: None, process }
+            Node { name, id, role, address, dir, bin, environment, seat: None, process, stopping: Mutex::default() }
         };
         let mut nodes: Vec<Node> = (1..=spec.controllers).map(|number| node(Role::Controller, number)).collect();
         nodes.extend((1..=spec.brokers).map(|number| node(Role::Broker, number)));
@@ -474,7 +478,18 @@ impl Cluster {
             let bin = Mutex::default();
             let environment = Mutex::default();
             let process = Mutex::default();
-            Node { name, id, role: Role::Broker, address, dir, bin, environment, seat: None, process }
+            Node {
+                name,
+                id,
+                role: Role::Broker,
+                address,
+                dir,
+                bin,
+                environment,
+                seat: None,
+                process,
+                stopping: Mutex::default(),
+            }
         });
         let nodes: Vec<Node> = nodes.collect();
         Ok(Self {
