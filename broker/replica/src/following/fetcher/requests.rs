@@ -157,15 +157,22 @@ pub(super) async fn last_headers(
         let last = own::numbers_field(own::BATCH_HEADER, [target.position.log_end.0 - 1]);
         offset_query(partition, target.following.epoch, timestamp::LATEST, vec![last])
     }));
+    Ok(listed_headers(&ask_offsets(context, connection, topics).await?))
+}
+
+fn listed_headers(response: &ListOffsetsResponse) -> BTreeMap<TopicPartition, Option<BatchHeader>> {
+    // Releases up to 0.3.0 require DESCRIBE on the topic, which a broker may lack.
+    let is_final =
+        |code: i16| matches!(ErrorCode::from_code(code), ErrorCode::None | ErrorCode::TopicAuthorizationFailed);
     let mut headers = BTreeMap::new();
-    for topic in ask_offsets(context, connection, topics).await?.topics {
-        for listed in topic.partitions.iter().filter(|listed| listed.error_code == 0) {
+    for topic in &response.topics {
+        for listed in topic.partitions.iter().filter(|listed| is_final(listed.error_code)) {
             let bytes = own::field(&listed.unknown_tagged_fields, own::BATCH_HEADER);
             let header = bytes.and_then(|bytes| BatchHeader::parse(bytes).ok());
             headers.insert(TopicPartition::new(&*topic.name, listed.partition_index), header);
         }
     }
-    Ok(headers)
+    headers
 }
 
 fn offset_query(
@@ -218,4 +225,22 @@ pub(super) async fn round_trip(context: &FetcherContext, connection: &mut Connec
     let timeout = context.config.replication.socket_timeout;
     context.world.timeout(timeout, connection.call(0, &ApiVersionsRequest::default())).await??;
     Ok(context.world.instant().saturating_since(began))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_does_not_wait_for_a_comparison_that_its_leader_forbids() {
+        let answer = |error: ErrorCode| {
+            let mut response = ListOffsetsResponse { topics: vec![Default::default()], ..Default::default() };
+            response.topics[0].partitions =
+                vec![ListOffsetsPartitionResponse { error_code: error.code(), ..Default::default() }];
+            listed_headers(&response).into_values().next()
+        };
+        assert!(matches!(answer(ErrorCode::None), Some(None)));
+        assert!(matches!(answer(ErrorCode::TopicAuthorizationFailed), Some(None)));
+        assert!(answer(ErrorCode::NotLeaderOrFollower).is_none());
+    }
 }
