@@ -47,6 +47,9 @@ pub struct SubjectAlarm {
     /// All that it has had, with whether each was announced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     causes: BTreeMap<String, bool>,
+    /// The last change of the causes. `None` after a restart.
+    #[serde(skip)]
+    causes_since_ms: Option<i64>,
     /// Whether the last evaluation had a value.
     #[serde(skip)]
     pub is_current: bool,
@@ -161,6 +164,7 @@ impl RuleAlarms {
                 None => known.map(SubjectAlarm::unknown),
                 Some(value) if self.rule.is_breached_by(value) => {
                     is_changed |= known.as_ref().is_none_or(|known| known.normal_since_ms.is_some());
+                    let causes_since_ms = known.as_ref().and_then(|known| known.causes_since_ms);
                     let (phase, since_ms, mut causes) = match known {
                         Some(known) => (known.phase, known.since_ms, known.causes),
                         None => (AlarmPhase::Pending, now_ms, BTreeMap::new()),
@@ -181,6 +185,7 @@ impl RuleAlarms {
                         since_ms,
                         value,
                         normal_since_ms: None,
+                        causes_since_ms: causes_since_ms.filter(|_| causes == known_causes).or(Some(now_ms)),
                         causes,
                         is_current: true,
                         is_gone: false,
@@ -233,6 +238,7 @@ impl RuleAlarms {
                 }
             } else if alarm.phase == AlarmPhase::Notified
                 && !silences.covers(rule, &alarm.name)
+                && alarm.causes_since_ms.is_some_and(|since_ms| now_ms - since_ms >= rule.cause_duration_ms())
                 && alarm.announce_causes()
             {
                 changes.push((AlarmChange::Firing, false, alarm.clone()));
@@ -382,6 +388,25 @@ mod tests {
         ] {
             assert_eq!(run(&settings(duration_s), script), expected, "{script}");
         }
+    }
+
+    #[test]
+    fn a_returning_broker_sends_no_second_alarm() {
+        let rule = AlarmRule::defaults().into_iter().find(|rule| rule.kind == RuleKind::BrokerDown).unwrap();
+        let settings = AlarmSettings { rules: vec![AlarmRule { duration_ms: 0, ..rule }], ..Default::default() };
+        let firing_seconds = |fenced_until: i64| {
+            let mut engine = AlarmEngine::default();
+            Vec::from_iter((0..100).filter(|second| {
+                let cause = if *second < 40 { "down" } else { "fenced" };
+                let value = Some(f64::from(*second < fenced_until));
+                let read =
+                    |_: &AlarmRule| listed(vec![SubjectReading { causes: vec![cause.into()], ..reading("1", value) }]);
+                let events = engine.evaluate(&settings, read, second * 1000).events;
+                events.iter().any(|event| event.change == AlarmChange::Firing)
+            }))
+        };
+        assert_eq!(firing_seconds(50), [0]);
+        assert_eq!(firing_seconds(100), [0, 70]);
     }
 
     #[test]

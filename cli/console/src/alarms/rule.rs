@@ -186,6 +186,12 @@ impl AlarmRule {
         if is_urgent { self.duration_ms.min(MINUTE_MS) } else { self.duration_ms }
     }
 
+    /// The time for which a new cause must last to fire an alarm again. A broker that returns looks fenced until the next reading of
+    /// the controllers.
+    pub fn cause_duration_ms(&self) -> i64 {
+        if self.kind == RuleKind::BrokerDown { MINUTE_MS / 2 } else { 0 }
+    }
+
     /// The threshold as it can be typed. Empty for a kind without one.
     pub fn threshold_text(&self) -> String {
         let number = self.threshold.to_string();
