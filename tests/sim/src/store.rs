@@ -86,8 +86,8 @@ struct StoreState {
     fault: Option<StoreFault>,
     /// Writes that land at these times, even if their broker has died.
     late: Vec<(Duration, String, Bytes)>,
-    /// Writes of keys with this suffix wait.
-    held_suffix: Option<&'static str>,
+    /// Writes of keys with these suffixes wait.
+    held_suffixes: &'static [&'static str],
     has_held: bool,
     /// The key of each read so far.
     reads: Vec<String>,
@@ -141,7 +141,7 @@ impl SimStore {
             now: Duration::ZERO,
             fault: None,
             late: Vec::new(),
-            held_suffix: None,
+            held_suffixes: &[],
             has_held: false,
             reads: Vec::new(),
             overdue_until: Duration::ZERO,
@@ -189,10 +189,10 @@ impl SimStore {
         state.unmounted.as_ref().unwrap_or(&state.objects).clone()
     }
 
-    /// Makes writes of keys with this suffix wait. `None` lets them go on, whatever fault has begun meanwhile.
-    pub fn hold(&self, suffix: Option<&'static str>) {
+    /// Makes writes of keys with these suffixes wait, and lets all others go on.
+    pub fn hold(&self, suffixes: &'static [&'static str]) {
         let mut state = self.0.lock();
-        state.held_suffix = suffix;
+        state.held_suffixes = suffixes;
         state.has_held = false;
     }
 
@@ -262,7 +262,7 @@ impl SimStore {
 
     fn holds(&self, key: &str) -> bool {
         let mut state = self.0.lock();
-        let is_held = state.held_suffix.is_some_and(|suffix| key.ends_with(suffix));
+        let is_held = state.held_suffixes.iter().any(|suffix| key.ends_with(suffix));
         state.has_held |= is_held;
         is_held
     }

@@ -195,28 +195,28 @@ fn segments(cluster: &Cluster<'_>) -> Vec<String> {
     cluster.store.keys().into_iter().filter(|key| key.ends_with(".segment")).collect()
 }
 
-/// Broker 1 does not hear that 2 has replaced it, and commits its upload. The store is down for 2, so only that commit could move the
+/// Broker 1 does not hear that 2 has replaced it, and commits its upload. The uploads of 2 wait, so only that commit could move the
 /// head. Its objects are orphans, which 2 removes.
 fn late_upload(cluster: &mut Cluster<'_>) {
     let (mut log, watcher) = TieredLog::create(cluster);
     let uploaded = log.write_remote(cluster, RECORDS);
     reorder(cluster, [2, 1, 3]);
-    cluster.store.hold(Some(".manifest"));
+    cluster.store.hold(&[".manifest"]);
     log.write(cluster, 10);
     cluster.run_until_so("1 writes a manifest", |cluster| cluster.store.has_held());
-    cluster.store.set_fault(Some(StoreFault::Outage));
+    cluster.store.hold(&[".manifest", ".segment"]);
     cluster.block_sending(CONTROLLER, &broker(1));
     let hosts = cluster.bootstrap().split_off(1);
     let elected =
         ask(cluster, "2 is elected", |world| async { Client::new(world, hosts).elect(TOPIC, 0, false).await });
     elected.expect("2 is in sync");
     watcher.until_led_by(cluster, 2);
-    cluster.store.hold(None);
+    cluster.store.hold(&[".segment"]);
     cluster.run_for(Duration::from_millis(500));
     cluster.unblock_sending(CONTROLLER, &broker(1));
     cluster.run_for(Duration::from_secs(1));
     assert_eq!(offset(cluster, EARLIEST_PENDING_UPLOAD), uploaded, "rule 4: a replaced leader has moved the head");
-    cluster.store.set_fault(None);
+    cluster.store.hold(&[]);
     log.write_remote(cluster, RECORDS);
     log.finish(cluster, 0);
 }
