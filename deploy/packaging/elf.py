@@ -1,4 +1,4 @@
-"""Reads the libraries and the glibc version that a program requires. The layouts are those of elf(5)."""
+"""Reads what a program requires of its system, and reduces its symbols. The layouts are those of elf(5)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,13 @@ from .architectures import Architecture
 from .tools import PackageError
 
 MAGIC_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
+SHT_SYMTAB = 2
 SHT_DYNAMIC = 6
 SHT_GNU_VERNEED = 0x6FFFFFFE
 DT_NEEDED = 1
+STT_FUNC = 2
+SECTION = struct.Struct("<IIQQQQII")
+SYMBOL = struct.Struct("<IBBHQQ")
 # This version marks a format of relocations, and has no number in its name.
 NAMED_VERSIONS = {"GLIBC_ABI_DT_RELR": (2, 36)}
 
@@ -49,11 +53,47 @@ def requirements(program: Path, arch: Architecture) -> Requirements:
                 raise PackageError(f"{program} is damaged or incomplete; build it again") from error
 
 
-def read_requirements(data: mmap.mmap) -> Requirements:
+def reduce_symbols(program: Path) -> None:
+    """Keeps one symbol for each function, which is all that a stack needs. `strip` then frees the space."""
+    with program.open("r+b") as file, mmap.mmap(file.fileno(), 0) as data:
+        sections = read_sections(data)
+        for header, table in zip(section_headers(data), sections):
+            if table.kind != SHT_SYMTAB:
+                continue
+            strings = sections[table.link]
+            span = slice(strings.offset, strings.offset + strings.size)
+            # Rust's hashes do not compress, and reports omit them. Debuggers need one to recognise the language.
+            names = re.sub(rb"17h[0-9a-f]{16}E", b"17h0123456789abcdefE", data[span])
+            data[span] = names
+            entries = function_entries(data[table.offset : table.offset + table.size], names)
+            size = len(entries) * SYMBOL.size
+            data[table.offset : table.offset + size] = b"".join(entries)
+            SECTION.pack_into(data, header, *table._replace(size=size, info=len(entries)))
+
+
+def function_entries(table: bytes, names: bytes) -> list[bytes]:
+    """Returns a table of local symbols. It is sorted by name, because that compresses best."""
+    by_address = {}
+    for name, info, other, section, address, size in SYMBOL.iter_unpack(table):
+        if info & 0xF == STT_FUNC and size > 0:
+            entry = SYMBOL.pack(name, STT_FUNC, other, section, address, size)
+            by_address[address] = (names[name : names.find(b"\0", name)], address, entry)
+    return [bytes(SYMBOL.size), *(entry for _, _, entry in sorted(by_address.values()))]
+
+
+def section_headers(data: mmap.mmap) -> list[int]:
     start, entry_bytes, count = struct.unpack_from("<Q10xHH", data, 40)
     if count == 0:
         raise IndexError("no section headers")
-    sections = [ElfSection(*struct.unpack_from("<IIQQQQII", data, start + i * entry_bytes)) for i in range(count)]
+    return [start + index * entry_bytes for index in range(count)]
+
+
+def read_sections(data: mmap.mmap) -> list[ElfSection]:
+    return [ElfSection(*SECTION.unpack_from(data, header)) for header in section_headers(data)]
+
+
+def read_requirements(data: mmap.mmap) -> Requirements:
+    sections = read_sections(data)
 
     def text(section: ElfSection, offset: int) -> str:
         first = sections[section.link].offset + offset

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path
@@ -79,9 +80,9 @@ class Release:
                 )
             elf.requirements(source, self.arch)
             copy.parent.mkdir(exist_ok=True)
-            # A third of the symbols label exception tables, and nothing reads them.
-            labels = ["--wildcard", "--strip-symbol=GCC_except_table*"]
-            run([self.arch.strip(), "--strip-debug", *labels, "-o", copy, source])
+            shutil.copyfile(source, copy)
+            elf.reduce_symbols(copy)
+            run([self.arch.strip(), "--strip-debug", copy])
             copy.chmod(0o755)
             reported = run([*self.arch.emulator(), copy, "--version"]).decode(errors="replace").strip()
             if reported.split()[:2] != [name, self.version]:
