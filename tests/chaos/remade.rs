@@ -22,7 +22,7 @@ use crate::consumers::coordinator;
 use crate::history::{History, Registers};
 use crate::{LIVE_LIMIT, requests};
 
-const GROUP: &str = "of-remade-topics";
+pub const GROUP: &str = "of-remade-topics";
 const PARTITIONS: i32 = 2;
 const UNKNOWN_TOPIC_ID: i16 = 100;
 

@@ -11,16 +11,18 @@ use odradek_tests::client::Connection;
 use odradek_tests::cluster::Node;
 use odradek_tests::console::Console;
 use odradek_tests::verdicts::{self, DataVerdict, RECOVERY_MAX};
-use odradek_tests::{Cluster, ensure_eq, wait_for};
+use odradek_tests::{Cli, Cluster, ensure_eq, wait_for};
 use parking_lot::Mutex;
 
 use crate::history::History;
-use crate::{ONE, admin};
+use crate::{ONE, admin, remade};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// The greatest age of the console's evidence: its interval, the timeouts of a reading, and a busy machine.
 const CONSOLE_DELAY_MAX: Duration = Duration::from_secs(8);
+/// The topics that are created during the faults.
+const NEW_TOPIC_PREFIXES: [&str; 3] = ["comes-and-goes-", "early-", "remade-"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Danger {
@@ -107,6 +109,9 @@ impl<'a> VerdictOracle<'a> {
         let cli = admin::cli(self.cluster, self.history)?;
         wait_for("the overview says \"safe\" again", left(), || {
             let (verdict, headline) = verdicts::of_overview(&self.console)?;
+            if verdict != DataVerdict::Safe {
+                self.judge_ledger(&cli)?;
+            }
             ensure_eq!(verdict, DataVerdict::Safe, "{headline}");
             Ok(Some(()))
         })?;
@@ -116,10 +121,37 @@ impl<'a> VerdictOracle<'a> {
         })?;
         wait_for("the status says \"safe\" again", left(), || {
             let (verdict, output) = verdicts::of_status(&cli)?;
+            if verdict != DataVerdict::Safe {
+                self.judge_ledger(&cli)?;
+            }
             ensure_eq!(verdict, DataVerdict::Safe, "{output}");
             Ok(Some(()))
         })?;
         self.history.count("verdicts \"safe\" again after the last fault", 1);
+        Ok(())
+    }
+
+    /// Acknowledges the ledger's entries. One that the workload does not explain breaks a rule.
+    fn judge_ledger(&self, cli: &Cli) -> Result<()> {
+        for loss in cli.json("loss list")?["losses"].as_array().into_iter().flatten() {
+            let topic = loss["topic"].as_str().unwrap_or_default();
+            let is_explained = match loss["cause"].as_str() {
+                // A broker was killed before it had created a new log, which then looks like a deleted one.
+                Some("lost_replicas") => {
+                    NEW_TOPIC_PREFIXES.iter().any(|prefix| topic.starts_with(prefix)) && loss["to_offset"].is_null()
+                }
+                // These topics get DeleteRecords beyond their group's offset.
+                Some("unread") => loss["reader"] == remade::GROUP,
+                _ => false,
+            };
+            if is_explained {
+                self.history.note(format_args!("ledger: {loss}"));
+                self.history.count("explained entries of the ledger", 1);
+            } else {
+                self.history.broken(format_args!("ledger: {loss}"));
+            }
+            cli.ok(&format!("loss ack {}", loss["id"]))?;
+        }
         Ok(())
     }
 }
