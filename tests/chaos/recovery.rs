@@ -1,6 +1,7 @@
 //! An operator's mistakes with all controllers, and `odradek quorum recover` as their remedy. The brokers run throughout.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::ensure;
 use odradek_tests::Cluster;
@@ -12,8 +13,19 @@ use crate::LIVE_LIMIT;
 use crate::history::History;
 use crate::quorum::{add_voter, replace_disk};
 
+/// The time in which a committed change reaches a broker, also over the slowest link.
+const DELIVERY_MAX: Duration = Duration::from_secs(2);
+
 pub fn kill_controllers(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.controllers().filter(|node| node.is_running()).try_for_each(Node::kill)
+}
+
+/// A recovery cannot restore a change that no broker has. Alone, the active controller commits nothing more, and sends what it has.
+fn kill_active_controller_last(cluster: &Cluster) -> anyhow::Result<()> {
+    let active = cluster.active_controller()?;
+    cluster.controllers().filter(|node| node.id != active.id && node.is_running()).try_for_each(Node::kill)?;
+    std::thread::sleep(DELIVERY_MAX);
+    kill_controllers(cluster)
 }
 
 /// Copies the directories of all controllers, while they are stopped.
@@ -25,13 +37,13 @@ pub fn copy_controllers(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Starts all controllers from their copies.
 pub fn put_back(cluster: &Cluster) -> anyhow::Result<()> {
-    kill_controllers(cluster)?;
+    kill_active_controller_last(cluster)?;
     cluster.controllers().try_for_each(|node| copy_over(&node.dir.join("data-of-all"), &node.data()))?;
     cluster.controllers().try_for_each(Node::start)
 }
 
 pub fn lose_disks(cluster: &Cluster) -> anyhow::Result<()> {
-    kill_controllers(cluster)?;
+    kill_active_controller_last(cluster)?;
     cluster.controllers().try_for_each(|node| Ok(fs::remove_dir_all(node.data())?))
 }
 
