@@ -19,7 +19,7 @@ use std::cell::Cell;
 use std::collections::HashSet;
 use std::fmt::{self, Write};
 use std::rc::Rc;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use odradek_broker_core::partition::follower::{self, Divergence};
@@ -823,11 +823,13 @@ const NONE: ReplicationScope = ReplicationScope {
 /// Some thousands of states, all of which are seen.
 const TWO: ReplicationScope = ReplicationScope { replicas: 2, states_max: 100_000, ..NONE };
 
-/// With `ODRADEK_LONG`, all of it at once, as far as a few minutes reach.
-fn large(scope: ReplicationScope) -> ReplicationScope {
+/// With `ODRADEK_LONG`, all events at once. Such a search takes minutes and 5 GB, so only one runs at a time.
+fn check_short_orders(name: &str, scope: ReplicationScope) {
+    static LARGE_SEARCH: Mutex<()> = Mutex::new(());
+    let _alone = is_long().then(|| LARGE_SEARCH.lock());
     let large =
         ReplicationScope { records: 2, suspicions: 2, crashes: 2, elections: 1, proposals: 2, duplicates: 1, ..scope };
-    ReplicationScope { states_max: 1_500_000, ..large }
+    check(name, if is_long() { ReplicationScope { states_max: 1_500_000, ..large } } else { scope });
 }
 
 #[test]
@@ -848,7 +850,7 @@ fn no_order_breaks_a_rule_when_one_of_two_replicas_is_fenced_and_messages_come_t
 #[test]
 fn no_short_order_breaks_a_rule_when_one_of_three_replicas_loses_its_power() {
     let scope = ReplicationScope { crashes: 1, power_cuts: 1, ..NONE };
-    check("a power cut, of three", if is_long() { large(scope) } else { scope });
+    check_short_orders("a power cut, of three", scope);
 }
 
 /// Broker 2 is the last one in sync and is elected, although it has lost its power. Only broker 1 has what is committed.
@@ -871,7 +873,7 @@ fn no_order_breaks_a_rule_after_the_election_of_a_broker_without_power() {
 #[test]
 fn no_short_order_breaks_a_rule_when_the_living_leader_of_three_is_fenced() {
     let scope = ReplicationScope { suspicions: 1, ..NONE };
-    check("a fenced leader, of three", if is_long() { large(scope) } else { scope });
+    check_short_orders("a fenced leader, of three", scope);
 }
 
 /// Broker 3 has told its leader of a record that broker 2 lacks. Leadership goes away and comes back, and whoever hears of both
@@ -891,5 +893,5 @@ fn no_order_breaks_a_rule_when_leadership_goes_away_and_comes_back() {
 #[test]
 fn no_short_order_breaks_a_rule_when_one_of_three_replicas_is_enough() {
     let scope = ReplicationScope { min_insync_replicas: 1, crashes: 1, ..NONE };
-    check("one in-sync replica, of three", if is_long() { large(scope) } else { scope });
+    check_short_orders("one in-sync replica, of three", scope);
 }

@@ -53,27 +53,17 @@ impl fmt::Display for BrokenRule {
 }
 
 /// Two hashes of a state's description, so that a collision of different states is out of question.
-struct StateKey {
-    hashers: [DefaultHasher; 2],
-}
-
-impl StateKey {
-    fn of(model: &impl Model) -> u128 {
-        let mut key = Self { hashers: Default::default() };
-        key.hashers[1].write_u8(1);
-        // Hashing cannot fail.
-        let _ = model.describe(&mut key);
-        u128::from(key.hashers[0].finish()) << 64 | u128::from(key.hashers[1].finish())
-    }
-}
-
-impl Write for StateKey {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        for hasher in &mut self.hashers {
-            hasher.write(text.as_bytes());
-        }
-        Ok(())
-    }
+fn state_key(model: &impl Model, text: &mut String) -> u128 {
+    text.clear();
+    // Writing to a string cannot fail.
+    let _ = model.describe(text);
+    let [high, low] = [0, 1].map(|salt| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write_u8(salt);
+        hasher.write(text.as_bytes());
+        u128::from(hasher.finish())
+    });
+    high << 64 | low
 }
 
 /// Searches until all is seen, or `states_max` states are.
@@ -90,7 +80,8 @@ pub fn search<M: Model>(start: M, states_max: usize) -> Result<SearchSummary, Br
         steps.reverse();
         steps
     };
-    let mut known = HashSet::from([StateKey::of(&start)]);
+    let mut text = String::new();
+    let mut known = HashSet::from([state_key(&start, &mut text)]);
     let mut queue = VecDeque::from([(0, start)]);
     let mut steps = 0;
     let mut is_complete = true;
@@ -107,10 +98,10 @@ pub fn search<M: Model>(start: M, states_max: usize) -> Result<SearchSummary, Br
                 return Err(BrokenRule { rule, steps });
             }
             if known.len() >= states_max {
-                is_complete &= known.contains(&StateKey::of(&next));
+                is_complete = is_complete && known.contains(&state_key(&next, &mut text));
                 continue;
             }
-            if known.insert(StateKey::of(&next)) {
+            if known.insert(state_key(&next, &mut text)) {
                 history.push((at, Some(step)));
                 queue.push_back((history.len() - 1, next));
             }
