@@ -73,7 +73,9 @@ impl Topics {
             if history.stops() {
                 break;
             }
-            let topic = make(&mut client, cluster, history, &format!("comes-and-goes-{number}"), &mut random)?;
+            let name = format!("comes-and-goes-{number}");
+            let topic =
+                history.watch_creation(cluster, &name, || make(&mut client, cluster, history, &name, &mut random))?;
             let mut there = self.there.lock();
             there.push(topic);
             if there.len() > TOPICS_MAX {

@@ -38,16 +38,20 @@ pub fn run(cluster: &Cluster, history: &History, seed: u64) -> anyhow::Result<()
         let guess = cluster.broker(random.random_range(1..=BROKERS)).advertised();
         let identities = (0..PRODUCERS).map(|_| identity(&mut client, cluster)).collect::<anyhow::Result<Vec<_>>>()?;
         let ledger = Ledger::default();
-        std::thread::scope(|scope| {
-            let name = &name;
-            let ledger = &ledger;
-            let producers = (0..).zip(identities).map(|(id, identity)| {
-                scope.spawn(move || EarlyProducer { cluster, ledger, topic: name, id }.deliver(identity, guess))
-            });
-            let producers: Vec<_> = producers.collect();
-            let done = [error::NONE, error::TOPIC_ALREADY_EXISTS];
-            asked(&mut client, cluster, &format!("create {name}"), &done, |one| Ok(one.create_topic(&topic)?.0))?;
-            producers.into_iter().try_for_each(|producer| producer.join().ok().context("a producer has panicked")?)
+        history.watch_creation(cluster, &name, || {
+            std::thread::scope(|scope| {
+                let name = &name;
+                let ledger = &ledger;
+                let producers = (0..).zip(identities).map(|(id, identity)| {
+                    scope.spawn(move || EarlyProducer { cluster, ledger, topic: name, id }.deliver(identity, guess))
+                });
+                let producers: Vec<_> = producers.collect();
+                let done = [error::NONE, error::TOPIC_ALREADY_EXISTS];
+                asked(&mut client, cluster, &format!("create {name}"), &done, |one| Ok(one.create_topic(&topic)?.0))?;
+                producers
+                    .into_iter()
+                    .try_for_each(|producer| producer.join().ok().context("a producer has panicked")?)
+            })
         })?;
         let found = ledger.check(&mut client, &name, 1).context("rule 1")?;
         history.count("records pipelined into new partitions, all there, once and in order", found.acknowledged);

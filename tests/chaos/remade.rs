@@ -63,7 +63,11 @@ impl RecreatedTopics {
         let mut former = None;
         for number in 0.. {
             let name = format!("remade-{seed}-{names}");
-            let mut life = TopicLife::begin(&mut client, cluster, name, number, former)?;
+            let mut life = history.watch_creation(cluster, &name, || {
+                let mut life = TopicLife::begin(&mut client, cluster, name.clone(), number, former)?;
+                life.write(&mut client, 1)?;
+                anyhow::Ok(life)
+            })?;
             history.count("topics made again", u64::from(former.is_some()));
             for _ in 0..random.random_range(1..5) {
                 life.write(&mut client, random.random_range(1..40))?;

@@ -21,8 +21,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// The greatest age of the console's evidence: its interval, the timeouts of a reading, and a busy machine.
 const CONSOLE_DELAY_MAX: Duration = Duration::from_secs(8);
-/// The topics that are created during the faults.
-const NEW_TOPIC_PREFIXES: [&str; 3] = ["comes-and-goes-", "early-", "remade-"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Danger {
@@ -137,9 +135,7 @@ impl<'a> VerdictOracle<'a> {
             let topic = loss["topic"].as_str().unwrap_or_default();
             let is_explained = match loss["cause"].as_str() {
                 // A broker was killed before it had created a new log, which then looks like a deleted one.
-                Some("lost_replicas") => {
-                    NEW_TOPIC_PREFIXES.iter().any(|prefix| topic.starts_with(prefix)) && loss["to_offset"].is_null()
-                }
+                Some("lost_replicas") => self.history.may_lack_new_log(topic) && loss["to_offset"].is_null(),
                 // These topics get DeleteRecords beyond their group's offset.
                 Some("unread") => loss["reader"] == remade::GROUP,
                 _ => false,
