@@ -12,7 +12,7 @@ use futures::FutureExt;
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use odradek_wire::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
@@ -77,18 +77,9 @@ impl Api {
         let mut unread_left = own::OLDEST_UNREAD_OFFSETS_MAX;
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
-            let resource = Resource::Topic(&asked.name);
-            // A broker may have no permission but that to follow.
-            let compares = |partition: &ListOffsetsPartition| {
-                own::field(&partition.unknown_tagged_fields, own::BATCH_HEADER).is_some()
-            };
-            let is_follower = asked.partitions.iter().any(compares)
-                && self.allows(&context, Operation::ClusterAction, Resource::Cluster);
-            let topic = if is_follower || self.authorize(&context, ApiKey::ListOffsets, Operation::Describe, resource) {
-                image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition)
-            } else {
-                Err(ErrorCode::TopicAuthorizationFailed)
-            };
+            let topic = self
+                .authorize_listing(&context, asked)
+                .and_then(|()| image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition));
             let mut partitions = Vec::with_capacity(asked.partitions.len());
             // A partition that is named twice is answered once, with an error.
             let key = |partition: &ListOffsetsPartition| (asked.name.as_str(), partition.partition_index);
@@ -106,7 +97,7 @@ impl Api {
                     if let (Ok(topic), Ok(listed)) = (topic, listed) {
                         let producers = self.start_producers(&context, topic, partition, listed).await;
                         answer.unknown_tagged_fields.extend(producers);
-                        let header = self.batch_header(&context, topic, partition).await;
+                        let header = self.batch_header(topic, partition).await;
                         answer.unknown_tagged_fields.extend(header);
                         let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
@@ -128,6 +119,20 @@ impl Api {
         ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
     }
 
+    /// A follower that compares its last batch needs only the permission to follow. Its refusal has a code of its own, because
+    /// TOPIC_AUTHORIZATION_FAILED and a missing header both tell the follower that there is nothing to compare.
+    fn authorize_listing(&self, context: &RequestContext, asked: &ListOffsetsTopic) -> Result<(), ErrorCode> {
+        let compares = |partition: &ListOffsetsPartition| {
+            own::field(&partition.unknown_tagged_fields, own::BATCH_HEADER).is_some()
+        };
+        let (operation, resource, refusal) = if asked.partitions.iter().any(compares) {
+            (Operation::ClusterAction, Resource::Cluster, ErrorCode::ClusterAuthorizationFailed)
+        } else {
+            (Operation::Describe, Resource::Topic(&asked.name), ErrorCode::TopicAuthorizationFailed)
+        };
+        if self.authorize(context, ApiKey::ListOffsets, operation, resource) { Ok(()) } else { Err(refusal) }
+    }
+
     /// The field for a follower that starts at the first local offset.
     async fn start_producers(
         &self,
@@ -147,16 +152,8 @@ impl Api {
     }
 
     /// The field for a follower that compares its last batch.
-    async fn batch_header(
-        &self,
-        context: &RequestContext,
-        topic: &Topic,
-        asked: &ListOffsetsPartition,
-    ) -> Option<RawTaggedField> {
+    async fn batch_header(&self, topic: &Topic, asked: &ListOffsetsPartition) -> Option<RawTaggedField> {
         let offset = own::numbers(own::field(&asked.unknown_tagged_fields, own::BATCH_HEADER)?).next()?;
-        if !self.allows(context, Operation::ClusterAction, Resource::Cluster) {
-            return None;
-        }
         let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
         Some(RawTaggedField { tag: own::BATCH_HEADER, data: self.replicas.batch_header(id, Offset(offset)).await? })
     }

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod certificates;
+mod followers;
 mod logins;
 mod operators;
 mod sessions;

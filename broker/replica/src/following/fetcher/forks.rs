@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use odradek_broker_core::partition::follower;
+use odradek_common::ErrorCode;
 use odradek_node::world::DiskWork;
 use odradek_records::BatchHeader;
 
 use super::requests::{PollError, connect, last_headers};
-use super::task::FetcherTask;
+use super::task::{FetcherTask, log_refusal};
 use crate::following::followed::FetchTarget;
 use crate::partition::{Cut, Partition};
 
@@ -26,9 +27,12 @@ impl FetcherTask {
         let answers = last_headers(&self.context, connection, asked).await.inspect_err(|_| {
             asked.iter().for_each(|(partition, target)| self.pause_partition(partition.id, target.following));
         })?;
+        if answers.values().any(|answer| matches!(answer, Err(ErrorCode::ClusterAuthorizationFailed))) {
+            log_refusal(self.fetcher.id.leader, ErrorCode::ClusterAuthorizationFailed);
+        }
         let mut cuts = Vec::new();
         for (partition, target) in asked {
-            let Some(of_leader) = answers.get(&partition.name) else {
+            let Some(Ok(of_leader)) = answers.get(&partition.name) else {
                 self.pause_partition(partition.id, target.following);
                 continue;
             };

@@ -146,13 +146,15 @@ pub(super) async fn local_start(
     }))
 }
 
-/// Looks up the leader's batch in the place of each partition's last one. It leaves out the partitions that the leader refuses.
 /// `None`: the leader has no such batch, or is of a release up to 0.3.0.
+type LeaderHeaders = BTreeMap<TopicPartition, Result<Option<BatchHeader>, ErrorCode>>;
+
+/// Looks up the leader's batch in the place of each partition's last one.
 pub(super) async fn last_headers(
     context: &FetcherContext,
     connection: &mut Connection,
     asked: &[(Arc<Partition>, FetchTarget)],
-) -> io::Result<BTreeMap<TopicPartition, Option<BatchHeader>>> {
+) -> io::Result<LeaderHeaders> {
     let topics = Vec::from_iter(asked.iter().map(|(partition, target)| {
         let last = own::numbers_field(own::BATCH_HEADER, [target.position.log_end.0 - 1]);
         offset_query(partition, target.following.epoch, timestamp::LATEST, vec![last])
@@ -160,15 +162,17 @@ pub(super) async fn last_headers(
     Ok(listed_headers(&ask_offsets(context, connection, topics).await?))
 }
 
-fn listed_headers(response: &ListOffsetsResponse) -> BTreeMap<TopicPartition, Option<BatchHeader>> {
-    // Releases up to 0.3.0 require DESCRIBE on the topic, which a broker may lack.
-    let is_final =
-        |code: i16| matches!(ErrorCode::from_code(code), ErrorCode::None | ErrorCode::TopicAuthorizationFailed);
+fn listed_headers(response: &ListOffsetsResponse) -> LeaderHeaders {
     let mut headers = BTreeMap::new();
     for topic in &response.topics {
-        for listed in topic.partitions.iter().filter(|listed| is_final(listed.error_code)) {
+        for listed in &topic.partitions {
             let bytes = own::field(&listed.unknown_tagged_fields, own::BATCH_HEADER);
-            let header = bytes.and_then(|bytes| BatchHeader::parse(bytes).ok());
+            let header = match ErrorCode::from_code(listed.error_code) {
+                ErrorCode::None => Ok(bytes.and_then(|bytes| BatchHeader::parse(bytes).ok())),
+                // Only releases up to 0.3.0 require DESCRIBE on the topic, which a broker may lack.
+                ErrorCode::TopicAuthorizationFailed => Ok(None),
+                error => Err(error),
+            };
             headers.insert(TopicPartition::new(&*topic.name, listed.partition_index), header);
         }
     }
@@ -232,15 +236,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_does_not_wait_for_a_comparison_that_its_leader_forbids() {
+    fn only_the_refusal_of_an_earlier_release_ends_a_comparison() {
         let answer = |error: ErrorCode| {
             let mut response = ListOffsetsResponse { topics: vec![Default::default()], ..Default::default() };
             response.topics[0].partitions =
                 vec![ListOffsetsPartitionResponse { error_code: error.code(), ..Default::default() }];
             listed_headers(&response).into_values().next()
         };
-        assert!(matches!(answer(ErrorCode::None), Some(None)));
-        assert!(matches!(answer(ErrorCode::TopicAuthorizationFailed), Some(None)));
-        assert!(answer(ErrorCode::NotLeaderOrFollower).is_none());
+        assert!(matches!(answer(ErrorCode::None), Some(Ok(None))));
+        assert!(matches!(answer(ErrorCode::TopicAuthorizationFailed), Some(Ok(None))));
+        assert!(matches!(answer(ErrorCode::ClusterAuthorizationFailed), Some(Err(_))));
+        assert!(matches!(answer(ErrorCode::NotLeaderOrFollower), Some(Err(_))));
     }
 }
