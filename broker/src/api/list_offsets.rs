@@ -78,7 +78,7 @@ impl Api {
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
             let topic = self
-                .authorize_listing(&context, asked)
+                .authorize_listing(&context, reader, asked)
                 .and_then(|()| image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition));
             let mut partitions = Vec::with_capacity(asked.partitions.len());
             // A partition that is named twice is answered once, with an error.
@@ -119,9 +119,17 @@ impl Api {
         ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
     }
 
-    /// A follower that compares its last batch needs only the permission to follow. Its refusal has a code of its own, because
+    /// A follower needs only the permission to follow. A refused comparison of its last batch has a code of its own, because
     /// TOPIC_AUTHORIZATION_FAILED and a missing header both tell the follower that there is nothing to compare.
-    fn authorize_listing(&self, context: &RequestContext, asked: &ListOffsetsTopic) -> Result<(), ErrorCode> {
+    fn authorize_listing(
+        &self,
+        context: &RequestContext,
+        reader: Reader,
+        asked: &ListOffsetsTopic,
+    ) -> Result<(), ErrorCode> {
+        if reader == Reader::Follower && self.allows(context, Operation::ClusterAction, Resource::Cluster) {
+            return Ok(());
+        }
         let compares = |partition: &ListOffsetsPartition| {
             own::field(&partition.unknown_tagged_fields, own::BATCH_HEADER).is_some()
         };

@@ -1,4 +1,4 @@
-//! The permission of a follower that compares its last batch with its leader's.
+//! The permission of a follower that looks up its leader's offsets, or compares its last batch.
 
 use odradek_common::ErrorCode;
 use odradek_tests::client::NewTopic;
@@ -8,42 +8,61 @@ use odradek_wire::{ListOffsetsRequest, own};
 
 use super::*;
 
-const TOPIC: &str = "compared";
+const TOPIC: &str = "followed";
+const FOLLOWER: i32 = 2;
+const CONSUMER: i32 = -1;
 
 /// Bob's ListOffsets. Returns the error, and whether the response has a batch's header.
-fn list(cluster: &Cluster, compares: bool) -> anyhow::Result<(ErrorCode, bool)> {
+fn list(cluster: &Cluster, replica_id: i32, compares: bool) -> anyhow::Result<(ErrorCode, bool)> {
     let mut partition = message!(ListOffsetsPartition { timestamp: -1 });
     partition.unknown_tagged_fields.extend(compares.then(|| own::numbers_field(own::BATCH_HEADER, [0])));
     let topic = message!(ListOffsetsTopic { name: TOPIC, partitions: vec![partition] });
-    let request = message!(ListOffsetsRequest { replica_id: 2, topics: vec![topic] });
+    let request = message!(ListOffsetsRequest { replica_id, topics: vec![topic] });
     let response = cluster.secured().call(1, &Login::plain("bob"), 8, &request)?;
     let listed = &response.topics[0].partitions[0];
     let header = own::field(&listed.unknown_tagged_fields, own::BATCH_HEADER);
     Ok((ErrorCode::from_code(listed.error_code), header.is_some()))
 }
 
-/// A follower that took a refusal for "nothing to compare" would keep its fork if the permission came before its next fetch.
-#[test]
-fn a_refused_comparison_never_looks_like_a_missing_batch() {
+fn wait_listed(cluster: &Cluster, compares: bool) -> anyhow::Result<()> {
+    wait_for("the grant", LIMIT, || {
+        ensure_eq!(list(cluster, FOLLOWER, compares)?, (ErrorCode::None, compares));
+        Ok(Some(()))
+    })
+}
+
+fn with_one_record(case: fn(&Cluster) -> anyhow::Result<()>) {
     Spec::new(1, 1).secured(Security::beside_plaintext()).run(|cluster| {
         let mut client = cluster.client();
         client.create_topic(&NewTopic::new(TOPIC, 1, 1))?;
         client.produce(TOPIC, 0, &[b"first".to_vec()])?;
-        let wait_listed = |compares| {
-            wait_for("the grant", LIMIT, || {
-                ensure_eq!(list(cluster, compares)?, (ErrorCode::None, compares));
-                Ok(Some(()))
-            })
-        };
+        case(cluster)
+    });
+}
+
+/// A follower that took a refusal for "nothing to compare" would keep its fork if the permission came before its next fetch.
+#[test]
+fn a_refused_comparison_never_looks_like_a_missing_batch() {
+    with_one_record(|cluster| {
         let refused = (ErrorCode::ClusterAuthorizationFailed, false);
-        ensure_eq!(list(cluster, false)?, (ErrorCode::TopicAuthorizationFailed, false));
-        ensure_eq!(list(cluster, true)?, refused);
-
+        ensure_eq!(list(cluster, FOLLOWER, true)?, refused);
         allow(cluster, [("bob", Operation::Describe, Resource::Topic(TOPIC))])?;
-        wait_listed(false)?;
-        ensure_eq!(list(cluster, true)?, refused);
+        wait_listed(cluster, false)?;
+        ensure_eq!(list(cluster, FOLLOWER, true)?, refused);
+        Ok(())
+    });
+}
 
+/// A follower needs the offsets when its leader's log starts beyond the end of its own.
+#[test]
+fn cluster_action_suffices_only_for_a_followers_lookups() {
+    with_one_record(|cluster| {
+        let refused = (ErrorCode::TopicAuthorizationFailed, false);
+        ensure_eq!(list(cluster, FOLLOWER, false)?, refused);
         allow(cluster, [("bob", Operation::ClusterAction, Resource::Cluster)])?;
-        wait_listed(true)
+        wait_listed(cluster, true)?;
+        ensure_eq!(list(cluster, FOLLOWER, false)?, (ErrorCode::None, false));
+        ensure_eq!(list(cluster, CONSUMER, false)?, refused);
+        Ok(())
     });
 }
