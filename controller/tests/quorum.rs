@@ -1,7 +1,7 @@
 //! Quorums on loopback sockets and real files.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,6 +174,23 @@ impl Quorum {
         written.await.expect("acknowledged in time")
     }
 
+    fn snapshot_files(&self, id: u64) -> Vec<String> {
+        let entries = std::fs::read_dir(self.path(id).join("snapshots")).expect("listed");
+        entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()).collect()
+    }
+
+    /// Waits until a snapshot of at least `index` is the only file. Neither a write nor a stop waits for a snapshot.
+    async fn wait_only_snapshot(&self, id: u64, index: u64) {
+        let oldest_name = format!("{index:020}");
+        let is_wanted = |name: &String| name.ends_with(".snapshot") && *name > oldest_name;
+        let settled = self.world.timeout(TIMEOUT, async {
+            while !matches!(&self.snapshot_files(id)[..], [name] if is_wanted(name)) {
+                self.world.sleep(Duration::from_millis(5)).await;
+            }
+        });
+        assert!(settled.await.is_ok(), "expected one snapshot from {index} on: {:?}", self.snapshot_files(id));
+    }
+
     async fn image_at(&self, id: u64, offset: i64) -> Image {
         let view = self.nodes[&id].node.view.clone();
         let mut progress = view.subscribe();
@@ -218,11 +235,6 @@ async fn serve(world: &World, options: RaftOptions, port: u16) -> Result<Node, S
     Ok(Node { node: running.await.expect("an answer")?, stop, stopped })
 }
 
-fn snapshots(dir: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(dir.join("snapshots")).expect("listed");
-    entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()).collect()
-}
-
 fn level(image: &Image, level: i32) -> i16 {
     image.feature_level(&format!("test.{level}"))
 }
@@ -231,11 +243,13 @@ fn level(image: &Image, level: i32) -> i16 {
 async fn a_single_controller_restarts_from_snapshot_and_log() {
     for store in [LogStoreKind::Sled, LogStoreKind::Segments] {
         let mut quorum = Quorum::new(1, store, 20).await;
-        for n in 1..=50 {
-            quorum.write(n).await;
+        for (levels, index) in [(1..=25, 19), (26..=50, 39)] {
+            for n in levels {
+                quorum.write(n).await;
+            }
+            quorum.wait_only_snapshot(1, index).await;
         }
         quorum.stop(1).await;
-        assert_eq!(snapshots(&quorum.path(1)).len(), 1, "the older ones are removed");
         quorum.start(1).await;
         let last = quorum.write(51).await;
         let image = quorum.image_at(1, last).await;
@@ -303,7 +317,7 @@ async fn a_slow_follower_catches_up_by_snapshot() {
         quorum.start(slow).await;
         let image = quorum.image_at(slow, last).await;
         assert!((1..=100).all(|n| level(&image, n) == n as i16));
-        assert!(snapshots(&quorum.path(slow)).iter().all(|name| name.ends_with(".snapshot")));
+        quorum.wait_only_snapshot(slow, 20).await;
     }
 }
 
