@@ -75,7 +75,7 @@ impl Topics {
             }
             let name = format!("comes-and-goes-{number}");
             let topic =
-                history.watch_creation(cluster, &name, || make(&mut client, cluster, history, &name, &mut random))?;
+                history.creations.watch(cluster, &name, || make(&mut client, cluster, history, &name, &mut random))?;
             let mut there = self.there.lock();
             there.push(topic);
             if there.len() > TOPICS_MAX {

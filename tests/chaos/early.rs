@@ -38,7 +38,7 @@ pub fn run(cluster: &Cluster, history: &History, seed: u64) -> anyhow::Result<()
         let guess = cluster.broker(random.random_range(1..=BROKERS)).advertised();
         let identities = (0..PRODUCERS).map(|_| identity(&mut client, cluster)).collect::<anyhow::Result<Vec<_>>>()?;
         let ledger = Ledger::default();
-        history.watch_creation(cluster, &name, || {
+        history.creations.watch(cluster, &name, || {
             std::thread::scope(|scope| {
                 let name = &name;
                 let ledger = &ledger;

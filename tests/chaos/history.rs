@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use odradek_tests::Cluster;
-use odradek_tests::cluster::Node;
 use parking_lot::Mutex;
+
+use crate::creations::TopicCreations;
 
 /// Lines of the trace that are shown when a rule is broken.
 const TRACE_LINES: usize = 80;
@@ -25,8 +25,7 @@ pub struct History {
     /// Number of times that all nodes were killed at once. The start of a log is only in checkpoints, which are written
     /// periodically, so records that DeleteRecords has just removed may return, as in Kafka.
     pub all_killed: AtomicU64,
-    /// For each topic, its creations that are under way or during which a broker was down.
-    doubtful_creations: Mutex<BTreeMap<String, usize>>,
+    pub creations: TopicCreations,
     /// The end of each partition, set when all producers have ended. Consumers then read up to it.
     pub ends: Mutex<Option<BTreeMap<i32, i64>>>,
     /// Committed offsets by group and partition.
@@ -46,7 +45,7 @@ impl History {
             counts: Mutex::default(),
             stop: AtomicBool::new(false),
             all_killed: AtomicU64::new(0),
-            doubtful_creations: Mutex::default(),
+            creations: TopicCreations::default(),
             ends: Mutex::default(),
             committed: Registers::default(),
             configs: Registers::default(),
@@ -58,23 +57,6 @@ impl History {
     /// Whether a fault or an action is left out. One with known consequences could hide others.
     pub fn is_left_out(&self, name: &str) -> bool {
         self.left_out.iter().any(|left_out| left_out == name)
-    }
-
-    /// Runs `create`, which creates partitions of a topic and writes to each of them.
-    pub fn watch_creation<T>(&self, cluster: &Cluster, topic: &str, create: impl FnOnce() -> T) -> T {
-        let pids = || cluster.brokers().map(Node::pid).collect::<Option<Vec<_>>>();
-        *self.doubtful_creations.lock().entry(topic.to_owned()).or_default() += 1;
-        let before = pids();
-        let created = create();
-        if before.is_some() && before == pids() {
-            *self.doubtful_creations.lock().entry(topic.to_owned()).or_default() -= 1;
-        }
-        created
-    }
-
-    /// Whether a broker may have ended before it had created a log of this topic.
-    pub fn may_lack_new_log(&self, topic: &str) -> bool {
-        self.doubtful_creations.lock().get(topic).is_some_and(|count| *count > 0)
     }
 
     pub fn note(&self, event: impl Display) {

@@ -20,6 +20,7 @@
 
 mod admin;
 mod consumers;
+mod creations;
 mod early;
 mod files;
 mod history;

@@ -63,11 +63,12 @@ impl RecreatedTopics {
         let mut former = None;
         for number in 0.. {
             let name = format!("remade-{seed}-{names}");
-            let mut life = history.watch_creation(cluster, &name, || {
+            let create = || {
                 let mut life = TopicLife::begin(&mut client, cluster, name.clone(), number, former)?;
                 life.write(&mut client, 1)?;
-                anyhow::Ok(life)
-            })?;
+                Ok(life)
+            };
+            let mut life = history.creations.watch_with_id(cluster, &name, create, |life| Some(life.id))?;
             history.count("topics made again", u64::from(former.is_some()));
             for _ in 0..random.random_range(1..5) {
                 life.write(&mut client, random.random_range(1..40))?;

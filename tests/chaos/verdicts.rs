@@ -135,7 +135,10 @@ impl<'a> VerdictOracle<'a> {
             let topic = loss["topic"].as_str().unwrap_or_default();
             let is_explained = match loss["cause"].as_str() {
                 // A broker was killed before it had created a new log, which then looks like a deleted one.
-                Some("lost_replicas") => self.history.may_lack_new_log(topic) && loss["to_offset"].is_null(),
+                Some("lost_replicas") => {
+                    let id = serde_json::from_value(loss["topic_id"].clone())?;
+                    self.history.creations.may_lack_log(self.cluster, topic, id) && loss["to_offset"].is_null()
+                }
                 // These topics get DeleteRecords beyond their group's offset.
                 Some("unread") => loss["reader"] == remade::GROUP,
                 _ => false,
