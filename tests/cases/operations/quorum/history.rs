@@ -123,49 +123,75 @@ fn a_broker_that_starts_does_not_join_a_controller_that_was_put_back() {
     });
 }
 
+/// Broker 2 takes two records. Broker 1 takes `forked` others in the same leader epoch, beside a controller that was put back.
+/// In the end the controller is recovered, and only broker 2 runs.
+fn fork_and_recover(cluster: &Cluster, forked: usize) -> anyhow::Result<()> {
+    let controller = cluster.node("controller-1");
+    let old = controller.dir.join("copy");
+    fill(cluster, "orders")?;
+    [3, 2, 1].iter().try_for_each(|id| cluster.broker(*id).stop().map(drop))?;
+    controller.stop()?;
+    copy(&controller.data(), &old)?;
+    let mut epochs = Vec::new();
+    for (id, name, records) in [(2, "first", 2), (1, "second", forked)] {
+        controller.start()?;
+        cluster.broker(id).start()?;
+        let mut client = cluster.client();
+        epochs.push(client.wait_isr("orders", 0, &[id])?.leader_epoch);
+        values(name, records, 20).chunks(1).try_for_each(|one| client.produce("orders", 0, one).map(drop))?;
+        cluster.broker(id).stop()?;
+        controller.stop()?;
+        fs::remove_dir_all(controller.data())?;
+        copy(&old, &controller.data())?;
+    }
+    assert_eq!(epochs[0], epochs[1]);
+    recover(cluster, controller, &(broker_configs(cluster) + " --execute"), true, "stopped: 1,2,3")?;
+    controller.start()?;
+    cluster.broker(2).start()?;
+    cluster.client().wait_isr("orders", 0, &[2])?;
+    Ok(())
+}
+
+fn check_fork_is_set_aside(cluster: &Cluster, forked: usize) -> anyhow::Result<()> {
+    cluster.client().wait_isr("orders", 0, &[1, 2, 3])?;
+    let log = |id| fs::read(cluster.broker(id).data().join("orders-0/00000000000000000000.log"));
+    ensure!(log(1)? == log(2)? && log(2)? == log(3)?, "the replicas differ");
+    assert_eq!(String::from_utf8_lossy(&log(1)?).matches("first").count(), 2);
+    let kept = files(&cluster.broker(1).data(), "log")?.into_iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
+    assert_eq!(String::from_utf8_lossy(&kept.concat()).matches("second").count(), forked, "the cut records are kept");
+    Ok(())
+}
+
 #[test]
 fn replicas_agree_after_two_histories_have_used_one_leader_epoch() {
-    // The records that broker 1 takes beside the controller that was put back. Broker 2 has taken two, and leads in the end.
     for forked in [1, 3] {
         Spec::new(1, 3).set("unclean.leader.election.enable", true).run(|cluster| {
-            let controller = cluster.node("controller-1");
-            let old = controller.dir.join("copy");
-            fill(cluster, "orders")?;
-            [3, 2, 1].iter().try_for_each(|id| cluster.broker(*id).stop().map(drop))?;
-            controller.stop()?;
-            copy(&controller.data(), &old)?;
-            let mut epochs = Vec::new();
-            for (id, name, records) in [(2, "first", 2), (1, "second", forked)] {
-                controller.start()?;
-                cluster.broker(id).start()?;
-                let mut client = cluster.client();
-                epochs.push(client.wait_isr("orders", 0, &[id])?.leader_epoch);
-                values(name, records, 20).chunks(1).try_for_each(|one| client.produce("orders", 0, one).map(drop))?;
-                cluster.broker(id).stop()?;
-                controller.stop()?;
-                fs::remove_dir_all(controller.data())?;
-                copy(&old, &controller.data())?;
-            }
-            assert_eq!(epochs[0], epochs[1]);
-            recover(cluster, controller, &(broker_configs(cluster) + " --execute"), true, "stopped: 1,2,3")?;
-            controller.start()?;
-            cluster.broker(2).start()?;
-            cluster.client().wait_isr("orders", 0, &[2])?;
+            fork_and_recover(cluster, forked)?;
             [1, 3].iter().try_for_each(|id| cluster.broker(*id).start())?;
-            cluster.client().wait_isr("orders", 0, &[1, 2, 3])?;
-            let log = |id| fs::read(cluster.broker(id).data().join("orders-0/00000000000000000000.log"));
-            ensure!(log(1)? == log(2)? && log(2)? == log(3)?, "the replicas differ");
-            assert_eq!(String::from_utf8_lossy(&log(1)?).matches("first").count(), 2);
-            let kept =
-                files(&cluster.broker(1).data(), "log")?.into_iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
-            assert_eq!(
-                String::from_utf8_lossy(&kept.concat()).matches("second").count(),
-                forked,
-                "the cut records are kept"
-            );
-            Ok(())
+            check_fork_is_set_aside(cluster, forked)
         });
     }
+}
+
+#[test]
+fn a_follower_finds_its_fork_when_its_permission_comes_late() {
+    // Only the leader applies ACLs to the nodes.
+    let spec = Spec::new(1, 3)
+        .set("unclean.leader.election.enable", true)
+        .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+        .set("allow.everyone.if.no.acl.found", true)
+        .set("super.users", "User:ANONYMOUS")
+        .set_broker(2, "super.users", "User:admin");
+    spec.run(|cluster| {
+        let leader = Cli::bootstrap(cluster.broker(2).advertised());
+        fork_and_recover(cluster, 1)?;
+        leader.ok("acl grant ANONYMOUS --cluster --operation alter")?;
+        wait_for("the leader has the ACL", LIMIT, || Ok(leader.ok("acl list")?.contains("ANONYMOUS").then_some(())))?;
+        [1, 3].iter().try_for_each(|id| cluster.broker(*id).start())?;
+        wait_logged(cluster.broker(1), &["leader.refused", "CLUSTER_AUTHORIZATION_FAILED"])?;
+        leader.ok("acl grant ANONYMOUS --cluster --operation cluster-action")?;
+        check_fork_is_set_aside(cluster, 1)
+    });
 }
 
 #[test]
