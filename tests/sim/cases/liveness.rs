@@ -1,7 +1,7 @@
 //! Full service within 30 seconds after a fault, without a restart. The stories are in `src/scripts/liveness.rs`, and
 //! `src/oracle/liveness.rs` has the conditions; the oracle also ends all other runs.
 
-use crate::play;
+use crate::{one, play};
 
 #[test]
 fn coordinators_continue_when_their_epochs_rise() {
@@ -11,6 +11,11 @@ fn coordinators_continue_when_their_epochs_rise() {
 #[test]
 fn members_that_left_during_an_outage_lose_their_partitions() {
     play("silent-member");
+}
+
+#[test]
+fn a_member_gets_the_assignment_whose_response_it_has_lost() {
+    one("silent-member", 7);
 }
 
 #[test]

@@ -34,6 +34,8 @@ struct RunningMember {
     positions: BTreeMap<i32, i64>,
     /// Number of partitions in the assignment that it made as the group's leader; 0: another member leads.
     assigned: usize,
+    /// A failed round may have lost an assignment. A coordinator repeats it only for a heartbeat with all fields (KIP-848).
+    has_failed: bool,
 }
 
 impl Member {
@@ -51,7 +53,8 @@ impl Member {
             let member_id = if is_consumer { name.to_owned() } else { String::new() };
             let who = Membership { group: group.to_owned(), member_id, generation: 0, is_consumer };
             let client = place.client();
-            let mut member = RunningMember { place, client, topic, who, positions: BTreeMap::new(), assigned: 0 };
+            let mut member =
+                RunningMember { place, client, topic, who, positions: BTreeMap::new(), assigned: 0, has_failed: false };
             vec![Box::pin(async move { member.run(&told).await })]
         });
         member
@@ -87,7 +90,9 @@ impl RunningMember {
                 };
                 break;
             }
-            match self.one_round().await {
+            let outcome = self.one_round().await;
+            self.has_failed = outcome.is_err();
+            match outcome {
                 Ok(()) => {}
                 Err(RequestFailure::Kafka(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch)) => {
                     self.start_over()
@@ -146,7 +151,8 @@ impl RunningMember {
     /// One heartbeat of the newer protocol. Returns a new assignment.
     async fn heartbeat(&mut self) -> Result<Option<Vec<i32>>, RequestFailure> {
         let owned: Vec<i32> = self.positions.keys().copied().collect();
-        let beat = self.client.consumer_heartbeat(&self.who, self.topic, &owned, self.who.generation == 0).await?;
+        let is_full = self.who.generation == 0 || self.has_failed;
+        let beat = self.client.consumer_heartbeat(&self.who, self.topic, &owned, is_full).await?;
         self.who.generation = beat.epoch;
         Ok(beat.assigned)
     }
