@@ -82,3 +82,9 @@ fn a_frozen_broker_is_replaced_within_a_second() {
 fn one_sign_of_silence_fences_no_broker() {
     play("single-signs");
 }
+
+/// In this seed, a broker is 300 ms away.
+#[test]
+fn many_partitions_are_served_in_time_beside_a_far_broker() {
+    one("admin", 15);
+}

@@ -29,6 +29,8 @@ pub const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// Pause between two rounds of probes.
 const ROUND: Duration = Duration::from_millis(300);
+/// Partitions that one client probes in turn. Each takes most of a second if a broker is far away.
+const PROBES_IN_TURN_MAX: usize = 8;
 /// Unmet conditions listed in a report.
 const REPORTED_MAX: usize = 12;
 const OFFSETS: &str = "__consumer_offsets";
@@ -162,12 +164,15 @@ impl Probes {
         // A commit names a partition of some topic.
         let any = self.partitions.iter().find(|(_, probe)| !is_internal(&probe.topic)).map(|((id, _), _)| *id);
         let partitions = Mutex::new(&mut self.partitions);
-        join_all(topics.into_iter().map(|((id, name), indexes)| {
+        let parts = topics
+            .iter()
+            .flat_map(|((id, name), indexes)| indexes.chunks(PROBES_IN_TURN_MAX).map(move |some| (*id, name, some)));
+        join_all(parts.map(|(id, name, indexes)| {
             let partitions = &partitions;
             async move {
                 let mut client = context.client();
-                let _ = client.refresh(&name).await;
-                for index in indexes {
+                let _ = client.refresh(name).await;
+                for &index in indexes {
                     let known = partitions.lock().get(&(id, index)).map(|probe| (probe.written, probe.is_coordinated));
                     let Some((written, is_coordinated)) = known else { continue };
                     let at = (name.as_str(), id, index);
