@@ -12,8 +12,9 @@ use odradek_controller_core::mirrors::{PROMOTION_EPOCH_GAP, SourceAccess, TopicT
 use odradek_metadata::Topic;
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, PermittedCut};
 use odradek_proto::admin::{MirrorCut, MirrorCuts};
+use odradek_records::slices;
 
-use super::queries::{CommonPrefix, common_prefixes, unknown_history};
+use super::queries::{BatchesQuery, CommonPrefix, common_prefixes, unknown_history};
 use super::remarks::{on_topic, remark};
 use super::sides::{MirrorSides, at_source, list_offsets, partitions_of};
 use super::source::{SourceReader, SourceState};
@@ -22,6 +23,10 @@ use super::{MirrorSteward, uncommitted};
 const LOST_IN_EPOCH: &str =
     "the source has lost records without a new leader epoch; delete the topic here, and mirror it anew";
 const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it anew";
+const COMPACTION_HIDES: &str =
+    "in a compacted topic, the source's cleaner may hide further records that only this cluster has";
+const VERIFY_AFTERWARDS: &str =
+    "run `odradek mirror verify` when the copy has caught up; if a topic differs, delete it here and mirror it anew";
 /// A partition whose leader has changed is searched again, with the source's present leaders.
 const SEARCH_ROUNDS_MAX: usize = 5;
 
@@ -209,6 +214,7 @@ impl PlannedCuts {
         let cuts = self.preview.cuts.iter().map(|cut| (TopicPartition::new(&*cut.topic, cut.partition), cut.clone()));
         let mut cuts = BTreeMap::from_iter(cuts);
         let mut searched = Vec::new();
+        let mut continued = Vec::new();
         for at in topics.iter().flat_map(partitions_of) {
             let cut = cuts.remove(&at);
             let start = starts.of(&at)?.offset;
@@ -219,13 +225,22 @@ impl PlannedCuts {
             }
             let start = start.max(source_start);
             searched.extend(cut.filter(|cut| start < cut.from_offset).map(|cut| (cut, start)));
+            continued.push((at, end.max(source_start)));
         }
         let compaction = &sides.compaction(&topics).await?;
+        let is_compacted = |topic: &str| compaction.get(topic).is_some_and(|it| it.source || it.local);
+        continued.retain(|(at, _)| is_compacted(&at.topic));
+        if !continued.is_empty() {
+            self.preview.notes.push(remark("topic", COMPACTION_HIDES, VERIFY_AFTERWARDS));
+        }
+        let known = &*sides;
+        for checked in each(continued, |(at, from)| check_absent_replicas(known, at, from)).await {
+            checked?;
+        }
         for round in 1..=SEARCH_ROUNDS_MAX {
             let known = &*sides;
             let results = each(std::mem::take(&mut searched), |(cut, start)| async move {
-                let is_compacted = compaction.get(&cut.topic).is_some_and(|it| it.source || it.local);
-                let found = uncommitted::find(known, &cut, start, is_compacted).await;
+                let found = uncommitted::find(known, &cut, start, is_compacted(&cut.topic)).await;
                 (cut, start, found)
             });
             for (cut, start, found) in results.await {
@@ -244,6 +259,25 @@ impl PlannedCuts {
         self.preview.uncommitted.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         Ok(())
     }
+}
+
+/// Refuses a partition with an absent replica if the source's log continues at `from` with a gap. That replica could not notice that its
+/// records differ. After a cut, the leader would wait for it with an emptied log, which a failover would make final.
+async fn check_absent_replicas(sides: &MirrorSides, at: TopicPartition, from: i64) -> Result<(), ApiError> {
+    let image = sides.local.image();
+    let partition = image.partition_by_name(&at.topic, at.partition);
+    let Some(absent) = partition.and_then(|it| it.replicas.iter().find(|id| !it.isr.contains(id))) else {
+        return Ok(());
+    };
+    let query = BatchesQuery { bytes_max: 1, ..BatchesQuery::at(from) };
+    let fetched = uncommitted::fetch(&sides.source, &at, query).await.map_err(at_source)?;
+    if slices(&fetched.bytes).next().and_then(Result::ok).is_some_and(|first| first.header.base_offset.0 > from) {
+        return Err(refusal(format!(
+            "{at} is compacted, and its replica on broker {absent} is out of sync, so it could keep records that the source lacks; \
+             start that broker and let it catch up, move the replica with `odradek reassign`, or leave the topic out"
+        )));
+    }
+    Ok(())
 }
 
 fn listed(at: &TopicPartition, from_offset: i64, end_offset: i64) -> MirrorCut {

@@ -64,7 +64,7 @@ fn was_cleaned(at_cut: FetchedBatches, cut: i64) -> bool {
 }
 
 /// Has no bytes only if compaction or the high watermark leaves none.
-async fn fetch(side: &Relay, at: &TopicPartition, query: BatchesQuery) -> Result<FetchedBatches, ApiError> {
+pub(super) async fn fetch(side: &Relay, at: &TopicPartition, query: BatchesQuery) -> Result<FetchedBatches, ApiError> {
     for _ in 0..ATTEMPTS_MAX {
         let fetched = side.ask_leaders([(at.clone(), query)].into()).await.of(at)?;
         if !fetched.bytes.is_empty() || fetched.last_stable_offset <= query.offset {

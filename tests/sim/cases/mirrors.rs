@@ -23,6 +23,12 @@ fn a_cut_stays_permitted_until_the_leader_has_made_it() {
     crate::one("mirror", 290_003);
 }
 
+/// In this seed, a follower learns of a reverse after its leader, and the source has compacted the start of its epoch.
+#[test]
+fn a_late_follower_of_a_compacted_topic_discards_what_its_leader_has_discarded() {
+    crate::one("erring-mirror", 14);
+}
+
 /// The first seed of this scenario has no reversal.
 #[test]
 fn an_operator_who_fails_over_and_reverses_is_told_of_each_lost_commit() {

@@ -426,6 +426,11 @@ impl LeaderState {
         self.isr.len() < self.min_isr()
     }
 
+    /// Whether every follower has fetched without a divergence, from an offset that no later cut has removed.
+    pub fn knows_all_followers(&self) -> bool {
+        self.followers.iter().all(|follower| follower.log_end.is_some())
+    }
+
     /// Whether this log ends at offset 0, and every follower has fetched from there.
     pub fn is_empty_everywhere(&self) -> bool {
         self.log_end == Offset::ZERO && self.followers.iter().all(|follower| follower.log_end == Some(Offset::ZERO))

@@ -3,13 +3,15 @@
 //! The batches keep the leader epochs of the source, and no leader of this cluster adds one. **Invariant:** the leader discards or
 //! skips records only if the metadata names them. A source alone cannot make it do so.
 
+use std::ops::Range;
+
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_metadata::mirrors::{MirroredPartition, PermittedCut};
 
 use super::EpochEnd;
 
-/// Why a leader cannot follow its source before the metadata changes.
+/// Why a leader cannot follow its source before the metadata changes, or its followers return.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MirrorHold {
     #[error("the source no longer has the records that this cluster has from offset {from} to {}", end.plus(-1))]
@@ -63,6 +65,24 @@ impl MirroredLog<'_> {
         Ok(())
     }
 
+    /// Whether a follower that has missed the cut could no longer notice it after the append of these batches.
+    ///
+    /// An epoch ends at the first batch of the next one. If the source's cleaner has removed the records before that batch, the earlier
+    /// epoch seems to include the discarded offsets.
+    pub fn is_cut_hidden_by(&self, batches: impl IntoIterator<Item = (LeaderEpoch, Range<Offset>)>) -> bool {
+        let Some(cut) = self.decided.and_then(|decided| decided.cut) else { return false };
+        let mut end = self.end;
+        let mut last_epoch = self.last_epoch;
+        for (epoch, offsets) in batches {
+            if last_epoch <= cut.epoch_max && epoch > last_epoch && offsets.start > end.max(cut.from) {
+                return true;
+            }
+            end = offsets.end;
+            last_epoch = epoch;
+        }
+        false
+    }
+
     /// Checks whether the leader may continue at `start`, which lies behind its end. A new log may start anywhere.
     pub fn check_start(&self, start: Offset) -> Result<(), MirrorHold> {
         let gaps = self.decided.iter().flat_map(|decided| &decided.gaps);
@@ -104,6 +124,22 @@ mod tests {
         let uploaded_end = Offset(81);
         let refused = Err(MirrorHold::Uploaded { from: Offset(80), uploaded_end });
         assert_eq!(MirroredLog { uploaded_end, ..permitted }.check_cut(Offset(80)), refused);
+    }
+
+    #[test]
+    fn only_a_gap_before_a_new_epoch_hides_a_cut() {
+        let cut = Some(PermittedCut { from: Offset(80), epoch_max: LeaderEpoch(5) });
+        let decided = MirroredPartition { cut, gaps: Vec::new() };
+        let empty = MirroredLog { end: Offset::ZERO, last_epoch: LeaderEpoch::NONE, decided: Some(&decided), ..LOG };
+        let hides = |log: MirroredLog<'_>, batches: &[(i32, i64)]| {
+            log.is_cut_hidden_by(batches.iter().map(|&(epoch, at)| (LeaderEpoch(epoch), Offset(at)..Offset(at + 1))))
+        };
+        assert!(hides(empty, &[(9, 81)]));
+        assert!(hides(empty, &[(5, 79), (9, 81)]));
+        assert!(hides(MirroredLog { end: Offset(80), last_epoch: LeaderEpoch(5), ..empty }, &[(9, 81)]));
+        assert!(!hides(empty, &[(4, 10), (5, 20), (9, 80), (9, 90), (10, 99)]));
+        assert!(!hides(empty, &[(4, 10), (4, 85), (9, 86)]));
+        assert!(!hides(MirroredLog { decided: None, ..empty }, &[(9, 81)]));
     }
 
     #[test]

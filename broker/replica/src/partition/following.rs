@@ -137,7 +137,7 @@ impl Partition {
             self.check_files();
         }
         let batches = if following.is_source() {
-            Ok(mirroring::check_copied(records, following)?)
+            Ok(self.check_copied(records, following)?)
         } else {
             ReplicatedBatches::check(records)
         };

@@ -122,14 +122,19 @@ impl Partition {
         }
         Ok((position, effects))
     }
-}
 
-/// Checks a source's records before any of them is written.
-pub(super) fn check_copied(records: &[u8], following: Following) -> Result<ReplicatedBatches<'_>, FollowError> {
-    let batches = ReplicatedBatches::check(records)?.check_copied()?;
-    match batches.last_epoch() {
-        Some(source_epoch) if source_epoch >= following.epoch => Err(MirrorHold::Epoch { source_epoch }.into()),
-        _ => Ok(batches),
+    /// Checks a source's records before any of them is written.
+    pub(super) fn check_copied<'a>(
+        &self,
+        records: &'a [u8],
+        following: Following,
+    ) -> Result<ReplicatedBatches<'a>, FollowError> {
+        let batches = ReplicatedBatches::check(records)?.check_copied()?;
+        match batches.last_epoch() {
+            Some(source_epoch) if source_epoch >= following.epoch => Err(MirrorHold::Epoch { source_epoch }.into()),
+            _ if self.inner.lock().would_hide_cut(records) => Err(MirrorHold::Emptying.into()),
+            _ => Ok(batches),
+        }
     }
 }
 
@@ -141,6 +146,14 @@ impl PartitionState {
 
     fn is_emptying(&self) -> bool {
         self.log.as_ref().and_then(|log| self.mirrored_log(log)).is_some_and(|log| log.is_emptying())
+    }
+
+    /// Whether these records must wait for a follower that may still have discarded ones.
+    fn would_hide_cut(&self, records: &[u8]) -> bool {
+        let (Role::Leader(leader), Some(log)) = (&self.role, &self.log) else { return false };
+        let headers = odradek_records::slices(records).map_while(Result::ok).map(|batch| batch.header);
+        let batches = headers.map(|header| (header.leader_epoch, header.base_offset..header.last_offset().plus(1)));
+        !leader.knows_all_followers() && self.mirrored_log(log).is_some_and(|log| log.is_cut_hidden_by(batches))
     }
 
     /// Refuses a write to a mirrored topic, with an error that clients do not retry.

@@ -144,6 +144,36 @@ fn every_replica_forgets_a_key_whose_tombstone_is_gone() {
 }
 
 #[test]
+fn a_reverse_that_an_absent_follower_could_not_notice_is_refused() {
+    with_clusters(small(2), small(2).set("log.cleaner.backoff.ms", 100), |east, west| {
+        east.client().create_topic(&compacted(2))?;
+        write(east, "alice", Some("100"))?;
+        create(west, east.bootstrap(), TOPIC)?;
+        await_end(east, west)?;
+        west.cli().ok("mirror failover m --execute")?;
+        let first_own = wait_for("the failover", LIMIT, || write(west, "filler", Some("1")).map(Some))?;
+        ensure_eq!(write(east, "alice", Some("X"))?, first_own);
+        // In a new copy, the east's epoch now seems to include that offset.
+        await_removal(west, first_own)?;
+        let follower = east.broker(3 - east.client().wait_isr(TOPIC, 0, &[1, 2])?.leader);
+        follower.stop()?;
+
+        let reverse = format!("mirror reverse m --source {} --topics {TOPIC} --execute", west.bootstrap());
+        east.cli().says(&reverse, 1, &format!("its replica on broker {} is out of sync", follower.id))?;
+        ensure_eq!(state(east.broker(3 - follower.id).advertised())?, "alice=X");
+        follower.start()?;
+        east.client().wait_isr(TOPIC, 0, &[1, 2])?;
+        east.cli().says(&reverse, 0, "odradek mirror verify")?;
+        await_end(west, east)?;
+        east.client().wait_isr(TOPIC, 0, &[1, 2])?;
+        east.broker(3 - follower.id).stop()?;
+        await_end(west, east)?;
+        ensure_eq!(state(follower.advertised())?, "alice=100");
+        Ok(())
+    });
+}
+
+#[test]
 fn records_that_only_the_cleaner_here_has_removed_are_a_difference() {
     with_clusters(small(1), small(1).set("log.cleaner.backoff.ms", 100), |source, target| {
         let cli = target.cli();
