@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::fs::{DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs};
 use odradek_common::rng::Rng;
+use odradek_common::time::Timestamp;
 use parking_lot::Mutex;
 
 use crate::state::{ContentChange, DiskState, Inode, NameChange, Node, tear, write};
@@ -114,6 +115,11 @@ impl MemFs {
         self.state.lock().fault = fault;
     }
 
+    /// Sets the source of [`File::modified`]. Without one, files have no time.
+    pub fn set_clock(&self, clock: impl Fn() -> Option<Timestamp> + Send + 'static) {
+        self.state.lock().clock = Some(Box::new(clock));
+    }
+
     /// Lets so many more mutations succeed. All others fail until `crash`.
     pub fn power_off_after(&self, mutations: u64) {
         let state = &mut *self.state.lock();
@@ -141,7 +147,7 @@ impl MemFs {
         let inodes = state.inodes.iter().map(|(id, inode)| {
             let content = inode.content.clone();
             let durable = inode.content.clone();
-            (*id, Inode { content, durable, pending: Vec::new() })
+            (*id, Inode { content, durable, pending: Vec::new(), modified: inode.modified })
         });
         let names = state.names.clone();
         let durable_names = state.names.clone();
@@ -218,7 +224,7 @@ impl Fs for MemFs {
                 state.check(Operation::Create, path)?;
                 state.next_inode += 1;
                 let id = state.next_inode;
-                state.inodes.insert(id, Inode::default());
+                state.inodes.insert(id, Inode { modified: state.now(), ..Inode::default() });
                 state.change_name(NameChange::Link(path.to_path_buf(), Node::File(id)));
                 id
             }
@@ -418,8 +424,12 @@ impl MemFile {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "opened for reading"));
         }
         state.check(operation, &self.path)?;
+        let modified =
+            if matches!(operation, Operation::Write { .. } | Operation::SetLen) { state.now() } else { None };
         // An unlinked file lives on for whoever has it open.
-        Ok(work(state.inodes.entry(self.id).or_default()))
+        let inode = state.inodes.entry(self.id).or_default();
+        inode.modified = modified.or(inode.modified);
+        Ok(work(inode))
     }
 }
 
@@ -456,6 +466,10 @@ impl File for MemFile {
 
     fn len(&self) -> io::Result<u64> {
         self.with(Operation::Read, |inode| inode.content.len() as u64)
+    }
+
+    fn modified(&self) -> Option<Timestamp> {
+        self.fs.state.lock().inodes.get(&self.id)?.modified
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use odradek_common::rng::Rng;
+use odradek_common::time::Timestamp;
 
 use crate::{Fault, Operation};
 
@@ -36,6 +37,7 @@ pub struct Inode {
     pub durable: Vec<u8>,
     /// Changes since the last sync, oldest first.
     pub pending: Vec<ContentChange>,
+    pub modified: Option<Timestamp>,
 }
 
 #[derive(Default)]
@@ -53,6 +55,7 @@ pub struct DiskState {
     pub capacity_bytes: Option<u64>,
     pub growth_step: u64,
     pub fault: Option<Fault>,
+    pub clock: Option<Box<dyn Fn() -> Option<Timestamp> + Send>>,
     pub mutations: u64,
     pub power_off_after: Option<u64>,
 }
@@ -126,6 +129,10 @@ impl DiskState {
             Some(error) => Err(error),
             None => Ok(()),
         }
+    }
+
+    pub fn now(&self) -> Option<Timestamp> {
+        self.clock.as_ref()?()
     }
 
     pub fn is_off(&self) -> bool {

@@ -302,12 +302,17 @@ impl<'a> Cluster<'a> {
         let edits = Edits::default();
         let edited = edits.clone();
         let founders = self.shape.controllers;
+        let disk = fs.clone();
         self.sim.host(name, move || {
             let shutdown = Shutdown::new();
             *life.shutdown.lock() = shutdown.clone();
             let mut settings = [&settings[..], &edited.lock()].concat();
             settings.extend(quorum::bootstrap_line(Site::of(&host), founders));
-            let running = node.gate.clone().pass(software(node.boot(), shutdown.clone(), settings));
+            let booted = node.boot();
+            let clock = Arc::downgrade(&booted.clock);
+            // A script writes from outside the host, where the node's clock cannot be read.
+            disk.set_clock(move || turmoil::sim_elapsed().and(clock.upgrade()).map(|clock| clock.now().wall));
+            let running = node.gate.clone().pass(software(booted, shutdown.clone(), settings));
             let running = node.disk.clone().pass(false, running);
             let failure = failure.clone();
             let history = history.clone();
