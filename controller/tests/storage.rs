@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use odradek_common::fs::{Fs as _, RealFs};
+use odradek_common::fs::{DirEntry, Fs, RealFs};
 use odradek_controller::raft::log_store::{LogChange, LogStore, RaftLog};
 use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
+use odradek_controller::raft::snapshot::{self, SnapshotFile, StoredSnapshot};
 use odradek_controller::raft::state_machine::StateMachine;
-use odradek_controller::raft::types::{EncodedBatch, Entry, TypeConfig, Vote, log_id};
+use odradek_controller::raft::types::{EncodedBatch, Entry, SnapshotMeta, TypeConfig, Vote, log_id};
 use odradek_node::World;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, StorageError};
@@ -242,4 +243,39 @@ async fn large_entries_are_read_once_each() {
     }
     assert_eq!(store.1.load(Ordering::Relaxed), 6);
     assert_eq!(log.try_get_log_entries(0..6).await.expect("read"), entries);
+}
+
+/// Stores an empty file as the snapshot at `index`.
+fn store_snapshot(fs: &dyn Fs, dir: &Path, index: u64) -> std::io::Result<StoredSnapshot> {
+    let (file, path) = snapshot::begin(&RealFs, dir, "received")?;
+    RealFs.remove_file(&path)?;
+    let meta = SnapshotMeta { last_log_id: Some(log_id(1, index)), last_membership: Default::default() };
+    snapshot::copy(fs, dir, &meta, &SnapshotFile { path, file, length: 0 })
+}
+
+/// Finishes the snapshot at this index right after a directory was listed.
+#[derive(Debug)]
+struct OvertakingFs(u64);
+
+impl odradek_common::fs::FsLayer for OvertakingFs {
+    fn beneath(&self) -> &dyn Fs {
+        &RealFs
+    }
+
+    fn read_dir(&self, dir: &Path) -> std::io::Result<Vec<DirEntry>> {
+        let entries = RealFs.read_dir(dir)?;
+        store_snapshot(&RealFs, dir, self.0)?;
+        Ok(entries)
+    }
+}
+
+#[test]
+fn two_snapshots_that_finish_at_once_leave_the_newer_one() {
+    for (first, second) in [(20, 30), (30, 20)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        store_snapshot(&RealFs, dir.path(), 10).expect("stored");
+        store_snapshot(&OvertakingFs(second), dir.path(), first).expect("stored");
+        let newest = snapshot::newest(&RealFs, dir.path()).expect("listed").expect("a snapshot");
+        assert!(newest.path.ends_with("00000000000000000030-1.snapshot"), "{newest:?}");
+    }
 }

@@ -110,7 +110,11 @@ fn finish(
     for entry in fs.read_dir(dir)? {
         // Names sort as indexes do. A newer snapshot, which another task may have finished meanwhile, stays.
         if entry.name.ends_with(SUFFIX) && entry.name < name {
-            fs.remove_file(&dir.join(&entry.name))?;
+            match fs.remove_file(&dir.join(&entry.name)) {
+                // That task removes the older snapshots too.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
         }
     }
     let length = file.len()?;
