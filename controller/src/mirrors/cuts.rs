@@ -25,8 +25,6 @@ const LOST_IN_EPOCH: &str =
 const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it anew";
 const COMPACTION_HIDES: &str =
     "in a compacted topic, the source's cleaner may hide further records that only this cluster has";
-const VERIFY_AFTERWARDS: &str =
-    "run `odradek mirror verify` when the copy has caught up; if a topic differs, delete it here and mirror it anew";
 /// A partition whose leader has changed is searched again, with the source's present leaders.
 const SEARCH_ROUNDS_MAX: usize = 5;
 
@@ -231,27 +229,35 @@ impl PlannedCuts {
         let is_compacted = |topic: &str| compaction.get(topic).is_some_and(|it| it.source || it.local);
         continued.retain(|(at, _)| is_compacted(&at.topic));
         if !continued.is_empty() {
-            self.preview.notes.push(remark("topic", COMPACTION_HIDES, VERIFY_AFTERWARDS));
-        }
-        let known = &*sides;
-        for checked in each(continued, |(at, from)| check_absent_replicas(known, at, from)).await {
-            checked?;
+            let remedy =
+                format!("run `odradek mirror verify` when the copy has caught up. If a topic differs, {COPY_ANEW}");
+            self.preview.notes.push(remark("topic", COMPACTION_HIDES, remedy));
         }
         for round in 1..=SEARCH_ROUNDS_MAX {
             let known = &*sides;
+            let is_retried =
+                |error: &ApiError| error.code == ErrorCode::NotLeaderOrFollower && round < SEARCH_ROUNDS_MAX;
+            let checks = each(std::mem::take(&mut continued), |(at, from)| async move {
+                let checked = check_absent_replicas(known, &at, from).await;
+                (at, from, checked)
+            });
+            for (at, from, checked) in checks.await {
+                match checked {
+                    Err(error) if is_retried(&error) => continued.push((at, from)),
+                    checked => checked?,
+                }
+            }
             let results = each(std::mem::take(&mut searched), |(cut, start)| async move {
                 let found = uncommitted::find(known, &cut, start, is_compacted(&cut.topic)).await;
                 (cut, start, found)
             });
             for (cut, start, found) in results.await {
                 match found {
-                    Err(error) if error.code == ErrorCode::NotLeaderOrFollower && round < SEARCH_ROUNDS_MAX => {
-                        searched.push((cut, start));
-                    }
+                    Err(error) if is_retried(&error) => searched.push((cut, start)),
                     found => self.preview.uncommitted.extend(found?),
                 }
             }
-            if searched.is_empty() {
+            if continued.is_empty() && searched.is_empty() {
                 break;
             }
             sides.refresh(mirror, &topics).await?;
@@ -263,14 +269,14 @@ impl PlannedCuts {
 
 /// Refuses a partition with an absent replica if the source's log continues at `from` with a gap. That replica could not notice that its
 /// records differ. After a cut, the leader would wait for it with an emptied log, which a failover would make final.
-async fn check_absent_replicas(sides: &MirrorSides, at: TopicPartition, from: i64) -> Result<(), ApiError> {
+async fn check_absent_replicas(sides: &MirrorSides, at: &TopicPartition, from: i64) -> Result<(), ApiError> {
     let image = sides.local.image();
     let partition = image.partition_by_name(&at.topic, at.partition);
     let Some(absent) = partition.and_then(|it| it.replicas.iter().find(|id| !it.isr.contains(id))) else {
         return Ok(());
     };
     let query = BatchesQuery { bytes_max: 1, ..BatchesQuery::at(from) };
-    let fetched = uncommitted::fetch(&sides.source, &at, query).await.map_err(at_source)?;
+    let fetched = uncommitted::fetch(&sides.source, at, query).await.map_err(at_source)?;
     if slices(&fetched.bytes).next().and_then(Result::ok).is_some_and(|first| first.header.base_offset.0 > from) {
         return Err(refusal(format!(
             "{at} is compacted, and its replica on broker {absent} is out of sync, so it could keep records that the source lacks; \

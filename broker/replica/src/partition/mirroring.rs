@@ -132,7 +132,7 @@ impl Partition {
         let batches = ReplicatedBatches::check(records)?.check_copied()?;
         match batches.last_epoch() {
             Some(source_epoch) if source_epoch >= following.epoch => Err(MirrorHold::Epoch { source_epoch }.into()),
-            _ if self.inner.lock().would_hide_cut(records) => Err(MirrorHold::Emptying.into()),
+            _ if self.inner.lock().would_hide_cut(&batches) => Err(MirrorHold::Emptying.into()),
             _ => Ok(batches),
         }
     }
@@ -149,11 +149,9 @@ impl PartitionState {
     }
 
     /// Whether these records must wait for a follower that may still have discarded ones.
-    fn would_hide_cut(&self, records: &[u8]) -> bool {
+    fn would_hide_cut(&self, batches: &ReplicatedBatches<'_>) -> bool {
         let (Role::Leader(leader), Some(log)) = (&self.role, &self.log) else { return false };
-        let headers = odradek_records::slices(records).map_while(Result::ok).map(|batch| batch.header);
-        let batches = headers.map(|header| (header.leader_epoch, header.base_offset..header.last_offset().plus(1)));
-        !leader.knows_all_followers() && self.mirrored_log(log).is_some_and(|log| log.is_cut_hidden_by(batches))
+        !leader.knows_all_followers() && self.mirrored_log(log).is_some_and(|log| log.is_cut_hidden_by(batches.spans()))
     }
 
     /// Refuses a write to a mirrored topic, with an error that clients do not retry.

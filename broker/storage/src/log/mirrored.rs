@@ -80,6 +80,11 @@ impl ReplicatedBatches<'_> {
         self.headers.last().map(|header| header.leader_epoch)
     }
 
+    /// The leader epoch and the offsets of each batch.
+    pub fn spans(&self) -> impl Iterator<Item = (LeaderEpoch, Range<Offset>)> {
+        self.headers.iter().map(|header| (header.leader_epoch, header.base_offset..header.next_offset()))
+    }
+
     /// The first offsets from `offset` on that lie before a batch and in none.
     pub fn first_gap(&self, mut offset: Offset) -> Option<Range<Offset>> {
         let before = |header: &BatchHeader| std::mem::replace(&mut offset, header.next_offset())..header.base_offset;
