@@ -163,7 +163,9 @@ fn a_reverse_that_an_absent_follower_could_not_notice_is_refused() {
         ensure_eq!(state(east.broker(3 - follower.id).advertised())?, "alice=X");
         follower.start()?;
         east.client().wait_isr(TOPIC, 0, &[1, 2])?;
-        east.cli().says(&reverse, 0, "If a topic differs, save what only this cluster has")?;
+        let advice =
+            "`odradek mirror verify` when the copy has caught up. If a topic differs, save what only this cluster has";
+        east.cli().says(&reverse, 0, advice)?;
         await_end(west, east)?;
         east.client().wait_isr(TOPIC, 0, &[1, 2])?;
         east.broker(3 - follower.id).stop()?;
