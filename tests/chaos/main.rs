@@ -294,9 +294,7 @@ fn run(
         java.stop_reading()?;
         ends.map(drop)
     })?;
-    if history.is_broken() {
-        return Ok(ledger);
-    }
+    // Also after a broken rule, because only the records show whether it came with a loss.
     check(cluster, history, &mut client, &ledger, &plain, server.is_some())?;
     seen.check(&mut client, history)?;
     transactions.check(cluster, history, &mut client)?;
