@@ -21,7 +21,8 @@ const PAUSE: Duration = Duration::from_millis(15);
 
 /// An idempotent producer: sends a batch with its sequence until it is acknowledged, and only then the next one.
 pub fn idempotent(cluster: &Cluster, history: &History, ledger: &Ledger, id: u32) -> anyhow::Result<()> {
-    let mut client = cluster.client();
+    // A former leader lacks the batches of its successor, and would refuse the next one as out of order.
+    let mut client = cluster.client().tracking_leader_epochs();
     client.limit = LIVE_LIMIT;
     let (producer_id, producer_epoch) = identity(&mut client, cluster)?;
     let mut next = [0u64; ALL_PARTITIONS as usize];

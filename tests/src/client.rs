@@ -461,6 +461,8 @@ fn is_retriable(code: i16) -> bool {
 pub struct Client {
     bootstrap: Vec<String>,
     connections: BTreeMap<String, Connection>,
+    /// The newest leader epoch seen of each partition. `None` without [`Self::tracking_leader_epochs`].
+    leader_epochs: Option<BTreeMap<(String, i32), i32>>,
     /// How long one operation is repeated before it counts as failed.
     pub limit: Duration,
 }
@@ -468,7 +470,13 @@ pub struct Client {
 impl Client {
     pub fn new(bootstrap: &str) -> Self {
         let bootstrap = bootstrap.split(',').map(str::to_owned).collect();
-        Self { bootstrap, connections: BTreeMap::new(), limit: Duration::from_secs(20) }
+        Self { bootstrap, connections: BTreeMap::new(), leader_epochs: None, limit: Duration::from_secs(20) }
+    }
+
+    /// Never returns to the leader of an earlier epoch, like Kafka's clients (KIP-320). This client knows no topic ids, so its topics
+    /// must not be created again.
+    pub fn tracking_leader_epochs(self) -> Self {
+        Self { leader_epochs: Some(BTreeMap::new()), ..self }
     }
 
     /// A connection to this address, kept. After an error, `forget` it.
@@ -508,8 +516,16 @@ impl Client {
     pub fn leader(&mut self, topic: &str, partition: i32) -> anyhow::Result<(i32, String)> {
         crate::wait_for(&format!("leader of {topic}-{partition}"), self.limit, || {
             let metadata = self.metadata(Some(&[topic]))?;
-            let found = metadata.partition(topic, partition);
-            Ok(found.and_then(|p| Some((p.leader, metadata.brokers.get(&p.leader)?.clone()))))
+            let Some(found) = metadata.partition(topic, partition) else { return Ok(None) };
+            if let Some(epochs) = &mut self.leader_epochs {
+                let newest = epochs.entry((topic.to_owned(), partition)).or_default();
+                if found.leader_epoch < *newest {
+                    self.bootstrap.rotate_left(1);
+                    bail!("leader epoch {} is older than {newest}", found.leader_epoch);
+                }
+                *newest = found.leader_epoch;
+            }
+            Ok(metadata.brokers.get(&found.leader).map(|address| (found.leader, address.clone())))
         })
     }
 

@@ -219,6 +219,43 @@ fn an_isolated_leader_acknowledges_nothing_and_is_truncated() {
 }
 
 #[test]
+fn a_sequence_that_a_former_leader_refuses_continues_at_its_successor() {
+    Spec::new(1, 3).proxied().run(|cluster| {
+        replicated(cluster, "sequence")?;
+        let former = &cluster.broker(1).address;
+        let mut direct = Connection::open(former)?;
+        let (_, producer_id, producer_epoch) = wait_for("a producer id", Duration::from_secs(30), || {
+            Ok(Some(direct.init_producer_id()?).filter(|(code, ..)| *code == error::NONE))
+        })?;
+        let record = values("record", 1, 100);
+        let batch = |base_sequence| Batch { producer_id, producer_epoch, base_sequence, ..Batch::of(&record) }.encode();
+        let bootstrap = format!("{},{former},{}", cluster.broker(3).advertised(), cluster.broker(2).advertised());
+        let mut client = odradek_tests::Client::new(&bootstrap).tracking_leader_epochs();
+        client.produce_batch("sequence", 0, &batch(0))?;
+        cluster.isolate(1);
+        wait_for(
+            "the successor",
+            Duration::from_secs(30),
+            || Ok((client.leader("sequence", 0)?.0 == 2).then_some(())),
+        )?;
+        client.produce_batch("sequence", 0, &batch(1))?;
+        ensure_eq!(direct.produce("sequence", 0, &batch(2), -1)?.error, error::OUT_OF_ORDER_SEQUENCE_NUMBER);
+
+        // The former leader is now the first broker that answers, and names itself.
+        cluster.broker(3).kill()?;
+        ensure_eq!(odradek_tests::Client::new(&bootstrap).leader("sequence", 0)?.0, 1);
+        ensure_eq!(client.leader("sequence", 0)?.0, 2);
+        cluster.broker(3).start()?;
+        ensure_eq!(client.produce_batch("sequence", 0, &batch(2))?, 2);
+        cluster.network().heal(true);
+        client.wait_isr("sequence", 0, &[1, 2, 3])?;
+        ensure_eq!(client.read_all("sequence", 0, 0)?.len(), 3);
+        compare_replicas(cluster, &mut client, "sequence", 1)?;
+        Ok(())
+    });
+}
+
+#[test]
 fn too_few_in_sync_replicas_refuse_acks_all() {
     Spec::new(1, 3).run(|cluster| {
         let mut client = replicated(cluster, "few")?;
