@@ -54,6 +54,8 @@ const SEGMENT_HEAD_BYTES: usize = 20;
 const COPIED_AT_ONCE: usize = 256;
 /// The suffix of the new database, which is written beside the old one.
 const NEW_SUFFIX: &str = ".new";
+/// The name of the new database's file once it is whole. It stays in that database's directory, which older releases remove at a start.
+const REWRITTEN: &str = "db.rewritten";
 
 /// See the module.
 pub struct SledStore {
@@ -111,6 +113,9 @@ impl SledStore {
             // The power failed while sled created its files. sled may be unable to open them, and they contain nothing.
             fs.remove_dir_all(dir)?;
         }
+        if fs.exists(&complete)? && fs.exists(&beside(dir).join(REWRITTEN))? {
+            install_rewritten(&*fs, dir)?;
+        }
         remove_if_there(&*fs, &beside(dir))?;
         let opened = Database::open(&fs, dir, cache_bytes)?;
         // sled syncs neither its `conf` nor its directory.
@@ -133,9 +138,8 @@ impl SledStore {
     ///
     /// 1. The contents are copied into a new database beside the old one, which is made durable and closed. A failure up to here has
     ///    no effect; the next purge tries again.
-    /// 2. The old database is closed, and sled's snapshots of its file are removed. They would not match another file, and both files
-    ///    are complete without them.
-    /// 3. The new file is renamed over the old one. A power failure leaves one or the other.
+    /// 2. The old database is closed, and the new file is renamed to [`REWRITTEN`]. From here on a start completes the rewrite.
+    /// 3. The new file replaces the old one ([`install_rewritten`]).
     fn shrink(&self) -> io::Result<()> {
         {
             let opened = self.database.read();
@@ -160,21 +164,54 @@ impl SledStore {
         }
         let mut opened = self.database.write();
         drop(opened.take());
-        let file = self.dir.join("db");
         // sled's threads keep the file open for a moment after the last handle is dropped, and may write until then.
-        let lock = self.fs.lock_when_free(&file)?;
-        for entry in self.fs.read_dir(&self.dir)? {
-            if entry.name.starts_with("snap.") {
-                self.fs.remove_file(&self.dir.join(&entry.name))?;
-            }
-        }
-        self.fs.sync_dir(&self.dir)?;
-        self.fs.rename(&beside(&self.dir).join("db"), &file)?;
-        self.fs.sync_dir(&self.dir)?;
+        let lock = self.fs.lock_when_free(&self.dir.join("db"))?;
+        self.fs.rename(&beside(&self.dir).join("db"), &beside(&self.dir).join(REWRITTEN))?;
+        install_rewritten(&*self.fs, &self.dir)?;
         drop(lock);
         *opened = Some(Database::open(&self.fs, &self.dir, self.cache_bytes)?);
         remove_if_there(&*self.fs, &beside(&self.dir))
     }
+}
+
+/// Replaces the file of a closed database. sled's snapshots are removed, because they would not match the new file. The old file may
+/// open as empty without them, so the new one's name is made durable first.
+fn install_rewritten(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
+    let new = beside(dir);
+    fs.sync_dir(&new)?;
+    if let Some(parent) = dir.parent() {
+        fs.sync_dir(parent)?;
+    }
+    for entry in fs.read_dir(dir)? {
+        if entry.name.starts_with("snap.") {
+            fs.remove_file(&dir.join(&entry.name))?;
+        }
+    }
+    fs.sync_dir(dir)?;
+    fs.rename(&new.join(REWRITTEN), &dir.join("db"))?;
+    fs.sync_dir(dir)?;
+    fs.sync_dir(&new)
+}
+
+/// Runs sled's start up to its new snapshot, and makes that snapshot's name durable.
+///
+/// A whole start goes on to wipe the segments that the snapshot does not need, without a sync of the directory. A recovery without
+/// that snapshot takes a wiped segment for the end of the log. sled has no call for the first step alone. But between the two it
+/// removes the blobs beyond the log's end, and fails if one of them is a directory.
+fn write_durable_snapshot(fs: &dyn Fs, dir: &Path, config: &sled::Config) -> io::Result<()> {
+    let blobs = dir.join("blobs");
+    let obstacle = blobs.join(i64::MAX.to_string());
+    fs.create_dir_all(&obstacle)?;
+    let started = config.open().map(drop).map_err(io::Error::from);
+    fs.remove_dir_all(&obstacle)?;
+    fs.sync_dir(&blobs)?;
+    if let Err(error) = started
+        && error.kind() != io::ErrorKind::IsADirectory
+    {
+        return Err(error);
+    }
+    drop(fs.lock_when_free(&dir.join("db"))?);
+    fs.sync_dir(dir)
 }
 
 fn beside(dir: &Path) -> PathBuf {
@@ -201,13 +238,12 @@ impl Database {
                 fs.remove_file(&dir.join(&entry.name))?;
             }
         }
-        let db = sled::Config::new()
-            .path(dir)
-            .mode(sled::Mode::LowSpace)
-            .cache_capacity(cache_bytes)
-            .flush_every_ms(None)
-            .open()
-            .map_err(io::Error::from)?;
+        let config =
+            sled::Config::new().path(dir).mode(sled::Mode::LowSpace).cache_capacity(cache_bytes).flush_every_ms(None);
+        if fs.exists(&dir.join("db"))? {
+            write_durable_snapshot(&**fs, dir, &config)?;
+        }
+        let db = config.open()?;
         let file = fs.open(&dir.join("db"), OpenMode::ReadWrite)?;
         let opened = Self { db, file, fs: fs.clone(), blobs: dir.join("blobs") };
         match opened.db.get(b"sformat")? {

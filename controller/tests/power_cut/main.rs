@@ -17,7 +17,7 @@ mod workload;
 use std::path::Path;
 use std::sync::Arc;
 
-use odradek_common::fs::RealFs;
+use odradek_common::fs::{Fs, RealFs};
 use odradek_controller::raft::log_store::{LogChange, LogStore, Recovered};
 use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
@@ -54,11 +54,11 @@ fn open_segments(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> 
 
 /// Runs the workload, opening the store anew now and then; answers the model after each acknowledged group, by the
 /// number of operations that had been recorded by then.
-fn record(recorder: &Recorder, open: impl Fn() -> Arc<dyn LogStore>, seed: u64) -> Vec<(usize, Model)> {
+fn record(recorder: &Recorder, mut open: impl FnMut() -> Arc<dyn LogStore>, steps: Vec<Step>) -> Vec<(usize, Model)> {
     let mut acknowledged = vec![(0, Model::default())];
     let mut model = Model::default();
     let mut store = open();
-    for step in workload::steps(seed) {
+    for step in steps {
         match step {
             Step::Reopen => {
                 drop(store);
@@ -74,12 +74,18 @@ fn record(recorder: &Recorder, open: impl Fn() -> Arc<dyn LogStore>, seed: u64) 
     acknowledged
 }
 
-fn check(recorder: &Recorder, acknowledged: &[(usize, Model)], groups: &[Vec<LogChange>], open: Open, seed: u64) {
+fn check(
+    recorder: &Recorder,
+    acknowledged: &[(usize, Model)],
+    groups: &[Vec<LogChange>],
+    open: Open,
+    prefixes_max: usize,
+) {
     let count = recorder.len();
-    let stride = count.div_ceil(PREFIXES_MAX).max(1);
+    let stride = count.div_ceil(prefixes_max).max(1);
     let mut checked = 0;
     // A prime-like offset for each kind of crash, so that together they see other prefixes too.
-    for (kind, crash) in [Crash::Strict, Crash::NamesKept, Crash::Torn { seed }].into_iter().enumerate() {
+    for (kind, crash) in [Crash::Strict, Crash::NamesKept, Crash::Torn { seed: seed() }].into_iter().enumerate() {
         for prefix in (kind * stride / 3..=count).step_by(stride) {
             let done = acknowledged.partition_point(|(operations, _)| *operations <= prefix) - 1;
             let dir = tempfile::tempdir().expect("a directory");
@@ -109,29 +115,27 @@ fn check(recorder: &Recorder, acknowledged: &[(usize, Model)], groups: &[Vec<Log
     println!("{checked} power cuts in {count} operations, {} acknowledged groups", acknowledged.len() - 1);
 }
 
+fn check_sled(first_open: Open, reopen: Open, steps: impl Fn() -> Vec<Step>, prefixes_max: usize) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let recorder = Recorder::new(dir.path());
+    let recording = interpose::start(&recorder);
+    let mut next_open = first_open;
+    let open = || {
+        // Within one process, sled's own threads may hold its file a moment longer than its last handle lives.
+        drop(RealFs.lock_when_free(&dir.path().join("log/db")));
+        std::mem::replace(&mut next_open, reopen)(dir.path()).expect("opened").0
+    };
+    let acknowledged = record(&recorder, open, steps());
+    drop(recording);
+    check(&recorder, &acknowledged, &workload::groups(steps()), reopen, prefixes_max);
+}
+
 #[test]
 fn sled_keeps_what_was_acknowledged() {
     // One after the other, as there is one record.
     for open in [open_sled as Open, open_shrinking_sled] {
-        let dir = tempfile::tempdir().expect("a directory");
-        let recorder = Recorder::new(dir.path());
-        let acknowledged = {
-            let _recording = interpose::start(&recorder);
-            record(
-                &recorder,
-                || loop {
-                    // Within one process, sled's own threads may hold its file a moment longer than its last handle lives.
-                    match open(dir.path()) {
-                        Ok((store, _)) => return store,
-                        Err(error) if error.to_string().contains("acquire lock") => std::thread::yield_now(),
-                        Err(error) => panic!("{error}"),
-                    }
-                },
-                seed(),
-            )
-        };
-        let groups = workload::groups(seed());
-        check(&recorder, &acknowledged, &groups, open, seed());
+        check_sled(open_sled, open, workload::start_after_purge, usize::MAX);
+        check_sled(open, open, || workload::steps(seed()), PREFIXES_MAX);
     }
 }
 
@@ -146,8 +150,8 @@ fn segments_keep_what_was_acknowledged() {
             let opened = SegmentStore::open(Arc::new(fs.clone()), &dir.path().join("log"));
             Arc::new(opened.expect("opened").0)
         },
-        seed(),
+        workload::steps(seed()),
     );
-    let groups = workload::groups(seed());
-    check(&recorder, &acknowledged, &groups, open_segments, seed());
+    let groups = workload::groups(workload::steps(seed()));
+    check(&recorder, &acknowledged, &groups, open_segments, PREFIXES_MAX);
 }

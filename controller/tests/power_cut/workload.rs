@@ -64,9 +64,22 @@ pub fn steps(seed: u64) -> Vec<Step> {
     steps
 }
 
-/// The groups of a seed's steps.
-pub fn groups(seed: u64) -> Vec<Vec<LogChange>> {
-    let groups = steps(seed).into_iter().filter_map(|step| match step {
+/// A start that finds most of the file unused, the most recent segments of sled included.
+pub fn start_after_purge() -> Vec<Step> {
+    let append = |indexes: std::ops::Range<u64>, length| {
+        let payload = EntryPayload::Normal(EncodedBatch(vec![7; length].into()));
+        LogChange::Append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: payload.clone() }).collect())
+    };
+    vec![
+        Step::Write(vec![LogChange::Vote(Vote::new(1, 1)), append(0..20, 40_000)]),
+        Step::Write(vec![append(20..22, 60), LogChange::Purge { upto: log_id(1, 20) }]),
+        Step::Reopen,
+        Step::Write(vec![append(22..23, 60)]),
+    ]
+}
+
+pub fn groups(steps: Vec<Step>) -> Vec<Vec<LogChange>> {
+    let groups = steps.into_iter().filter_map(|step| match step {
         Step::Write(group) => Some(group),
         Step::Reopen => None,
     });
