@@ -463,8 +463,6 @@ async fn an_empty_disk_neither_votes_nor_acknowledges_for_the_lost_one() {
         let refused = odradek_proto::raft::raft_service_client::RaftServiceClient::new(channel).vote(request).await;
         assert_eq!(refused.expect_err("refused").code(), tonic::Code::NotFound);
         quorum.write(2).await;
-        // A late response of the stopped process may count for the next heartbeat.
-        quorum.nodes[&leader].node.survey(&quorum.world).await.expect("it leads");
         let (survey, _) = quorum.nodes[&leader].node.survey(&quorum.world).await.expect("it leads");
         assert!(!survey.alive.contains(&id), "{survey:?}");
         assert_eq!(quorum.last_log_index(id), None);

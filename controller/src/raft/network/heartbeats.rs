@@ -27,6 +27,8 @@ use crate::raft::types::TypeConfig;
 pub(super) struct HeartbeatPipeline {
     in_flight: FuturesUnordered<RemoteHandle<HeartbeatAnswer>>,
     sent: u64,
+    /// The last heartbeat that got its own response. Other responses up to this one are no new sign of life.
+    answered: u64,
     /// Whether the connection for heartbeats has answered during the last one.
     is_answering: bool,
 }
@@ -68,10 +70,18 @@ impl PeerConnection {
                 () = &mut deadline => None,
             };
             let Some(answer) = answer else { return outcome };
+            if answer.number <= self.heartbeats.answered {
+                continue;
+            }
             let is_own = answer.number == self.heartbeats.sent && answer.purpose == ConnectionPurpose::Heartbeat;
             match self.judge(answer, &request) {
                 Ok(AppendEntriesResponse::Success) if !is_own => outcome = Ok(AppendEntriesResponse::Success),
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    if is_own {
+                        self.heartbeats.answered = self.heartbeats.sent;
+                    }
+                    return Ok(response);
+                }
                 Err(error) => outcome = outcome.or(Err(error)),
             }
         }
