@@ -18,6 +18,7 @@ mod runtime;
 pub mod seat;
 pub mod segment_store;
 pub mod sled_store;
+mod sled_sync;
 pub mod snapshot;
 pub mod starts_file;
 pub mod state_machine;

@@ -8,10 +8,9 @@
 //! 's' "vote" | "purged" | "committed"  an encoded `raft.v1.Vote` or `raft.v1.LogId`
 //! ```
 //!
-//! All keys are in one tree, so that a group is one atomic batch. sled's own flush ends in `sync_file_range`, which syncs neither
-//! file sizes nor disk caches. Each group is therefore flushed by sled and then made durable by `fdatasync` on a descriptor of our
-//! own. sled writes leaves of up to some twenty values as one message, and moves a message of more than 128 KiB to `blobs/`, which
-//! it never syncs. The pieces are small for that reason, and `blobs/` is checked to be empty.
+//! All keys are in one tree, so that a group is one atomic batch. Each group is flushed by sled, which [`sled_sync`] makes durable.
+//! sled writes leaves of up to some twenty values as one message, and moves a message of more than 128 KiB to `blobs/`, which it
+//! never syncs. The pieces are small for that reason, and `blobs/` is checked to be empty.
 //!
 //! The sync of a file that has grown waits for a commit of the file system's journal, which all writers of that disk share. The
 //! file therefore ends with an unused segment of written zeros ([`Database::write_spare_segment`]), and sled overwrites blocks that
@@ -34,6 +33,7 @@ use prost::Message;
 
 use super::convert;
 use super::log_store::{LogChange, LogStore, Recovered, damaged};
+use super::sled_sync::{self, SEGMENT_BYTES};
 use super::types::{Entry, LogId};
 
 /// The only layout so far. Another one is refused.
@@ -46,8 +46,6 @@ const HEAD_BYTES: usize = 6;
 const SHRINK_ABOVE_BYTES: u64 = 32 * 1024 * 1024;
 /// The file is rewritten when it is this many times larger than its contents.
 const SHRINK_FACTOR: u64 = 4;
-/// sled's default, which its `conf` stores. sled fills its file in segments of this size.
-const SEGMENT_BYTES: u64 = 512 * 1024;
 /// The head of a segment. It has a checksum, and is never all zeros once sled has used the segment.
 const SEGMENT_HEAD_BYTES: usize = 20;
 /// Values in one batch of the copy.
@@ -114,6 +112,7 @@ impl SledStore {
             fs.remove_dir_all(dir)?;
         }
         if fs.exists(&complete)? && fs.exists(&beside(dir).join(REWRITTEN))? {
+            tracing::info!(event = "raft.compacted", "completing an interrupted rewrite of the Raft log's file");
             install_rewritten(&*fs, dir)?;
         }
         remove_if_there(&*fs, &beside(dir))?;
@@ -241,6 +240,8 @@ impl Database {
         let config =
             sled::Config::new().path(dir).mode(sled::Mode::LowSpace).cache_capacity(cache_bytes).flush_every_ms(None);
         if fs.exists(&dir.join("db"))? {
+            // A killed process may have left its last write in the page cache.
+            fs.open(&dir.join("db"), OpenMode::ReadWrite)?.sync_data()?;
             write_durable_snapshot(&**fs, dir, &config)?;
         }
         let db = config.open()?;
@@ -327,7 +328,9 @@ impl Database {
 
     fn make_durable(&self) -> io::Result<()> {
         self.db.flush()?;
-        self.file.sync_data()?;
+        if !sled_sync::is_in_use() {
+            self.file.sync_data()?;
+        }
         if self.fs.exists(&self.blobs)? && !self.fs.read_dir(&self.blobs)?.is_empty() {
             return Err(io::Error::other("sled moved a value of the Raft log to `blobs/`, which it does not sync"));
         }

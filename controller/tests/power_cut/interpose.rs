@@ -8,7 +8,7 @@ use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use libc::{c_char, c_int, c_uint, c_void, mode_t, off64_t, size_t, ssize_t};
+use libc::{c_char, c_int, c_void, mode_t, off64_t, size_t, ssize_t};
 use parking_lot::Mutex;
 
 use crate::disk::{Operation, Recorder};
@@ -150,13 +150,6 @@ pub extern "C" fn fsync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(fd, libc::SYS_fdatasync)
-}
-
-/// Starts and waits for the writing of pages; promises neither metadata nor that the disk has emptied its cache.
-#[unsafe(no_mangle)]
-pub extern "C" fn sync_file_range(fd: c_int, offset: off64_t, count: off64_t, flags: c_uint) -> c_int {
-    // SAFETY: takes numbers only.
-    unsafe { libc::syscall(libc::SYS_sync_file_range, fd, offset, count, flags) as c_int }
 }
 
 /// # Safety

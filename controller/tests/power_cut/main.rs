@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::fs::{Fs, RealFs};
-use odradek_controller::raft::log_store::{LogChange, LogStore, Recovered};
+use odradek_controller::raft::log_store::{LogStore, Recovered};
 use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
 
@@ -54,7 +54,7 @@ fn open_segments(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> 
 
 /// Runs the workload, opening the store anew now and then; answers the model after each acknowledged group, by the
 /// number of operations that had been recorded by then.
-fn record(recorder: &Recorder, mut open: impl FnMut() -> Arc<dyn LogStore>, steps: Vec<Step>) -> Vec<(usize, Model)> {
+fn record(recorder: &Recorder, mut open: impl FnMut() -> Arc<dyn LogStore>, steps: &[Step]) -> Vec<(usize, Model)> {
     let mut acknowledged = vec![(0, Model::default())];
     let mut model = Model::default();
     let mut store = open();
@@ -65,7 +65,7 @@ fn record(recorder: &Recorder, mut open: impl FnMut() -> Arc<dyn LogStore>, step
                 store = open();
             }
             Step::Write(changes) => {
-                store.write(&changes).expect("written");
+                store.write(changes).expect("written");
                 changes.iter().for_each(|change| model.apply(change));
                 acknowledged.push((recorder.len(), model.clone()));
             }
@@ -74,13 +74,8 @@ fn record(recorder: &Recorder, mut open: impl FnMut() -> Arc<dyn LogStore>, step
     acknowledged
 }
 
-fn check(
-    recorder: &Recorder,
-    acknowledged: &[(usize, Model)],
-    groups: &[Vec<LogChange>],
-    open: Open,
-    prefixes_max: usize,
-) {
+fn check(recorder: &Recorder, acknowledged: &[(usize, Model)], steps: &[Step], open: Open, prefixes_max: usize) {
+    let groups = workload::groups(steps);
     let count = recorder.len();
     let stride = count.div_ceil(prefixes_max).max(1);
     let mut checked = 0;
@@ -99,7 +94,7 @@ fn check(
             // Acknowledged is the least; of the group under way any number of changes may be there.
             let mut model = acknowledged[done].1.clone();
             let mut matches = found == model;
-            for change in groups.get(done).into_iter().flatten() {
+            for change in groups.get(done).copied().unwrap_or_default() {
                 model.apply(change);
                 matches |= found == model;
             }
@@ -115,7 +110,7 @@ fn check(
     println!("{checked} power cuts in {count} operations, {} acknowledged groups", acknowledged.len() - 1);
 }
 
-fn check_sled(first_open: Open, reopen: Open, steps: impl Fn() -> Vec<Step>, prefixes_max: usize) {
+fn check_sled(first_open: Open, reopen: Open, steps: &[Step], prefixes_max: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let recorder = Recorder::new(dir.path());
     let recording = interpose::start(&recorder);
@@ -125,22 +120,29 @@ fn check_sled(first_open: Open, reopen: Open, steps: impl Fn() -> Vec<Step>, pre
         drop(RealFs.lock_when_free(&dir.path().join("log/db")));
         std::mem::replace(&mut next_open, reopen)(dir.path()).expect("opened").0
     };
-    let acknowledged = record(&recorder, open, steps());
+    let acknowledged = record(&recorder, open, steps);
     drop(recording);
-    check(&recorder, &acknowledged, &workload::groups(steps()), reopen, prefixes_max);
+    check(&recorder, &acknowledged, steps, reopen, prefixes_max);
 }
 
 #[test]
 fn sled_keeps_what_was_acknowledged() {
     // One after the other, as there is one record.
     for open in [open_sled as Open, open_shrinking_sled] {
-        check_sled(open_sled, open, workload::start_after_purge, usize::MAX);
-        check_sled(open, open, || workload::steps(seed()), PREFIXES_MAX);
+        check_sled(open_sled, open, &workload::start_after_purge(), usize::MAX);
+        check_sled(open, open, &workload::steps(seed()), PREFIXES_MAX);
     }
+    check_sled(open_sled, open_sled, &workload::large_groups(), PREFIXES_MAX);
 }
 
 #[test]
 fn segments_keep_what_was_acknowledged() {
+    check_segments(&workload::start_after_purge());
+    check_segments(&workload::steps(seed()));
+    check_segments(&workload::large_groups());
+}
+
+fn check_segments(steps: &[Step]) {
     let dir = tempfile::tempdir().expect("a directory");
     let recorder = Recorder::new(dir.path());
     let fs = recording_fs::RecordingFs::new(recorder.clone());
@@ -150,8 +152,7 @@ fn segments_keep_what_was_acknowledged() {
             let opened = SegmentStore::open(Arc::new(fs.clone()), &dir.path().join("log"));
             Arc::new(opened.expect("opened").0)
         },
-        workload::steps(seed()),
+        steps,
     );
-    let groups = workload::groups(workload::steps(seed()));
-    check(&recorder, &acknowledged, &groups, open_segments, PREFIXES_MAX);
+    check(&recorder, &acknowledged, steps, open_segments, PREFIXES_MAX);
 }

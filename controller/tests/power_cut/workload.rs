@@ -64,12 +64,25 @@ pub fn steps(seed: u64) -> Vec<Step> {
     steps
 }
 
+fn append(indexes: std::ops::Range<u64>, length: usize) -> LogChange {
+    let payload = EntryPayload::Normal(EncodedBatch(vec![7; length].into()));
+    LogChange::Append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: payload.clone() }).collect())
+}
+
+/// Groups that span several segments of sled, before and after its first snapshot. The later ones reuse segments.
+pub fn large_groups() -> Vec<Step> {
+    let mut steps = vec![Step::Write(vec![LogChange::Vote(Vote::new(1, 1))])];
+    for round in 0..4 {
+        let first = round * 20;
+        steps.push(Step::Write(vec![append(first..first + 20, 40_000)]));
+        steps.push(Step::Write(vec![LogChange::Purge { upto: log_id(1, first + 15) }]));
+        steps.extend((round == 1).then_some(Step::Reopen));
+    }
+    steps
+}
+
 /// A start that finds most of the file unused, the most recent segments of sled included.
 pub fn start_after_purge() -> Vec<Step> {
-    let append = |indexes: std::ops::Range<u64>, length| {
-        let payload = EntryPayload::Normal(EncodedBatch(vec![7; length].into()));
-        LogChange::Append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: payload.clone() }).collect())
-    };
     vec![
         Step::Write(vec![LogChange::Vote(Vote::new(1, 1)), append(0..20, 40_000)]),
         Step::Write(vec![append(20..22, 60), LogChange::Purge { upto: log_id(1, 20) }]),
@@ -78,9 +91,9 @@ pub fn start_after_purge() -> Vec<Step> {
     ]
 }
 
-pub fn groups(steps: Vec<Step>) -> Vec<Vec<LogChange>> {
-    let groups = steps.into_iter().filter_map(|step| match step {
-        Step::Write(group) => Some(group),
+pub fn groups(steps: &[Step]) -> Vec<&[LogChange]> {
+    let groups = steps.iter().filter_map(|step| match step {
+        Step::Write(group) => Some(group.as_slice()),
         Step::Reopen => None,
     });
     groups.collect()
