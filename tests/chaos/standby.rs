@@ -35,7 +35,7 @@ pub fn beside(
             scope.spawn(|| history.must("the standby's faults", kill_nodes(standby, history, seed)));
             work().inspect_err(|_| history.stop())
         })?;
-        if history.is_broken() { Ok(()) } else { check(standby, history, &ledger).context("the standby") }
+        check(standby, history, &ledger).context("the standby")
     })
 }
 
