@@ -118,7 +118,8 @@ fn a_clock_is_ahead(observers: &Observers<'_>) -> Result<()> {
 
 fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
     let Observers { console, hooks, .. } = observers;
-    observers.fill("orders", &[10_000], now_ms() - HOUR_MS / 2)?;
+    // A sample takes its time before it reads the offsets, so it may be older than this line. The alarm rounds down to minutes.
+    observers.fill("orders", &[10_000], now_ms() - HOUR_MS / 2 - 5_000)?;
     observers.commit("billing", "orders", 100)?;
     let late: Value =
         serde_json::from_str(&hooks.wait_for("/json", "Group billing is 30 min behind\\nWhy: It has no")?)?;
