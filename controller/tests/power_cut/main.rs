@@ -125,9 +125,21 @@ fn check_sled(first_open: Open, reopen: Open, steps: &[Step], prefixes_max: usiz
     check(&recorder, &acknowledged, steps, reopen, prefixes_max);
 }
 
+/// Whether a cut shows a missing sync depends on the timing of sled's threads. This does not.
+fn check_that_sled_syncs_by_itself() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let recorder = Recorder::new(dir.path());
+    let _recording = interpose::start(&recorder);
+    let db = sled::Config::new().path(dir.path()).flush_every_ms(None).open().expect("opened");
+    db.insert(b"key", b"value").expect("inserted");
+    db.flush().expect("flushed");
+    assert_eq!(recorder.describe(recorder.len()), r#"Some(Sync("db"))"#);
+}
+
 #[test]
 fn sled_keeps_what_was_acknowledged() {
     // One after the other, as there is one record.
+    check_that_sled_syncs_by_itself();
     for open in [open_sled as Open, open_shrinking_sled] {
         check_sled(open_sled, open, &workload::start_after_purge(), usize::MAX);
         check_sled(open, open, &workload::steps(seed()), PREFIXES_MAX);
