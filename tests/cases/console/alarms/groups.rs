@@ -118,7 +118,7 @@ fn a_clock_is_ahead(observers: &Observers<'_>) -> Result<()> {
 
 fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
     let Observers { console, hooks, .. } = observers;
-    // A sample takes its time before it reads the offsets, so it may be older than this line. The alarm rounds down to minutes.
+    // The first unread record is dated 100 ms after the batch's first one, and the alarm rounds down to minutes.
     observers.fill("orders", &[10_000], now_ms() - HOUR_MS / 2 - 5_000)?;
     observers.commit("billing", "orders", 100)?;
     let late: Value =
