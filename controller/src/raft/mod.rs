@@ -19,6 +19,7 @@ pub mod seat;
 pub mod segment_store;
 pub mod sled_store;
 mod sled_sync;
+mod sled_watcher;
 pub mod snapshot;
 pub mod starts_file;
 pub mod state_machine;

@@ -34,6 +34,7 @@ use prost::Message;
 use super::convert;
 use super::log_store::{LogChange, LogStore, Recovered, damaged};
 use super::sled_sync::{self, SEGMENT_BYTES};
+use super::sled_watcher::SledWatcher;
 use super::types::{Entry, LogId};
 
 /// The only layout so far. Another one is refused.
@@ -67,6 +68,7 @@ pub struct SledStore {
 
 /// An open database.
 struct Database {
+    _watcher: SledWatcher,
     db: sled::Db,
     /// A descriptor of our own for sled's only data file.
     file: Arc<dyn File>,
@@ -246,7 +248,7 @@ impl Database {
         }
         let db = config.open()?;
         let file = fs.open(&dir.join("db"), OpenMode::ReadWrite)?;
-        let opened = Self { db, file, fs: fs.clone(), blobs: dir.join("blobs") };
+        let opened = Self { _watcher: SledWatcher::start(&db)?, db, file, fs: fs.clone(), blobs: dir.join("blobs") };
         match opened.db.get(b"sformat")? {
             Some(found) if *found == FORMAT_VERSION.to_be_bytes() => {}
             Some(found) => {
@@ -328,7 +330,9 @@ impl Database {
 
     fn make_durable(&self) -> io::Result<()> {
         self.db.flush()?;
-        if !sled_sync::is_in_use() {
+        // The kernel reports a failed write once for each descriptor, and sled's truncation may have received sled's report. A
+        // write-back of any range collects ours, without another flush of the disk's cache.
+        if !sled_sync::is_in_use() || !self.file.write_back(0)? {
             self.file.sync_data()?;
         }
         if self.fs.exists(&self.blobs)? && !self.fs.read_dir(&self.blobs)?.is_empty() {
@@ -413,7 +417,7 @@ impl Database {
 }
 
 impl Database {
-    /// Hands the changes to the file, without a sync.
+    /// Hands the changes to the file. They count as durable after [`Database::make_durable`].
     fn write(&self, changes: &[LogChange]) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for change in changes {

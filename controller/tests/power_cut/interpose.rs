@@ -15,6 +15,9 @@ use crate::disk::{Operation, Recorder};
 
 static RECORDER: Mutex<Option<Recorder>> = Mutex::new(None);
 
+/// The number of recorded syncs that succeed before one fails.
+pub static SYNCS_BEFORE_FAILURE: Mutex<Option<usize>> = Mutex::new(None);
+
 /// Records until it is dropped.
 pub struct Recording;
 
@@ -132,7 +135,24 @@ pub extern "C" fn ftruncate(fd: c_int, length: off64_t) -> c_int {
     truncate(fd, length)
 }
 
+fn is_failure_due(fd: c_int) -> bool {
+    if recorder().and_then(|recorder| path_of(&recorder, fd)).is_none() {
+        return false;
+    }
+    let mut left = SYNCS_BEFORE_FAILURE.lock();
+    let is_due = *left == Some(0);
+    *left = left.and_then(|left| left.checked_sub(1));
+    is_due
+}
+
 fn sync(fd: c_int, call: libc::c_long) -> c_int {
+    if is_failure_due(fd) {
+        // The group's other writes end meanwhile.
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        // SAFETY: this thread's own `errno`.
+        unsafe { *libc::__errno_location() = libc::EIO };
+        return -1;
+    }
     let is_dir = std::fs::metadata(format!("/proc/self/fd/{fd}")).is_ok_and(|metadata| metadata.is_dir());
     recorded(
         fd,

@@ -136,10 +136,31 @@ fn check_that_sled_syncs_by_itself() {
     assert_eq!(recorder.describe(recorder.len()), r#"Some(Sync("db"))"#);
 }
 
+/// Fails each sync of a group in turn.
+fn check_that_a_failed_sync_fails_its_group() {
+    for syncs in 0.. {
+        let dir = tempfile::tempdir().expect("a directory");
+        let _recording = interpose::start(&Recorder::new(dir.path()));
+        let (store, _) = open_sled(dir.path()).expect("opened");
+        *interpose::SYNCS_BEFORE_FAILURE.lock() = Some(syncs);
+        let (done, result) = std::sync::mpsc::channel();
+        let writer = store.clone();
+        std::thread::spawn(move || done.send(writer.write(&[workload::append(0..5, 40_000)])));
+        let result = result.recv_timeout(std::time::Duration::from_secs(60)).expect("the write ends");
+        let has_failed = interpose::SYNCS_BEFORE_FAILURE.lock().take().is_none();
+        assert_eq!(result.is_err(), has_failed, "sync {syncs}: {result:?}");
+        if !has_failed {
+            assert!(syncs > 0, "the group was not synced");
+            return;
+        }
+    }
+}
+
 #[test]
 fn sled_keeps_what_was_acknowledged() {
     // One after the other, as there is one record.
     check_that_sled_syncs_by_itself();
+    check_that_a_failed_sync_fails_its_group();
     for open in [open_sled as Open, open_shrinking_sled] {
         check_sled(open_sled, open, &workload::start_after_purge(), usize::MAX);
         check_sled(open, open, &workload::steps(seed()), PREFIXES_MAX);

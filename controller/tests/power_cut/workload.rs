@@ -64,7 +64,7 @@ pub fn steps(seed: u64) -> Vec<Step> {
     steps
 }
 
-fn append(indexes: std::ops::Range<u64>, length: usize) -> LogChange {
+pub fn append(indexes: std::ops::Range<u64>, length: usize) -> LogChange {
     let payload = EntryPayload::Normal(EncodedBatch(vec![7; length].into()));
     LogChange::Append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: payload.clone() }).collect())
 }

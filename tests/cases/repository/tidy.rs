@@ -376,7 +376,8 @@ fn shells_reach_the_world_only_through_its_seam() {
     ];
     let mut problems = Vec::new();
     for (under, exempt) in [
-        ("controller/src", &[][..]),
+        // sled has threads of its own, and never runs in a simulation.
+        ("controller/src", &["controller/src/raft/sled_watcher.rs"][..]),
         ("broker/src", &[]),
         ("broker/replica/src", &[]),
         ("broker/services/src", &[]),
