@@ -68,8 +68,9 @@ pub struct SledStore {
 
 /// An open database.
 struct Database {
-    _watcher: SledWatcher,
     db: sled::Db,
+    /// Dropped after `db`, whose drop flushes.
+    _watcher: SledWatcher,
     /// A descriptor of our own for sled's only data file.
     file: Arc<dyn File>,
     fs: Arc<dyn Fs>,
