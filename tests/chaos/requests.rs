@@ -146,7 +146,9 @@ pub fn call<R: Request>(connection: &mut Connection, version: i16, request: &R) 
 /// The current id of a topic on this broker, and its leaders by partition. `None`: the broker knows no such topic.
 pub fn topic(connection: &mut Connection, name: &str) -> anyhow::Result<Option<(Uuid, BTreeMap<i32, i32>)>> {
     let topic = MetadataRequestTopic { name: Some(name.into()), ..MetadataRequestTopic::default() };
-    let request = MetadataRequest { topics: Some(vec![topic]), ..MetadataRequest::default() };
+    // A broker that lags would create the topic, maybe only after its next deletion.
+    let request =
+        MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..MetadataRequest::default() };
     let answer = call(connection, 12, &request)?;
     let found = answer.topics.into_iter().find(|topic| topic.error_code == 0);
     Ok(found.map(|topic| {
