@@ -81,3 +81,8 @@ fn a_moved_log_knows_the_producers_of_its_tiered_records() {
 fn a_replica_is_rebuilt_without_the_store() {
     play("rebuild-in-outage");
 }
+
+#[test]
+fn uncommitted_records_after_the_head_are_no_loss() {
+    play("tail-in-outage");
+}

@@ -255,12 +255,9 @@ impl Partition {
         image: &Image,
         now: Timestamp,
     ) -> Result<bool, FollowError> {
+        let keeps_tail = |log: &Log, to| log_fate::keeps_tail(self.id, log_reach(log), to, image);
         let truncate = |log: &mut Log, to| {
-            if log_fate::keeps_tail(self.id, log_reach(log), to, image) {
-                log.truncate_keeping_tail(to, now)
-            } else {
-                log.truncate_to(to, now)
-            }
+            if keeps_tail(log, to) { log.truncate_keeping_tail(to, now) } else { log.truncate_to(to, now) }
         };
         let recovery_point = log.recovery_point();
         let cleaned_to = log.cleaned_to();
@@ -303,6 +300,10 @@ impl Partition {
                     "starting after records that are in the store"
                 );
                 if let Some(unstored) = cut.unstored {
+                    // The ledger takes a tail that ends after the head for a loss.
+                    if (unstored..from).contains(&cut.head.end) && !keeps_tail(log, cut.head.end) {
+                        log.truncate_to(cut.head.end, now)?;
+                    }
                     log.truncate_keeping_tail(unstored, now)?;
                 }
                 log.restart_with_producers(to, &cut.at.producers, now)?;

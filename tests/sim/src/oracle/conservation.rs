@@ -339,7 +339,7 @@ fn read_on(cluster: &mut Cluster<'_>, topic: &'static str, offsets: Range<i64>) 
     })
 }
 
-fn ledger(cluster: &mut Cluster<'_>) -> Vec<Loss> {
+pub fn ledger(cluster: &mut Cluster<'_>) -> Vec<Loss> {
     let bootstrap = cluster.bootstrap();
     let listed = ask(cluster, "the ledger is read", move |world| read_ledger(Client::new(world, bootstrap)));
     listed.unwrap_or_else(|status| cluster.fail(&format!("liveness: no ledger: {status}")))

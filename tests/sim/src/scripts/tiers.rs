@@ -16,6 +16,7 @@ use crate::client::{
     MAX_TIMESTAMP, Producer, RecordToSend, RequestFailure, Transactional,
 };
 use crate::cluster::Cluster;
+use crate::oracle::conservation::ledger;
 use crate::oracle::store::until_tidy;
 use crate::store::{SETTINGS, StoreFault};
 use crate::workload::RETRY_PAUSE;
@@ -39,6 +40,11 @@ pub(super) const SCRIPTS: &[Script] = &[
         )
     },
     script("rebuild-in-outage", "a replica with an empty disk is rebuilt while the store is down", rebuild_in_outage),
+    script(
+        "tail-in-outage",
+        "a former leader returns with uncommitted records while the store is down",
+        tail_in_outage,
+    ),
     Script {
         settings: &TWO_DIRS,
         ..script("tiered-move", "a log moves to another directory while all records are in the store", moved)
@@ -347,6 +353,28 @@ fn rebuild_in_outage(cluster: &mut Cluster<'_>) {
     assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
     cluster.store.set_fault(None);
     log.write_remote(cluster, RECORDS);
+    log.finish(cluster, 0);
+}
+
+/// The former leader keeps the records that it cannot find in the store. Those after the head are no loss.
+fn tail_in_outage(cluster: &mut Cluster<'_>) {
+    let (mut log, watcher) = TieredLog::create(cluster);
+    log.write(cluster, 5);
+    [2, 3].into_iter().for_each(|id| cluster.block_sending(&broker(1), &broker(id)));
+    let records = (0..2 * RECORDS).map(|number| RecordToSend::of_value(number.to_string())).collect();
+    send(cluster, BatchOptions { acks: 1, records, ..Default::default() });
+    cluster.kill(&broker(1), Crash::Process);
+    watcher.until_led_by(cluster, 2);
+    assert_eq!(log.write_remote(cluster, RECORDS), 5 + RECORDS as i64, "the batch has reached no follower");
+    [2, 3].into_iter().for_each(|id| cluster.unblock_sending(&broker(1), &broker(id)));
+    cluster.store.set_fault(Some(StoreFault::Silence));
+    cluster.restart(&broker(1));
+    watcher.until_in_sync(cluster, 3);
+    cluster.store.set_fault(None);
+    cluster.run_for(ROUNDS);
+    let files = cluster.disk(&broker(1)).files();
+    assert!(files.iter().any(|path| path.to_string_lossy().contains("-tail-")), "nothing was kept: {files:?}");
+    assert_eq!(ledger(cluster), [], "nothing committed was lost");
     log.finish(cluster, 0);
 }
 
