@@ -5,6 +5,8 @@ use odradek_common::{ErrorCode, TopicIdPartition, TopicPartition};
 
 use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::TopicSettings;
+use crate::elections::awaits_recovered_metadata;
+use crate::liveness::Liveness;
 use crate::losses::LogEnds;
 use crate::partition_change::Election;
 use crate::room::ROOM_HOLD;
@@ -52,7 +54,7 @@ impl Decider {
         };
         let mut outcomes = Vec::new();
         for partition in wanted {
-            let result = elect(&mut draft, &partition, election, &self.log_ends, &self.settings);
+            let result = elect(&mut draft, &partition, election, &self.log_ends, &self.liveness, &self.settings);
             let needed = !matches!(&result, Err(error) if error.code == ErrorCode::ElectionNotNeeded);
             if needed || partitions.is_some() {
                 outcomes.push(ElectionOutcome { partition, result });
@@ -67,6 +69,7 @@ fn elect(
     partition: &TopicPartition,
     election: ElectionType,
     log_ends: &LogEnds,
+    liveness: &Liveness,
     settings: &Settings,
 ) -> Result<(), ApiError> {
     let unknown = |what: String| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
@@ -86,6 +89,11 @@ fn elect(
     };
     if needless {
         return Err(ApiError::new(ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition."));
+    }
+    if awaits_recovered_metadata(&draft.image, registration, liveness) {
+        let message =
+            format!("A replica of {partition} has not yet confirmed the current metadata; try again in a few seconds.");
+        return Err(ApiError::new(unavailable, message));
     }
     let topic_settings = TopicSettings::of(topic, &draft.image, settings);
     let preferred = registration.preferred_replica();

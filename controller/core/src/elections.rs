@@ -12,8 +12,10 @@ use odradek_metadata::{DirectoryId, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Draft, Event};
 use crate::effective::{TopicSettings, TopicSettingsCache};
+use crate::liveness::Liveness;
 use crate::losses::may_lead_unasked;
 use crate::partition_change::{BuiltChange, Elected, Election, PartitionChange};
+use crate::recovery::OFFSET_GAP;
 use crate::settings::Settings;
 use crate::topics::default_directory;
 
@@ -235,6 +237,12 @@ pub(crate) fn can_lead(image: &Image, partition: &PartitionRegistration, id: Bro
     })
 }
 
+/// Whether a replica in sync may still work by the metadata from before a recovery of the quorum. A preferred election waits for
+/// it, because writes of that time which a new leader lacks count as lost.
+pub(crate) fn awaits_recovered_metadata(image: &Image, partition: &PartitionRegistration, liveness: &Liveness) -> bool {
+    partition.has_leader() && liveness.lowest_offset(partition.isr.iter().copied()) < image.offset() - OFFSET_GAP / 2
+}
+
 impl Decider {
     /// The elections at regular intervals: leadership returns to preferred replicas, and partitions without a leader are checked
     /// again.
@@ -246,7 +254,7 @@ impl Decider {
             draft.elect_for_leaderless(&self.settings);
         }
         if self.settings.leader_rebalance_enable && now >= self.balance_due {
-            self.balance_from = balance_leaders(draft, self.balance_from, &self.settings);
+            self.balance_from = balance_leaders(draft, self.balance_from, &self.liveness, &self.settings);
             let more = self.balance_from.is_some();
             // The elections beyond the limit follow with the next tick.
             let wait = if more { Duration::ZERO } else { self.settings.leader_imbalance_check_interval };
@@ -262,7 +270,12 @@ impl Decider {
 
 /// Elects the preferred replica of each partition with another leader, starting at `from`. As in Kafka with KRaft,
 /// `leader.imbalance.per.broker.percentage` has no effect. Returns the partition at which another entry has to continue.
-fn balance_leaders(draft: &mut Draft, from: Option<TopicIdPartition>, settings: &Settings) -> Option<TopicIdPartition> {
+fn balance_leaders(
+    draft: &mut Draft,
+    from: Option<TopicIdPartition>,
+    liveness: &Liveness,
+    settings: &Settings,
+) -> Option<TopicIdPartition> {
     let from = from.unwrap_or(TopicIdPartition { topic_id: TopicId::ZERO, partition: PartitionIndex(0) });
     let image = draft.image.clone();
     let mut cache = TopicSettingsCache::default();
@@ -270,7 +283,11 @@ fn balance_leaders(draft: &mut Draft, from: Option<TopicIdPartition>, settings: 
     for topic in image.topics_from(from.topic_id) {
         for (index, partition) in topic.partitions() {
             let at = TopicIdPartition { topic_id: topic.id, partition: index };
-            if !partition.has_leader() || partition.has_preferred_leader() || at < from {
+            if !partition.has_leader()
+                || partition.has_preferred_leader()
+                || at < from
+                || awaits_recovered_metadata(&image, partition, liveness)
+            {
                 continue;
             }
             if elections == ELECTIONS_PER_BALANCE_MAX {

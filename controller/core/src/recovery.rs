@@ -23,7 +23,7 @@ pub use self::found_logs::{DiskFindings, FoundLog};
 use crate::registry::generation_after_recovery;
 
 /// More than the entries and the producer ids that a surviving controller can have missed.
-const OFFSET_GAP: i64 = 1_000_000_000;
+pub(crate) const OFFSET_GAP: i64 = 1_000_000_000;
 const PRODUCER_ID_GAP: i64 = 1_000_000_000;
 
 /// The owner of a copy of the metadata.

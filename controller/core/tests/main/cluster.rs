@@ -99,6 +99,7 @@ impl Cluster {
 
     /// Another controller leads: all soft state is gone.
     pub fn change_leader(&mut self, settings: Settings) {
+        self.next_offset = self.next_offset.max(self.image.offset() + 1);
         self.decider =
             Decider::new(settings, self.image.clone(), self.now).with_request_outcomes(self.request_outcomes.clone());
         self.decider.skip(self.next_offset);

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use odradek_common::{BrokerId, ControllerId, LeaderEpoch, TopicId, TopicPartition, Uuid};
+use odradek_common::{BrokerId, ControllerId, ErrorCode, LeaderEpoch, TopicId, TopicPartition, Uuid};
+use odradek_controller_core::elect_leaders::ElectionType;
+use odradek_controller_core::heartbeat::Heartbeat;
+use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::recovery::MetadataSource::{Log, RunningBroker, StoppedBroker};
 use odradek_controller_core::recovery::{DiskFindings, FoundLog, RecoveryPlan, SurvivingMetadata};
 use odradek_metadata::proto::{KeepTopicRecord, Record, RemoveTopicRecord, record::Kind};
 use odradek_metadata::{ControllerRegistration, Image, Lineage, MetadataCopy};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, settings};
 
 const NEW_ID: TopicId = Uuid([9; 16]);
 
@@ -188,4 +191,32 @@ fn each_recovery_gives_the_registry_a_generation_that_its_log_has_not_noted() {
             Some(expected)
         );
     }
+}
+
+#[test]
+fn a_preferred_election_waits_until_the_isr_has_the_recovered_metadata() {
+    let (mut cluster, mut brokers) = Cluster::with_brokers(3);
+    cluster.create_on("t", &[1, 2]);
+    let replicas = Some(vec![BrokerId(2), BrokerId(1)]);
+    let reordered = [Reassignment { partition: TopicPartition::new("t", 0), replicas }];
+    cluster.run(|decider, context| decider.alter_partition_reassignments(context, &reordered, true));
+    let metadata_offset = cluster.image.offset();
+    let mut metadata = SurvivingMetadata::default();
+    for broker in &brokers {
+        metadata.add_copy(RunningBroker(broker.id), copy(&cluster.image, metadata_offset, 1));
+    }
+    cluster.image = plan(&metadata).recovered.image;
+    cluster.change_leader(settings(&[]));
+    let elect = |cluster: &mut Cluster| {
+        let mut outcomes =
+            cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Preferred, None));
+        outcomes.remove(0).result.map_err(|error| error.code)
+    };
+    cluster.reconnect(&mut brokers[1]);
+    assert_eq!(elect(&mut cluster), Err(ErrorCode::PreferredLeaderNotAvailable), "the leader is silent");
+    cluster.heartbeat(&brokers[0], Heartbeat { metadata_offset, ..Heartbeat::default() }).expect("registered");
+    assert_eq!(elect(&mut cluster), Err(ErrorCode::PreferredLeaderNotAvailable), "the leader lags");
+    cluster.beat(&mut brokers[0]).expect("registered");
+    assert_eq!(elect(&mut cluster), Ok(()), "broker 3 has no replica");
+    assert_eq!(cluster.partition("t").leader, BrokerId(2));
 }
