@@ -91,15 +91,55 @@ pub fn followed_start(id: TopicIdPartition, own: Offset, leader: Offset, image: 
 /// Whether a follower that cuts its log at `offset` keeps the records behind it. Its high watermark lags, so after an unclean
 /// election or a recovery of the quorum the records above it may be committed too.
 pub fn keeps_tail(id: TopicIdPartition, log: LogReach, offset: Offset, image: &Image) -> bool {
+    let may_be_committed = offset < log.high_watermark
+        || is_from_before_recovery(id, log, image)
+        || later_elections(id, log, image).next().is_some();
+    offset < log.end && may_be_committed && !active(Bug::NameProvesLog)
+}
+
+fn is_from_before_recovery(id: TopicIdPartition, log: LogReach, image: &Image) -> bool {
     // A mirrored log has the epochs of its source.
     let partition = image
         .topic(id.topic_id)
         .filter(|topic| topic.mirrored().is_none())
         .and_then(|topic| topic.partition(id.partition));
-    let is_recovered = partition.is_some_and(|partition| may_be_forked(log.last_epoch, partition.leader_epoch));
-    let may_be_committed =
-        offset < log.high_watermark || is_recovered || later_elections(id, log, image).next().is_some();
-    offset < log.end && may_be_committed && !active(Bug::NameProvesLog)
+    partition.is_some_and(|partition| may_be_forked(log.last_epoch, partition.leader_epoch))
+}
+
+/// How a log compares with the store, before its replica starts anew after the uploaded records.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreComparison {
+    pub head: RemoteHead,
+    /// The store may lack the log's record at this offset.
+    pub unstored: Option<Offset>,
+    /// The log has the head's last offset, with another epoch.
+    pub contradicts_head: bool,
+}
+
+/// The offsets that such a replica keeps as a tail. After an unclean election or a recovery, the store may have other records at
+/// the offsets of its committed ones.
+pub fn kept_at_head(
+    id: TopicIdPartition,
+    log: LogReach,
+    store: StoreComparison,
+    image: &Image,
+) -> Option<Range<Offset>> {
+    let head = store.head;
+    let elections = later_elections(id, log, image).map(|loss| {
+        // An election loses nothing that was uploaded before it.
+        let first = if head.last_epoch < loss.leader_epoch { head.end } else { head.start };
+        loss.from.map_or(first, |from| from.max(first))
+    });
+    let has_lost_committed = store.contradicts_head && log.high_watermark >= head.end;
+    let replaced = if is_from_before_recovery(id, log, image) {
+        Some(head.start)
+    } else {
+        elections.min().filter(|from| *from < log.end).or(has_lost_committed.then_some(head.start))
+    };
+    // The rest was never committed, and the ledger would take a tail that ends after the head for a loss.
+    let end = if store.contradicts_head && replaced.is_none() { head.end } else { log.end };
+    let start = replaced.into_iter().chain(store.unstored).min()?;
+    (start < end).then_some(start..end)
 }
 
 /// A stray with the id of a partition that has no other log on this broker.
@@ -207,6 +247,52 @@ mod tests {
             let mut image = Image::new();
             image.apply_records(&records, 1).expect("they fit");
             assert_eq!(keeps_tail(at, log, Offset(110), &image), expected, "{leader_epoch}");
+        }
+    }
+
+    #[test]
+    fn a_start_at_the_head_keeps_what_the_store_lacks_or_has_replaced() {
+        let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
+        let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
+        let election = |from: Option<i64>| {
+            let loss = Loss::new(LossCause::UncleanElection, at);
+            vec![Loss { leader_epoch: LeaderEpoch(5), from: from.map(Offset), ..loss }.record()]
+        };
+        let leader_epoch = odradek_metadata::RECOVERY_EPOCH_GAP;
+        let recovery = vec![
+            Kind::Topic(proto::TopicRecord { name: "t".to_owned(), topic_id: vec![7; 16] }),
+            Kind::Partition(proto::PartitionRecord {
+                topic_id: vec![7; 16],
+                replicas: vec![1],
+                leader_epoch,
+                ..Default::default()
+            }),
+        ];
+        for (what, records, head_end, head_epoch, unstored, expected) in [
+            ("behind", vec![], 200, 5, None, None),
+            ("behind, without the store", vec![], 200, 5, Some(50), Some(50..120)),
+            ("an outdated head", vec![], 110, 4, Some(50), Some(50..120)),
+            ("uncommitted records", vec![], 110, 5, None, None),
+            ("those without the store", vec![], 110, 5, Some(50), Some(50..110)),
+            ("below the high watermark", vec![], 100, 5, None, Some(10..120)),
+            ("an unclean election", election(Some(90)), 110, 5, None, Some(90..120)),
+            ("long after it", election(Some(90)), 200, 5, None, Some(90..120)),
+            ("whose leader had all", election(Some(120)), 200, 5, None, None),
+            ("whose leader has not reported", election(None), 200, 5, None, Some(10..120)),
+            ("after the upload", election(None), 200, 4, None, None),
+            ("a recovery", recovery, 200, leader_epoch, None, Some(10..120)),
+        ] {
+            let mut image = Image::new();
+            let records = Vec::from_iter(records.into_iter().map(|kind| Record { kind: Some(kind) }));
+            image.apply_records(&records, 1).expect("they fit");
+            let head = RemoteHead {
+                end: Offset(head_end),
+                last_epoch: LeaderEpoch(head_epoch),
+                ..RemoteHead::empty(1, Offset(10))
+            };
+            let contradicts_head = head.end <= log.end && head.last_epoch != log.last_epoch;
+            let store = StoreComparison { head, unstored: unstored.map(Offset), contradicts_head };
+            assert_eq!(kept_at_head(at, log, store, &image).map(|kept| kept.start.0..kept.end.0), expected, "{what}");
         }
     }
 

@@ -86,3 +86,8 @@ fn a_replica_is_rebuilt_without_the_store() {
 fn uncommitted_records_after_the_head_are_no_loss() {
     play("tail-in-outage");
 }
+
+#[test]
+fn lost_records_are_kept_although_the_store_has_their_offsets() {
+    play("tiered-last-copy");
+}

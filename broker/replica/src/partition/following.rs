@@ -255,9 +255,12 @@ impl Partition {
         image: &Image,
         now: Timestamp,
     ) -> Result<bool, FollowError> {
-        let keeps_tail = |log: &Log, to| log_fate::keeps_tail(self.id, log_reach(log), to, image);
         let truncate = |log: &mut Log, to| {
-            if keeps_tail(log, to) { log.truncate_keeping_tail(to, now) } else { log.truncate_to(to, now) }
+            if log_fate::keeps_tail(self.id, log_reach(log), to, image) {
+                log.truncate_keeping_tail(to, now)
+            } else {
+                log.truncate_to(to, now)
+            }
         };
         let recovery_point = log.recovery_point();
         let cleaned_to = log.cleaned_to();
@@ -299,12 +302,11 @@ impl Partition {
                     event = "log.truncated", partition = %self.name, %from, %to,
                     "starting after records that are in the store"
                 );
-                if let Some(unstored) = cut.unstored {
-                    // The ledger takes a tail that ends after the head for a loss.
-                    if (unstored..from).contains(&cut.head.end) && !keeps_tail(log, cut.head.end) {
-                        log.truncate_to(cut.head.end, now)?;
+                if let Some(kept) = log_fate::kept_at_head(self.id, log_reach(log), cut.compare(log), image) {
+                    if kept.end < from {
+                        log.truncate_to(kept.end, now)?;
                     }
-                    log.truncate_keeping_tail(unstored, now)?;
+                    log.truncate_keeping_tail(kept.start.max(log.log_start()), now)?;
                 }
                 log.restart_with_producers(to, &cut.at.producers, now)?;
             }

@@ -3,6 +3,7 @@
 //! The head is part of the registration, so it changes under the partition's lock, in the order of the metadata.
 
 use bytes::Bytes;
+use odradek_broker_core::log_fate::StoreComparison;
 use odradek_broker_core::tiering::{self, TotalRetention};
 use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
@@ -124,6 +125,11 @@ impl HeadCut {
     /// Whether the log is still useless. One that has caught up meanwhile may hold acknowledged records that the store lacks.
     pub(super) fn applies_to(&self, log: &Log) -> bool {
         !continues(&self.head, log) || self.refused.is_some_and(|fetched_from| fetched_from.is_current(log))
+    }
+
+    pub(super) fn compare(&self, log: &Log) -> StoreComparison {
+        let contradicts_head = log.log_end() >= self.head.end && !continues(&self.head, log);
+        StoreComparison { head: self.head, unstored: self.unstored, contradicts_head }
     }
 }
 

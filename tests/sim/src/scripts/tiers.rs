@@ -50,6 +50,7 @@ pub(super) const SCRIPTS: &[Script] = &[
         ..script("tiered-move", "a log moves to another directory while all records are in the store", moved)
     },
     script("tiered-unclean", "a replica that is shorter than the store leads, and then all disks are lost", unclean),
+    script("tiered-last-copy", "an unclean leader uploads other records at the offsets of the lost ones", last_copy),
     script("tiered-retention", "retention by size and by time, and tiering turned off and on again", retention),
     script("tiered-deletion", "a tiered topic is deleted, restored, deleted again and purged", deletion),
     script("tiered-pause", "Redpanda 24871: records are deleted while the uploads are paused", pause),
@@ -417,6 +418,36 @@ fn unclean(cluster: &mut Cluster<'_>) {
     (1..=3).for_each(|id| cluster.restart(&broker(id)));
     assert_eq!(log.write(cluster, 1), end + 1, "a leader with an empty disk goes on at the head");
     cluster.await_full_isr(LONG);
+    log.finish(cluster, 0);
+}
+
+/// The former leader keeps the only copy of its records, although the store has their offsets. (Rule 18.)
+fn last_copy(cluster: &mut Cluster<'_>) {
+    let (mut log, watcher) = TieredLog::create(cluster);
+    set_config(cluster, "min.insync.replicas", "1");
+    set_config(cluster, "unclean.leader.election.enable", "true");
+    let end = log.write_remote(cluster, RECORDS);
+    cluster.store.hold(&[".segment"]);
+    cluster.shut_down(&broker(2), LONG);
+    cluster.shut_down(&broker(3), LONG);
+    let producer = new_producer(cluster);
+    send(cluster, batch(producer, 0));
+    cluster.kill(&broker(1), Crash::Process);
+    cluster.store.hold(&[]);
+    cluster.restart(&broker(2));
+    watcher.until_led_by(cluster, 2);
+    log.write_remote(cluster, RECORDS);
+    cluster.restart(&broker(1));
+    cluster.restart(&broker(3));
+    cluster.await_full_isr(LONG);
+    cluster.run_for(2 * ROUNDS);
+    let [loss] = &ledger(cluster)[..] else { panic!("the ledger has not one entry") };
+    assert_eq!(loss.from_offset()..loss.to_offset(), end..end + 1, "{loss:?}");
+    let copy = loss.copies.iter().find(|copy| copy.path.ends_with("-stray")).expect("rule 18: a copy is kept");
+    let disk = cluster.disk(&broker(1));
+    let files = disk.files().into_iter().filter(|path| path.starts_with(&copy.path));
+    let bytes: Vec<u8> = files.flat_map(|path| disk.content(&path).expect("it is there")).collect();
+    assert!(String::from_utf8_lossy(&bytes).contains(&value(producer, 0)), "rule 18: the copy has the record");
     log.finish(cluster, 0);
 }
 
