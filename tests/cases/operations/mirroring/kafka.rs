@@ -141,9 +141,17 @@ fn batches_stay_equal_through_kills_and_elections_on_both_sides() {
     let Some(tools) = KafkaTools::new() else { return };
     let spec = Spec::new(3, 3).small_internal_topics().set("default.replication.factor", 3);
     spec.set("group.initial.rebalance.delay.ms", 0).run(|target| {
-        let mut first = KafkaNode::start_secured(&tools, Security::beside_plaintext(), SMALL_KAFKA)?;
+        let checkpoints =
+            [("log.initial.task.delay.ms", "0"), ("log.flush.start.offset.checkpoint.interval.ms", "500")];
+        let properties = [SMALL_KAFKA, &checkpoints].concat();
+        let mut first = KafkaNode::start_secured(&tools, Security::beside_plaintext(), &properties)?;
         let source = &first.bootstrap.clone();
         write_history(source)?;
+        // A kill before this would bring the deleted records back.
+        wait_for("Kafka has stored the log start", LIMIT, || {
+            let starts = std::fs::read_to_string(first.data().join("log-start-offset-checkpoint"))?;
+            Ok(starts.lines().any(|line| line == "codecs 0 3").then_some(()))
+        })?;
         // The groups must outlive the second broker.
         Client::new(source).create_topic(&NewTopic::new("__consumer_offsets", 3, 1))?;
         let mut second = first.join_secured(&tools, 2)?;
