@@ -1,6 +1,7 @@
 //! The metadata of a recovered quorum.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use odradek_common::{BrokerId, ControllerId, ErrorCode, LeaderEpoch, TopicId, TopicPartition, Uuid};
 use odradek_controller_core::elect_leaders::ElectionType;
@@ -11,7 +12,7 @@ use odradek_controller_core::recovery::{DiskFindings, FoundLog, RecoveryPlan, Su
 use odradek_metadata::proto::{KeepTopicRecord, Record, RemoveTopicRecord, record::Kind};
 use odradek_metadata::{ControllerRegistration, Image, Lineage, MetadataCopy};
 
-use crate::cluster::{Cluster, settings};
+use crate::cluster::{Broker, Cluster, settings};
 
 const NEW_ID: TopicId = Uuid([9; 16]);
 
@@ -193,8 +194,8 @@ fn each_recovery_gives_the_registry_a_generation_that_its_log_has_not_noted() {
     }
 }
 
-#[test]
-fn a_preferred_election_waits_until_the_isr_has_the_recovered_metadata() {
+/// A recovered cluster in which broker 1 leads `t` and broker 2 is preferred. The heartbeat has the offset before the recovery.
+fn recovered_with_imbalance() -> (Cluster, Vec<Broker>, Heartbeat) {
     let (mut cluster, mut brokers) = Cluster::with_brokers(3);
     cluster.create_on("t", &[1, 2]);
     let replicas = Some(vec![BrokerId(2), BrokerId(1)]);
@@ -206,17 +207,39 @@ fn a_preferred_election_waits_until_the_isr_has_the_recovered_metadata() {
         metadata.add_copy(RunningBroker(broker.id), copy(&cluster.image, metadata_offset, 1));
     }
     cluster.image = plan(&metadata).recovered.image;
-    cluster.change_leader(settings(&[]));
+    cluster.change_leader(settings(&["leader.imbalance.check.interval.seconds=1"]));
+    cluster.reconnect(&mut brokers[1]);
+    (cluster, brokers, Heartbeat { metadata_offset, ..Heartbeat::default() })
+}
+
+#[test]
+fn a_preferred_election_waits_until_the_isr_has_the_recovered_metadata() {
+    let (mut cluster, mut brokers, lagging) = recovered_with_imbalance();
     let elect = |cluster: &mut Cluster| {
         let mut outcomes =
             cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Preferred, None));
         outcomes.remove(0).result.map_err(|error| error.code)
     };
-    cluster.reconnect(&mut brokers[1]);
     assert_eq!(elect(&mut cluster), Err(ErrorCode::PreferredLeaderNotAvailable), "the leader is silent");
-    cluster.heartbeat(&brokers[0], Heartbeat { metadata_offset, ..Heartbeat::default() }).expect("registered");
+    cluster.heartbeat(&brokers[0], lagging).expect("registered");
     assert_eq!(elect(&mut cluster), Err(ErrorCode::PreferredLeaderNotAvailable), "the leader lags");
     cluster.beat(&mut brokers[0]).expect("registered");
     assert_eq!(elect(&mut cluster), Ok(()), "broker 3 has no replica");
     assert_eq!(cluster.partition("t").leader, BrokerId(2));
+}
+
+#[test]
+fn a_periodic_election_waits_until_the_isr_has_the_recovered_metadata() {
+    let (mut cluster, mut brokers, lagging) = recovered_with_imbalance();
+    let leader_after_check = |cluster: &mut Cluster| {
+        cluster.now = cluster.now + Duration::from_secs(1);
+        cluster.tick();
+        cluster.partition("t").leader
+    };
+    cluster.heartbeat(&brokers[0], lagging).expect("registered");
+    assert_eq!(leader_after_check(&mut cluster), BrokerId(1));
+    for broker in &mut brokers[..2] {
+        cluster.beat(broker).expect("registered");
+    }
+    assert_eq!(leader_after_check(&mut cluster), BrokerId(2));
 }
