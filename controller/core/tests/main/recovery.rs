@@ -231,15 +231,9 @@ fn a_preferred_election_waits_until_the_isr_has_the_recovered_metadata() {
 #[test]
 fn a_periodic_election_waits_until_the_isr_has_the_recovered_metadata() {
     let (mut cluster, mut brokers, lagging) = recovered_with_imbalance();
-    let leader_after_check = |cluster: &mut Cluster| {
-        cluster.now = cluster.now + Duration::from_secs(1);
-        cluster.tick();
-        cluster.partition("t").leader
-    };
     cluster.heartbeat(&brokers[0], lagging).expect("registered");
-    assert_eq!(leader_after_check(&mut cluster), BrokerId(1));
-    for broker in &mut brokers[..2] {
-        cluster.beat(broker).expect("registered");
-    }
-    assert_eq!(leader_after_check(&mut cluster), BrokerId(2));
+    cluster.pass(Duration::from_secs(1), &mut [&mut brokers[1]]);
+    assert_eq!(cluster.partition("t").leader, BrokerId(1));
+    cluster.pass(Duration::from_secs(1), &mut Vec::from_iter(&mut brokers[..2]));
+    assert_eq!(cluster.partition("t").leader, BrokerId(2));
 }
