@@ -67,15 +67,18 @@ pub unsafe extern "C" fn getrandom(buffer: *mut libc::c_void, len: libc::size_t,
 #[allow(unsafe_code)]
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    // SAFETY: the arguments are passed on unchanged.
-    let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
-    if result == 0 && STATE.with(Cell::get) != 0 {
-        // SAFETY: the kernel has just written there.
-        let time = unsafe { &mut *time };
-        time.tv_sec = 1_800_000_000 + ELAPSED.get().as_secs() as libc::time_t;
-        time.tv_nsec = ELAPSED.get().subsec_nanos().into();
+    if STATE.with(Cell::get) == 0 {
+        // SAFETY: the arguments are passed on unchanged.
+        return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int };
     }
-    result
+    let elapsed = ELAPSED.get();
+    let now = libc::timespec {
+        tv_sec: 1_800_000_000 + elapsed.as_secs() as libc::time_t,
+        tv_nsec: elapsed.subsec_nanos().into(),
+    };
+    // SAFETY: the caller gives a writable `time`.
+    unsafe { time.write(now) };
+    0
 }
 
 #[cfg(test)]
