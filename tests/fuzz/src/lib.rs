@@ -2,8 +2,7 @@
 //! or refuses, and never panics, hangs or takes memory without a bound (rule 12 of `docs/RELIABILITY.md`).
 //!
 //! Two programs call them: `fuzz` here changes good inputs at random, from a seed, and needs nothing but this compiler;
-//! `libfuzzer/` has a program of cargo-fuzz for each, which finds its way by coverage and needs a nightly one. A target that is
-//! added to `TARGETS` belongs there too; a test sees to it.
+//! `libfuzzer/` has a program of cargo-fuzz, which finds its way by coverage and needs a nightly one.
 
 mod acls;
 mod backups;
@@ -106,15 +105,6 @@ mod tests {
             for input in inputs.take(1_000) {
                 (target.run)(&input);
             }
-        }
-    }
-
-    #[test]
-    fn every_target_has_a_program_for_libfuzzer() {
-        let place = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("libfuzzer/Cargo.toml");
-        let text = std::fs::read_to_string(place).expect("libfuzzer/Cargo.toml");
-        for target in TARGETS {
-            assert!(text.contains(&format!("name = \"{}\"", target.name)), "{} is missing there", target.name);
         }
     }
 }

@@ -3,13 +3,14 @@
 //! ```text
 //! fuzz [--seconds N] [--seed S] [TARGET...]    N seconds each (10 when unset)
 //! fuzz --list                                  the names of all targets
+//! fuzz --write-seeds DIR                       the good inputs of each target, as files in DIR/TARGET
 //! fuzz --input FILE TARGET                     one input again
 //! ```
 //!
 //! An input that makes a target panic, or that takes it too long or too much memory, is left in `fuzz-<target>-<seed>` and named.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,11 @@ fn arguments() -> anyhow::Result<Option<Arguments>> {
                 TARGETS.iter().for_each(|target| println!("{}", target.name));
                 return Ok(None);
             }
+            "--write-seeds" => {
+                let corpus = value()?;
+                write_seeds(Path::new(&corpus)).with_context(|| format!("write the seeds to {corpus}"))?;
+                return Ok(None);
+            }
             "--seconds" => out.seconds = value()?.parse().context("--seconds needs a number")?,
             "--seed" => out.seed = value()?.parse().context("--seed needs a number")?,
             "--input" => out.input = Some(value()?.into()),
@@ -51,6 +57,17 @@ fn arguments() -> anyhow::Result<Option<Arguments>> {
         out.targets = TARGETS.iter().collect();
     }
     Ok(Some(out))
+}
+
+fn write_seeds(corpus: &Path) -> std::io::Result<()> {
+    for target in TARGETS {
+        let dir = corpus.join(target.name);
+        std::fs::create_dir_all(&dir)?;
+        for (index, seed) in (target.seeds)().iter().enumerate() {
+            std::fs::write(dir.join(format!("seed-{index}")), seed)?;
+        }
+    }
+    Ok(())
 }
 
 /// The input under test with its start time, for the thread that detects hangs.

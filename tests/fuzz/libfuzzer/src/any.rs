@@ -1,10 +1,15 @@
-//! Each program has the name of its target.
+//! Runs the target that `ODRADEK_FUZZ_TARGET` names.
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
+use std::sync::LazyLock;
 
-fuzz_target!(|data: &[u8]| {
-    let target = odradek_fuzz::find(env!("CARGO_BIN_NAME")).expect("a program bears the name of a target");
-    (target.run)(data);
+use libfuzzer_sys::fuzz_target;
+use odradek_fuzz::Target;
+
+static TARGET: LazyLock<&Target> = LazyLock::new(|| {
+    let name = std::env::var("ODRADEK_FUZZ_TARGET").unwrap_or_default();
+    odradek_fuzz::find(&name).expect("set ODRADEK_FUZZ_TARGET to a name from `fuzz --list`")
 });
+
+fuzz_target!(|data: &[u8]| (TARGET.run)(data));
