@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::Cluster;
 use crate::kafka::KafkaNode;
+use crate::real::block_in;
 
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 /// The longest delay between a controller's decision and a broker that shows it.
@@ -291,7 +292,7 @@ impl Pair {
         let kafka = &mut self.kafka;
         let ours = &mut self.ours;
         let (theirs, mine) =
-            self.runtime.block_on(async { (kafka.call(version, to_kafka).await, ours.call(version, to_ours).await) });
+            block_in(&self.runtime, async { (kafka.call(version, to_kafka).await, ours.call(version, to_ours).await) });
         self.how_they_differ::<R>(theirs, mine, level)
     }
 
@@ -312,8 +313,9 @@ impl Pair {
         let to_ours = request(&self.ours);
         let kafka = &mut self.kafka;
         let ours = &mut self.ours;
-        let answers =
-            self.runtime.block_on(async { (kafka.call(version, &to_kafka).await, ours.call(version, &to_ours).await) });
+        let answers = block_in(&self.runtime, async {
+            (kafka.call(version, &to_kafka).await, ours.call(version, &to_ours).await)
+        });
         self.answered::<R>(case, version, answers, learn, level)
     }
 
@@ -342,7 +344,7 @@ impl Pair {
         level: impl Fn(&mut R::Response),
     ) -> anyhow::Result<(R::Response, R::Response)> {
         let PendingPair { version, kafka, ours } = waiting;
-        let (theirs, mine) = self.runtime.block_on(async { (kafka.await, ours.await) });
+        let (theirs, mine) = block_in(&self.runtime, async { (kafka.await, ours.await) });
         let received = |side: &mut ComparedCluster, waited: Result<ReceivedResponse<R>, tokio::task::JoinError>| {
             let (connection, answer) = waited??;
             side.spare.push(connection);
@@ -406,14 +408,16 @@ impl Pair {
     ) -> anyhow::Result<(R::Response, R::Response)> {
         let kafka = &mut self.kafka;
         let ours = &mut self.ours;
-        self.runtime.block_on(async { Ok((kafka.call(version, to_kafka).await?, ours.call(version, to_ours).await?)) })
+        block_in(&self.runtime, async {
+            Ok((kafka.call(version, to_kafka).await?, ours.call(version, to_ours).await?))
+        })
     }
 
     /// The ids of a topic: Apache Kafka's, then ours.
     pub fn topic_ids(&mut self, topic: &str) -> anyhow::Result<(Uuid, Uuid)> {
         let kafka = &mut self.kafka;
         let ours = &mut self.ours;
-        self.runtime.block_on(async { Ok((kafka.topic_id(topic).await?, ours.topic_id(topic).await?)) })
+        block_in(&self.runtime, async { Ok((kafka.topic_id(topic).await?, ours.topic_id(topic).await?)) })
     }
 
     /// Notes that what follows could not be compared.

@@ -1,6 +1,7 @@
 //! Clients from outside of the project: librdkafka, and plain gRPC.
 
 use std::ops::Deref;
+use std::pin::{Pin, pin};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -22,7 +23,15 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(20);
 /// Runs one asynchronous call to its end.
 pub fn block_on<T>(call: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread").block_on(call)
+    block_in(&runtime.expect("a runtime of one thread"), call)
+}
+
+/// As `Runtime::block_on`, which would be compiled again for each type of future.
+pub(crate) fn block_in<T>(runtime: &tokio::runtime::Runtime, call: impl Future<Output = T>) -> T {
+    let mut output = None;
+    let call = Box::pin(call);
+    runtime.block_on::<Pin<&mut dyn Future<Output = ()>>>(pin!(async { output = Some(call.await) }));
+    output.expect("the call has ended")
 }
 
 /// What the controller at `address` (`host:port`) says of the quorum.

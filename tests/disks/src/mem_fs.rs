@@ -442,15 +442,13 @@ impl File for MemFile {
         self.with(Operation::Read, |inode| {
             let rest = inode.content.get(offset as usize..).unwrap_or_default();
             let len = rest.len().min(buffer.len());
-            for (to, from) in buffer.iter_mut().zip(rest) {
-                *to = *from;
-            }
+            buffer[..len].copy_from_slice(&rest[..len]);
             len
         })
     }
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let mut data = buffers.iter().flat_map(|buffer| buffer.iter().copied()).collect::<Vec<u8>>();
+        let mut data = buffers.iter().map(|buffer| &**buffer).collect::<Vec<&[u8]>>().concat();
         let bytes = data.len();
         let room = self.fs.state.lock().room();
         let is_full = self.with(Operation::Write { bytes }, |inode| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use odradek_broker::BrokerOptions;
 use odradek_common::config::{BrokerConfig, ControllerConfig};
 use odradek_common::meta_properties::format_all;
@@ -379,6 +380,11 @@ impl<'a> Cluster<'a> {
     where
         F: Future<Output = ()> + 'static,
     {
+        self.boxed_client(Box::new(|world| Box::pin(client(world))));
+    }
+
+    /// Not generic, because tokio's code for a task is compiled again for each type of future.
+    fn boxed_client(&mut self, client: Box<dyn FnOnce(World) -> LocalBoxFuture<'static, ()>>) {
         self.clients += 1;
         let node = NodeWorld::new(|_| Arc::new(MemFs::new()), self.seed ^ self.clients as u64, self.failure.clone());
         let credentials = self.authority.as_ref().map(ClusterAuthority::operator);
