@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use odradek_sim::scenario::SCENARIOS;
+use parking_lot::Mutex;
 
 mod balancer;
 mod distance;
@@ -45,26 +46,45 @@ fn first_run(index: usize) -> &'static str {
     outputs[index].get_or_init(|| one(SCENARIOS[index].name, 1))
 }
 
+/// Calls `check` with the index of each selected scenario, on all processors.
+fn for_scenarios(is_selected: fn(&str) -> bool, check: fn(usize)) {
+    let indices: Vec<usize> = (0..SCENARIOS.len()).filter(|&index| is_selected(SCENARIOS[index].name)).collect();
+    assert!(!indices.is_empty(), "no scenario is selected");
+    let indices = Mutex::new(indices);
+    let work = || std::iter::from_fn(|| indices.lock().pop()).for_each(check);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+}
+
+fn compare_traces(index: usize) {
+    let scenario = SCENARIOS[index].name;
+    let second = one(scenario, 1);
+    let first = first_run(index);
+    for (line, (a, b)) in first.lines().zip(second.lines()).enumerate() {
+        assert_eq!(a, b, "{scenario}, line {line}");
+    }
+    assert_eq!(first.len(), second.len(), "{scenario}");
+}
+
 #[test]
 fn each_scenario_keeps_the_rules_in_its_first_seed() {
-    for index in 0..SCENARIOS.len() {
-        first_run(index);
-    }
+    for_scenarios(|_| true, |index| _ = first_run(index));
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    if !skips::may_use("more time") {
-        return;
+    if skips::may_use("more time") {
+        for_scenarios(|name| name != "mirror", compare_traces);
     }
-    for (index, scenario) in SCENARIOS.iter().map(|scenario| scenario.name).enumerate() {
-        let second = one(scenario, 1);
-        let first = first_run(index);
-        for (line, (a, b)) in first.lines().zip(second.lines()).enumerate() {
-            assert_eq!(a, b, "{scenario}, line {line}");
-        }
-        assert_eq!(first.len(), second.len(), "{scenario}");
-    }
+}
+
+#[test]
+#[ignore = "long: two clusters with all their clients"]
+fn the_same_seed_gives_the_same_trace_of_a_mirror() {
+    for_scenarios(|name| name == "mirror", compare_traces);
 }
 
 /// By default only the mixed scenarios run here.

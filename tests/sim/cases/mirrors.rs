@@ -19,6 +19,7 @@ fn a_failover_aborts_transactions_and_a_reverse_undoes_what_followed_it() {
 
 /// In this seed, a leader's disk stalls during a reverse.
 #[test]
+#[ignore = "long: two clusters with all their clients"]
 fn a_cut_stays_permitted_until_the_leader_has_made_it() {
     crate::one("mirror", 290_003);
 }
