@@ -29,6 +29,7 @@ pub fn example(project: &str) -> Option<Command> {
 pub fn java(class_path: &str, class: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("java");
     command.arg(temporary_dir_option());
+    command.args(["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
     command.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", class_path, class]).args(arguments);
     command
 }

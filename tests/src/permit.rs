@@ -61,6 +61,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        crate::process::release_memory();
         QUEUE.lock().load -= self.weight;
         CHANGED.notify_all();
         if let Some(path) = std::env::var_os("ODRADEK_TIMES")

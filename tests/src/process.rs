@@ -48,6 +48,16 @@ fn bind_to_parent(command: &mut Command) {
     }
 }
 
+/// Returns freed memory to the kernel. glibc would keep it, and each fork in [`spawn`] would copy its page tables.
+pub(crate) fn release_memory() {
+    // SAFETY: the call has no precondition, and takes the allocator's locks itself.
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Starts `command`; see the module for what is guaranteed.
 pub fn spawn(mut command: Command) -> anyhow::Result<Child> {
     bind_to_parent(&mut command);
