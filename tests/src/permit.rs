@@ -1,6 +1,6 @@
 //! Bounds the load of the cases that run at a time.
 //!
-//! `ODRADEK_TEST_CLUSTERS` (9 when unset) is the number of light cases, which mostly wait. A heavy case counts for three. Cases start
+//! `ODRADEK_TEST_CLUSTERS` is the number of light cases, which mostly wait. A heavy case counts for three. Cases start
 //! in the order of their arrival, so light ones cannot starve a heavy one.
 
 use std::cell::Cell;
@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
-const CAPACITY_DEFAULT: usize = 9;
 const HEAVY_WEIGHT: usize = 3;
 
 struct Queue {
@@ -26,6 +25,11 @@ thread_local! {
     static WEIGHT: Cell<usize> = Cell::new(if crate::is_long() { HEAVY_WEIGHT } else { 1 });
 }
 
+/// One heavy case for each processor, from two to three. More clusters only live longer, and spend that time on heartbeats and polls.
+fn default_capacity() -> usize {
+    HEAVY_WEIGHT * std::thread::available_parallelism().map_or(1, usize::from).clamp(2, 3)
+}
+
 /// The right to run a cluster. How long each case held it is appended to the file that `ODRADEK_TIMES` names.
 #[derive(Debug)]
 pub struct Permit {
@@ -36,7 +40,7 @@ pub struct Permit {
 impl Permit {
     pub fn take() -> Self {
         let capacity = std::env::var("ODRADEK_TEST_CLUSTERS").ok().and_then(|text| text.parse().ok());
-        let capacity = capacity.unwrap_or(CAPACITY_DEFAULT).max(1);
+        let capacity = capacity.unwrap_or_else(default_capacity).max(1);
         let weight = WEIGHT.get().min(capacity);
         let mut queue = QUEUE.lock();
         let turn = queue.arrived;
