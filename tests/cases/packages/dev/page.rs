@@ -95,6 +95,7 @@ fn the_examples_in_node_go_and_java_pass() -> anyhow::Result<()> {
         let output = run_example(("go", "orders_test.go"), "--topic orders -- go test ./...", |dir, command| {
             command.envs([("GOTOOLCHAIN", "local"), ("GOWORK", "off"), ("CGO_ENABLED", "0")]);
             command.env("GOMODCACHE", target.join("go/mod")).env("GOCACHE", target.join("go/cache"));
+            command.env("GOFLAGS", fs::read_to_string(target.join("go/flags"))?.trim());
             Ok(["go.mod", "go.sum"]
                 .iter()
                 .try_for_each(|name| fs::copy(project.join(name), dir.join(name)).map(drop))?)
