@@ -22,6 +22,8 @@ mod skips;
 mod tiers;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_odradek-sim");
+/// Short scenarios of different areas. Only long runs compare the traces of the others.
+const ALWAYS_COMPARED: [&str; 7] = ["all", "bad-days", "groups", "queues", "recovery", "registry-mirror", "tiered"];
 
 /// Runs one seed, and returns the output: the trace and the report.
 fn one(scenario: &str, seed: u64) -> String {
@@ -77,14 +79,14 @@ fn each_scenario_keeps_the_rules_in_its_first_seed() {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     if skips::may_use("more time") {
-        for_scenarios(|name| name != "mirror", compare_traces);
+        for_scenarios(|name| ALWAYS_COMPARED.contains(&name), compare_traces);
     }
 }
 
 #[test]
-#[ignore = "long: two clusters with all their clients"]
-fn the_same_seed_gives_the_same_trace_of_a_mirror() {
-    for_scenarios(|name| name == "mirror", compare_traces);
+#[ignore = "long: a second run of each scenario"]
+fn the_same_seed_gives_the_same_trace_in_the_other_scenarios() {
+    for_scenarios(|name| !ALWAYS_COMPARED.contains(&name), compare_traces);
 }
 
 /// By default only the mixed scenarios run here.
