@@ -180,10 +180,11 @@ async fn a_consumer_is_sent_to_the_replica_of_its_rack_and_served_there() {
     let nodes = [Node::start(&world, &solo, 1, &settings(1)).await, Node::start(&world, &solo, 2, &settings(2)).await];
     let mut connections = [nodes[0].connect().await, nodes[1].connect().await];
     let id = create_topic(&mut connections[0], "t", 1, 2).await;
+    crate::node::await_topic(&mut connections[1], "t").await;
     let metadata = crate::node::metadata(&mut connections[0], "t").await;
     let leader = metadata.topics[0].partitions[0].leader_id;
     let (leading, following) = if leader == 1 { (0, 1) } else { (1, 0) };
-    produce(&mut connections[leading], 9, "t", id, -1, batch(&["0"])).await;
+    assert_eq!(produce(&mut connections[leading], 9, "t", id, -1, batch(&["0"])).await.error_code, 0);
     let request = |rack: i32| FetchRequest {
         rack_id: format!("r{rack}").into(),
         max_wait_ms: 60_000,

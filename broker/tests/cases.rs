@@ -387,6 +387,7 @@ async fn every_version_is_answered() {
     let nodes = [Node::start(&world, &solo, 1, settings).await, Node::start(&world, &solo, 2, settings).await];
     let mut connections = [nodes[0].connect().await, nodes[1].connect().await];
     let id = create_topic(&mut connections[0], "t", 1, 1).await;
+    node::await_topic(&mut connections[1], "t").await;
     let leader = metadata(&mut connections[0], "t").await.topics[0].partitions[0].leader_id;
     let (right, wrong) = if leader == 1 { (0, 1) } else { (1, 0) };
     produce(&mut connections[right], 9, "t", id, -1, batch(&["x"])).await;

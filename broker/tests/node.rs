@@ -112,6 +112,21 @@ pub async fn metadata(connection: &mut Connection, topic: &str) -> MetadataRespo
     connection.call(12, &request).await.expect("an answer")
 }
 
+/// Waits until this broker knows a topic that was created through another one.
+#[allow(dead_code)]
+pub async fn await_topic(connection: &mut Connection, topic: &str) {
+    let all = MetadataRequest { topics: None, ..Default::default() };
+    let known = async {
+        loop {
+            let response = connection.call(12, &all).await.expect("an answer");
+            if response.topics.iter().any(|known| known.name == Some(topic.into())) {
+                return;
+            }
+        }
+    };
+    World::real().timeout(TIMEOUT, known).await.expect("the broker learns of the topic");
+}
+
 #[allow(dead_code)]
 pub fn broker(id: i32) -> BrokerId {
     BrokerId(id)
