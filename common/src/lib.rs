@@ -5,6 +5,7 @@
 //! are arguments.
 
 pub mod api_error;
+pub mod assertions;
 pub mod config;
 pub mod control_groups;
 pub mod dead_letters;

@@ -22,8 +22,6 @@ MIB = 1 << 20
 KAFKA = ROOT / "tests/bench/kafka"
 LOOPBACK = Network()
 NODE_PROGRAMS = ("odradek", "odradek-broker", "odradek-controller")
-# The libraries then have the same features as in `deploy/cluster`. With the whole workspace, tokio's would add a shared lock.
-SHIPPED_PACKAGES = [*(f"odradek-{name}" for name in ("controller", "broker", "cli", "console")), "sat"]
 ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 Figures = dict[str, float]
 
@@ -73,17 +71,13 @@ def programs(named: Path | None, names: list[str]) -> Path:
     if not place:
         if not shutil.which("cargo"):
             sys.exit("cargo is missing: install Rust (https://rustup.rs), or set ODRADEK_BIN_DIR")
-        shipped = [name for name in names if name == "sat" or name.startswith("odradek")]
-        # With the shipped packages in its selection, the second build finds most libraries compiled.
-        tools = ([*SHIPPED_PACKAGES, "odradek-tests"], sorted({*names} - {*shipped}))
-        for packages, bins in [(SHIPPED_PACKAGES, shipped), tools]:
-            words = [*(f"--package={package}" for package in packages), *(f"--bin={name}" for name in bins)]
-            if bins and subprocess.run(["cargo", "build", "--release", *words], cwd=ROOT, check=False).returncode != 0:
-                sys.exit("the build failed")
+        build = ["cargo", "build", "--release", *(f"--bin={name}" for name in names)]
+        if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
+            sys.exit("the build failed")
         place = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release"
     for name in names:
         if not os.access(Path(place, name), os.X_OK):
-            sys.exit(f"{Path(place, name)} is missing: `cargo build --release --workspace` makes it")
+            sys.exit(f"{Path(place, name)} is missing: `cargo build --release` makes it")
     return Path(place).resolve()
 
 

@@ -73,7 +73,7 @@ impl Drop for Permit {
         {
             // The test runner names each thread after its case.
             let thread = std::thread::current();
-            let line = format!("{:7.1} {}\n", self.began.elapsed().as_secs_f64(), thread.name().unwrap_or_default());
+            let line = format!("{:.1}\t{}\n", self.began.elapsed().as_secs_f64(), thread.name().unwrap_or_default());
             let _ = file.write_all(line.as_bytes());
         }
     }

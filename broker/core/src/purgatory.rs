@@ -60,7 +60,7 @@ impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
         queue.sequence += 1;
         let id = WaiterId { required, sequence: queue.sequence };
         let former = queue.waiters.insert(id, waiter);
-        debug_assert!(former.is_none(), "no two waiters have the same id");
+        assert!(former.is_none(), "no two waiters have the same id");
         Ok(id)
     }
 
@@ -144,7 +144,7 @@ impl<T> RequestParts<T> {
         if self.open > 0 || self.is_handed_out {
             return None;
         }
-        debug_assert!(self.settled.iter().all(|settled| *settled), "parts are handed out when all are settled");
+        assert!(self.settled.iter().all(|settled| *settled), "parts are handed out when all are settled");
         self.is_handed_out = true;
         Some(std::mem::take(&mut self.parts))
     }

@@ -67,5 +67,8 @@ pub use types::{
     FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,
 };
 
-#[cfg(any(test, feature = "test-cluster"))]
-pub mod tests;
+// The tests of `odradek-broker-services` include files of `tests`, so these name this crate as another crate does.
+#[cfg(test)]
+extern crate self as odradek_broker_replica;
+#[cfg(test)]
+mod tests;

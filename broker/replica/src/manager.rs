@@ -346,9 +346,18 @@ impl ReplicaManager {
     }
 
     /// Ends all tasks and leaves the logs as they are, as a crash does.
-    pub(super) fn abandon(&self) {
+    pub fn abandon(&self) {
         self.fetchers.stop();
         self.tasks.stop();
+    }
+
+    pub fn log_dirs(&self) -> &Arc<LogDirs> {
+        &self.dirs
+    }
+
+    /// The metadata that was published last.
+    pub fn image(&self) -> Arc<Image> {
+        self.registry.image()
     }
 }
 

@@ -36,6 +36,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{
     BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition, TopicPartition,
+    optional_assert,
 };
 use odradek_metadata::{Image, PartitionRegistration};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -277,7 +278,7 @@ impl PartitionState {
     /// An event that wakes no fetch: it neither adds bytes nor is reported at once.
     fn notify_quietly(&mut self) {
         let woken = self.notify(PartitionEvent::Quiet);
-        debug_assert!(woken.is_empty(), "a fetch that has enough does not wait");
+        optional_assert!(woken.is_empty(), "a fetch that has enough does not wait");
     }
 
     fn current_leader(&self) -> CurrentLeader {

@@ -10,3 +10,14 @@ pub mod life;
 pub mod metadata;
 pub mod registry;
 pub mod share;
+
+/// The in-process cluster of the replica crate's tests. A feature of that crate could export it, but Cargo would then compile the
+/// crate a second time.
+#[cfg(test)]
+#[path = "../../replica/src/tests"]
+#[allow(dead_code, reason = "these tests use only a part of it")]
+mod replica_tests {
+    pub mod cluster;
+    mod controller;
+    mod follower_server;
+}

@@ -9,7 +9,7 @@
 use std::io;
 
 use odradek_common::fs::read_file;
-use odradek_common::{LeaderEpoch, Offset};
+use odradek_common::{LeaderEpoch, Offset, optional_assert};
 
 use crate::checkpoints::{parse_lines, write_file_unsynced};
 use crate::error::StorageError;
@@ -179,7 +179,7 @@ impl LeaderEpochs {
 
     fn encode(&self) -> String {
         let ascends = |one: &EpochEntry, next: &EpochEntry| one.epoch < next.epoch && one.start < next.start;
-        debug_assert!(self.entries.is_sorted_by(ascends), "epochs and their starts ascend");
+        optional_assert!(self.entries.is_sorted_by(ascends), "epochs and their starts ascend");
         let mut text = format!("0\n{}\n", self.entries.len());
         for entry in &self.entries {
             text.push_str(&format!("{} {}\n", entry.epoch, entry.start));

@@ -33,7 +33,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{LeaderEpoch, Offset, TopicId, TopicPartition, VerificationGuard, time::Timestamp};
+use odradek_common::{
+    LeaderEpoch, Offset, TopicId, TopicPartition, VerificationGuard, optional_assert, time::Timestamp,
+};
 
 use crate::checkpoints::{CheckpointOffsets, PartitionCheckpoint};
 use crate::config::LogConfig;
@@ -271,11 +273,11 @@ impl Log {
         }
     }
 
-    /// Call it after each change of the log's offsets. Damaged checkpoints could break these, so only debug builds stop.
+    /// Call it after each change of the log's offsets. Damaged checkpoints could break these, so they are optional.
     fn check_offsets(&self) {
-        debug_assert!(self.log_start <= self.high_watermark, "the high watermark is not below the log's start");
-        debug_assert!(self.high_watermark <= self.log_end, "the high watermark is not above the log's end");
-        debug_assert!(self.recovery_point <= self.log_end, "only records of the log are durable");
+        optional_assert!(self.log_start <= self.high_watermark, "the high watermark is not below the log's start");
+        optional_assert!(self.high_watermark <= self.log_end, "the high watermark is not above the log's end");
+        optional_assert!(self.recovery_point <= self.log_end, "only records of the log are durable");
     }
 
     fn active(&self) -> &Segment {
@@ -300,7 +302,7 @@ impl Log {
         if self.active().base == base.0 {
             return Ok(());
         }
-        debug_assert!(self.active().base < base.0, "segments ascend");
+        optional_assert!(self.active().base < base.0, "segments ascend");
         let preallocated = self.config.preallocated_bytes();
         let active = self.active_mut();
         active.close_indexes(&dir)?;

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{Offset, ProducerEpoch, ProducerId, time::Timestamp};
+use odradek_common::{Offset, ProducerEpoch, ProducerId, optional_assert, time::Timestamp};
 use odradek_records::BatchHeader;
 use odradek_records::header::sequence_minus;
 
@@ -127,7 +127,7 @@ impl ProducerEntry {
             let passed = sequence_minus(oldest.first_sequence(), forgotten.first_sequence());
             self.sequences_before = self.sequences_before.saturating_add(passed).min(SEQUENCES_BEFORE_MAX);
         }
-        debug_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
+        optional_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
     }
 }
 

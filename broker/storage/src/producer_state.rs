@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, time::Timestamp,
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, optional_assert,
+    time::Timestamp,
 };
 use odradek_records::header::sequence_minus;
 use odradek_records::{BatchHeader, EndTxnMarker};
@@ -383,7 +384,7 @@ impl ProducerStates {
 
     /// Ends a transaction. Returns the entry for the transaction index if it was aborted.
     pub fn complete(&mut self, txn: CompletedTxn) -> Option<AbortedTxn> {
-        debug_assert!(txn.first_offset <= txn.last_offset, "a marker follows the records of its transaction");
+        optional_assert!(txn.first_offset <= txn.last_offset, "a marker follows the records of its transaction");
         self.ongoing.remove(&txn.first_offset);
         let last_stable = self.ongoing.first_key_value().map_or(txn.last_offset + 1, |(first, _)| *first);
         self.unreplicated.insert(txn.first_offset, txn.last_offset);

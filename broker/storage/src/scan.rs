@@ -6,6 +6,7 @@
 use std::io;
 
 use odradek_common::fs::File;
+use odradek_common::optional_assert;
 use odradek_records::header::CRC_START;
 use odradek_records::{BatchError, BatchHeader, HEADER_BYTES};
 
@@ -66,7 +67,7 @@ impl<'a> Scan<'a> {
                 }
             }
             (self.buffered_from, self.buffered) = (position, filled);
-            debug_assert!(filled as u64 <= self.end.saturating_sub(position), "a scan reads nothing behind its end");
+            optional_assert!(filled as u64 <= self.end.saturating_sub(position), "a scan reads nothing behind its end");
         }
         let skip = (position - self.buffered_from) as usize;
         Ok(self.buffer.get(skip..self.buffered).unwrap_or_default())

@@ -36,10 +36,6 @@ const ROUNDS: usize = 4;
 /// The tracer misses a write while another thread has its page open.
 const SHARED_ROUNDS_MIN: usize = 3;
 
-/// With its feature `process`, tokio locks a static whenever a thread waits. Only the simulation's library turns that on, in a build
-/// of the whole workspace.
-const CHILD_REAPER: &str = "tokio::process::";
-
 /// Gives each task that serves requests a marked thread.
 struct OwnThreads {
     real: Arc<dyn Spawn>,
@@ -149,7 +145,7 @@ async fn sharing(is_secured: bool) -> usize {
     tracer::stop();
     let mut lines = shared_lines(&turns);
     assert!(lines.remove(&tracer::line_of(Arc::as_ptr(&polls).addr())), "the trace has missed a shared counter");
-    let mut count = 0;
+    let count = lines.len();
     for line in lines {
         // One turn may lack the write, or the tracer may miss it.
         let work = async {
@@ -158,10 +154,7 @@ async fn sharing(is_secured: bool) -> usize {
             }
         };
         let writer = tracer::writer_of(line, work).await;
-        if !writer.contains(CHILD_REAPER) {
-            eprintln!("{line:#x} is written by {writer}");
-            count += 1;
-        }
+        eprintln!("{line:#x} is written by {writer}");
     }
     clock.release();
     cluster.stop().await;

@@ -460,7 +460,8 @@ fn error_codes_function(out: &mut String, codes: &[FieldCode<'_>]) {
 }
 
 fn fill_function(out: &mut String, codes: &[FieldCode<'_>]) {
-    out.push_str("#[cfg(any(test, feature = \"arbitrary\"))]\n");
+    // The code of an inline function is generated in the crate that calls it, so the programs' build spends no time on it.
+    out.push_str("#[cfg(any(test, feature = \"arbitrary\"))]\n#[inline]\n");
     out.push_str("fn fill(r: &mut p::Filler, v: i16) -> Self {\n_ = (&r, v);\nlet mut m = Self::default();\n");
     for code in codes {
         match code.present().as_str() {

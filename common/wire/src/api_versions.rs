@@ -29,7 +29,7 @@ pub fn api_versions_entries(served: impl IntoIterator<Item = (ApiKey, RangeInclu
 /// The response to an unsupported version of ApiVersions. Encode it with version 0, so that the client can read the supported
 /// versions from it.
 pub fn unsupported_api_versions_version(entries: Vec<ApiVersion>) -> ApiVersionsResponse {
-    debug_assert_eq!(ApiVersionsResponse::MIN_VERSION, 0);
+    const { assert!(ApiVersionsResponse::MIN_VERSION == 0) };
     ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion.code(),
         api_keys: entries,

@@ -6,6 +6,7 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use bytes::Bytes;
+use odradek_common::optional_assert;
 use thiserror::Error;
 
 use crate::{
@@ -79,7 +80,7 @@ impl RequestFrame {
     /// Decodes the body. Ignores bytes after it, as Kafka does: librdkafka requests all topics with an array count of four
     /// zero bytes, of which a flexible version reads only one.
     pub fn decode<R: Request>(mut self) -> Result<R, DecodeError> {
-        debug_assert_eq!(R::API_KEY, self.api_key);
+        optional_assert!(R::API_KEY == self.api_key);
         R::decode(&mut self.body, self.api_version)
     }
 }

@@ -4,6 +4,7 @@
 use odradek_common::api_error::ApiError;
 use odradek_common::{
     BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    optional_assert,
 };
 use odradek_metadata::{Image, LeaderRecoveryState, PartitionRegistration, Replicas};
 
@@ -113,7 +114,7 @@ fn change_isr(
         // The change was made, and completed a reassignment that removes the leader.
         return Err(ErrorCode::NewLeaderElected);
     }
-    debug_assert!(partition.isr.contains(&broker), "a leader stays in its ISR");
+    optional_assert!(partition.isr.contains(&broker), "a leader stays in its ISR");
     Ok(IsrState {
         leader: partition.leader,
         leader_epoch: partition.leader_epoch,

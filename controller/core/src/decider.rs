@@ -16,7 +16,9 @@ use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
-use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition};
+use odradek_common::{
+    BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition, optional_assert,
+};
 use odradek_metadata::balance::Goal;
 use odradek_metadata::plan::{Takers, Usage};
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
@@ -337,7 +339,7 @@ impl Decider {
         }
         self.intact = draft.intact;
         if !draft.records.is_empty() {
-            debug_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
+            optional_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
             self.replicas.commit(draft.replicas, &draft.image);
             self.overlay = draft.image;
             self.overlay.set_offset(draft.offset);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now};
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid, optional_assert};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId};
 
@@ -184,7 +184,7 @@ impl Decider {
         let checks = draft.image.alive_brokers().map(|broker| self.liveness.next_check(broker.id, now));
         let check = checks.min().unwrap_or(now + TICK_INTERVAL_MAX).min(now + TICK_INTERVAL_MAX);
         self.liveness.tick_due = check.min(self.elections_due().max(now + TICK_INTERVAL));
-        debug_assert!(self.liveness.tick_due > now, "a complete tick is not due again at once");
+        optional_assert!(self.liveness.tick_due > now, "a complete tick is not due again at once");
         self.decide(draft, ())
     }
 

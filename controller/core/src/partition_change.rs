@@ -12,7 +12,7 @@
 //! 4. When a partition loses its last ISR member, its leader is remembered until there is a new one. If a reassignment removes that
 //!    replica meanwhile, or its log has lost records, a member of the ELR is remembered instead.
 
-use odradek_common::{BrokerId, TopicIdPartition};
+use odradek_common::{BrokerId, TopicIdPartition, optional_assert};
 use odradek_metadata::balance::Goal;
 use odradek_metadata::{DirectoryId, LeaderRecoveryState, PartitionRegistration, Replicas, proto};
 
@@ -190,7 +190,7 @@ impl<'a> PartitionChange<'a> {
         let elected = self.elect(&mut record);
         self.raise_epoch_for_removed_replicas(&mut record);
         self.write_elr(&mut record, elected);
-        debug_assert!(!self.elr.iter().any(|id| self.isr.contains(id)), "ISR and ELR have no member in common");
+        optional_assert!(!self.elr.iter().any(|id| self.isr.contains(id)), "ISR and ELR have no member in common");
         // Without ELR an empty ISR is not written: its last member stays and becomes the next leader.
         let writable = !self.isr.is_empty() || self.elr_enabled || self.lost.is_some();
         if record.isr.is_none() && writable && self.isr != self.partition.isr {

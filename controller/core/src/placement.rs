@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::rng::Rng;
-use odradek_common::{BrokerId, ErrorCode};
+use odradek_common::{BrokerId, ErrorCode, optional_assert};
 use odradek_metadata::Replicas;
 
 /// A broker that can take replicas.
@@ -145,7 +145,7 @@ impl Placer {
             if rack == leaders_rack && !passed {
                 passed = true;
             } else if let Some(broker) = self.racks[rack].next() {
-                debug_assert!(!chosen.contains(&broker), "a partition has each broker once");
+                optional_assert!(!chosen.contains(&broker), "a partition has each broker once");
                 chosen.push(broker);
             }
             rack = (rack + 1) % racks;

@@ -14,7 +14,9 @@ use std::collections::BTreeSet;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::security::{Operation, Resource};
-use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid};
+use odradek_common::{
+    BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid, optional_assert,
+};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{
     DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, Topic, directory, partition_record,
@@ -220,7 +222,7 @@ fn manual_assignments(image: &Image, topic: &NewTopic) -> Result<Vec<PartitionRe
         replication_factor = Some(brokers.len());
         *slot = Some(manual_partition(image, *index, brokers)?);
     }
-    debug_assert!(partitions.iter().all(Option::is_some), "as many assignments as slots fill every slot");
+    optional_assert!(partitions.iter().all(Option::is_some), "as many assignments as slots fill every slot");
     Ok(partitions.into_iter().flatten().collect())
 }
 

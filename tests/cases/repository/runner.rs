@@ -21,13 +21,14 @@ case $* in
 tree*'--depth 0') printf "%s v1 ($(pwd -P)/%s)\n" odradek-broker broker odradek-broker-core broker/core odradek-cli cli ;;
 tree*'--depth 1') printf '%s v1\n' "$7" odradek-broker ;;
 tree*) printf '%s v1\n' "$7" odradek-broker odradek-fuzz odradek-sim ;;
-metadata*) echo '"kind":["test"],"crate_types":["bin"],"name":"sim"' ;;
+test*'--list nothing') ;;
+test*--list*) echo "${*: -1}case: test" ;;
 clippy*) [[ -z $HANG ]] || { echo $$ >compiler; exec sleep 600; } ;;
 test*--no-run*) ;;
 test*)
     echo 'running 1 test'
     [[ -z $HANG ]] || exec sleep 600
-    until grep -q -e '--no-run --lib' calls; do sleep 0.1; done
+    until [[ -n $ALONE ]] || grep -q -e '--no-run --tests' calls; do sleep 0.1; done
     [[ -z $ODRADEK_BASIC ]] || printf 'test %s ... ignored, %s\n' a 'needs Java' b 'needs Java' c 'long: many seeds'
     echo "test result: ok. 1 passed; 0 failed; $((ODRADEK_BASIC * 3)) ignored" ;;
 esac
@@ -65,7 +66,7 @@ fn a_change_of_a_core_selects_its_users_the_simulation_and_cases_of_its_area() {
     let is_called = |words: &str, end: &str| calls.lines().any(|call| call.contains(words) && call.ends_with(end));
     assert!(is_called(" test [] ", cases), "{calls}");
     assert!(is_called(&format!(" test [{packages}] "), "gives_the_same_trace"), "{calls}");
-    assert!(is_called("19 test [] ", "--no-run --lib --bins --test=sim"), "{calls}");
+    assert!(is_called("19 test [] ", "--no-run --tests"), "{calls}");
 }
 
 #[test]
@@ -82,13 +83,50 @@ fn the_basic_tier_installs_and_lints_nothing_and_counts_what_it_skips() {
 fn clusters_run_the_programs_that_deploy_cluster_builds() {
     let tree = tree();
     ok(&tree, "bash tests/run build");
-    let packages = "--package=odradek-{controller,broker,cli,console}";
-    let build = ok(&tree, &format!("echo build --release {packages}"));
-    assert!(tree.read("calls").contains(&build), "{}", tree.read("calls"));
+    let build = ok(&tree, "echo build --release --bin=odradek{,-controller,-broker,-console}");
+    let calls = tree.read("calls");
+    assert!(calls.contains(&build) && !calls.contains("checked"), "{calls}");
     for path in ["deploy/cluster", "tests/chaos/run"] {
         let script = fs::read_to_string(repository().join(path)).expect("the script");
-        assert!(script.contains(&format!(" {packages} ")), "{path} selects other packages");
+        assert!(script.contains("cargo build --release") && !script.contains("--package"), "{path} selects packages");
     }
+}
+
+#[test]
+fn a_filter_builds_only_what_its_cases_need_and_must_match_one() {
+    let tree = tree();
+    let calls_of =
+        |filter: &str| ok(&tree, &format!("rm -f calls; ALONE=1 bash tests/run --case {filter} && cat calls"));
+    let calls = calls_of("faults::restart::");
+    assert!(calls.contains("1 passed, 0 failed") && calls.ends_with("--test=cases -- faults::restart::\n"), "{calls}");
+    assert!(calls.contains("checked.toml") && calls.contains("--bin=odradek-broker\n"), "{calls}");
+    assert!(!["install", "console", "chaos", "clippy"].iter().any(|word| calls.contains(word)), "{calls}");
+    assert!(calls_of("console::topics::").contains("--bin=odradek-console"));
+
+    let refused = run(shell(&tree, "bash tests/run --case faults:: --case nothing"), TIMEOUT).expect("it ends");
+    assert!(!refused.status.success() && refused.output.contains("no case has `nothing` in its name"), "{refused:?}");
+}
+
+#[test]
+fn the_cache_of_ci_has_libraries_but_none_of_the_projects_crates() {
+    let tree = Tree::with_scripts(&[".ci/cache"]);
+    tree.program("bin/rustc", "#!/bin/sh\necho \"$VERSION\"\n");
+    tree.file("Cargo.lock", "name = \"a-b\"\nsource = \"registry+x\"\nchecksum = \"1\"\n\nname = \"own\"\n");
+    let library = [".fingerprint/a-b-01/lib", "build/a-b-01/output", "deps/liba_b-01.rlib"];
+    let own = [".fingerprint/own-02/lib", "deps/libown-02.rlib", "own"];
+    for path in library.iter().chain(&own) {
+        tree.file(&format!("target/release/{path}"), "");
+    }
+    tree.file(".cargo/config.toml", "");
+    tree.file("tests/settings.toml", "");
+    let restore =
+        "rm -r target && bash .ci/cache restore cache && cd target/release && find . -type f -printf '%P\\n' | sort";
+    assert_eq!(
+        ok(&tree, &format!("bash .ci/cache save cache && {restore}")),
+        format!("warm\n{}\n", library.join("\n"))
+    );
+    assert_eq!(ok(&tree, &format!("export VERSION=2 && {restore}")), "cold\n");
+    assert_eq!(ok(&tree, &format!("truncate -s 2000 cache/*.tar && exec 2>/dev/null && {restore}")), "cold\n");
 }
 
 #[test]

@@ -183,8 +183,6 @@ fn crates_use_only_what_the_architecture_allows() {
                 // For the backups of the cluster in the object store.
                 "odradek-client",
                 "odradek-remote",
-                // Only with the feature `test-cluster`.
-                "odradek-test-disks",
             ],
         ),
         (

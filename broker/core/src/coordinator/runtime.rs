@@ -437,7 +437,7 @@ impl<S: Shard> Runtime<S> {
 
     fn park(&mut self, now: Now, replies: Vec<Completion<S>>, pending: Option<S::Pending>) {
         let deadline = now.instant + self.config.write_timeout;
-        debug_assert!(
+        assert!(
             self.parked.back().is_none_or(|last| last.required <= self.written),
             "turns wait in the order of the log"
         );

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Now, Timestamp};
-use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard};
+use odradek_common::{
+    ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, optional_assert,
+};
 use odradek_wire::{DecodeError, EncodeError};
 
 use super::events::{CoordinatorEvent, EventCounts};
@@ -287,7 +289,7 @@ impl<'a, Record, Response, Timer, Pending> Turn<'a, Record, Response, Timer, Pen
 
     /// Passes `pending` to [`Shard::on_appended`] with the outcome of the turn's records. At most once per turn.
     pub fn then(&mut self, pending: Pending) {
-        debug_assert!(self.pending.is_none(), "a turn has one outcome");
+        optional_assert!(self.pending.is_none(), "a turn has one outcome");
         self.pending = Some(pending);
     }
 }

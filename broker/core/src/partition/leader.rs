@@ -450,10 +450,7 @@ impl LeaderState {
                 self.followers.push(FollowerProgress::new(*id));
             }
         }
-        debug_assert!(
-            self.followers.iter().all(|follower| follower.id != self.local),
-            "a leader does not follow itself"
-        );
+        assert!(self.followers.iter().all(|follower| follower.id != self.local), "a leader does not follow itself");
     }
 
     fn effects(&mut self, brokers: &dyn Brokers, now: Instant) -> Effects {
@@ -497,7 +494,7 @@ impl LeaderState {
             return None;
         }
         self.high_watermark = least;
-        debug_assert!(self.high_watermark <= self.log_end, "the high watermark is within the log");
+        assert!(self.high_watermark <= self.log_end, "the high watermark is within the log");
         Some(least)
     }
 

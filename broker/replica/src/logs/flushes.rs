@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use odradek_broker_storage::{FlushJob, LogDirs};
-use odradek_common::Uuid;
+use odradek_common::{Uuid, optional_assert};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
@@ -108,7 +108,7 @@ impl FlushRounds {
     fn settle(&self, partition: Arc<Partition>, waiting: Vec<FlushWaiter>) {
         if partition.flushing.end() {
             let is_to_begin = self.add(partition);
-            debug_assert!(!is_to_begin, "a round is running");
+            optional_assert!(!is_to_begin, "a round is running");
         }
         for waiter in waiting {
             let _ = waiter.send(());

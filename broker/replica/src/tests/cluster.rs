@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_broker_core::fetch_session::{FetchSessionCache, HIGH_WATERMARK_UNWANTED};
+use odradek_broker_replica::{
+    AppendEntry, AppendResult, FetchEntry, FetchParams, FetchResult, Isolation, Outcome, Reader, ReplicaManager,
+};
 use odradek_broker_storage::{IdentityError, LogDirs, LogDirsConfig};
 use odradek_common::config::BrokerConfig;
 use odradek_common::fs::Fs;
@@ -25,9 +28,6 @@ use odradek_test_disks::MemFs;
 use parking_lot::Mutex;
 use proto::record::Kind;
 
-use super::super::{
-    AppendEntry, AppendResult, FetchEntry, FetchParams, FetchResult, Isolation, Outcome, Reader, ReplicaManager,
-};
 use super::controller::{BrokerClient, Controller, Managers};
 use super::follower_server::FollowerServer;
 
@@ -203,7 +203,7 @@ impl Cluster {
             manager.abandon();
         }
         // The locks of the directories go with the last task that works on them.
-        let dirs = Arc::downgrade(&manager.dirs);
+        let dirs = Arc::downgrade(manager.log_dirs());
         drop(manager);
         let gone = async {
             while dirs.strong_count() > 0 {
@@ -322,12 +322,6 @@ impl Cluster {
             }
         };
         assert!(self.world.timeout(LIMIT, holds).await.is_ok(), "not within {LIMIT:?}: {what}");
-    }
-
-    /// The log directory that a broker's replica is in.
-    pub fn log_dir_id(&self, id: i32, partition: TopicIdPartition) -> Uuid {
-        let replica = self.manager(id).registry.get(partition);
-        replica.and_then(|replica| replica.saved_dir()).expect("an open log").id
     }
 
     /// Waits until a broker leads the partition.

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use odradek_broker_replica::{ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, ReplicaManager};
 use odradek_common::{BrokerEpoch, ErrorCode, PartitionEpoch, TopicIdPartition, Uuid};
 use odradek_metadata::{Delta, DeltaTracker, Image, PartitionRegistration, directory, proto};
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
 use proto::record::Kind;
-
-use super::super::{ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, ReplicaManager};
 
 pub type Managers = Arc<Mutex<BTreeMap<i32, Arc<ReplicaManager>>>>;
 
@@ -196,7 +195,7 @@ impl ControllerChannel for BrokerClient {
         Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
     }
 
-    fn commit_remote(&self, _: crate::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+    fn commit_remote(&self, _: odradek_broker_replica::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
         Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
     }
 }

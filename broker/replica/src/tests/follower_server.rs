@@ -10,6 +10,7 @@ use odradek_broker_core::fetch_session::{
     EPOCH_END_POLL, EPOCH_INITIAL, FetchSessionCache, PartitionKey, RequestedPartition, SessionReader, SessionRequest,
     TopicKey,
 };
+use odradek_broker_replica::{FetchEntry, FetchParams, FetchSet, Reader, ReplicaManager};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 use odradek_node::World;
 use odradek_node::world::{Socket, SocketWriter, send_vectored};
@@ -24,7 +25,6 @@ use odradek_wire::{ApiKey, Message, MessagePart, Records};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
-use super::super::{FetchEntry, FetchParams, FetchSet, Reader, ReplicaManager};
 use super::cluster::{read, tp};
 enum FollowerRequest {
     Fetch(FetchRequest),
@@ -36,7 +36,7 @@ enum FollowerRequest {
 pub struct FollowerServer {
     pub world: World,
     pub manager: Arc<ReplicaManager>,
-    pub sessions: Mutex<FetchSessionCache<crate::SharedSession>>,
+    pub sessions: Mutex<FetchSessionCache<odradek_broker_replica::SharedSession>>,
     /// How many fetches have opened a session, or tried to.
     pub sessions_opened: Arc<AtomicUsize>,
 }
@@ -217,7 +217,7 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
 }
 
 fn serve_list_offsets(manager: &Arc<ReplicaManager>, request: &ListOffsetsRequest) -> ListOffsetsResponse {
-    let image = manager.registry.image();
+    let image = manager.image();
     let topics = request.topics.iter().map(|topic| {
         let topic_id = image.topic_id(&topic.name).unwrap_or_default();
         let partitions = topic.partitions.iter().map(|partition| {

@@ -1,43 +1,35 @@
 //! Replicas as their callers see them: one broker alone, and clusters of three that replicate, fail over and heal.
 
-#[cfg(test)]
 mod beside;
-#[cfg(test)]
 mod cleaning;
 pub mod cluster;
-#[cfg(test)]
 mod configs;
 mod controller;
-#[cfg(test)]
 mod disks;
-#[cfg(test)]
 mod flushes;
 mod follower_server;
-#[cfg(test)]
 mod found;
-#[cfg(test)]
 mod gate;
-#[cfg(test)]
 mod long_polls;
-#[cfg(test)]
 mod moves;
-#[cfg(test)]
 mod nearest;
-#[cfg(test)]
 mod recreation;
-#[cfg(test)]
 mod reopening;
-#[cfg(test)]
 mod replication;
-#[cfg(test)]
 mod sessions;
-#[cfg(test)]
 mod single;
-#[cfg(test)]
 mod splitting;
-#[cfg(test)]
 mod strays;
-#[cfg(test)]
 mod summaries;
-#[cfg(test)]
 mod unread;
+
+use odradek_common::{TopicIdPartition, Uuid};
+
+// The files of the cluster use only what the crate exports.
+impl cluster::Cluster {
+    /// The log directory that a broker's replica is in.
+    fn log_dir_id(&self, id: i32, partition: TopicIdPartition) -> Uuid {
+        let replica = self.manager(id).registry.get(partition);
+        replica.and_then(|replica| replica.saved_dir()).expect("an open log").id
+    }
+}

@@ -12,7 +12,7 @@ use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCo
 use super::*;
 use crate::coordinators::counters::CoordinatorPhase;
 use crate::coordinators::driver::Driver;
-use odradek_broker_replica::tests::cluster::{Cluster, tp};
+use crate::replica_tests::cluster::{Cluster, tp};
 
 struct GroupBench {
     cluster: Cluster,

@@ -22,8 +22,8 @@ use super::super::{GroupCoordinators, MarkerSender, MarkerWriter, Peers, Produce
 use super::TransactionCoordinators;
 use crate::coordinators::AllocationError;
 use crate::metadata::MetadataCache;
+use crate::replica_tests::cluster::{Cluster, LIMIT, tp};
 use odradek_broker_replica::Outcome;
-use odradek_broker_replica::tests::cluster::{Cluster, LIMIT, tp};
 
 const ID: &str = "app";
 

@@ -8,7 +8,7 @@ use std::io::IoSlice;
 use bytes::Bytes;
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
+use odradek_common::{LeaderEpoch, Offset, optional_assert, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
 use crate::error::{AppendError, LogError, StorageError};
@@ -88,13 +88,13 @@ impl Log {
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         let PlacedBatch { stamped: StampedBatch { header, .. }, marker, decided, rolled } = placed;
-        debug_assert_eq!(header.base_offset, self.log_end, "a leader's batch continues the log");
+        assert_eq!(header.base_offset, self.log_end, "a leader's batch continues the log");
         self.note_written(written, &[header])?;
         self.apply(&header, marker).or_else(|error| self.take_back(header.base_offset, error, now))?;
         if let Some((decision, marker)) = decided {
             self.producers.remember_marker(header.producer_id, marker, decision, header.base_offset);
         }
-        debug_assert_eq!(self.producers.end, self.log_end.0, "the producers' state has every batch");
+        optional_assert!(self.producers.end == self.log_end.0, "the producers' state has every batch");
         self.check_offsets();
         let has_log_append_time = header.attributes.is_log_append_time();
         Ok(AppendInfo {
@@ -206,7 +206,7 @@ impl Log {
             self.log_start = log_start;
             self.high_watermark = self.high_watermark.max(log_start);
         }
-        debug_assert!(rest.is_empty(), "the headers cover all records");
+        assert!(rest.is_empty(), "the headers cover all records");
         self.check_offsets();
         Ok(Some(AppendInfo {
             first_offset: first.base_offset,

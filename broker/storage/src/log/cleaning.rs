@@ -103,7 +103,7 @@ impl Log {
         dir.set_swapping(Some(base));
         drop(step);
         self.segments.splice(first..first + count, [Arc::new(replacement.segment)]);
-        debug_assert!(self.segments.is_sorted_by(|one, next| one.base < next.base), "segments ascend");
+        assert!(self.segments.is_sorted_by(|one, next| one.base < next.base), "segments ascend");
         self.changes += 1;
         Ok(PendingSwap { dir, delay_ms: self.config.file_delete_delay_ms })
     }

@@ -13,7 +13,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use odradek_common::{Offset, time::Timestamp};
+use odradek_common::{Offset, optional_assert, time::Timestamp};
 
 use crate::checkpoints::PARTITION_METADATA;
 use crate::error::{LogError, SYNCING, StorageError};
@@ -142,7 +142,7 @@ impl Log {
             .then(|| dir.file(self.producers.snapshot, producer_snapshot::SUFFIX));
         let until = self.log_end;
         let active = self.active_segment_base();
-        debug_assert!(active <= until, "the active segment begins within the log");
+        optional_assert!(active <= until, "the active segment begins within the log");
         let truncations = self.dir.truncations();
         Ok(Some(FlushJob { dir, files, snapshot, sync_names, is_new, until, active, truncations }))
     }

@@ -125,7 +125,7 @@ impl Log {
         written: Result<(), StorageError>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        debug_assert_eq!(pending.position, self.active().size, "nothing is appended beside a pending batch");
+        assert_eq!(pending.position, self.active().size, "nothing is appended beside a pending batch");
         self.complete(pending.placed, written, now)
     }
 

@@ -308,7 +308,7 @@ impl Log {
         let SegmentRemoval { dir, bases, truncations, delay_ms, done, files, .. } = removal;
         if Arc::ptr_eq(&dir, &self.dir) && truncations == dir.truncations() {
             let gone = bases.get(..done).unwrap_or_default();
-            debug_assert!(gone.is_sorted(), "segments are removed oldest first");
+            assert!(gone.is_sorted(), "segments are removed oldest first");
             self.segments.retain(|segment| gone.binary_search(&segment.base).is_err());
             assert!(!self.segments.is_empty(), "the active segment is never removed");
             self.keep_leaving();

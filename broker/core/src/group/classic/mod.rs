@@ -18,8 +18,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use odradek_common::ErrorCode;
 use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{ErrorCode, optional_assert};
 use odradek_wire::Str;
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
 use odradek_wire::join_group_response::JoinGroupResponseMember;
@@ -322,7 +322,10 @@ impl ClassicGroup {
     }
 
     pub fn have_all_joined(&self) -> bool {
-        debug_assert!(self.awaiting_joins <= self.members.len(), "only members wait for the response to a JoinGroup");
+        optional_assert!(
+            self.awaiting_joins <= self.members.len(),
+            "only members wait for the response to a JoinGroup"
+        );
         self.members.len() == self.awaiting_joins && self.pending_join.is_empty()
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use odradek_common::TopicId;
+use odradek_common::{TopicId, optional_assert};
 
 use super::{AssignorInput, Partitions};
 
@@ -43,6 +43,6 @@ pub(super) fn assign(input: &AssignorInput<'_>) -> Vec<Partitions> {
             }
         }
     }
-    debug_assert!(cursors.values().all(|cursor| cursor.extra == 0), "the ranges cover each topic");
+    optional_assert!(cursors.values().all(|cursor| cursor.extra == 0), "the ranges cover each topic");
     assigned
 }

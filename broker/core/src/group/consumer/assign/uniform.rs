@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::TopicId;
+use odradek_common::{TopicId, optional_assert};
 
 use super::{AssignorInput, Partitions};
 
@@ -138,7 +138,7 @@ fn heterogeneous(input: &AssignorInput<'_>) -> Vec<Partitions> {
             break;
         }
     }
-    debug_assert_eq!(sizes.iter().sum::<usize>(), owners.len(), "moves neither drop nor copy a partition");
+    optional_assert!(sizes.iter().sum::<usize>() == owners.len(), "moves neither drop nor copy a partition");
     assigned
 }
 
