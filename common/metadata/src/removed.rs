@@ -69,25 +69,3 @@ impl Image {
         self.removed_topics.numbers.contains_key(&id)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use odradek_common::Uuid;
-    use odradek_proto::metadata::Record;
-
-    use super::*;
-
-    #[test]
-    fn the_latest_deletions_survive_a_snapshot_until_their_ids_return() {
-        let id = |number: usize| Uuid((number as u128).to_be_bytes());
-        let mut image = Image::new();
-        (0..=REMOVED_TOPICS_MAX).for_each(|number| image.removed_topics.insert(id(number)));
-        let again = Kind::Topic(proto::TopicRecord { name: "again".to_owned(), topic_id: id(2).0.to_vec() });
-        image.replay(&Record { kind: Some(again) }, 7).expect("a free id");
-        let mut rebuilt = Image::new();
-        rebuilt.apply_records(&Vec::from_iter(image.to_records()), 7).expect("its own records");
-        assert!(rebuilt == image);
-        let removed = [0, 1, 2, REMOVED_TOPICS_MAX].map(|number| rebuilt.is_removed_topic(id(number)));
-        assert_eq!(removed, [false, true, false, true]);
-    }
-}

@@ -20,7 +20,7 @@ use crate::registry;
 
 /// The configs of topics that release 0.1.0 does not know. A broker of that release ignores all configs of a topic that has one of
 /// them, `retention.ms` and `cleanup.policy` included, and would delete its records.
-const NEW_TOPIC_CONFIGS: [&str; 9] = [
+pub const NEW_TOPIC_CONFIGS: [&str; 9] = [
     "confluent.key.schema.validation",
     "confluent.key.subject.name.strategy",
     "confluent.value.schema.validation",
@@ -127,19 +127,5 @@ impl Decider {
              cluster is at level {written}. Upgrade it."
         );
         Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use odradek_common::config::{topic_definition, topic_definitions};
-
-    use super::*;
-
-    #[test]
-    fn every_config_of_topics_is_known_to_the_first_release_or_guarded() {
-        const OF_FIRST_RELEASE: usize = 34;
-        assert!(NEW_TOPIC_CONFIGS.iter().all(|name| topic_definition(name).is_some()));
-        assert_eq!(topic_definitions().len(), OF_FIRST_RELEASE + NEW_TOPIC_CONFIGS.len());
     }
 }

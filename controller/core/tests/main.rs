@@ -8,6 +8,8 @@ mod alter_partition;
 mod api;
 #[path = "main/balance.rs"]
 mod balance;
+#[path = "main/campaign.rs"]
+mod campaign;
 #[path = "main/cluster.rs"]
 mod cluster;
 #[path = "main/configs.rs"]
@@ -20,6 +22,8 @@ mod failover;
 mod features;
 #[path = "main/fencing.rs"]
 mod fencing;
+#[path = "main/formation.rs"]
+mod formation;
 #[path = "main/histories.rs"]
 mod histories;
 #[path = "main/large.rs"]
@@ -42,18 +46,28 @@ mod mirrors;
 mod partition_change;
 #[path = "main/placement.rs"]
 mod placement;
+#[path = "main/quorum.rs"]
+mod quorum;
 #[path = "main/reassignment.rs"]
 mod reassignment;
+#[path = "main/record_level.rs"]
+mod record_level;
 #[path = "main/recovery.rs"]
 mod recovery;
 #[path = "main/registration.rs"]
 mod registration;
 #[path = "main/remote.rs"]
 mod remote;
+// A private module that needs nothing else of the crate, with its tests.
+#[allow(dead_code)]
+#[path = "../src/replica_index.rs"]
+mod replica_index;
 #[path = "main/room.rs"]
 mod room;
 #[path = "main/security.rs"]
 mod security;
+#[path = "main/starts.rs"]
+mod starts;
 #[path = "main/tokens.rs"]
 mod tokens;
 #[path = "main/topics.rs"]

@@ -14,6 +14,7 @@ mod known_losses;
 mod large;
 mod liveness;
 mod mirrors;
+mod parts;
 mod people;
 mod power;
 mod quorum;

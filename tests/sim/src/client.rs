@@ -25,7 +25,7 @@ pub use data::{
     BatchOptions, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, FetchPosition, FetchResult, FetchedRecord, LATEST,
     LATEST_TIERED, MAX_TIMESTAMP, PROBE, RecordToSend,
 };
-pub use groups::{CommittedOffset, CoordinatorType, Membership};
+pub use groups::{CommittedOffset, CoordinatorType, Membership, assigned, assignment};
 pub use shares::{AcknowledgeType, Acknowledgements, AcquiredOffset, ShareSession};
 pub use transactions::Transactional;
 

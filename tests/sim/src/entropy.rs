@@ -80,21 +80,3 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     unsafe { time.write(now) };
     0
 }
-
-#[cfg(test)]
-mod tests {
-    use std::collections::HashMap;
-    use std::hash::{BuildHasher, RandomState};
-
-    #[test]
-    fn a_seed_decides_hashes_and_random_numbers() {
-        let draw = |seed| {
-            super::on_seeded_thread(seed, || {
-                let map: HashMap<u32, u32> = (0..100).map(|n| (n, n)).collect();
-                (RandomState::new().hash_one(7), map.into_keys().collect::<Vec<_>>(), std::time::SystemTime::now())
-            })
-        };
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
-    }
-}

@@ -52,27 +52,3 @@ pub fn hash_lines<'a>(lines: impl IntoIterator<Item = &'a String>) -> u64 {
     let bytes = lines.into_iter().flat_map(|line| line.bytes().chain([b'\n']));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::{Report, hash_lines};
-
-    #[test]
-    fn figures_of_two_runs_are_summed() {
-        let run = |faults: &[(&str, u64)]| Report {
-            acknowledged: 10,
-            faults: faults.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
-            ..Report::default()
-        };
-        let mut sum = run(&[("kill", 2)]);
-        sum.add(&run(&[("kill", 1), ("part", 4)]));
-        assert_eq!(sum, Report { acknowledged: 20, ..run(&[("kill", 3), ("part", 4)]) });
-    }
-
-    #[test]
-    fn the_hash_is_the_published_one() {
-        // The published hash of the empty input.
-        assert_eq!(hash_lines([]), 0xcbf2_9ce4_8422_2325);
-        assert_ne!(hash_lines(["a".to_owned()].iter()), hash_lines(["b".to_owned()].iter()));
-    }
-}

@@ -1,4 +1,4 @@
-//! The facts that explain a plan or a wait of the balancer. `odradek_client::cluster::balance` puts them into words.
+//! The facts that explain a plan or a wait of the balancer. `odradek_operations::cluster::balance` puts them into words.
 
 use std::collections::{BTreeMap, BTreeSet};
 

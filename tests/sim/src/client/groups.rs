@@ -71,7 +71,7 @@ fn subscription(topic: &str) -> Bytes {
 }
 
 /// Kafka's ConsumerProtocolAssignment of version 0, of partitions of one topic.
-fn assignment(topic: &str, partitions: &[i32]) -> Bytes {
+pub fn assignment(topic: &str, partitions: &[i32]) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     bytes.put_i32(1);
@@ -84,7 +84,7 @@ fn assignment(topic: &str, partitions: &[i32]) -> Bytes {
 }
 
 /// The partitions of such an assignment; none if it is empty.
-fn assigned(mut bytes: Bytes, topic: &str) -> Vec<i32> {
+pub fn assigned(mut bytes: Bytes, topic: &str) -> Vec<i32> {
     let head = 2 + 4 + 2 + topic.len();
     if bytes.len() < head + 4 {
         return Vec::new();
@@ -355,16 +355,5 @@ impl Client {
                 Ok((result.partition_index, CommittedOffset { offset, leader_epoch }))
             })
             .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{assigned, assignment};
-
-    #[test]
-    fn an_assignment_is_read_as_it_was_written() {
-        assert_eq!(assigned(assignment("topic", &[2, 0]), "topic"), [2, 0]);
-        assert_eq!(assigned(bytes::Bytes::new(), "topic"), [0; 0]);
     }
 }
