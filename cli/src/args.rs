@@ -6,7 +6,6 @@ mod cert;
 mod cert_revoke;
 pub mod cluster;
 pub mod doctor;
-mod error;
 pub mod features;
 pub mod log;
 mod loss;
@@ -14,11 +13,9 @@ pub mod manual;
 pub mod mirror;
 mod overview;
 mod partitions;
-mod perf;
 mod profile;
 pub mod quorum;
 mod quota;
-pub mod records;
 pub mod remote;
 pub mod schema;
 mod token;
@@ -30,10 +27,11 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use odradek_common::security::Secret;
 
-use self::error::ArgError;
-use self::error::ArgError::Expected;
+use odradek_transfer::args::error::ArgError::{self, Expected};
+use odradek_transfer::args::pair;
 
 pub use odradek_terminal::GlobalArgs;
+pub use odradek_transfer::args::{ConsumeArgs, PerfCommand, ProduceArgs, StartPosition, records};
 
 pub use self::acl::{AclChangeArgs, AclCheckArgs, AclCommand, AclListArgs, AclRevokeArgs};
 pub use self::balance::{BalanceArgs, BalanceCommand, MaintenanceArgs};
@@ -47,10 +45,8 @@ pub use self::partitions::{
     DecommissionArgs, ElectCommand, ElectUncleanArgs, ReassignCancelArgs, ReassignCommand, ReassignDiskArgs,
     ReassignPlanArgs, ReassignRunArgs, RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
 };
-pub use self::perf::{PerfCommand, PerfConsumeArgs, PerfE2eArgs, PerfProduceArgs};
 pub use self::profile::ProfileCommand;
 pub use self::quota::QuotaCommand;
-pub use self::records::{Acks, CodecName, ConsumeArgs, ProduceArgs, ProduceFormat, StartPosition};
 pub use self::token::{TokenCommand, TokenCreateArgs};
 pub use self::user::{ClientFileFlags, ClientFileFormat, UserCommand, UserPasswordArgs};
 
@@ -385,13 +381,6 @@ pub struct StorageFormatArgs {
     pub add_scram_file: Option<PathBuf>,
     #[command(flatten)]
     pub quorum: quorum::InitialQuorumFlags,
-}
-
-pub(super) fn pair(text: &str) -> Result<(String, String), ArgError> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(Expected("NAME=VALUE")),
-    }
 }
 
 fn assignment(text: &str) -> Result<ReplicaLists, ArgError> {

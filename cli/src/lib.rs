@@ -2,14 +2,13 @@
 //! and reads directories without a cluster.
 //!
 //! `args` defines the command line and its manual, and `commands` has a module for each noun. A command calls an operation of
-//! `odradek-client`, and prints the result through `odradek-terminal`.
+//! `odradek-operations`, and prints the result through `odradek-terminal`. The commands that handle each record are in
+//! `odradek-transfer`.
 
 mod args;
 mod commands;
 mod habits;
-mod histogram;
 mod secrets;
-mod template;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

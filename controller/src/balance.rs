@@ -6,10 +6,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use odradek_client::cluster::balance::{DETAIL, NOTE, PROBLEM, finding_listing, move_listing};
 use odradek_common::time::Instant;
 use odradek_controller_core::balance::{BalanceReport, Balancer, FindingLevel, Situation};
 use odradek_node::World;
+use odradek_operations::cluster::balance::{DETAIL, NOTE, PROBLEM, finding_listing, move_listing};
 use odradek_proto::admin::{BalanceGoal, BalanceStatus};
 
 use crate::decider::{DeciderHandle, NotActive};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::{ActiveProducer, snapshot_producers};
-use odradek_client::cluster::backup::contents::ClusterContents;
-use odradek_client::cluster::backup::file;
+use odradek_client::backup::contents::ClusterContents;
+use odradek_client::backup::file;
 use odradek_client::error::ClientError;
 use odradek_common::Uuid;
 use odradek_common::remote::{RemoteStore, StoreError, StoreErrorKind, StoreLocation};

@@ -10,8 +10,8 @@ mod partition;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
-use odradek_client::cluster::backup::contents::ClusterContents;
-use odradek_client::cluster::backup::logs::ProducerEntry;
+use odradek_client::backup::contents::ClusterContents;
+use odradek_client::backup::logs::ProducerEntry;
 use odradek_client::error::ClientError;
 use odradek_client::text::{counted, some_of};
 use odradek_common::{TopicId, Uuid};
@@ -67,9 +67,9 @@ pub struct PartitionLoss {
     #[serde(skip)]
     former: Option<(i64, i64)>,
     #[serde(skip)]
-    topic_id: TopicId,
+    pub topic_id: TopicId,
     #[serde(skip)]
-    is_compacted: bool,
+    pub is_compacted: bool,
 }
 
 /// A producer whose last transactions lack records in some partitions. Their other records and their offsets may come back.
@@ -91,7 +91,7 @@ impl PartitionLoss {
         self.lost_offsets = self.former.map(lost);
     }
 
-    fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("{}-{}", self.topic, self.partition)
     }
 }

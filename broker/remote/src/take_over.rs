@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use odradek_broker_core::tiering::evidence;
-use odradek_client::cluster::backup::contents::ClusterContents;
+use odradek_client::backup::contents::ClusterContents;
 use odradek_client::error::ClientError;
 use odradek_client::text::{counted, time};
 use odradek_common::remote::StoreError;

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use http::{HeaderName, Uri};
-use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_client::target::ClusterTarget;
 use odradek_common::config::{HostPort, KeyStoreSettings, StoreFormat, TlsSettings};
 use odradek_node::World;
 use odradek_node::security::tls::TlsAcceptor;
+use odradek_operations::Client;
 use odradek_terminal::GlobalArgs;
 
 /// Serves the web console of a cluster of Odradek or Apache Kafka.

@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use odradek_client::insight::evidence::{BrokerState, MetadataDoubt};
 use odradek_common::fs::{read_file, write_file_atomically};
+use odradek_operations::insight::evidence::{BrokerState, MetadataDoubt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -160,8 +160,8 @@ impl IncidentWitness {
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::evidence::NodeStates;
-    use odradek_client::insight::quorum::QuorumHealth;
+    use odradek_operations::insight::evidence::NodeStates;
+    use odradek_operations::insight::quorum::QuorumHealth;
 
     use super::IncidentKind::*;
     use super::*;

@@ -28,12 +28,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_node::log::{LogFile, LogFileLimits, Output};
 use odradek_node::metrics::Readiness;
 use odradek_node::program::service;
 use odradek_node::{log, program, version};
+use odradek_operations::Client;
 use tracing::Level;
 
 use crate::args::{ConsoleArgs, ConsoleCommand};

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest;
 use futures::future::join_all;
-use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_common::security::Secret;
 use odradek_node::Shutdown;
+use odradek_operations::Client;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::account::{Account, ClusterRights};

@@ -1,8 +1,8 @@
 //! The names that most pages use.
 
 pub use maud::{Markup, Render, html};
-pub use odradek_client::Client;
 pub use odradek_client::error::ClientError;
+pub use odradek_operations::Client;
 
 pub use crate::action::{Action, ActionEffect, Done, Preview};
 pub use crate::links::Url;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_client::target::joined;
 use odradek_client::text::quote;
 use odradek_node::{Shutdown, World};
+use odradek_operations::Client;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

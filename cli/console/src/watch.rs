@@ -20,10 +20,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_client::Client;
-use odradek_client::insight::evidence::ReadingTime;
 use odradek_client::text::units;
 use odradek_common::time::Instant;
+use odradek_operations::Client;
+use odradek_operations::insight::evidence::ReadingTime;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -33,6 +33,17 @@ pub struct RegisteredVersion {
     pub created: bool,
 }
 
+impl std::fmt::Display for RegisteredVersion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { subject, version, id, created } = self;
+        if *created {
+            write!(f, "version {version} of {subject} is registered, with id {id}")
+        } else {
+            write!(f, "{subject} has this schema already, as version {version} with id {id}")
+        }
+    }
+}
+
 /// The result of a check, for one subject.
 #[derive(Default, Serialize)]
 pub struct SubjectVerdict {

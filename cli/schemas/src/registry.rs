@@ -10,11 +10,11 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use odradek_client::Client;
 use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_client::retries::Retries;
 use odradek_node::World;
 use odradek_node::http::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpUrl};
+use odradek_operations::Client;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use odradek_client::Client;
+use odradek_operations::Client;
 use odradek_records::Record;
 use parking_lot::Mutex;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-pub use odradek_client::cluster::backup::BackupPart;
+pub use odradek_client::backup::BackupPart;
 use odradek_client::text::units::seconds;
 use odradek_common::Uuid;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! Arguments of `odradek config`.
 
 use clap::Subcommand;
-pub use odradek_client::cluster::configs::ConfigOwnerKind;
 use odradek_client::text::units::config_value;
+pub use odradek_operations::cluster::configs::ConfigOwnerKind;
 
 use super::ArgError::{self, Expected};
 use super::pair;

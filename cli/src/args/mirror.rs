@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use odradek_client::cluster::partitions::throttle::ThrottleRate;
 use odradek_client::text::units;
+use odradek_operations::cluster::partitions::throttle::ThrottleRate;
 
 use super::ArgError::{self, Expected, Rule};
 use super::partitions::throttle;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand};
-use odradek_client::cluster::partitions::throttle::{ThrottleRate, parse_rate};
+use odradek_operations::cluster::partitions::throttle::{ThrottleRate, parse_rate};
 
 use super::ArgError::{self, Expected};
 

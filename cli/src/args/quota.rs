@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use clap::{Args as ClapArgs, Subcommand};
-use odradek_client::cluster::quotas;
 use odradek_common::security::{QuotaEntity, QuotaKey, QuotaName};
+use odradek_operations::cluster::quotas;
 
 use super::ArgError::{self, Expected};
 use super::user::name;

@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use odradek_client::cluster::identity::wrong_port;
-use odradek_client::cluster::{selection, separate};
 use odradek_client::error::{ClientError, MissingName};
 use odradek_client::text::names::suggestion;
 use odradek_common::ErrorCode;
 use odradek_common::security::NodeKind;
+use odradek_operations::cluster::identity::wrong_port;
+use odradek_operations::cluster::{selection, separate};
 use odradek_terminal::output;
 
 use super::Context;

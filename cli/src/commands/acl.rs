@@ -8,11 +8,12 @@ use std::io::{self, IsTerminal};
 use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AclRights, ResourcePattern};
 use odradek_client::access::selection::{AclSelection, applies_to};
-use odradek_client::cluster::{BrokerClient, acls, users};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{AclBinding, AclPermission, Operation, Resource};
+use odradek_operations::cluster::{BrokerClient, acls, users};
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse};
-use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, quote};
+use odradek_terminal::denials::word_for;
+use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;
 
 use super::Context;
@@ -123,11 +124,6 @@ pub fn table(acls: &[AclEntry]) -> Table {
     let row =
         |one: &AclEntry| [&one.principal, one.permission, one.operation, &one.resource, &one.host].map(str::to_owned);
     Table::new(&["PRINCIPAL", "PERMISSION", "OPERATION", "RESOURCE", "HOST"], acls.iter().map(row))
-}
-
-/// A principal as a word of a suggested command.
-pub fn word_for(principal: &str) -> String {
-    quote(rights::short_principal(principal))
 }
 
 pub async fn execute(context: &Context, command: AclCommand) -> Result<(), ClientError> {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::balance;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::balance;
 use odradek_proto::admin::{BalanceFinding, BalanceGoal, BalanceStatus, PlannedMove};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::{BrokerClient, ClusterAdmin, brokers, evidence};
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_operations::cluster::{BrokerClient, ClusterAdmin, brokers, evidence};
 use odradek_proto::admin::{BrokerDescription, FenceBrokerRequest, UnfenceBrokerRequest, UnregisterBrokerRequest};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
@@ -23,7 +23,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
     match command {
         BrokerCommand::Decommission(command) => super::decommission::decommission(context, command).await,
         BrokerCommand::LogDirs { ids, topic } => {
-            let topics = odradek_client::cluster::selection::topic_names(&mut admin()?, topic).await?;
+            let topics = odradek_operations::cluster::selection::topic_names(&mut admin()?, topic).await?;
             super::log_dirs::execute(context, &ids, &topics).await
         }
         BrokerCommand::Strays(args) => super::strays::execute(context, args.command).await,

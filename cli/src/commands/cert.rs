@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::insight::disks::DAY_MS;
 use odradek_client::text::time;
 use odradek_common::time::Timestamp;
+use odradek_operations::insight::disks::DAY_MS;
 use odradek_terminal::output;
 use odradek_terminal::output::{OutputFormat, Page, Table, counted, dash, number, some_of};
 use odradek_tls::{Certificate, Holder, Validity};

@@ -1,9 +1,9 @@
 //! `odradek changes`: the history of the metadata, from the controllers.
 
-use odradek_client::changes::{concerns, is_churn};
 use odradek_client::error::ClientError;
 use odradek_client::text::names::NamePattern;
 use odradek_client::text::time;
+use odradek_operations::changes::{concerns, is_churn};
 use odradek_proto::admin::{Change, ChangeAuthor, ListChangesRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
 use serde::Serialize;
@@ -54,7 +54,7 @@ impl From<ChangeAuthor> for AuthorEntry {
 
 impl AuthorEntry {
     pub(super) fn name(&self) -> String {
-        format!("{}@{}", odradek_client::changes::author_name(&self.user, &self.client_id), self.address)
+        format!("{}@{}", odradek_operations::changes::author_name(&self.user, &self.client_id), self.address)
     }
 }
 

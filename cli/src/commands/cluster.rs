@@ -3,6 +3,7 @@
 mod backup;
 mod diff;
 mod restore;
+pub mod restored;
 mod roll;
 
 use odradek_client::error::ClientError;

@@ -5,12 +5,13 @@ mod alter;
 use std::collections::BTreeMap;
 
 use odradek_client::admin::PAGE;
-use odradek_client::cluster::configs::changes::with_near_config;
-use odradek_client::cluster::selection;
-use odradek_client::cluster::{ClusterAdmin, configs};
 use odradek_client::error::ClientError;
 use odradek_client::text::units::config_text;
 use odradek_common::ErrorCode;
+use odradek_operations::cluster::configs::changes::with_near_config;
+use odradek_operations::cluster::configs::owner_of;
+use odradek_operations::cluster::selection;
+use odradek_operations::cluster::{ClusterAdmin, configs};
 use odradek_proto::admin::{ConfigChange, ConfigOperation, ConfigResourceType, ConfiguredResource, ListConfigsRequest};
 use odradek_terminal::output::{self, OutputFormat, Table, quote};
 use odradek_wire::describe_configs_response::{DescribeConfigsResourceResult, DescribeConfigsResult};
@@ -159,7 +160,7 @@ async fn get(context: &Context, of: &ConfigOwner, names: &[String], all: bool) -
     let with_owner = owners != [of.name.as_str()];
     let resources: Vec<_> = owners.into_iter().map(|name| (kind, name)).collect();
     let mut brokers = context.brokers().await?;
-    let mut brokers = brokers.owner_of(&(kind, of.name.clone())).await?.unwrap_or(brokers);
+    let mut brokers = owner_of(&mut brokers, &(kind, of.name.clone())).await?.unwrap_or(brokers);
     let results =
         configs::describe(&mut brokers, &resources, &names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
     let reports: Vec<_> =

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::brokers;
-use odradek_client::cluster::partitions::moves::MovePace;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::brokers;
+use odradek_operations::cluster::partitions::moves::MovePace;
 use odradek_proto::admin::DecommissionStatus;
 use odradek_terminal::output;
 use serde::Serialize;

@@ -3,12 +3,12 @@
 mod reader;
 mod replay;
 
-use odradek_client::dead_letters::{self, DeadLetter, LetterOriginal};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::text::json::{JsonField, JsonHeader};
 use odradek_client::text::time;
 use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG, TransactionOutcome};
+use odradek_operations::dead_letters::{self, DeadLetter, LetterOriginal};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_client::error::ClientError;
 use odradek_common::PartitionIndex;
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_proto::admin::{DescribeTopicRequest, ElectionType, PartitionName, PartitionOutcome};
 use odradek_terminal::output::{self, Page, Table, counted};
 use serde::Serialize;

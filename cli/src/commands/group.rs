@@ -10,15 +10,15 @@ mod topology;
 
 use std::collections::{BTreeMap, HashMap};
 
-use odradek_client::backlog::{Backlog, UnfinishedCounts};
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::groups::{self, OffsetLoss, check_complete, task_names};
-use odradek_client::cluster::selection;
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::insight::lag::{longest_ms, total_delayed, total_records};
-use odradek_client::insight::queue::QueueTotals;
 use odradek_client::relay::groups::{SHARE, STREAMS};
 use odradek_client::text::names::NamePattern;
+use odradek_operations::backlog::{Backlog, UnfinishedCounts};
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::groups::{self, OffsetLoss, check_complete, task_names};
+use odradek_operations::cluster::selection;
+use odradek_operations::insight::lag::{longest_ms, total_delayed, total_records};
+use odradek_operations::insight::queue::QueueTotals;
 use odradek_proto::admin::{
     DescribeGroupRequest, DescribeGroupResponse, GroupMember, GroupOffset, GroupOutcome, ListGroupsRequest,
     ListGroupsResponse, TopicPartitions,

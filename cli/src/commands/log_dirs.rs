@@ -1,7 +1,7 @@
 //! `odradek broker log-dirs`.
 
-use odradek_client::cluster::usage;
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_operations::cluster::usage;
 use odradek_proto::admin::LogDir;
 use odradek_terminal::output::{self, OutputFormat, Table};
 use serde::Serialize;

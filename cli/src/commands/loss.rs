@@ -1,7 +1,7 @@
 //! `odradek loss`.
 
-use odradek_client::cluster::losses;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::losses;
 use odradek_proto::admin::Loss;
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;

@@ -10,8 +10,8 @@ mod verify;
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::mirrors;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{AlterMirrorRequest, DeleteMirrorRequest, MirrorPatterns, MirrorRemark};
 use odradek_proto::call::AdminCall;
 use odradek_terminal::output::{self, Page, bytes, counted, some_of};

@@ -12,8 +12,6 @@ mod cluster;
 mod completions;
 mod config;
 pub(crate) mod console;
-mod consume;
-mod copy;
 mod decommission;
 mod denials;
 mod dlq;
@@ -26,8 +24,6 @@ mod loss;
 mod manual;
 mod mirror;
 mod pace;
-mod perf;
-mod produce;
 mod profile;
 mod question;
 mod quorum;
@@ -44,7 +40,6 @@ mod token;
 mod top;
 mod topic;
 mod txn;
-mod unasked;
 mod undo;
 mod user;
 
@@ -103,9 +98,9 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Mirror(command) => mirror::execute(context, command).await,
         Command::Adopt(command) => adopt::execute(context, &command),
         Command::Log(command) => log::execute(context, command),
-        Command::Produce(command) => produce::execute(context, command).await,
-        Command::Consume(command) => consume::execute(context, command).await,
-        Command::Perf(command) => perf::execute(context, command).await,
+        Command::Produce(command) => odradek_transfer::produce(context, command).await,
+        Command::Consume(command) => odradek_transfer::consume(context, command).await,
+        Command::Perf(command) => odradek_transfer::perf(context, command).await,
         Command::Top(command) => top::watch(context, command).await,
         Command::Report(command) => report::execute(context, command).await,
         Command::Dev(command) => odradek_launch::dev::execute(context, command).await,

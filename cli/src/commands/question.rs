@@ -3,10 +3,10 @@
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Duration;
 
-use odradek_client::cluster::groups::OffsetLoss;
-use odradek_client::cluster::record_loss::RecordLoss;
 use odradek_client::error::ClientError;
 use odradek_client::text::units::span;
+use odradek_operations::cluster::groups::OffsetLoss;
+use odradek_operations::cluster::record_loss::RecordLoss;
 use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
 
 /// The last line of the preview of a command that acts by default.

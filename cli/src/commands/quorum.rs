@@ -6,11 +6,11 @@ pub(super) mod recover;
 
 use std::time::Duration;
 
-use odradek_client::cluster::ClusterAdmin;
 use odradek_client::error::ClientError;
-use odradek_client::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
-use odradek_client::insight::span;
 use odradek_common::config::HostPort;
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
+use odradek_operations::insight::span;
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, dash, number};
 use serde::Serialize;

@@ -1,9 +1,9 @@
 //! `odradek quota`.
 
-use odradek_client::cluster::quotas::{self, ClusterQuotas};
 use odradek_client::error::ClientError;
 use odradek_common::security::{QuotaEntity, QuotaKey};
 use odradek_metadata::quota_entity;
+use odradek_operations::cluster::quotas::{self, ClusterQuotas};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
 

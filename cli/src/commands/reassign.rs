@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use odradek_client::cluster::partitions::disks::{self as disk_moves, DiskMove};
-use odradek_client::cluster::partitions::moves::{self, MovePace, ongoing};
-use odradek_client::cluster::partitions::throttle::{self, ThrottleRate};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::input::read_text_or_stdin;
+use odradek_operations::cluster::partitions::disks::{self as disk_moves, DiskMove};
+use odradek_operations::cluster::partitions::moves::{self, MovePace, ongoing};
+use odradek_operations::cluster::partitions::throttle::{self, ThrottleRate};
 use odradek_proto::admin::{
     OngoingReassignment, PartitionOutcome, PlanReassignmentRequest, PlanReassignmentResponse, PlannedMove, Reassignment,
 };
@@ -100,7 +100,7 @@ impl PlanEntry {
 
 async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), ClientError> {
     let request = PlanReassignmentRequest {
-        topics: odradek_client::cluster::selection::topic_names(&mut context.admin()?, command.topic).await?,
+        topics: odradek_operations::cluster::selection::topic_names(&mut context.admin()?, command.topic).await?,
         brokers: command.brokers,
         replication_factor: command.replication_factor.unwrap_or(0),
         needs_sizes: true,
@@ -300,7 +300,7 @@ struct ReassignmentEntry {
 }
 
 async fn list(context: &Context, topics: Vec<String>) -> Result<(), ClientError> {
-    let topics = odradek_client::cluster::selection::topic_names(&mut context.admin()?, topics).await?;
+    let topics = odradek_operations::cluster::selection::topic_names(&mut context.admin()?, topics).await?;
     let ongoing = ongoing(&mut context.admin()?, &topics).await?.into_iter().map(|one| ReassignmentEntry {
         topic: one.topic,
         partition: one.partition,
@@ -372,7 +372,7 @@ impl ReassignmentPrinter {
 }
 
 async fn watch_all(context: &Context, topics: Vec<String>) -> Result<(), ClientError> {
-    let topics = odradek_client::cluster::selection::topic_names(&mut context.admin()?, topics).await?;
+    let topics = odradek_operations::cluster::selection::topic_names(&mut context.admin()?, topics).await?;
     watch_brokers(context, &topics).await?;
     let running = disks::running(context, &topics).await;
     disks::watch_arrival(context, &Vec::from_iter(running.into_iter().map(|one| one.to))).await

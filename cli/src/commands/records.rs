@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::backlog::UnfinishedCounts;
-use odradek_client::cluster::record_loss::RecordLoss;
-use odradek_client::cluster::topics::logs;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::leaders::LATEST;
 use odradek_client::text::time;
+use odradek_operations::backlog::UnfinishedCounts;
+use odradek_operations::cluster::record_loss::RecordLoss;
+use odradek_operations::cluster::topics::logs;
 use odradek_proto::admin::DeletedRecords;
 use odradek_terminal::output::{self, Page, Table, counted, number};
 use serde::Serialize;

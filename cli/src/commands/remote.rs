@@ -7,12 +7,12 @@ mod verify;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::selection::all_topics;
-use odradek_client::cluster::topics::deleted;
 use odradek_client::error::ClientError;
 use odradek_common::remote::StoreSettings;
 use odradek_common::{TopicId, Uuid};
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::selection::all_topics;
+use odradek_operations::cluster::topics::deleted;
 use odradek_proto::admin::{DescribeTopicRequest, QuorumStatusRequest, RemoteRecords, TopicListing};
 use odradek_remote::{StoreClient, uuid};
 

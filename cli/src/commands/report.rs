@@ -12,9 +12,9 @@ mod node_files;
 
 use std::path::PathBuf;
 
-use odradek_client::cluster::readiness;
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::STACK_SECONDS_MAX;
+use odradek_operations::cluster::readiness;
 use odradek_terminal::output;
 
 pub use self::cluster_state::exit_code;

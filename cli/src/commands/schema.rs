@@ -13,7 +13,6 @@ use odradek_client::text::names::suggestion;
 use odradek_schemas::registry::{RegistryClient, RegistryFinder, RegistryOrigin, SchemaVersion, if_present, topic_of};
 use odradek_terminal::output::{counted, quote};
 
-pub use self::writing::registration_line;
 use super::{Context, denials};
 use crate::args::GlobalArgs;
 use crate::args::schema::{SchemaCommand, SchemaCommandArgs};

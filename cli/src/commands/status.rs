@@ -5,19 +5,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use odradek_client::cluster::evidence;
-use odradek_client::cluster::facts::{self, MIN_ISR};
-use odradek_client::cluster::lag::LagSurvey;
-use odradek_client::cluster::usage::{DiskUsage, byte_rates};
-use odradek_client::cluster::{BrokerClient, ClusterCall, configs, partitions};
 use odradek_client::error::ClientError;
-use odradek_client::insight::evidence::{
+use odradek_metadata::{Image, Topic};
+use odradek_operations::cluster::evidence;
+use odradek_operations::cluster::facts::{self, MIN_ISR};
+use odradek_operations::cluster::lag::LagSurvey;
+use odradek_operations::cluster::usage::{DiskUsage, byte_rates};
+use odradek_operations::cluster::{BrokerClient, ClusterCall, configs, partitions};
+use odradek_operations::insight::evidence::{
     BrokerState, ControllerReport, HealthVerdict, MetadataDoubt, NodeEvidence, NodeStates, ReadingTime, RollCall,
 };
-use odradek_client::insight::health::{ClusterFacts, DataSafety, HealthFinding, HealthNote, TopicFacts};
-use odradek_client::insight::node_troubles::NodeTrouble;
-use odradek_client::insight::quorum::QuorumHealth;
-use odradek_metadata::{Image, Topic};
+use odradek_operations::insight::health::{ClusterFacts, DataSafety, HealthFinding, HealthNote, TopicFacts};
+use odradek_operations::insight::node_troubles::NodeTrouble;
+use odradek_operations::insight::quorum::QuorumHealth;
 use odradek_proto::admin::{BalanceFinding, ConfigResourceType, OngoingReassignment, OpenLosses, QuorumStatusRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
 use serde::Serialize;
@@ -244,7 +244,7 @@ fn page(report: &StatusReport, format: OutputFormat) -> Page {
         count => format!("{count} things need you"),
     };
     let backup =
-        report.backup_age_ms.map(|age| format!("; the last backup is {} old", odradek_client::insight::span(age)));
+        report.backup_age_ms.map(|age| format!("; the last backup is {} old", odradek_operations::insight::span(age)));
     let summary = summary + &backup.unwrap_or_default();
     // A node's own sentences are too long for columns.
     let is_apart = |one: &&HealthFinding| one.remedy.is_some() && format != OutputFormat::Tsv;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use odradek_client::cluster::losses;
-use odradek_client::cluster::strays::adoption::{self, AdoptionOptions, TopicAdoption};
-use odradek_client::cluster::strays::{self, StraySelection};
-use odradek_client::cluster::topics::tiers;
-use odradek_client::cluster::unserved::{BrokerStray, UnservedSurvey};
 use odradek_client::error::ClientError;
 use odradek_node::unserved::StrayStanding;
+use odradek_operations::cluster::losses;
+use odradek_operations::cluster::strays::adoption::{self, AdoptionOptions, TopicAdoption};
+use odradek_operations::cluster::strays::{self, StraySelection};
+use odradek_operations::cluster::topics::tiers;
+use odradek_operations::cluster::unserved::{BrokerStray, UnservedSurvey};
 use odradek_proto::admin::DescribeTopicRequest;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, some_of};
 use serde::Serialize;

@@ -1,10 +1,10 @@
 //! `odradek token`. Commands name a token by its id, and read its secret from the cluster.
 
 use base64::Engine;
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::tokens::{self, HeldToken};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{DelegationToken, ScramMechanism, Secret};
+use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::tokens::{self, HeldToken};
 use odradek_terminal::output::{self, Page, Table, dash};
 use serde::Serialize;
 

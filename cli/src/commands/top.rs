@@ -7,11 +7,11 @@ mod rates;
 use std::io;
 use std::time::Duration;
 
-use odradek_client::cluster::sample::ClusterSample;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::text::time;
 use odradek_client::text::units;
+use odradek_operations::cluster::sample::ClusterSample;
 use odradek_terminal::output::{self, OutputFormat, Page, Table};
 
 use self::rates::{RateReport, RateRow};

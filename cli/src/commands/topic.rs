@@ -8,11 +8,11 @@ mod partitions;
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::selection;
-use odradek_client::cluster::topics::changes;
-use odradek_client::cluster::topics::tiers::{PartitionTiers, TierSurvey};
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::insight::lag::command;
+use odradek_operations::cluster::selection;
+use odradek_operations::cluster::topics::changes;
+use odradek_operations::cluster::topics::tiers::{PartitionTiers, TierSurvey};
+use odradek_operations::insight::lag::command;
 use odradek_proto::admin::{CreateTopicRequest, DescribeTopicRequest, DescribeTopicResponse, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, Table, id, ids};
 use serde::Serialize;
@@ -29,7 +29,7 @@ pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), Cli
         TopicCommand::Alter(command) => alter::alter(context, command).await,
         TopicCommand::Offsets { topic, at, partition } => partitions::offsets(context, &topic, at, &partition).await,
         TopicCommand::Producers { topic, partition } => partitions::producers(context, &topic, &partition).await,
-        TopicCommand::Copy(command) => super::copy::run(context, command).await,
+        TopicCommand::Copy(command) => odradek_transfer::copy(context, command).await,
         TopicCommand::Undelete(command) => deleted::undelete(context, command).await,
         TopicCommand::Delete(command) if command.deleted => deleted::purge(context, command).await,
         TopicCommand::Delete(command) => delete::delete(context, command).await,

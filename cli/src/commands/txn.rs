@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::transactions::{self, AbortTarget, PartitionProducer, ProducerSurvey};
-use odradek_client::cluster::{BrokerClient, ClusterCall};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::TopicPartition;
+use odradek_operations::cluster::transactions::{self, AbortTarget, PartitionProducer, ProducerSurvey};
+use odradek_operations::cluster::{BrokerClient, ClusterCall};
 use odradek_proto::admin::{
     ActiveProducer, FenceProducersRequest, ListTransactionsRequest, TopicPartitions, TransactionDescription,
 };

@@ -2,10 +2,10 @@
 
 use odradek_client::error::ClientError;
 use odradek_client::relay::status::shortened;
-use odradek_client::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
 use odradek_client::text::time;
 use odradek_client::text::units::count;
-use odradek_client::undo::{
+use odradek_operations::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
+use odradek_operations::undo::{
     RetentionNote, UNDO_WINDOW_MS, UndoHistory, UndoObstacle, UndoPlan, owner, present_value, readable_value,
 };
 use odradek_proto::admin::{ChangedConfig, ReversibleChange};

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use odradek_client::access::selection::applies_to;
 use odradek_client::access::users::{PasswordTerms, UserMechanisms, UserRefusal};
-use odradek_client::cluster::users::{self, PasswordFailure, PasswordPlan, UserDeletion};
-use odradek_client::cluster::{BrokerClient, acls, quotas};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{ScramMechanism, Secret};
+use odradek_operations::cluster::users::{self, PasswordFailure, PasswordPlan, UserDeletion};
+use odradek_operations::cluster::{BrokerClient, acls, quotas};
 use odradek_terminal::output::{self, Page, Table, counted, quote};
 use serde::Serialize;
 

@@ -1,13 +1,15 @@
 //! What the operators' programs share towards a terminal: the flags that every command takes, its [`Context`], the [`output`] for
-//! people and for programs, and the exit codes.
+//! people and for programs, the remedies of [`denials`], and the exit codes.
 
+pub mod denials;
 pub mod output;
 
 use std::ops::Deref;
 use std::process::ExitCode;
 
+use odradek_client::ClusterOptions;
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::{Client, ClusterOptions};
+use odradek_operations::Client;
 
 use crate::output::OutputFormat;
 

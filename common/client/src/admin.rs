@@ -197,7 +197,7 @@ impl Admin {
     }
 
     /// As [`Self::export`], for a stream whose parts may each take the time `work`. `progress` receives the parts so far.
-    pub(crate) async fn read_stream<R: AdminCall>(
+    pub async fn read_stream<R: AdminCall>(
         &mut self,
         subject: &str,
         mut request: R,
@@ -454,7 +454,7 @@ fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
     use odradek_proto::admin::*;
     use tokio_stream::wrappers::TcpListenerStream;
@@ -494,7 +494,7 @@ pub(crate) mod tests {
         serve_topics(move |_| answer().map(|()| ListTopicsResponse::default())).await
     }
 
-    pub(crate) async fn serve_topics(
+    async fn serve_topics(
         answer: impl Fn(ListTopicsRequest) -> Result<ListTopicsResponse, Status> + Send + Sync + 'static,
     ) -> HostPort {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::backup::export::is_secret;
+use odradek_client::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
 use odradek_common::{BrokerId, PartitionIndex, Uuid};
 use odradek_metadata::balance::{Goal, HoldSubject};
@@ -203,7 +203,7 @@ fn of_hold(record: &BalanceHoldRecord, now_ms: i64, before: &Image) -> Option<Ch
     }
     // The batch has its time a moment after the decision.
     let seconds = record.until_timestamp_ms.saturating_sub(now_ms).saturating_add(500) / 1_000;
-    let length = odradek_client::insight::span(seconds.saturating_mul(1_000));
+    let length = odradek_operations::insight::span(seconds.saturating_mul(1_000));
     let (resource, summary) = match subject {
         HoldSubject::Cluster if is_end => ("brokers".to_owned(), "resumed the balancer".to_owned()),
         HoldSubject::Cluster if record.until_timestamp_ms == HoldSubject::FOR_EVER.0 => {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use odradek_client::cluster::backup::export::is_secret;
+use odradek_client::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
 use odradek_metadata::proto::Batch;
 use odradek_metadata::proto::record::Kind;

@@ -52,7 +52,7 @@ impl QuorumCall<'_> {
                     let image = steward.node.view.image();
                     let status = QuorumStatusResponse {
                         node_conditions: crate::quorum::node_conditions(&steward.world, &steward.node),
-                        open_losses: odradek_client::cluster::losses::open(&image),
+                        open_losses: odradek_operations::cluster::losses::open(&image),
                         balance: steward.node.view.activity().balance.lock().clone(),
                         remote_backup_timestamp_ms: image.last_backup_at().map_or(0, |time| time.0),
                         ..Default::default()

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use odradek_client::cluster::balance::PROBLEM;
 use odradek_controller_core::balance::BalancerState;
 use odradek_metadata::balance::Goal;
 use odradek_node::metrics::Metric;
+use odradek_operations::cluster::balance::PROBLEM;
 
 use crate::raft::activity::ControllerActivity;
 

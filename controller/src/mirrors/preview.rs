@@ -6,7 +6,6 @@ mod tiered;
 
 use std::collections::BTreeSet;
 
-use odradek_client::cluster::users;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::some_of;
@@ -14,6 +13,7 @@ use odradek_common::ApiError;
 use odradek_controller_core::mirrors::{SourceAccess, SourceTopic};
 use odradek_controller_core::{Context, Decider};
 use odradek_metadata::mirrors::{Mirror, MirrorEntries, MirrorId, NamePatterns};
+use odradek_operations::cluster::users;
 use odradek_proto::admin::{CreateMirrorResponse, MirrorRemark, PlannedMirrorTopic, SourceGrant};
 use odradek_wire::ListGroupsRequest;
 

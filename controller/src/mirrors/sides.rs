@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_client::cluster::image;
 use odradek_client::error::ClientError;
+use odradek_client::kafka::image;
 use odradek_client::kafka::{AttemptFailure, BrokerClient};
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_client::relay::{LeaderAnswers, Relay};

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_client::cluster::{acls, quotas};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::{AttemptFailure, BrokerClient};
 use odradek_client::relay::Relay;
@@ -19,6 +18,7 @@ use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceA
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, MirroredState, is_pattern, matches_pattern};
 use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, Topic};
+use odradek_operations::cluster::{acls, quotas};
 use odradek_proto::admin::MirrorRemark;
 use odradek_wire::metadata_request::MetadataRequestTopic;
 use odradek_wire::metadata_response::MetadataResponseTopic;

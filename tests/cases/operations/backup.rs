@@ -17,7 +17,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(180);
-const GOLDEN: &str = "common/client/src/cluster/backup/testdata/backup-1.jsonl";
+const GOLDEN: &str = "common/client/src/backup/testdata/backup-1.jsonl";
 
 fn spec(controllers: u16, brokers: u16) -> Spec {
     Spec::new(controllers, brokers).set("offsets.topic.replication.factor", 1).set("offsets.topic.num.partitions", 3)

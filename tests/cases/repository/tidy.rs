@@ -54,6 +54,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-node",
                 "odradek-filter",
                 "odradek-client",
+                "odradek-operations",
                 "odradek-formats",
             ],
         ),
@@ -68,6 +69,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-node",
                 "odradek-commit",
                 "odradek-client",
+                "odradek-operations",
                 "odradek-terminal",
                 "odradek-schemas",
                 "odradek-search",
@@ -101,7 +103,36 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-node",
             ],
         ),
-        ("odradek-terminal", &["odradek-client"]),
+        (
+            "odradek-operations",
+            &[
+                "odradek-proto",
+                "odradek-common",
+                "odradek-records",
+                "odradek-sasl",
+                "odradek-wire",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-client",
+            ],
+        ),
+        ("odradek-terminal", &["odradek-client", "odradek-operations"]),
+        (
+            "odradek-transfer",
+            &[
+                "odradek-proto",
+                "odradek-common",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-client",
+                "odradek-operations",
+                "odradek-terminal",
+                "odradek-filter",
+                "odradek-schemas",
+            ],
+        ),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
         (
@@ -129,6 +160,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-node",
                 "odradek-controller-core",
                 "odradek-client",
+                "odradek-operations",
                 "odradek-commit",
             ],
         ),
@@ -191,7 +223,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-controller",
                 "odradek-sasl",
                 "odradek-tls",
-                "odradek-filter",
+                "odradek-transfer",
                 "odradek-schemas",
                 "odradek-proto",
                 "odradek-common",
@@ -201,6 +233,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-node",
                 "odradek-commit",
                 "odradek-client",
+                "odradek-operations",
                 "odradek-terminal",
                 // For the recovery of a quorum.
                 "odradek-controller-core",
@@ -223,6 +256,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-metadata",
                 "odradek-node",
                 "odradek-client",
+                "odradek-operations",
                 "odradek-terminal",
                 "odradek-broker-storage",
                 "odradek-broker",
@@ -247,6 +281,7 @@ fn crates_use_only_what_the_architecture_allows() {
         ),
         // Only tests use it.
         ("odradek-test-disks", &["odradek-common"]),
+        ("odradek-test-features", &[]),
         // For batches that are packed, and for secured listeners.
         ("sat", &["odradek-common", "odradek-records", "odradek-sasl", "odradek-tls"]),
         // Its models use the pure cores, and nothing else.
@@ -306,6 +341,42 @@ fn outer_libraries_stay_in_their_rooms() {
         );
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+/// Each library of these packages with its features, as lines of `cargo tree`.
+fn features(arguments: &str) -> BTreeSet<String> {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(["tree", "--offline", "--quiet", "--prefix=none", "--format={p} {f}"]).args(arguments.split(' '));
+    command.current_dir(repository());
+    let text = run_ok(command, Duration::from_secs(60)).expect("cargo tree runs");
+    text.lines().map(|line| line.trim_end_matches("(*)").trim().to_owned()).collect()
+}
+
+#[test]
+fn tests_do_not_change_the_features_of_libraries() {
+    let of_tests = features("--workspace");
+    let of_programs = features("--workspace --edges=normal,build");
+    // A library that build scripts use too has two sets of features, which `cargo tree` merges when it shows dev-dependencies.
+    let has_one_set = |line: &&String| {
+        let package = || line.split(' ').take(2);
+        of_programs.iter().filter(|other| other.split(' ').take(2).eq(package())).count() == 1
+    };
+    let compiled_again = Vec::from_iter(of_programs.difference(&of_tests).filter(has_one_set));
+    assert!(
+        compiled_again.is_empty(),
+        "add the dev-dependency that changes these to tests/features: {compiled_again:#?}"
+    );
+}
+
+/// `deploy/package` and `cargo install` select only these packages.
+#[test]
+fn packages_have_no_feature_of_the_tests() {
+    let libraries =
+        features("-p=odradek-cli -p=odradek-controller -p=odradek-broker -p=odradek-console --edges=normal");
+    assert!(libraries.iter().any(|line| line.starts_with("tokio v")), "{libraries:?}");
+    let hooks = ["test-util", "arbitrary", "seeded-bugs", "odradek-test", "turmoil"];
+    let found = Vec::from_iter(libraries.iter().filter(|line| hooks.iter().any(|hook| line.contains(hook))));
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 // ---------------------------------------------------------------- sources
@@ -424,13 +495,13 @@ fn pages_and_commands_assemble_no_request_of_kafka() {
     for (path, text) in rust_sources("cli").into_iter().filter(|(path, _)| !is_test(path)) {
         problems.extend(kafka_requests(&text).iter().map(|name| format!("{}: {name}", path.display())));
     }
-    assert!(problems.is_empty(), "these belong into an operation of common/client:\n{}", problems.join("\n"));
+    assert!(problems.is_empty(), "these belong into an operation of common/operations:\n{}", problems.join("\n"));
 }
 
 #[test]
 fn the_client_assembles_each_lookup_once() {
     let mut problems = Vec::new();
-    for top in ["common/client/src", "controller/src"] {
+    for top in ["common/client/src", "common/operations/src", "controller/src"] {
         problems.extend(occurrences(top, &["list_offsets_request"], &["common/client/src/kafka/offsets.rs"]));
         problems.extend(occurrences(top, &["FindCoordinatorRequest"], &["common/client/src/kafka/coordinators.rs"]));
     }
@@ -444,12 +515,20 @@ fn behind_never_means_after() {
     let phrases = ["starts behind", "continue behind", "continues behind", "begins behind", "goes on behind"];
     let mut problems = occurrences("cli", &phrases, &[]);
     problems.extend(occurrences("common/client", &phrases, &[]));
+    problems.extend(occurrences("common/operations", &phrases, &[]));
     for path in files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
         let text = read(&path);
         problems
             .extend(phrases.iter().filter(|one| text.contains(**one)).map(|one| format!("{}: {one}", path.display())));
     }
     assert!(problems.is_empty(), "write \"after\":\n{}", problems.join("\n"));
+}
+
+#[test]
+fn every_assertion_is_checked_in_the_build_that_tests_run() {
+    let banned = ["debug_assert!", "debug_assert_eq!", "debug_assert_ne!"];
+    let problems = ["broker", "cli", "common", "controller"].map(|top| occurrences(top, &banned, &[])).concat();
+    assert!(problems.is_empty(), "use assert! or optional_assert!:\n{}", problems.join("\n"));
 }
 
 #[test]

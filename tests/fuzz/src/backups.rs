@@ -1,6 +1,6 @@
 //! Backups of a cluster, which people edit and which a restore also reads from an object store.
 
-use odradek_client::cluster::backup::file::{decode, encode};
+use odradek_client::backup::file::{decode, encode};
 
 /// The checksum is ignored, as with `--edited`. What is accepted can be written, and is then read with its checksum.
 pub fn backup(data: &[u8]) {
@@ -11,7 +11,7 @@ pub fn backup(data: &[u8]) {
 }
 
 pub fn backup_seeds() -> Vec<Vec<u8>> {
-    let first = include_str!("../../../common/client/src/cluster/backup/testdata/backup-1.jsonl");
+    let first = include_str!("../../../common/client/src/backup/testdata/backup-1.jsonl");
     let mut with_share_groups = decode(first, false).expect("a backup");
     with_share_groups.offsets.iter_mut().for_each(|entry| entry.is_share = true);
     vec![first.into(), encode(&with_share_groups).expect("a backup is JSON").into()]

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use odradek_broker_storage::ActiveProducer;
-use odradek_client::cluster::backup::contents::TopicEntry;
-use odradek_client::cluster::backup::logs::{HeadEntry, LogEntry, ProducerEntry};
-use odradek_client::cluster::topics::tiers;
+use odradek_client::backup::contents::TopicEntry;
+use odradek_client::backup::contents::enables_tiering;
+use odradek_client::backup::logs::{HeadEntry, LogEntry, ProducerEntry};
 use odradek_client::text::some_of;
 use odradek_common::remote::{RemoteObjectId, StoreError};
 use odradek_common::{LeaderEpoch, Offset, Uuid};
@@ -51,7 +51,7 @@ impl StoreClient {
         let mut restored = Vec::new();
         if let Some(mut head) = log.head.clone() {
             // The records of a topic whose tiering has ended were about to be deleted.
-            let key = ObjectKey::parse(&head.manifest).filter(|_| head.is_backup || tiers::is_enabled(&topic.configs));
+            let key = ObjectKey::parse(&head.manifest).filter(|_| head.is_backup || enables_tiering(&topic.configs));
             let start = head.start;
             match key {
                 Some(key) => {

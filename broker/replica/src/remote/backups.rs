@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::tiering::evidence::{self, ClaimStanding};
-use odradek_client::cluster::backup::contents::ClusterContents;
-use odradek_client::cluster::backup::file;
-use odradek_client::cluster::backup::safe_offsets::SafeOffsets;
+use odradek_client::backup::contents::ClusterContents;
+use odradek_client::backup::file;
+use odradek_client::backup::safe_offsets::SafeOffsets;
 use odradek_client::relay::{BrokerRoute, Relay};
 use odradek_common::ApiError;
 use odradek_common::config::{TopicConfig, broker_synonym};

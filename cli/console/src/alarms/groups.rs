@@ -1,8 +1,8 @@
 //! The values of the rules on groups, and the reason that their messages add. `insight::lag` judges; this module only selects.
 
 use jiff::tz::TimeZone;
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::lag::{GroupLag, LagReason};
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::lag::{GroupLag, LagReason};
 
 use super::rule::{AlarmRule, RuleKind, SubjectKind};
 use super::wording::MessageLanguage;
@@ -48,8 +48,8 @@ pub fn reason(snapshot: &ClusterSnapshot, rule: &AlarmRule, name: &str, language
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::lag::RecordLoss;
     use odradek_common::unread::UnreadAge;
+    use odradek_operations::insight::lag::RecordLoss;
 
     use super::*;
     use crate::alarms::settings::AlarmSettings;

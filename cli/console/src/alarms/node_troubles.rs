@@ -5,9 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_common::security::{NodeKind, NodeName};
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::node_troubles::NodeTrouble;
 
 use super::rule::{RuleKind, word};
 use crate::watch::ClusterSnapshot;

@@ -3,7 +3,7 @@
 //! A snapshot keeps the last values of a part that cannot be read. Rules must not judge those, so they count as unknown.
 //! Nodes and partitions are normal only if `insight::evidence` finds them good.
 
-use odradek_client::insight::evidence::{BrokerState, HealthVerdict};
+use odradek_operations::insight::evidence::{BrokerState, HealthVerdict};
 
 use super::rule::{AlarmRule, RuleKind, SubjectFilter, SubjectKind};
 use super::{groups, node_troubles};
@@ -217,8 +217,8 @@ fn fault(name: String, is_faulty: bool) -> SubjectReading {
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::evidence::{MetadataDoubt, NodeStates};
-    use odradek_client::insight::quorum::QuorumHealth;
+    use odradek_operations::insight::evidence::{MetadataDoubt, NodeStates};
+    use odradek_operations::insight::quorum::QuorumHealth;
     use odradek_proto::admin::{ControllerStatus, NodeCondition, QuorumStatusResponse};
 
     use super::*;

@@ -24,7 +24,7 @@ impl MessageLanguage {
     }
 
     pub fn span(self, ms: i64) -> String {
-        let english = if ms <= 0 { "0 s".to_owned() } else { odradek_client::insight::span(ms) };
+        let english = if ms <= 0 { "0 s".to_owned() } else { odradek_operations::insight::span(ms) };
         let translated = english.split(' ').map(|word| match word {
             "ms" => "毫秒",
             "s" => "秒",

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use odradek_client::Client;
-use odradek_client::cluster::BrokerClient;
 use odradek_client::error::{ClientError, Denial};
 use odradek_common::security::{Operation, Secret};
 use odradek_node::Shutdown;
+use odradek_operations::Client;
+use odradek_operations::cluster::BrokerClient;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 

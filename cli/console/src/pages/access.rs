@@ -11,9 +11,9 @@ mod users;
 
 use odradek_client::access::EVERYBODY;
 use odradek_client::access::rights::{AccessRight, ResourcePattern};
-use odradek_client::cluster::BrokerClient;
 use odradek_common::ErrorCode;
 use odradek_common::security::{Operation, PatternKind, Resource, ResourceKind};
+use odradek_operations::cluster::BrokerClient;
 
 use crate::prelude::*;
 

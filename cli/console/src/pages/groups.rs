@@ -12,9 +12,9 @@ mod reset;
 mod settings;
 mod topology;
 
-use odradek_client::cluster::ClusterCall;
-use odradek_client::insight::group_findings::GroupTrouble;
 use odradek_client::relay::groups::{SHARE, STREAMS};
+use odradek_operations::cluster::ClusterCall;
+use odradek_operations::insight::group_findings::GroupTrouble;
 use odradek_proto::admin::{DescribeGroupRequest, DescribeGroupResponse, GroupMember};
 
 pub use self::reasons::why;

@@ -2,10 +2,12 @@
 
 use std::fmt::Write;
 
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::health::FindingSubject;
-use odradek_client::insight::health::FindingSubject::{Directory, DivergedBrokers, Group, MoreGroups, Node, Quorum};
-use odradek_client::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store, Twin, Writes};
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::health::FindingSubject;
+use odradek_operations::insight::health::FindingSubject::{
+    Directory, DivergedBrokers, Group, MoreGroups, Node, Quorum,
+};
+use odradek_operations::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store, Twin, Writes};
 
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, NODE_PARTS};
@@ -65,8 +67,8 @@ fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 9] {
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::group_findings::GroupTrouble;
-    use odradek_client::insight::health::HealthFinding;
+    use odradek_operations::insight::group_findings::GroupTrouble;
+    use odradek_operations::insight::health::HealthFinding;
 
     use super::*;
 

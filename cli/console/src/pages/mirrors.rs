@@ -2,7 +2,7 @@
 //!
 //! The page only reads. The controller words problems and notes, in English.
 
-use odradek_client::cluster::mirrors;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{DescribeMirrorRequest, DescribeMirrorResponse, MirrorListing, MirrorRemark, MirrorState};
 
 use crate::prelude::*;

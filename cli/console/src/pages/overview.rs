@@ -5,7 +5,7 @@
 mod concerns;
 mod nodes;
 
-use odradek_client::insight::health::DataSafety;
+use odradek_operations::insight::health::DataSafety;
 
 pub use self::concerns::of_history;
 use crate::history::{SeriesMeasure, SeriesSubject};
@@ -145,11 +145,11 @@ fn lead(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::ReaderClock;
-    use odradek_client::insight::disks::{DirectoryFacts, ReplicaFacts};
-    use odradek_client::insight::evidence::{BrokerState, NodeStates};
-    use odradek_client::insight::health::ClusterFacts;
-    use odradek_client::insight::quorum::QuorumHealth;
+    use odradek_operations::insight::ReaderClock;
+    use odradek_operations::insight::disks::{DirectoryFacts, ReplicaFacts};
+    use odradek_operations::insight::evidence::{BrokerState, NodeStates};
+    use odradek_operations::insight::health::ClusterFacts;
+    use odradek_operations::insight::quorum::QuorumHealth;
 
     use super::*;
     use crate::watch::GroupSummary;

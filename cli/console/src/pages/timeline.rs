@@ -9,7 +9,7 @@ mod words;
 
 use std::time::Duration;
 
-use odradek_client::changes::{CachedChange, ChangeCache, is_churn};
+use odradek_operations::changes::{CachedChange, ChangeCache, is_churn};
 use odradek_proto::admin::Change;
 
 pub use self::feed::ChangeFeed;

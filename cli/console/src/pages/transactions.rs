@@ -6,10 +6,10 @@ mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::lag::LagSurvey;
-use odradek_client::cluster::transactions::TransactionExtent;
-use odradek_client::insight::lag::{GroupLag, LagReason, OpenTransaction};
+use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::lag::LagSurvey;
+use odradek_operations::cluster::transactions::TransactionExtent;
+use odradek_operations::insight::lag::{GroupLag, LagReason, OpenTransaction};
 use odradek_proto::admin::TransactionDescription;
 
 use crate::prelude::*;

@@ -66,7 +66,7 @@ impl Reader {
 
     /// `in 6 minutes` within a day, and the date of a later time.
     pub fn forecast(&self, at_ms: i64) -> String {
-        if at_ms - self.now_ms < odradek_client::insight::disks::DAY_MS {
+        if at_ms - self.now_ms < odradek_operations::insight::disks::DAY_MS {
             self.ago(at_ms.max(self.now_ms + 1000))
         } else {
             self.date(at_ms)

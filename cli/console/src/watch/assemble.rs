@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use odradek_client::cluster::{Image, evidence, facts};
-use odradek_client::insight::ReaderClock;
-use odradek_client::insight::disks::{DAY_MS, DirectoryFacts, ReplicaFacts};
-use odradek_client::insight::evidence::{
-    BrokerState, ControllerReport, NodeEvidence, NodeStates, ReadingTime, RollCall,
-};
-use odradek_client::insight::health::{ClusterFacts, HealthFinding, TopicFacts, needs_person};
-use odradek_client::insight::lag::GroupLag;
 use odradek_common::config::HostPort;
 use odradek_common::{BrokerId, TopicId};
+use odradek_operations::cluster::{Image, evidence, facts};
+use odradek_operations::insight::ReaderClock;
+use odradek_operations::insight::disks::{DAY_MS, DirectoryFacts, ReplicaFacts};
+use odradek_operations::insight::evidence::{
+    BrokerState, ControllerReport, NodeEvidence, NodeStates, ReadingTime, RollCall,
+};
+use odradek_operations::insight::health::{ClusterFacts, HealthFinding, TopicFacts, needs_person};
+use odradek_operations::insight::lag::GroupLag;
 use odradek_proto::admin::TransactionDescription;
 
 use super::configs::ConfigReading;

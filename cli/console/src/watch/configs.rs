@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use odradek_client::cluster::configs;
-use odradek_client::cluster::facts::{self, MIN_ISR};
 use odradek_client::error::ClientError;
-use odradek_client::insight::disks::TopicRetention;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, TopicId};
+use odradek_operations::cluster::configs;
+use odradek_operations::cluster::facts::{self, MIN_ISR};
+use odradek_operations::insight::disks::TopicRetention;
 use odradek_proto::admin::{ConfigResourceType, ConfigSource};
 use odradek_wire::describe_configs_response::DescribeConfigsResult;
 

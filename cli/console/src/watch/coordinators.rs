@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::facts;
-use odradek_client::cluster::lag::LagSurvey;
 use odradek_client::error::ClientError;
 use odradek_common::time::Instant;
+use odradek_operations::cluster::facts;
+use odradek_operations::cluster::lag::LagSurvey;
 
 use super::group_turns::GroupTurns;
 use super::schedule::{PartOutcome, PartReader, ReadingTurn, intervals};

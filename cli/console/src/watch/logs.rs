@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use odradek_client::cluster::usage::{self, DiskUsage};
 use odradek_client::error::ClientError;
-use odradek_client::insight::disks::{DAY_MS, DirectoryFacts, GrowthMeter, HOUR_MS, ReplicaFacts, share_from};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, PartitionIndex, TopicId};
+use odradek_operations::cluster::usage::{self, DiskUsage};
+use odradek_operations::insight::disks::{DAY_MS, DirectoryFacts, GrowthMeter, HOUR_MS, ReplicaFacts, share_from};
 use odradek_proto::admin::{ListedOffset, OffsetPosition};
 
 use super::ClusterPart;

@@ -10,13 +10,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use odradek_client::Client;
-use odradek_client::cluster::evidence::{addresses_of, stored_brokers};
-use odradek_client::cluster::{BrokerClient, Image, facts, partitions};
 use odradek_client::error::ClientError;
-use odradek_client::insight::evidence::ReadingTime;
 use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
+use odradek_operations::Client;
+use odradek_operations::cluster::evidence::{addresses_of, stored_brokers};
+use odradek_operations::cluster::identity::configured_controllers;
+use odradek_operations::cluster::{BrokerClient, Image, facts, partitions};
+use odradek_operations::insight::evidence::ReadingTime;
 use odradek_proto::admin::OngoingReassignment;
 use odradek_wire::MetadataResponse;
 
@@ -228,10 +229,8 @@ impl MetadataReader {
         if serving.is_empty() {
             return None;
         }
-        let controllers = BrokerClient::new(&self.client.world, serving, self.client.world.with_handshake(TIMEOUT_MIN))
-            .configured_controllers()
-            .await
-            .ok()?;
+        let mut brokers = BrokerClient::new(&self.client.world, serving, self.client.world.with_handshake(TIMEOUT_MIN));
+        let controllers = configured_controllers(&mut brokers).await.ok()?;
         Some(if controllers.is_some() { ClusterKind::Odradek } else { ClusterKind::Kafka })
     }
 }

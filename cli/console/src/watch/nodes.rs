@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::{BrokerClient, ClusterAdmin, evidence};
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::{BrokerClient, ClusterAdmin, evidence};
 use odradek_proto::admin::QuorumStatusRequest;
 
 use super::schedule::{PartOutcome, PartReader, ReadingTurn};

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use odradek_client::cluster::{BrokerClient, Image};
 use odradek_client::error::ClientError;
-use odradek_client::insight::evidence::ReadingTime;
 use odradek_common::config::HostPort;
 use odradek_node::{Backoff, World};
+use odradek_operations::cluster::{BrokerClient, Image};
+use odradek_operations::insight::evidence::ReadingTime;
 use tokio::sync::{Notify, watch};
 
 use super::assemble::ClusterReadings;

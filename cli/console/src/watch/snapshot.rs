@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use odradek_client::insight::disks::TopicRetention;
-use odradek_client::insight::evidence::{NodeStates, ReadingTime};
-use odradek_client::insight::group_findings::GroupTrouble;
-use odradek_client::insight::group_watch::GroupWatch;
-use odradek_client::insight::health::{DataSafety, HealthFinding};
-use odradek_client::insight::lag::GroupLag;
-use odradek_client::insight::node_troubles::NodeTrouble;
-use odradek_client::insight::quorum::QuorumHealth;
 use odradek_common::Uuid;
+use odradek_operations::insight::disks::TopicRetention;
+use odradek_operations::insight::evidence::{NodeStates, ReadingTime};
+use odradek_operations::insight::group_findings::GroupTrouble;
+use odradek_operations::insight::group_watch::GroupWatch;
+use odradek_operations::insight::health::{DataSafety, HealthFinding};
+use odradek_operations::insight::lag::GroupLag;
+use odradek_operations::insight::node_troubles::NodeTrouble;
+use odradek_operations::insight::quorum::QuorumHealth;
 use odradek_proto::admin::{QuorumStatusResponse, TransactionDescription};
 
 /// The parts that `odradek status` checks. Their gaps are findings.
@@ -112,7 +112,9 @@ impl ClusterSnapshot {
     /// The findings of the balancer that need a person, by the last reading of the controllers. `None`: it did not report.
     pub fn balance_problems(&self) -> Option<Vec<odradek_proto::admin::BalanceFinding>> {
         let findings = &self.quorum.as_ref()?.status.balance.as_ref()?.findings;
-        Some(findings.iter().filter(|one| one.level == odradek_client::cluster::balance::PROBLEM).cloned().collect())
+        Some(
+            findings.iter().filter(|one| one.level == odradek_operations::cluster::balance::PROBLEM).cloned().collect(),
+        )
     }
 
     /// The number of problems of each mirror that has one.

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use odradek_client::cluster::evidence::addresses_of;
-use odradek_client::cluster::usage::flow_rates;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::{BrokerClient, traffic};
 use odradek_node::traffic::{TrafficFlow, TrafficReport};
+use odradek_operations::cluster::evidence::addresses_of;
+use odradek_operations::cluster::usage::flow_rates;
 
 use super::schedule::{PartOutcome, PartReader, ReadingTurn, intervals};
 use super::{ClusterPart, ProducerSummary, TrafficRates};

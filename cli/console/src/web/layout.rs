@@ -1,7 +1,7 @@
 //! The frame around every page: the navigation, the cluster's name, the go-to box and the preferences.
 
 use maud::DOCTYPE;
-use odradek_client::insight::health::DataSafety;
+use odradek_operations::insight::health::DataSafety;
 
 use super::routes::{ICON_PATH, SCRIPT_PATH, STYLE_PATH};
 use super::{freshness, login, preferences};

@@ -6,10 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use odradek_client::cluster::partitions::ongoing_if_known;
 use odradek_client::error::ClientError;
 use odradek_node::http::{HttpClient, HttpRequest, HttpUrl};
 use odradek_node::program::early_signals;
+use odradek_operations::cluster::partitions::ongoing_if_known;
 use odradek_terminal::{Context, output};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use odradek_client::Client;
-use odradek_client::cluster::registry;
 use odradek_client::error::ClientError;
 use odradek_node::http::HttpUrl;
+use odradek_operations::Client;
+use odradek_operations::cluster::registry;
 use parking_lot::Mutex;
 
 use super::{RegistryClient, parse_urls};

@@ -1,9 +1,9 @@
 //! `odradek acl check`: the authorizer's decision, and its reason.
 
 use odradek_client::access::{messages, rights};
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_proto::admin::{AccessDecision, AccessRule};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;

@@ -6,10 +6,10 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::insight::disks::DAY_MS;
 use odradek_client::text::input::read_stream;
 use odradek_common::security::Secret;
 use odradek_common::time::Timestamp;
+use odradek_operations::insight::disks::DAY_MS;
 use odradek_terminal::output::quote;
 use odradek_tls::{Authority, Certificate, Holder, KeyKind, Validity};
 

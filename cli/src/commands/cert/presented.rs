@@ -11,6 +11,7 @@ use odradek_client::kafka::BrokerClient;
 use odradek_common::config::{HostPort, StoreFormat, TlsSettings, TrustStoreSettings};
 use odradek_node::World;
 use odradek_node::security::tls::{HandshakeError, HandshakeFailure, TlsConnector};
+use odradek_operations::cluster::identity::configured_controllers;
 use odradek_tls::Certificate;
 
 use super::directory::CertificateDirectory;
@@ -64,7 +65,7 @@ impl CertificateProbe {
         if has_own && cluster.refresh().await.is_ok() {
             addresses.extend(cluster.addresses.into_values());
             if named.controllers.is_empty() {
-                let controllers = context.brokers().await?.configured_controllers().await.ok().flatten();
+                let controllers = configured_controllers(&mut context.brokers().await?).await.ok().flatten();
                 addresses.extend(controllers.into_iter().flat_map(|found| found.addresses));
             }
         }

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
-use odradek_client::cluster::backup::contents::{BackupHeader, ClusterContents, ContentCounts};
-use odradek_client::cluster::backup::file;
+use odradek_client::backup::contents::{BackupHeader, ContentCounts};
+use odradek_client::backup::file;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::backup;
 use odradek_terminal::output::{self, Page};
 use serde::Serialize;
 
@@ -33,7 +34,7 @@ pub async fn execute(context: &Context, args: BackupArgs) -> Result<(), ClientEr
         return Err(ClientError::usage("a backup holds secrets; name a file, use a pipe, or add `--without secrets`"));
     }
     let mut admin = context.controllers("cluster backup").await?;
-    let contents = ClusterContents::read(context, &mut admin, &args.without, args.allow_stale).await?;
+    let contents = backup::read(context, &mut admin, &args.without, args.allow_stale).await?;
     let text = file::encode(&contents).map_err(|error| ClientError::failed(error.to_string()))?;
     if is_piped {
         // A reader that has left holds no backup, so a broken pipe is a failure here.

@@ -1,8 +1,8 @@
 //! `odradek cluster diff`.
 
-use odradek_client::cluster::backup::diff::{self, ItemChange, ItemDifference, ItemKind};
-use odradek_client::cluster::backup::file;
+use odradek_client::backup::file;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::backup::diff::{self, ItemChange, ItemDifference, ItemKind};
 use odradek_terminal::output::{self, Page, Table, counted};
 use serde::Serialize;
 

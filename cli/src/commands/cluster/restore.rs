@@ -1,12 +1,12 @@
 //! `odradek cluster restore`.
 
-use odradek_client::cluster::backup::contents::{ClusterContents, ContentCounts};
-use odradek_client::cluster::backup::file;
-use odradek_client::cluster::backup::restore::{RestoreOptions, RestoreOutcome, restore};
+use odradek_client::backup::contents::{ClusterContents, ContentCounts};
+use odradek_client::backup::file;
 use odradek_client::error::ClientError;
 use odradek_client::text::{quote, some_of};
 use odradek_common::Uuid;
 use odradek_metadata::registry::SCHEMAS_TOPIC;
+use odradek_operations::cluster::backup::restore::{RestoreOptions, RestoreOutcome, restore};
 use odradek_remote::{GroupRewind, InterruptedProducer, PartitionLoss, RestoreSurvey, hex};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
@@ -52,7 +52,7 @@ async fn from_bucket(context: &Context, args: &RestoreArgs) -> Result<(), Client
         store.write_rebuilt(&survey).await?;
     }
     let mut outcome = write(context, args, contents, Some(survey.incarnation)).await?;
-    survey.read_outcome(context, &outcome.absent_topics).await?;
+    super::restored::read_outcome(&mut survey, context, &outcome.absent_topics).await?;
     let RestoreSurvey { incarnation, partitions, producers, rewinds, notes, .. } = survey;
     outcome.notes.extend(notes);
     let options = options(args, None);

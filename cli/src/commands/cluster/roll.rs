@@ -20,6 +20,7 @@ use odradek_client::error::{ClientError, Denial};
 use odradek_client::text::units::span;
 use odradek_proto::admin::{AlterReassignmentsRequest, ElectLeadersRequest, ElectionType, PartitionName, Reassignment};
 use odradek_terminal::output::{self, Page, counted};
+use odradek_transfer::commands::consume::interrupt::Interrupt;
 use serde::Serialize;
 
 use self::journal::RollJournal;
@@ -28,7 +29,6 @@ use self::plan::RollPlan;
 use self::survey::{ClusterSurvey, ClusterSurveyor, RollNode, SurveyDepth};
 use crate::args::cluster::{RollArgs, RollRole};
 use crate::commands::Context;
-use crate::commands::consume::interrupt::Interrupt;
 
 /// The pause between two surveys grows with the wait, because each may read all partitions.
 const POLL_MIN: Duration = Duration::from_millis(100);

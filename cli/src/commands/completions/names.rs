@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::{Arg, Args as _, Command, FromArgMatches};
-use odradek_client::cluster::{mirrors, users};
 use odradek_client::kafka::BrokerClient;
 use odradek_common::config::{self, ConfigDefinition, ConfigType, UpdateMode};
 use odradek_common::fs::RealFs;
+use odradek_operations::cluster::{mirrors, users};
 
 use crate::args::GlobalArgs;
 use crate::commands::Context;

@@ -1,8 +1,8 @@
 //! `odradek config set` and `unset`, for one owner or for all that match a pattern.
 
-use odradek_client::cluster::configs::changes::ConfigAlteration;
-use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::configs::changes::ConfigAlteration;
+use odradek_operations::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_proto::admin::ConfigChange;
 use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
 use serde::Serialize;

@@ -4,19 +4,19 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::dead_letters::{self, DeadLetter, LetterOriginal, LetterRange, LetterReader};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::Isolation;
 use odradek_client::kafka::consumer::{Consumer, ENDLESS, PartitionRanges};
 use odradek_client::text::names::suggestion;
 use odradek_common::dead_letters::{GROUP_TOPIC_CONFIG, TOPIC_ENABLE_CONFIG};
+use odradek_operations::dead_letters::{self, DeadLetter, LetterOriginal, LetterRange, LetterReader};
 use odradek_terminal::output::{self, counted, quote};
+use odradek_transfer::commands::consume::filter::ConsumeFilter;
+use odradek_transfer::commands::consume::window::ReadWindow;
 
 use crate::args::StartPosition;
 use crate::args::records::LetterSelection;
 use crate::commands::Context;
-use crate::commands::consume::filter::ConsumeFilter;
-use crate::commands::consume::window::ReadWindow;
 
 pub struct SelectedLetters {
     reader: LetterReader,

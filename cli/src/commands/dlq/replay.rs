@@ -2,16 +2,16 @@
 //!
 //! Each run ends with the letters at which the next one continues, also after a failure.
 
-use odradek_client::dead_letters::{LetterReplay, ReplayOptions, ReplayReport};
 use odradek_client::error::ClientError;
+use odradek_operations::dead_letters::{LetterReplay, ReplayOptions, ReplayReport};
 use odradek_terminal::output::{self, Page, Table, counted, some_of};
+use odradek_transfer::commands::consume::interrupt::Interrupt;
+use odradek_transfer::commands::copy::{CopyPacer, copy_of};
 use serde::Serialize;
 
 use super::reader::SelectedLetters;
 use crate::args::records::DlqReplayArgs;
 use crate::commands::Context;
-use crate::commands::consume::interrupt::Interrupt;
-use crate::commands::copy::{CopyPacer, copy_of};
 
 #[derive(Serialize)]
 struct ReplaySummary {

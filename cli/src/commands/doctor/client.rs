@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use odradek_client::cluster::separate;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::BrokerConnection;
 use odradek_client::target::credentials::ClientSettings;
@@ -15,6 +14,7 @@ use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_doctor::client::{self, ClientFacts, GroupFacts, GroupState, PartitionFacts, Route, TopicFacts};
 use odradek_node::World;
+use odradek_operations::cluster::separate;
 use odradek_terminal::output::counted;
 use odradek_wire::ApiKey;
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use odradek_client::cluster::identity::{identify, wrong_protocol};
 use odradek_client::kafka::BrokerConnection;
 use odradek_common::config::HostPort;
 use odradek_common::security::NodeKind;
@@ -17,6 +16,7 @@ use odradek_node::World;
 use odradek_node::diagnostics::process::on_own_thread;
 use odradek_node::security::sasl::{DialRefusal, RefusalKind};
 use odradek_node::world::{BoxFuture, Listener, Net, Socket};
+use odradek_operations::cluster::identity::{identify, wrong_protocol};
 use odradek_wire::{ApiKey, MetadataResponse};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

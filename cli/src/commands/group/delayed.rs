@@ -1,8 +1,8 @@
 //! `odradek group delayed`.
 
-use odradek_client::backlog::{Backlog, DelayedRecord};
 use odradek_client::error::ClientError;
 use odradek_client::text::json::JsonField;
+use odradek_operations::backlog::{Backlog, DelayedRecord};
 use odradek_terminal::output::{self, Page, Table, counted};
 use serde::Serialize;
 

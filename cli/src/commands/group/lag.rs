@@ -3,13 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use odradek_client::cluster::lag::LagSurvey;
-use odradek_client::cluster::selection;
 use odradek_client::error::ClientError;
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::lag::GroupLag;
-use odradek_client::insight::span;
 use odradek_client::text::units;
+use odradek_operations::cluster::lag::LagSurvey;
+use odradek_operations::cluster::selection;
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::lag::GroupLag;
+use odradek_operations::insight::span;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
 use serde::Serialize;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::Path;
 
-use odradek_client::backlog::{Backlog, UnfinishedCounts};
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::groups::OffsetLoss;
 use odradek_client::error::{ClientError, MissingName};
-use odradek_client::reset::{SHARE_RESET_NOTE, reset_offsets};
 use odradek_client::text::input::read_text_or_stdin;
 use odradek_common::TopicPartition;
+use odradek_operations::backlog::{Backlog, UnfinishedCounts};
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::groups::OffsetLoss;
+use odradek_operations::reset::{SHARE_RESET_NOTE, reset_offsets};
 use odradek_proto::admin::{
     DeleteOffsetsRequest, GroupOffset, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
 };
@@ -72,7 +72,7 @@ pub async fn reset(context: &Context, mut command: ResetOffsetsArgs) -> Result<(
         return Err(ClientError::usage("--export prints CSV; leave out --output json"));
     }
     let groups = std::mem::take(&mut command.groups);
-    let names = odradek_client::cluster::selection::group_names(&mut context.admin()?, &groups.groups).await?;
+    let names = odradek_operations::cluster::selection::group_names(&mut context.admin()?, &groups.groups).await?;
     // Files for several groups have the group on each line.
     let is_single = names.len() == 1 && names == groups.groups;
     let task = ResetTask { is_all: groups.all_groups, is_single, plan: plan(context, &command)?, command };
@@ -159,7 +159,7 @@ async fn reset_one(
         output::verbatim(&csv::write((!is_single).then_some(group), rows))?;
     }
     if reset.executed && is_new {
-        super::super::unasked::note_created_group(context, group).await;
+        odradek_transfer::commands::unasked::note_created_group(context, group).await;
     }
     let has_moved = reset.executed && offsets.iter().any(|offset| offset.old_offset != Some(offset.new_offset));
     if has_moved && std::io::stderr().is_terminal() {

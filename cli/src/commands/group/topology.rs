@@ -1,7 +1,7 @@
 //! `odradek group describe --topology`: the subtopologies of a streams group with their topics, and the nodes in them.
 
-use odradek_client::cluster::ClusterAdmin;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::ClusterAdmin;
 use odradek_proto::admin::DescribeGroupRequest;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, dash};
 use serde::Serialize;

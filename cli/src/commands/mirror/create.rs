@@ -1,9 +1,9 @@
 //! `odradek mirror create`, and the flags that name a source.
 
 use odradek_client::error::ClientError;
-use odradek_client::insight::lag::command;
 use odradek_client::mirror_source::SourceSettingsFile;
 use odradek_client::target;
+use odradek_operations::insight::lag::command;
 use odradek_proto::admin::{
     CreateMirrorRequest, CreateMirrorResponse, MirrorSourceSettings, PlannedMirrorTopic, SourceGrant,
 };

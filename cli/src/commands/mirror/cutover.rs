@@ -4,9 +4,9 @@
 
 use std::io::IsTerminal;
 
-use odradek_client::cluster::mirrors;
 use odradek_client::error::ClientError;
 use odradek_client::text::units;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{
     MirrorCut, MirrorCuts, MirrorUncommitted, PromoteMirrorRequest, PromoteMirrorResponse, ReverseMirrorRequest,
     TruncateMirrorRequest,

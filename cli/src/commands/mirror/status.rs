@@ -1,8 +1,8 @@
 //! `odradek mirror list` and `status`. A lag that is not known is shown as such, and never as 0.
 
 use odradek_client::error::ClientError;
-use odradek_client::insight::span;
 use odradek_client::text::units;
+use odradek_operations::insight::span;
 use odradek_proto::admin::{
     DescribeMirrorRequest, DescribeMirrorResponse, ListMirrorsRequest, MirrorListing, MirrorState, MirroredTopicStatus,
 };

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
-use odradek_client::cluster::mirrors;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{VerifiedPartition, VerifyMirrorRequest, VerifyMirrorResponse, VerifyVerdict};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
 

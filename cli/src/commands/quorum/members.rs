@@ -1,7 +1,7 @@
 //! `odradek quorum add`, `remove` and `move`.
 
-use odradek_client::cluster::quorum::change_member;
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::quorum::change_member;
 use odradek_proto::admin::{
     AddControllerRequest, MoveControllerRequest, QuorumChangeResponse, RemoveControllerRequest,
 };

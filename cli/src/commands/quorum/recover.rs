@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_client::admin::{error_of, refused_connection};
-use odradek_client::cluster::identity::wrong_protocol;
 use odradek_client::error::ClientError;
 use odradek_common::config::{ControllerConfig, HostPort};
 use odradek_common::fs::Fs;
@@ -19,6 +18,7 @@ use odradek_controller::ControllerOptions;
 use odradek_controller::raft::recovery::SurvivingLog;
 use odradek_metadata::ControllerRegistration;
 use odradek_node::{World, grpc};
+use odradek_operations::cluster::identity::wrong_protocol;
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_proto::call::{AdminVersion, send};
 use odradek_terminal::output::{self, ids};

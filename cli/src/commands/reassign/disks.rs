@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use odradek_client::cluster::partitions::disks::{self, DiskMove, ReplicaPlaces, RunningDiskMove};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::{BrokerId, PartitionIndex};
+use odradek_operations::cluster::partitions::disks::{self, DiskMove, ReplicaPlaces, RunningDiskMove};
 use odradek_terminal::output::{self, OutputFormat, Table};
 
 use super::{POLL_INTERVAL, ReassignmentPrinter, ReassignmentProgress, report};

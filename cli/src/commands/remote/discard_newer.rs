@@ -1,9 +1,9 @@
 //! `odradek remote discard-newer`. It deletes the later objects before the backups, so that the brokers stay away from the store until
 //! no object of the given-up history can be taken for one of theirs.
 
-use odradek_client::cluster::selection::all_topics;
 use odradek_client::error::ClientError;
 use odradek_common::Uuid;
+use odradek_operations::cluster::selection::all_topics;
 use odradek_proto::admin::QuorumStatusRequest;
 use odradek_remote::{BackupHorizon, BackupKey, ObjectKey, StoreClient, topic_prefix, uuid};
 use odradek_terminal::output::{self, Page, counted};

@@ -2,13 +2,14 @@
 
 use odradek_client::error::ClientError;
 use odradek_client::text::some_of;
-use odradek_remote::{AbandonedRecords, HeirFacts, RestoredOffsets, hex};
+use odradek_remote::{AbandonedRecords, HeirFacts, hex};
 use odradek_terminal::output::{self, Page, counted};
 use serde::Serialize;
 
 use super::{ClusterClaims, known_topics, open};
 use crate::args::remote::RemoteTakeOverArgs;
 use crate::commands::Context;
+use crate::commands::cluster::restored::restored_offsets;
 
 const COMMAND: &str = "remote take-over";
 
@@ -34,7 +35,7 @@ pub async fn execute(context: &Context, args: RemoteTakeOverArgs) -> Result<(), 
     })?;
     let topics = known_topics(context, COMMAND).await?;
     // Without the ledger, more records need a confirmation.
-    let facts = HeirFacts { incarnation, ancestor, topics, restored: RestoredOffsets::read(context, COMMAND).await };
+    let facts = HeirFacts { incarnation, ancestor, topics, restored: restored_offsets(context, COMMAND).await };
     let plan = store.plan_take_over(facts).await?;
     if args.execute {
         store.take_over(&plan, args.delete_records).await?;

@@ -6,9 +6,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::selection::{TopicSelection, all_topics};
 use odradek_client::error::ClientError;
 use odradek_common::Uuid;
+use odradek_operations::cluster::selection::{TopicSelection, all_topics};
 use odradek_proto::admin::{RemoteRecords, TopicListing};
 use odradek_remote::{
     ObjectFault, ObjectKey, PartitionCheck, StoreClient, incarnation_prefix, is_heritage, topic_prefix,

@@ -7,11 +7,11 @@ use std::io::Read;
 use std::process::{Command, ExitCode, Stdio};
 
 use futures::future::{join_all, select_ok};
-use odradek_client::cluster::discovery::{FoundCluster, FoundNode, NodeClient};
 use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_client::target::credentials::ClientSettings;
 use odradek_common::security::NodeKind;
 use odradek_node::diagnostics::process::on_own_thread;
+use odradek_operations::cluster::discovery::{FoundCluster, FoundNode, NodeClient};
 use odradek_terminal::output::{Table, id, ids};
 
 use super::archive::ReportPart;

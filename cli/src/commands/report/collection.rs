@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
-use odradek_client::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::NodeQuery;
 use odradek_node::{World, version};
+use odradek_operations::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_terminal::output::{self, Table};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use odradek_client::cluster::discovery::{FoundCluster, NodeAddress};
 use odradek_client::error::ClientError;
 use odradek_common::config::Properties;
 use odradek_common::security::NodeKind;
 use odradek_node::diagnostics::settings_text;
 use odradek_node::program::read_properties;
+use odradek_operations::cluster::discovery::{FoundCluster, NodeAddress};
 
 const CONFIG_FILE: &str = "server.properties";
 

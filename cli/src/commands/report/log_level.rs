@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use futures::future::join_all;
-use odradek_client::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_node::log;
 use odradek_node::log::ROOT;
 use odradek_node::log::loggers::dotted;
+use odradek_operations::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_terminal::output;
 use odradek_terminal::output::Table;
 use serde::Serialize;

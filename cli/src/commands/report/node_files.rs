@@ -2,11 +2,11 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
-use odradek_client::cluster::discovery::{NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::process::{describe_disks, on_own_thread};
 use odradek_node::diagnostics::{NodeQuery, decode_log_page};
 use odradek_node::log::{LogCursor, LogPage, read_log_page};
+use odradek_operations::cluster::discovery::{NodeAddress, NodeClient};
 use odradek_terminal::output;
 
 use super::archive::ReportPart;

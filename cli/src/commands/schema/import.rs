@@ -10,9 +10,9 @@ use odradek_client::text::input::read_stream;
 use odradek_schemas::import::{ImportPlan, RegistryContents};
 use odradek_schemas::registry::{RegistryClient, SchemaVersion, parse_urls};
 use odradek_terminal::output::{self, Page, counted, some_of};
+use odradek_transfer::commands::consume::interrupt::Interrupt;
 use serde::Serialize;
 
-use crate::commands::consume::interrupt::Interrupt;
 use crate::commands::{Context, question};
 
 /// JSON has all.

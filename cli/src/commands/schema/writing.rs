@@ -84,7 +84,7 @@ pub async fn register(
     }
     output::print(context.output, &report, |report| {
         if context.output != OutputFormat::Tsv {
-            return Page::default().lines(report.all().map(registration_line));
+            return Page::default().lines(report.all().map(ToString::to_string));
         }
         let row = |one: &RegisteredVersion| [one.subject.clone(), one.version.to_string(), one.id.to_string()];
         Table::new(&["SUBJECT", "VERSION", "ID"], report.all().map(row)).into()
@@ -101,14 +101,6 @@ async fn note_missing_suffix(registry: &RegistryClient, subject: &str) {
 async fn note_near_subjects(registry: &RegistryClient, subject: &str) {
     if let Some(near) = suggestion(subject, registry.subjects(false).await.unwrap_or_default()) {
         output::note(&format!("there is no subject {subject}; {near}"));
-    }
-}
-
-pub fn registration_line(RegisteredVersion { subject, version, id, created }: &RegisteredVersion) -> String {
-    if *created {
-        format!("version {version} of {subject} is registered, with id {id}")
-    } else {
-        format!("{subject} has this schema already, as version {version} with id {id}")
     }
 }
 

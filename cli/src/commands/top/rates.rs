@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::sample::{ClusterSample, LogSamples, SampleCounters};
-use odradek_client::cluster::usage;
 use odradek_node::traffic::TrafficReport;
+use odradek_operations::cluster::sample::{ClusterSample, LogSamples, SampleCounters};
+use odradek_operations::cluster::usage;
 use serde::Serialize;
 
 use crate::args::records::TopView;
@@ -197,7 +197,7 @@ mod tests {
     use odradek_node::traffic::TrafficFlow;
 
     use super::*;
-    use odradek_client::cluster::sample::LogSample;
+    use odradek_operations::cluster::sample::LogSample;
 
     /// Two samples of brokers 1 and 2, two seconds apart.
     fn report(before: SampleCounters, after: SampleCounters) -> RateReport {

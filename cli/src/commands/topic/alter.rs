@@ -1,10 +1,10 @@
 //! `odradek topic alter`: more partitions, or another number of replicas.
 
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::partitions::moves;
-use odradek_client::cluster::selection;
-use odradek_client::cluster::topics::changes::{add_partitions, count_partitions};
 use odradek_client::error::ClientError;
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::partitions::moves;
+use odradek_operations::cluster::selection;
+use odradek_operations::cluster::topics::changes::{add_partitions, count_partitions};
 use odradek_proto::admin::{CreatePartitionsRequest, PlannedMove, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, counted};
 use serde::Serialize;

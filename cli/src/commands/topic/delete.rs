@@ -3,13 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::record_loss::RecordLoss;
-use odradek_client::cluster::selection::TopicSelection;
-use odradek_client::cluster::topics::changes::{self, check_deletable, delete_each};
-use odradek_client::cluster::usage::{DiskUsage, recently_read};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::text::names::is_pattern;
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::record_loss::RecordLoss;
+use odradek_operations::cluster::selection::TopicSelection;
+use odradek_operations::cluster::topics::changes::{self, check_deletable, delete_each};
+use odradek_operations::cluster::usage::{DiskUsage, recently_read};
 use odradek_proto::admin::{DeleteTopicRequest, TopicListing};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number, some_of};
 use serde::Serialize;

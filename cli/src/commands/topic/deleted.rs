@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::topics::changes::delete_each;
-use odradek_client::cluster::topics::deleted;
-use odradek_client::cluster::unserved::UnservedSurvey;
 use odradek_client::error::ClientError;
 use odradek_client::text::names::is_pattern;
+use odradek_operations::cluster::ClusterAdmin;
+use odradek_operations::cluster::topics::changes::delete_each;
+use odradek_operations::cluster::topics::deleted;
+use odradek_operations::cluster::unserved::UnservedSurvey;
 use odradek_proto::admin::{DeleteTopicRequest, DeletedTopic, UndeleteTopicRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, some_of};
 use serde::Serialize;

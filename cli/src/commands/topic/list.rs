@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use odradek_client::cluster::selection::{TopicSelection, all_topics};
-use odradek_client::cluster::usage::DiskUsage;
 use odradek_client::error::ClientError;
-use odradek_client::insight::disks::DAY_MS;
 use odradek_client::text::names::is_pattern;
+use odradek_operations::cluster::selection::{TopicSelection, all_topics};
+use odradek_operations::cluster::usage::DiskUsage;
+use odradek_operations::insight::disks::DAY_MS;
 use odradek_terminal::output::{self, OutputFormat, Table};
 use serde::Serialize;
 

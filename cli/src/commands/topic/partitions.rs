@@ -1,8 +1,8 @@
 //! `odradek topic offsets` and `producers`, which the partitions' leaders answer.
 
-use odradek_client::cluster::transactions::{PartitionProducer, ProducerSurvey};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
+use odradek_operations::cluster::transactions::{PartitionProducer, ProducerSurvey};
 use odradek_proto::admin::TopicPartitions;
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;

@@ -196,7 +196,7 @@ impl BrokerClient {
     }
 
     /// A broker of [`Self::addresses`].
-    pub(crate) fn peer(&self, id: i32) -> Result<Peer, AttemptFailure> {
+    pub fn peer(&self, id: i32) -> Result<Peer, AttemptFailure> {
         let address = self.addresses.get(&id).ok_or(AttemptFailure::Refused(ErrorCode::LeaderNotAvailable))?;
         Ok(Peer { id: BrokerId(id), host: address.host.clone(), port: address.port })
     }

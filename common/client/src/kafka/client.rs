@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 
 use super::calls::PeerState;
 use super::opener::BrokerOpener;
+use super::relaying::KnownCluster;
 use super::{AttemptFailure, BrokerConnection};
-use crate::cluster::KnownCluster;
 use crate::error::{ClientError, Denial};
 use crate::retries::Retries;
 use crate::target::joined;
@@ -69,8 +69,8 @@ pub struct BrokerClient {
     /// A broker that has failed is not waited for beyond this time.
     pub(crate) retry_deadline: Option<Instant>,
     /// An attempt of the last call may have taken effect although its response was lost.
-    pub(crate) in_doubt: bool,
-    pub(crate) known: KnownCluster,
+    pub in_doubt: bool,
+    pub known: KnownCluster,
 }
 
 impl BrokerClient {
@@ -134,7 +134,7 @@ impl BrokerClient {
     }
 
     /// The time limit to send in a request. The broker's error then arrives before this client gives up.
-    pub(crate) fn timeout_ms(&self) -> i32 {
+    pub fn timeout_ms(&self) -> i32 {
         (self.timeout.as_millis() * 9 / 10).max(1) as i32
     }
 
@@ -229,7 +229,7 @@ impl BrokerClient {
         Err(failure)
     }
 
-    pub(crate) async fn serves(&mut self, key: ApiKey, version: i16) -> Result<bool, ClientError> {
+    pub async fn serves(&mut self, key: ApiKey, version: i16) -> Result<bool, ClientError> {
         if self.any.is_none() {
             self.call((0, 0), &ApiVersionsRequest::default()).await?;
         }
@@ -237,7 +237,7 @@ impl BrokerClient {
     }
 
     /// An ApiVersions request with the name and version of this program.
-    pub(crate) fn introduction() -> ApiVersionsRequest {
+    pub fn introduction() -> ApiVersionsRequest {
         ApiVersionsRequest {
             client_software_name: crate::admin::tool().into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
@@ -299,7 +299,7 @@ impl BrokerClient {
     }
 }
 
-pub(crate) fn address_of(broker: &MetadataResponseBroker) -> Option<(i32, HostPort)> {
+pub fn address_of(broker: &MetadataResponseBroker) -> Option<(i32, HostPort)> {
     Some((broker.node_id, HostPort { host: broker.host.to_string(), port: u16::try_from(broker.port).ok()? }))
 }
 

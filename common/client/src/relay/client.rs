@@ -140,7 +140,7 @@ impl Relay {
             .ok_or_else(|| ApiError::new(ErrorCode::BrokerIdNotRegistered, format!("broker {id} is not registered")))
     }
 
-    pub(crate) fn peer(&self, broker: &BrokerRegistration) -> Option<Peer> {
+    pub fn peer(&self, broker: &BrokerRegistration) -> Option<Peer> {
         let route = self.client.opener.route.as_ref().map(|(route, _)| &**route);
         let endpoint = route.unwrap_or(&BrokerRoute::default()).choose(&broker.endpoints)?;
         Some(Peer { id: broker.id, host: endpoint.host.clone(), port: endpoint.port })

@@ -6,7 +6,7 @@ mod newer;
 mod offsets;
 mod removal;
 mod reset;
-pub(crate) mod share;
+pub mod share;
 pub mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};

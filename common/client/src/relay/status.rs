@@ -35,7 +35,7 @@ pub fn shortened(text: &str, bytes_max: usize) -> String {
 }
 
 /// Adds the remedy to a text that Kafka's protocol must return as it is.
-pub(crate) fn with_remedy(code: ErrorCode, message: &str) -> String {
+pub fn with_remedy(code: ErrorCode, message: &str) -> String {
     if code == ErrorCode::InvalidConfig && message == InvalidConfig::RemoteStorage.to_string() {
         return format!(
             "{message} Start all brokers with remote.log.storage.system.enable=true, and on Odradek with odradek.remote.url."

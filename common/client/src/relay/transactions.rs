@@ -258,17 +258,13 @@ impl RelayedChange for proto::AbortTransactionRequest {
 }
 
 /// The producer whose open transaction starts at this offset.
-pub(crate) async fn owner(
-    relay: &Relay,
-    at: &TopicPartition,
-    offset: i64,
-) -> Result<Option<proto::ActiveProducer>, ApiError> {
+pub async fn owner(relay: &Relay, at: &TopicPartition, offset: i64) -> Result<Option<proto::ActiveProducer>, ApiError> {
     let producers = relay.ask_leaders([(at.clone(), ProducersQuery)].into()).await.of(at)?;
     Ok(producers.into_iter().find(|producer| producer.transaction_start_offset == Some(offset)))
 }
 
 /// Ends the producer's open transaction in this partition alone. The guard is [`running_transaction`].
-pub(crate) async fn write_abort_marker(
+pub async fn write_abort_marker(
     relay: &Relay,
     at: &TopicPartition,
     producer: proto::ActiveProducer,
@@ -277,7 +273,7 @@ pub(crate) async fn write_abort_marker(
 }
 
 /// The producer's transaction in this partition, if its coordinator will end it. A marker would tear such a transaction apart.
-pub(crate) async fn running_transaction(
+pub async fn running_transaction(
     relay: &Relay,
     at: &TopicPartition,
     producer_id: i64,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::backup::export::{self, acls, configs, credentials, quotas};
+use odradek_client::backup::export::{self, acls, configs, credentials, quotas};
 use odradek_client::relay::status::status;
 use odradek_common::remote::keys;
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};

@@ -5,8 +5,6 @@
 //! validates. A broker that does not answer does not hold up the change: it ignores a config that does not fit its file.
 
 use futures::future::join_all;
-use odradek_client::cluster::configs::ConfigOwnerKind;
-use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_client::relay::Relay;
 use odradek_client::relay::configs::alter_at;
 use odradek_client::relay::status::{outcome, status, status_at};
@@ -15,6 +13,8 @@ use odradek_common::security::Operation;
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
 use odradek_controller_core::{ApiError, Context, Decider, Decision};
 use odradek_metadata::{ConfigResource, ResourceType};
+use odradek_operations::cluster::configs::ConfigOwnerKind;
+use odradek_operations::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_proto::admin as proto;
 use tonic::Status;
 

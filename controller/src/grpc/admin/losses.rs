@@ -1,8 +1,8 @@
 //! The ledger of losses for operators.
 
-use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{status, status_of_state};
 use odradek_controller_core::ledger::check_level;
+use odradek_operations::cluster::losses::listing;
 use odradek_proto::admin as proto;
 use tonic::Status;
 

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use odradek_client::cluster::balance::plan_response;
-use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{self, status};
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
@@ -14,6 +12,8 @@ use odradek_controller_core::elect_leaders::ElectionType;
 use odradek_controller_core::reassignment::{Reassignment, ongoing};
 use odradek_metadata::Image;
 use odradek_metadata::plan::{PlanFacts, PlanRequest, plan};
+use odradek_operations::cluster::balance::plan_response;
+use odradek_operations::cluster::losses::listing;
 use odradek_proto::admin as proto;
 use tonic::Status;
 use tonic::codegen::BoxStream;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::losses;
 use odradek_common::remote::keys::hex;
 use odradek_common::security::{Operation, Resource};
+use odradek_operations::cluster::losses;
 use odradek_proto::admin as proto;
 use tonic::{Code, Status};
 

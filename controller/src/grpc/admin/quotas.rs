@@ -1,10 +1,10 @@
 //! Quotas for operators.
 
 use odradek_client::access::messages;
-use odradek_client::cluster::quotas::{ClusterQuotas, applying};
 use odradek_client::relay::status::{status_at, status_of_state};
 use odradek_common::ErrorCode;
 use odradek_common::security::{QuotaEntity, QuotaKey};
+use odradek_operations::cluster::quotas::{ClusterQuotas, applying};
 use odradek_proto::admin as proto;
 use tonic::Status;
 

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
-use odradek_client::cluster::backup::export::remote_records;
-use odradek_client::cluster::record_loss::{KeptRecords, RecordLoss};
+use odradek_client::backup::export::remote_records;
 use odradek_client::relay::status::{outcome, status, status_at, status_of_state};
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition};
@@ -14,6 +13,7 @@ use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::topics::{NewTopic, TopicRef};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, guards, queries};
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
+use odradek_operations::cluster::record_loss::{KeptRecords, RecordLoss};
 use odradek_proto::admin as proto;
 use odradek_proto::call::AdminVersion;
 use tonic::Status;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use odradek_client::cluster::image;
+use odradek_client::kafka::image;
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_client::relay::{LeaderQuery, Relay, each};
 use odradek_common::TopicPartition;

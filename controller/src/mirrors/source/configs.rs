@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::configs::describe;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::relay::Relay;
 use odradek_client::relay::configs::describe_configs;
 use odradek_client::text::counted;
 use odradek_common::ErrorCode;
+use odradek_operations::cluster::configs::describe;
 use odradek_proto::admin::{ConfigResource, ConfigResourceType, ConfigSource, DescribeConfigsRequest};
 use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
 

@@ -10,9 +10,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::mirrors;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::rng::Rng;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{
     AlterMirrorRequest, CreateMirrorRequest, MirrorCuts, PromoteMirrorRequest, PromotionFinding, ReverseMirrorRequest,
     TruncateMirrorRequest,

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::mirrors;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::config::HostPort;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{
     CreateMirrorRequest, DescribeMirrorRequest, DescribeMirrorResponse, MirrorCut, MirrorState, PromoteMirrorRequest,
     ReverseMirrorRequest, VerifyMirrorRequest, VerifyVerdict,

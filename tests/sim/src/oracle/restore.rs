@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_client::cluster::backup::restore::{RestoreOptions, restore};
+use odradek_client::ClusterOptions;
 use odradek_client::error::ClientError;
-use odradek_client::{Client as OperatorClient, ClusterOptions};
 use odradek_common::remote::StoreLocation;
 use odradek_node::World;
+use odradek_operations::Client as OperatorClient;
+use odradek_operations::cluster::backup::restore::{RestoreOptions, restore};
 use odradek_proto::admin::QuorumStatusRequest;
 use odradek_remote::{HeirFacts, PartitionLoss, RestoreSurvey, StoreClient, uuid};
 use odradek_test_disks::Crash;

@@ -1,7 +1,7 @@
 //! Mirrors whose two sides part ways: the source loses records, deletes them too early, or goes on after a failover (rule 17).
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::mirrors;
+use odradek_operations::cluster::mirrors;
 use odradek_proto::admin::{MirrorCut, TruncateMirrorRequest};
 
 use super::plain::{create_assigned, found, insist, send, send_each};

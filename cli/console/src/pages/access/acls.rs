@@ -2,8 +2,8 @@
 
 use odradek_client::access::rights::{self, ResourcePattern};
 use odradek_client::access::{EVERYBODY, messages};
-use odradek_client::cluster::acls;
 use odradek_common::security::{AclBinding, AclPermission, ResourceKind};
+use odradek_operations::cluster::acls;
 use odradek_proto::admin::{ListAclsRequest, ListAclsResponse};
 
 use super::grants::{AddAcls, RevokeAcl};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AccessRight};
-use odradek_client::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
+use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_proto::admin::{AccessDecision, AccessRule, DescribeAccessResponse, ListAclsRequest};
 
 use super::grants::AddAcls;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use odradek_client::access::rights::{self, ResourcePattern};
 use odradek_client::access::{EVERYBODY, messages};
-use odradek_client::cluster::acls::{self, Judged};
-use odradek_client::cluster::users;
 use odradek_common::security::{AclBinding, AclPermission};
+use odradek_operations::cluster::acls::{self, Judged};
+use odradek_operations::cluster::users;
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse, ExportedAcl};
 
 use super::{STYLE, name, refused, require_alter, resource, rights as form, user_url};

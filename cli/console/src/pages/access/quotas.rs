@@ -1,9 +1,9 @@
 //! The list of quotas, those that apply to one client, and the actions that set and remove one.
 
 use odradek_client::access::selection::contains;
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::quotas::{self, ClusterQuotas};
 use odradek_common::security::{QuotaEntity, QuotaKey, QuotaName};
+use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::quotas::{self, ClusterQuotas};
 
 use super::{QUOTAS, STYLE, brokers, name, refused, rights, tabs, unreadable};
 use crate::pages::topics::resize::at_field;

@@ -5,9 +5,9 @@
 use odradek_client::access::selection::contains;
 use odradek_client::access::users::{PasswordTerms, UserMechanisms, check_name, check_password};
 use odradek_client::access::{EVERYBODY, rights};
-use odradek_client::cluster::users::{self, PasswordFailure, PasswordPlan, UserDeletion};
 use odradek_client::error::ErrorKind;
 use odradek_common::security::Secret;
+use odradek_operations::cluster::users::{self, PasswordFailure, PasswordPlan, UserDeletion};
 use odradek_proto::admin::ListAclsRequest;
 
 use super::grants::AddAcls;

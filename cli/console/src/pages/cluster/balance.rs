@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::balance;
+use odradek_operations::cluster::balance;
 use odradek_proto::admin::{BalanceFinding, BalanceGoal, BalanceStatus, PlannedMove};
 
 use super::plan::id_list;

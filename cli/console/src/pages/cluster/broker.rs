@@ -1,7 +1,7 @@
 //! The page of one broker, with its disks, charts and configs, and the page of the configs of all brokers.
 
-use odradek_client::cluster::configs::inherited::BrokerConfigs;
-use odradek_client::insight::evidence::{BrokerState, NodeStates};
+use odradek_operations::cluster::configs::inherited::BrokerConfigs;
+use odradek_operations::insight::evidence::{BrokerState, NodeStates};
 use odradek_proto::admin::{BrokerDescription, ConfigSource};
 
 use super::decommission::{self, Decommission};

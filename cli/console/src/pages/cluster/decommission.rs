@@ -1,8 +1,8 @@
 //! The decommission of a broker, its progress, and its reversal. Only Odradek's controllers offer it.
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::brokers;
 use odradek_client::error::ErrorKind;
+use odradek_operations::cluster::brokers;
 use odradek_proto::admin::{BrokerDescription, ListBrokersRequest};
 
 use super::MOVES;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
+use odradek_operations::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_proto::admin::{ElectionType, PartitionName};
 
 use super::MOVES;

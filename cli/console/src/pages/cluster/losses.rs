@@ -1,7 +1,7 @@
 //! The ledger of losses, and the action that acknowledges them.
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::losses;
+use odradek_operations::cluster::losses;
 use odradek_proto::admin::Loss;
 
 use super::LOSSES;

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::{ClusterCall, brokers};
-use odradek_client::insight::evidence::{BrokerState, MetadataDoubt, NodeStates};
-use odradek_client::insight::quorum::QuorumHealth;
 use odradek_common::config::HostPort;
+use odradek_operations::cluster::{ClusterCall, brokers};
+use odradek_operations::insight::evidence::{BrokerState, MetadataDoubt, NodeStates};
+use odradek_operations::insight::quorum::QuorumHealth;
 use odradek_proto::admin::{
     BrokerDescription, ControllerStatus, ListBrokersRequest, QuorumStatusRequest, QuorumStatusResponse,
 };

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::partitions::{moves, throttle};
-use odradek_client::undo::readable_value;
+use odradek_operations::cluster::partitions::{moves, throttle};
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{PartitionOutcome, PlannedMove};
 
 use super::MOVES;

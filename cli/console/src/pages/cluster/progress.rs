@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use odradek_client::cluster::partitions::moves::{self, CopiedBytes, MovePace};
-use odradek_client::cluster::partitions::throttle;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_common::time::Instant;
+use odradek_operations::cluster::partitions::moves::{self, CopiedBytes, MovePace};
+use odradek_operations::cluster::partitions::throttle;
 use odradek_proto::admin::OngoingReassignment;
 use parking_lot::Mutex;
 

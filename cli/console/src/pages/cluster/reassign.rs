@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use odradek_client::cluster::brokers;
-use odradek_client::cluster::partitions::{moves, throttle};
 use odradek_client::kafka::log_dirs::ReplicaSizes;
+use odradek_operations::cluster::brokers;
+use odradek_operations::cluster::partitions::{moves, throttle};
 use odradek_proto::admin::{OngoingReassignment, PlanReassignmentRequest, PlannedMove};
 
 use super::MOVES;

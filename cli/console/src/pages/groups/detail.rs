@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::groups::task_names;
-use odradek_client::cluster::lag::LagSurvey;
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::group_findings::GroupTrouble;
-use odradek_client::insight::group_watch::GroupWatch;
-use odradek_client::insight::lag::{GroupLag, LagReason, OpenTransaction};
 use odradek_client::relay::groups::{SHARE, STREAMS};
+use odradek_operations::cluster::groups::task_names;
+use odradek_operations::cluster::lag::LagSurvey;
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::group_findings::GroupTrouble;
+use odradek_operations::insight::group_watch::GroupWatch;
+use odradek_operations::insight::lag::{GroupLag, LagReason, OpenTransaction};
 use odradek_proto::admin::{DescribeGroupResponse, GroupMember, GroupOffset};
 
 use super::reasons::{predicate, remedy, why};

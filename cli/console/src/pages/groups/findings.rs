@@ -1,6 +1,6 @@
 //! The groups' part of the overview: their clauses in the headline, and their entries among the matters that need a person.
 
-use odradek_client::insight::group_findings::GroupTrouble;
+use odradek_operations::insight::group_findings::GroupTrouble;
 
 use super::reasons::{predicate, why};
 use crate::prelude::*;

@@ -2,15 +2,15 @@
 //!
 //! A replay's plan has fixed ranges of letters, so it writes none that its preview has not seen.
 
-use odradek_client::dead_letters::{
-    self, DeadLetter, LetterOriginal, LetterRange, LetterReader, LetterReplay, ReplayOptions, ReplayReport,
-};
 use odradek_client::kafka::consumer::Consumer;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::kafka::{Isolation, TopicClient};
 use odradek_client::text::some_of;
 use odradek_common::Uuid;
 use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG, TransactionOutcome};
+use odradek_operations::dead_letters::{
+    self, DeadLetter, LetterOriginal, LetterRange, LetterReader, LetterReplay, ReplayOptions, ReplayReport,
+};
 
 use super::group_name;
 use super::queue::{cell, record_link};

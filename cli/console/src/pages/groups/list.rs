@@ -1,9 +1,9 @@
 //! The list of all groups, the worst first, from the snapshot.
 
-use odradek_client::insight::evidence::HealthVerdict;
-use odradek_client::insight::group_findings::GroupTrouble;
-use odradek_client::insight::lag::LagReason;
 use odradek_client::relay::groups::{SHARE, STREAMS};
+use odradek_operations::insight::evidence::HealthVerdict;
+use odradek_operations::insight::group_findings::GroupTrouble;
+use odradek_operations::insight::lag::LagReason;
 
 use super::reasons::{predicate, why};
 use super::type_tag;

@@ -1,7 +1,7 @@
 //! The records of a share group: those in delivery, the delayed ones, and those that an action would discard.
 
-use odradek_client::backlog::{Backlog, DelayedRecords, UnfinishedCounts};
-use odradek_client::insight::lag::GroupLag;
+use odradek_operations::backlog::{Backlog, DelayedRecords, UnfinishedCounts};
+use odradek_operations::insight::lag::GroupLag;
 use odradek_proto::admin::DescribeGroupResponse;
 
 use crate::prelude::*;

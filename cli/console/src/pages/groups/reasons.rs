@@ -1,7 +1,7 @@
 //! "Why is it late?": the findings of `insight::lag` as sentences in the reader's language.
 
-use odradek_client::insight::lag::{DoubtCause, GroupLag, LagDoubt, LagReason, RecordLoss};
-use odradek_client::insight::queue::{QueueEvent, QueueTotals};
+use odradek_operations::insight::lag::{DoubtCause, GroupLag, LagDoubt, LagReason, RecordLoss};
+use odradek_operations::insight::queue::{QueueEvent, QueueTotals};
 
 use crate::prelude::*;
 
@@ -475,7 +475,7 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
 
 #[cfg(test)]
 mod tests {
-    use odradek_client::insight::lag::OpenTransaction;
+    use odradek_operations::insight::lag::OpenTransaction;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! Deletes a group or its offsets of one topic, and removes a member.
 
-use odradek_client::backlog::Backlog;
-use odradek_client::cluster::groups::{self, OffsetLoss};
-use odradek_client::insight::lag::{longest_ms, total_records};
 use odradek_client::relay::groups::SHARE;
+use odradek_operations::backlog::Backlog;
+use odradek_operations::cluster::groups::{self, OffsetLoss};
+use odradek_operations::insight::lag::{longest_ms, total_records};
 use odradek_proto::admin::{
     DeleteOffsetsRequest, DescribeGroupResponse, GroupOffset, RemoveGroupMembersRequest, TopicPartitions,
 };

@@ -1,11 +1,11 @@
 //! Resets the offsets of a group. The preview counts the records and the time that the group skips or reads again, and the
 //! confirmation commits exactly the previewed offsets.
 
-use odradek_client::backlog::Backlog;
 use odradek_client::error::ErrorKind;
 use odradek_client::relay::groups::SHARE;
-use odradek_client::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
 use odradek_common::TopicPartition;
+use odradek_operations::backlog::Backlog;
+use odradek_operations::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
 use odradek_proto::admin::{OffsetReset, ResetKind};
 
 use super::{describe, offset_title, reset_config, topics_of};

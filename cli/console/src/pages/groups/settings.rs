@@ -1,8 +1,8 @@
 //! The configs in force for a share group or a streams group. The brokers hold them, and its members have no say.
 
-use odradek_client::cluster::{BrokerClient, configs};
 use odradek_client::relay::groups::{SHARE, STREAMS};
-use odradek_client::undo::readable_value;
+use odradek_operations::cluster::{BrokerClient, configs};
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{ConfigResourceType, ConfigSource, DescribeGroupResponse, EffectiveConfig};
 
 use crate::prelude::*;

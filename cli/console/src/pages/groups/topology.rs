@@ -1,6 +1,6 @@
 //! The topology of a streams group: the topics of each subtopology, and the nodes that the application has described.
 
-use odradek_client::cluster::{BrokerClient, ClusterCall};
+use odradek_operations::cluster::{BrokerClient, ClusterCall};
 use odradek_proto::admin::{DescribeGroupRequest, DescribeGroupResponse, TopologyNode};
 
 use crate::prelude::*;

@@ -1,10 +1,10 @@
 //! Words the findings of `insight::health` in the reader's language, each with its reason and the next step.
 
-use odradek_client::insight::evidence::BrokerState;
-use odradek_client::insight::health::{DirectoryTrouble, FindingSubject, HealthFinding};
-use odradek_client::insight::node_troubles::{NodeTrouble, TroubleArea};
-use odradek_client::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 use odradek_common::security::NodeKind;
+use odradek_operations::insight::evidence::BrokerState;
+use odradek_operations::insight::health::{DirectoryTrouble, FindingSubject, HealthFinding};
+use odradek_operations::insight::node_troubles::{NodeTrouble, TroubleArea};
+use odradek_operations::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 
 use crate::pages::cluster::{balance, losses};
 use crate::pages::groups;

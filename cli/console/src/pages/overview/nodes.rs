@@ -1,9 +1,9 @@
 //! The overview's tables of brokers and controllers, and the skew between brokers.
 
-use odradek_client::insight::disks::{DAY_MS, FORECAST_DAYS};
-use odradek_client::insight::evidence::BrokerState;
-use odradek_client::insight::skew::BrokerSkew;
 use odradek_common::config::HostPort;
+use odradek_operations::insight::disks::{DAY_MS, FORECAST_DAYS};
+use odradek_operations::insight::evidence::BrokerState;
+use odradek_operations::insight::skew::BrokerSkew;
 use odradek_proto::admin::ControllerStatus;
 
 use crate::prelude::*;

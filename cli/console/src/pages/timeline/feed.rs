@@ -7,7 +7,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use odradek_client::admin::Admin;
-use odradek_client::changes::ChangeCache;
+use odradek_operations::changes::ChangeCache;
 use odradek_proto::admin::{ListChangesRequest, QuorumStatusRequest};
 use tokio::sync::watch;
 

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use odradek_client::changes::{CachedChange, ChangeCache, concerns};
 use odradek_client::text::names::NamePattern;
-use odradek_client::undo::UNDO_WINDOW_MS;
+use odradek_operations::changes::{CachedChange, ChangeCache, concerns};
+use odradek_operations::undo::UNDO_WINDOW_MS;
 use odradek_proto::admin::{Change, ChangeKind};
 
 use super::feed::{self, FeedStatus};

@@ -1,6 +1,6 @@
-//! Takes a changed setting or a reset back. `odradek_client::undo` decides; this module puts its plan into words.
+//! Takes a changed setting or a reset back. `odradek_operations::undo` decides; this module puts its plan into words.
 
-use odradek_client::undo::{RetentionNote, UndoObstacle, UndoPlan, owner, present_value};
+use odradek_operations::undo::{RetentionNote, UndoObstacle, UndoPlan, owner, present_value};
 
 use super::{undo_link, words};
 use crate::pages::groups::with_moves;

@@ -1,7 +1,7 @@
 //! A change as a sentence in the reader's language, with links for a page and without them for a chart.
 
-use odradek_client::changes::author_name;
-use odradek_client::undo::readable_value;
+use odradek_operations::changes::author_name;
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{BrokerEvent, Change, ChangeAuthor, ChangeKind, PartitionEffects};
 
 use crate::incidents::IncidentKind;

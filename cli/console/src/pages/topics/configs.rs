@@ -9,12 +9,12 @@ pub mod policy;
 mod reach;
 pub mod table;
 
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::configs::inherited::{BrokerConfigs, InheritedValue};
-use odradek_client::cluster::configs::{self, ConfigOwnerKind};
 use odradek_common::config::{
     ConfigDefinition, ConfigType, UpdateMode, dynamic_definition, topic_definition, update_mode,
 };
+use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::configs::inherited::{BrokerConfigs, InheritedValue};
+use odradek_operations::cluster::configs::{self, ConfigOwnerKind};
 use odradek_proto::admin::{ConfigResourceType, ConfigSource, EffectiveConfig};
 
 use crate::prelude::*;

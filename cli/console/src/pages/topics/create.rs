@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::cluster::configs::inherited::BrokerConfigs;
-use odradek_client::cluster::configs::loss::POLICY_CONFIGS;
-use odradek_client::cluster::topics::changes;
 use odradek_client::error::ErrorKind;
 use odradek_client::text::units::config_value;
-use odradek_client::undo::readable_value;
 use odradek_common::ErrorCode;
 use odradek_common::config::check_value_size;
+use odradek_operations::cluster::configs::inherited::BrokerConfigs;
+use odradek_operations::cluster::configs::loss::POLICY_CONFIGS;
+use odradek_operations::cluster::topics::changes;
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::{ConfigSource, CreateTopicRequest};
 
 use super::configs::policy::LogPolicy;

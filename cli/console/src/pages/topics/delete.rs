@@ -1,10 +1,10 @@
 //! The actions that delete topics, or all records of one topic.
 
-use odradek_client::cluster::record_loss::RecordLoss;
-use odradek_client::cluster::topics::changes::{delete_each, internal_contents};
-use odradek_client::cluster::topics::logs;
 use odradek_client::kafka::leaders::LATEST;
 use odradek_client::text::names::is_pattern;
+use odradek_operations::cluster::record_loss::RecordLoss;
+use odradek_operations::cluster::topics::changes::{delete_each, internal_contents};
+use odradek_operations::cluster::topics::logs;
 use odradek_proto::admin::{DeleteTopicRequest, DeletedRecords};
 
 use super::loss::{self, writers};

@@ -1,7 +1,7 @@
 //! The deleted topics that the controllers keep, and the action that restores one.
 
 use odradek_client::admin::Admin;
-use odradek_client::cluster::topics::deleted;
+use odradek_operations::cluster::topics::deleted;
 use odradek_proto::admin::{DeletedTopic, UndeleteTopicRequest};
 
 use super::resize::at_field;

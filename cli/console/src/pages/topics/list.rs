@@ -1,7 +1,7 @@
 //! The list of topics. It reads only the snapshot, and renders only one page of rows.
 
 use odradek_client::text::names::NamePattern;
-use odradek_client::undo::readable_value;
+use odradek_operations::undo::readable_value;
 
 use super::configs::change::ChangeTopicConfig;
 use super::create::CreateTopic;

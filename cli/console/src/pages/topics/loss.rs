@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use odradek_client::cluster::record_loss::{RecordLoss, UnreadRecords};
+use odradek_operations::cluster::record_loss::{RecordLoss, UnreadRecords};
 
 use crate::pages::groups::queue::discarded;
 use crate::prelude::*;

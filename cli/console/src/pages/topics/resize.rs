@@ -1,8 +1,8 @@
 //! The actions that add partitions to a topic, or change its number of replicas.
 
-use odradek_client::cluster::partitions::moves::plan_factor;
-use odradek_client::cluster::topics::changes::add_partitions;
 use odradek_client::error::ErrorKind;
+use odradek_operations::cluster::partitions::moves::plan_factor;
+use odradek_operations::cluster::topics::changes::add_partitions;
 use odradek_proto::admin::CreatePartitionsRequest;
 
 use super::loss::writers;

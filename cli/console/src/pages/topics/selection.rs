@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use odradek_client::cluster::BrokerClient;
 use odradek_client::text::names::{NamePattern, is_pattern, suggestion};
+use odradek_operations::cluster::BrokerClient;
 use odradek_wire::metadata_response::MetadataResponseTopic;
 
 use crate::prelude::*;

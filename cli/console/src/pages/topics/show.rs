@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use odradek_client::cluster::topics::logs;
-use odradek_client::cluster::topics::tiers::{self, PartitionTiers, ReportedLog};
-use odradek_client::insight::evidence::{BrokerState, NodeStates, PartitionState, StoredPartition};
+use odradek_client::backup::contents::enables_tiering;
+use odradek_operations::cluster::topics::logs;
+use odradek_operations::cluster::topics::tiers::{self, PartitionTiers, ReportedLog};
+use odradek_operations::insight::evidence::{BrokerState, NodeStates, PartitionState, StoredPartition};
 use odradek_proto::admin::{DescribeTopicRequest, DescribeTopicResponse, OffsetPosition, PartitionProducers};
 
 use super::configs::policy::LogPolicy;
@@ -81,7 +82,7 @@ async fn describe(
     let snapshot = &chosen.snapshot;
     let may_be_mirrored = !snapshot.is_kafka() && snapshot.nodes.quorum.as_ref().is_some_and(|it| it.active.is_some());
     // The configs are empty if the user may not read them.
-    if !may_be_mirrored && !configs.is_empty() && !tiers::is_enabled(configs) {
+    if !may_be_mirrored && !configs.is_empty() && !enables_tiering(configs) {
         return DescribeTopicResponse::default();
     }
     let Ok(mut admin) = chosen.client.within(LEADER_WAIT_MAX).admin() else { return DescribeTopicResponse::default() };

@@ -1,9 +1,9 @@
 //! The search for transactions that no coordinator will end, and the action that aborts one in its partition.
 
-use odradek_client::cluster::ClusterCall;
-use odradek_client::cluster::transactions::{PartitionProducer, ProducerSurvey};
 use odradek_client::error::ErrorKind;
 use odradek_client::text::units;
+use odradek_operations::cluster::ClusterCall;
+use odradek_operations::cluster::transactions::{PartitionProducer, ProducerSurvey};
 use odradek_proto::admin::{AbortTransactionRequest, TopicPartitions};
 
 use super::*;

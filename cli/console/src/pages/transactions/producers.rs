@@ -1,7 +1,7 @@
 //! The producers of a topic: the clients that write now, and the producer ids that its leaders remember.
 
-use odradek_client::cluster::transactions::{self, ProducerSurvey};
 use odradek_client::error::ErrorKind;
+use odradek_operations::cluster::transactions::{self, ProducerSurvey};
 use odradek_proto::admin::TopicPartitions;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! The page of one transactional id, and the action that aborts its transaction and fences its producer.
 
-use odradek_client::cluster::ClusterCall;
-use odradek_client::cluster::transactions::{self, PartitionProducer, ProducerSurvey};
+use odradek_operations::cluster::ClusterCall;
+use odradek_operations::cluster::transactions::{self, PartitionProducer, ProducerSurvey};
 use odradek_proto::admin::FenceProducersRequest;
 
 use super::*;

@@ -8,13 +8,13 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use odradek_client::Client;
-use odradek_client::cluster::brokers;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::config::{HostPort, KeyStoreSettings, TlsSettings, TrustStoreSettings};
 use odradek_common::security::{NodeKind, NodeName, Secret};
 use odradek_node::security::sasl::Dialer;
 use odradek_node::security::tls::{HandshakeError, HandshakeFailure, TlsConnector, TlsPeer};
+use odradek_operations::Client;
+use odradek_operations::cluster::brokers;
 use odradek_proto::admin::{ListBrokersRequest, QuorumStatusRequest};
 use odradek_tls::{Certificate, Holder, KeyKind, Stores, Validity, self_signed};
 use serde::Serialize;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use odradek_client::cluster::{BrokerClient, brokers, evidence};
 use odradek_common::config::HostPort;
 use odradek_node::World;
+use odradek_operations::cluster::{BrokerClient, brokers, evidence};
 
 use super::survey::ClusterSurvey;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_client::admin::{self, Admin};
-use odradek_client::cluster::facts::MIN_ISR;
-use odradek_client::cluster::{BrokerClient, brokers, configs};
 use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_node::{World, grpc};
+use odradek_operations::cluster::facts::MIN_ISR;
+use odradek_operations::cluster::{BrokerClient, brokers, configs};
 use odradek_proto::admin::{
     BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest,
     QuorumStatusRequest, QuorumStatusResponse, TopicListing,

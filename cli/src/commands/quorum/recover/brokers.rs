@@ -4,7 +4,6 @@ use std::path::Path;
 
 use futures::StreamExt;
 use odradek_broker_storage::{checkpoints, files, parse_partition};
-use odradek_client::cluster::discovery::{self, NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_common::BrokerId;
 use odradek_common::config::{BrokerConfig, HostPort};
@@ -15,6 +14,7 @@ use odradek_controller::raft::recovery::SurvivingLog;
 use odradek_controller_core::recovery::{FoundLog, MetadataSource, SurvivingMetadata};
 use odradek_metadata::{MetadataCopy, broker_copy};
 use odradek_node::diagnostics::NodeQuery;
+use odradek_operations::cluster::discovery::{self, NodeAddress, NodeClient};
 
 use super::{ANSWER_MAX, Context, failed};
 use crate::args::quorum::QuorumRecoverArgs;

@@ -41,7 +41,7 @@ pub(super) async fn start_offsets(relay: &Relay, group: &str) -> Result<Committe
 }
 
 /// `with_settled`: each partition has the fields [`own::SHARE_FINISHED`] and [`own::SHARE_HELD`]. Apache Kafka returns neither.
-pub(crate) async fn started_topics(relay: &Relay, group: &str, with_settled: bool) -> StartedTopics {
+pub async fn started_topics(relay: &Relay, group: &str, with_settled: bool) -> StartedTopics {
     let request = offsets_request(&[group], with_settled);
     let answer = relay.ask_coordinator(CoordinatorKey::Group(group), DESCRIBE_OFFSETS, &request, |response| {
         response.groups.first().map_or(ErrorCode::None, failure)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use odradek_client::access::{messages, rights};
-use odradek_client::cluster::acls::CHANGED_MAX;
 use odradek_common::security::{AclPermission, Operation, PatternKind, QuotaKey, ResourceKind, ScramMechanism};
+use odradek_operations::cluster::acls::CHANGED_MAX;
 use odradek_proto::admin::*;
 use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
@@ -243,7 +243,7 @@ rules! { |m, f|
     };
     ExportedTopic => {
         f.ensure("last_leader_epoch", (0..2_000_000_000).contains(&m.last_leader_epoch), "must be from 0 to 1,999,999,999");
-        let are_heads = odradek_client::cluster::backup::export::heads_of(m).is_some();
+        let are_heads = odradek_client::backup::export::heads_of(m).is_some();
         f.ensure("remote", are_heads, "is not what DescribeTopic returns for the partitions of this topic");
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1).each("assignments", &m.assignments);
         f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is no id as ExportMetadata returns it");

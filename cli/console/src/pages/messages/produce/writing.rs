@@ -3,11 +3,11 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use odradek_client::cluster::topics::changes::internal_contents;
 use odradek_client::kafka::partitioner::partition_of;
 use odradek_client::kafka::producer::{Producer, ProducerRecord, ProducerSettings};
 use odradek_common::Offset;
 use odradek_common::time::Timestamp;
+use odradek_operations::cluster::topics::changes::internal_contents;
 use odradek_records::{Codec, Record, RecordBatchBuilder, RecordHeader};
 use odradek_schemas::{ContentFormat, RecordPart};
 

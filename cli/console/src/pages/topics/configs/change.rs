@@ -2,13 +2,13 @@
 //!
 //! The value of a secret stays in the plan. It reaches no page, command, error or audit line.
 
-use odradek_client::cluster::configs::changes::{ConfigAlteration, may_delete_records, set_or_delete};
-use odradek_client::cluster::configs::inherited::BrokerConfigs;
-use odradek_client::cluster::topics::changes::internal_contents;
-use odradek_client::cluster::{BrokerClient, ClusterAdmin};
 use odradek_client::text::units::config_value;
-use odradek_client::undo::readable_value;
 use odradek_common::config::{check_value_size, topic_definitions};
+use odradek_operations::cluster::configs::changes::{ConfigAlteration, may_delete_records, set_or_delete};
+use odradek_operations::cluster::configs::inherited::BrokerConfigs;
+use odradek_operations::cluster::topics::changes::internal_contents;
+use odradek_operations::cluster::{BrokerClient, ClusterAdmin};
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::ConfigChange;
 
 use super::meanings::meaning;

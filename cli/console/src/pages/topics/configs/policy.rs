@@ -1,7 +1,7 @@
 //! The configs that decide over a topic's records, and the effects of a change of them. The functions do no I/O.
 
-use odradek_client::cluster::configs::loss::{ConfigValues, has_policy};
-use odradek_client::cluster::record_loss::KeptRecords;
+use odradek_operations::cluster::configs::loss::{ConfigValues, has_policy};
+use odradek_operations::cluster::record_loss::KeptRecords;
 
 use crate::prelude::*;
 use crate::watch::{PartitionSummary, TopicSummary};

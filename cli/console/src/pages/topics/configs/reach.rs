@@ -1,6 +1,6 @@
 //! Shows the effects of a changed config on the topics that it reaches.
 
-use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
+use odradek_operations::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_proto::admin::ConfigChange;
 
 use super::ConfigScope;

@@ -1,7 +1,7 @@
 //! The table of configs, with the value, default, origin and meaning of each.
 
-use odradek_client::undo::readable_value;
 use odradek_common::config::{UpdateMode, update_mode};
+use odradek_operations::undo::readable_value;
 use odradek_proto::admin::ConfigSource;
 
 use super::change::change_url;

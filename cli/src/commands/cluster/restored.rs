@@ -1,0 +1,108 @@
+//! Replaces what a survey expects by what the restored cluster has. A partition that an earlier restore has created keeps its head,
+//! whatever the store has gained since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use odradek_client::admin::PAGE;
+use odradek_client::error::ClientError;
+use odradek_client::text::{counted, some_of};
+use odradek_common::{Offset, PartitionIndex, TopicIdPartition};
+use odradek_operations::Client;
+use odradek_operations::cluster::losses;
+use odradek_operations::cluster::topics::logs;
+use odradek_proto::admin::{OffsetPosition, QuorumStatusRequest};
+use odradek_remote::{PartitionLoss, RestoreSurvey, RestoredOffsets};
+
+/// For one round of questions. A leader that starts does not hold up the others.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+
+/// Asks the leaders of all topics but the `absent` ones. It waits for as long as more of them answer within the client's timeout.
+///
+/// # Errors
+/// A partition does not serve, and that is not because it downloads its records.
+pub async fn read_outcome(
+    survey: &mut RestoreSurvey,
+    client: &Client,
+    absent: &BTreeSet<String>,
+) -> Result<(), ClientError> {
+    let world = &client.world;
+    let restored = restored_offsets(client, "cluster restore").await;
+    for one in survey.partitions.iter_mut().filter(|one| one.is_compacted && !absent.contains(&one.topic)) {
+        let at = TopicIdPartition { topic_id: one.topic_id, partition: PartitionIndex(one.partition) };
+        restored.get(&at).into_iter().for_each(|restored| one.adopt_gaps(restored));
+    }
+    let is_awaited = |one: &&PartitionLoss| !one.is_served && !absent.contains(&one.topic);
+    let mut progressed_at = world.instant();
+    let mut count = usize::MAX;
+    loop {
+        let awaited = Vec::from_iter(survey.partitions.iter().filter(is_awaited));
+        if awaited.is_empty() {
+            return Ok(());
+        }
+        if awaited.len() < std::mem::replace(&mut count, awaited.len()) {
+            progressed_at = world.instant();
+        } else if world.instant().saturating_since(progressed_at) > client.options.timeout {
+            let note = explain(client, &awaited).await?;
+            survey.notes.push(note);
+            return Ok(());
+        } else {
+            world.sleep(ROUND_PAUSE).await;
+        }
+        let mut topics = Vec::from_iter(awaited.iter().map(|one| one.topic.clone()));
+        topics.dedup();
+        for some in topics.chunks(PAGE) {
+            ask_leaders(survey, client, some).await?;
+        }
+    }
+}
+
+async fn ask_leaders(survey: &mut RestoreSurvey, client: &Client, topics: &[String]) -> Result<(), ClientError> {
+    let mut brokers = client.brokers().await?;
+    brokers.timeout = brokers.timeout.min(ROUND_TIMEOUT.max(client.options.timeout / 4));
+    let starts = logs::offsets(&mut brokers, topics, OffsetPosition::LogStart, None).await.unwrap_or_default();
+    let ends = logs::offsets(&mut brokers, topics, OffsetPosition::LogEnd, None).await.unwrap_or_default();
+    for one in survey.partitions.iter_mut().filter(|one| !one.is_served) {
+        let at = (one.topic.clone(), one.partition);
+        if let (Some(Some(start)), Some(Some(end))) = (starts.get(&at), ends.get(&at)) {
+            one.adopt(*start, *end);
+        }
+    }
+    Ok(())
+}
+
+/// A partition is absent if the ledger has forgotten its restore, or cannot be read.
+pub async fn restored_offsets(client: &Client, command: &str) -> BTreeMap<TopicIdPartition, RestoredOffsets> {
+    let listed = async { losses::list(&mut client.controllers(command).await?, true).await };
+    let mut restored = BTreeMap::<_, RestoredOffsets>::new();
+    for loss in listed.await.unwrap_or_default().iter().rev() {
+        let (Ok(topic_id), Some(from)) = (loss.topic_id.parse(), loss.from_offset.map(Offset)) else { continue };
+        let at = TopicIdPartition { topic_id, partition: PartitionIndex(loss.partition) };
+        match (loss.cause.as_str(), restored.get_mut(&at)) {
+            ("restore", _) => drop(restored.insert(at, RestoredOffsets { end: from, lost: Vec::new() })),
+            ("lost_object", Some(known)) => known.lost.push(from..Offset(loss.to_offset())),
+            _ => {}
+        }
+    }
+    restored
+}
+
+/// A cluster that has a claim has found the former one's in its own store.
+async fn explain(client: &Client, awaited: &[&PartitionLoss]) -> Result<String, ClientError> {
+    let status = client.controllers("cluster restore").await?.call("quorum", QuorumStatusRequest::default()).await?;
+    let count = counted(awaited.len(), "partition");
+    let names = some_of(awaited.iter().map(|one| one.name()));
+    if status.remote_incarnation.is_empty() {
+        return Err(ClientError::failed(format!(
+            "the topics exist, but the brokers do not find this backup in their store, so nobody serves {count} ({names}); \
+             correct their odradek.remote.url, restart them, and repeat this command"
+        )));
+    }
+    if awaited.iter().all(|one| one.is_compacted) {
+        return Ok(format!("The leaders still download {count}, whose rows show what to expect: {names}."));
+    }
+    Err(ClientError::failed(format!(
+        "the topics exist, but nobody serves {count} ({names}); see `odradek status`, and repeat this command"
+    )))
+}

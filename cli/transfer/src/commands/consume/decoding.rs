@@ -1,0 +1,149 @@
+//! `consume --decode`: replaces keys and values by their readable text, before filters and the printer see them.
+//!
+//! A content that cannot be decoded keeps its bytes and is reported. A registry that fails ends the command, because a group would
+//! otherwise commit records that nobody could read.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::consumer::FetchedRecords;
+use odradek_operations::Client;
+use odradek_records::Record;
+use odradek_schemas::{
+    ContentDecoder, ContentFormat, DecodeProblem, OtherSchemas, RecordPart, RegistrySchemas, SchemaStore,
+};
+use odradek_terminal::output;
+
+use crate::args::ConsumeArgs;
+use crate::args::records::DecodedFormat;
+
+/// After this time a schema that was unavailable is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const NOTES_MAX: u64 = 5;
+
+pub struct RecordDecoder {
+    topic: String,
+    store: SchemaStore,
+    key: ContentDecoder,
+    value: ContentDecoder,
+    schemas: RegistrySchemas,
+    schemas_since: Instant,
+    /// A filter may miss an undecoded record, so that counts although it is not printed.
+    is_filtered: bool,
+    /// The problems of records that may lie beyond `--max-messages` or `--tail`, by partition and offset.
+    pending: BTreeMap<(i32, i64), (RecordPart, DecodeProblem)>,
+    /// The records that were reported as not decoded.
+    pub undecoded: u64,
+}
+
+impl RecordDecoder {
+    /// `None` without a flag for decoding.
+    pub fn new(client: &Client, topic: &str, command: &ConsumeArgs) -> Result<Option<Self>, ClientError> {
+        let args = &command.decoding;
+        if !args.is_on() {
+            return Ok(None);
+        }
+        let filter = &command.selection.filter;
+        if filter.has_hex_key() && (args.key_as.is_some() || args.schemas.key_schema.is_some()) {
+            return Err(ClientError::usage("--key-hex compares stored bytes; use --key for a key that is decoded"));
+        }
+        let store = args.schemas.store(client, topic)?;
+        let key_as = if filter.has_hex_key() { Some(DecodedFormat::Text) } else { args.key_as };
+        let decoder = |part, format: Option<DecodedFormat>| {
+            store.decoder(topic, part, format.map_or(ContentFormat::Automatic, ContentFormat::from))
+        };
+        Ok(Some(Self {
+            topic: topic.to_owned(),
+            key: decoder(RecordPart::Key, key_as),
+            value: decoder(RecordPart::Value, args.value_as),
+            schemas: store.none_yet(),
+            schemas_since: Instant::now(),
+            is_filtered: !filter.is_empty(),
+            pending: BTreeMap::new(),
+            undecoded: 0,
+            store,
+        }))
+    }
+
+    pub async fn decode(&mut self, fetched: &mut FetchedRecords) -> Result<(), ClientError> {
+        if self.schemas_since.elapsed() >= RETRY_INTERVAL {
+            self.schemas = self.store.none_yet();
+            self.schemas_since = Instant::now();
+        }
+        for record in &mut fetched.records {
+            let (value, value_problem) = readable(&self.store, &self.value, record, &mut self.schemas).await;
+            let (key, key_problem) = readable(&self.store, &self.key, record, &mut self.schemas).await;
+            if let OtherSchemas::Unusable(reason) = &self.schemas.others {
+                return Err(ClientError::failed(format!("the schema registry is unavailable: {reason}")));
+            }
+            record.key = key.or(record.key.take());
+            record.value = value.or(record.value.take());
+            let Some((part, problem)) = value_problem.or(key_problem) else { continue };
+            if self.is_filtered {
+                self.report(fetched.partition, record.offset.0, part, &problem);
+            } else {
+                self.pending.insert((fetched.partition, record.offset.0), (part, problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the problems of the records that the reader returns, and forgets the others.
+    pub fn report_among(&mut self, found: &[FetchedRecords]) {
+        let pending = std::mem::take(&mut self.pending);
+        for fetched in found {
+            let places = (fetched.partition, fetched.offsets.start)..(fetched.partition, fetched.offsets.end);
+            for ((partition, offset), (part, problem)) in pending.range(places) {
+                self.report(*partition, *offset, *part, problem);
+            }
+        }
+    }
+
+    fn report(&mut self, partition: i32, offset: i64, part: RecordPart, problem: &DecodeProblem) {
+        self.undecoded += 1;
+        if self.undecoded > NOTES_MAX {
+            return;
+        }
+        let name = part.name();
+        let reason = match problem {
+            DecodeProblem::NoRegistry { id } => {
+                format!("seems to name schema {id}; give --schema-registry URL, or its format with --{name}-as")
+            }
+            DecodeProblem::Unavailable { id, reason } => format!("names schema {id}, which is unavailable: {reason}"),
+            DecodeProblem::NoSchema(format) => {
+                let flag = if part == RecordPart::Key { "--key-schema" } else { "--schema" };
+                format!("names no schema, and {} needs one; give {flag} FILE", format.name())
+            }
+            DecodeProblem::Malformed(format, reason) => format!("cannot be read as {}: {reason}", format.name()),
+        };
+        output::note(&format!("{}-{partition}, offset {offset}: the {name} {reason}", self.topic));
+    }
+}
+
+/// The text of a key or value if that differs from its bytes, and the reason if it is not decoded.
+async fn readable(
+    store: &SchemaStore,
+    decoder: &ContentDecoder,
+    record: &Record,
+    schemas: &mut RegistrySchemas,
+) -> (Option<Bytes>, Option<(RecordPart, DecodeProblem)>) {
+    let Some(content) = store.decode(decoder, record, schemas).await else { return (None, None) };
+    let text = if decoder.format == ContentFormat::Bytes {
+        let digits = content.raw.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        Some(digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect())
+    } else {
+        content.is_decoded().then(|| Bytes::copy_from_slice(content.readable()))
+    };
+    (text, content.problem.map(|problem| (decoder.part, problem)))
+}
+
+/// Fails the command after its output, so that a script does not take stored bytes for decoded ones.
+pub fn check_all_decoded<'a>(decoders: impl Iterator<Item = &'a RecordDecoder>) -> Result<(), ClientError> {
+    match decoders.map(|decoder| decoder.undecoded).sum() {
+        0 => Ok(()),
+        1_u64 => Err(ClientError::failed("1 record was not decoded, and kept its stored bytes")),
+        count => Err(ClientError::failed(format!("{count} records were not decoded, and kept their stored bytes"))),
+    }
+}

@@ -1,0 +1,38 @@
+//! The commands of `odradek` that handle each record: `produce`, `consume`, `topic copy` and `perf`, with their [`args`].
+//!
+//! They are a crate of their own because it is optimised, and the rest of the command line is not. The code of an `async fn` is
+//! generated in the crate that awaits it, so these functions return boxed futures.
+
+pub mod args;
+pub mod commands;
+mod histogram;
+mod template;
+
+use futures::future::LocalBoxFuture;
+use odradek_client::error::ClientError;
+use odradek_terminal::Context;
+
+use crate::args::records::TopicCopyArgs;
+use crate::args::{ConsumeArgs, PerfCommand, ProduceArgs};
+
+type RunningCommand<'a> = LocalBoxFuture<'a, Result<(), ClientError>>;
+
+#[inline(never)]
+pub fn produce(context: &Context, command: ProduceArgs) -> RunningCommand<'_> {
+    Box::pin(commands::produce::execute(context, command))
+}
+
+#[inline(never)]
+pub fn consume(context: &Context, command: ConsumeArgs) -> RunningCommand<'_> {
+    Box::pin(commands::consume::execute(context, command))
+}
+
+#[inline(never)]
+pub fn copy(context: &Context, command: TopicCopyArgs) -> RunningCommand<'_> {
+    Box::pin(commands::copy::run(context, command))
+}
+
+#[inline(never)]
+pub fn perf(context: &Context, command: PerfCommand) -> RunningCommand<'_> {
+    Box::pin(commands::perf::execute(context, command))
+}

@@ -1,0 +1,374 @@
+//! The contents of a backup, and their reading from a running cluster.
+//!
+//! The fields of the entries are those of the file. A change of one is a change of the format, which docs/guide/backups.md describes.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
+use odradek_metadata::quota_entity;
+use odradek_proto::admin::{self as proto, ConfigResourceType};
+use serde::{Deserialize, Serialize};
+
+use super::BackupPart;
+use super::logs::LogEntry;
+use crate::access::messages;
+use crate::error::ClientError;
+use crate::relay::groups::backup::TopicOffsets;
+use crate::text::counted;
+
+#[derive(Default, Clone)]
+pub struct ClusterContents {
+    pub header: BackupHeader,
+    /// Ordered by name.
+    pub topics: Vec<TopicEntry>,
+    pub configs: Vec<ConfigEntry>,
+    pub users: Vec<UserEntry>,
+    pub acls: Vec<AclEntry>,
+    pub quotas: Vec<QuotaEntry>,
+    /// Ordered by group and topic. Invariant: each belongs to a partition of `topics`.
+    pub offsets: Vec<OffsetsEntry>,
+}
+
+#[derive(Serialize, Deserialize, Default, Clone)]
+pub struct BackupHeader {
+    pub cluster_id: String,
+    /// RFC 3339.
+    pub created: String,
+    pub metadata_offset: i64,
+    /// The parts that were left out.
+    pub without: Vec<BackupPart>,
+    /// Only in the object store: the time until the cluster writes its next backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval_ms: Option<u64>,
+    /// Only in the object store, as all below: the incarnation from which the cluster was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestor: Option<String>,
+    /// The values that the broker gave to the configs that a topic does not set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topic_defaults: BTreeMap<String, String>,
+    /// The time of the safe offsets. `None`: they are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safe_at: Option<String>,
+    /// What the backup lacks: the names of mirrors, and the number of tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub delegation_tokens: usize,
+}
+
+/// Whether these configs of a topic switch tiering on.
+pub fn enables_tiering(configs: &BTreeMap<String, String>) -> bool {
+    configs.get("remote.storage.enable").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct TopicEntry {
+    pub name: String,
+    pub id: String,
+    /// The brokers of each partition, the preferred leader first.
+    pub replicas: Vec<Vec<i32>>,
+    pub configs: BTreeMap<String, String>,
+    /// Only in the object store: one for each partition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<LogEntry>,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct ConfigEntry {
+    pub owner: ConfigEntryOwner,
+    /// Empty for the default of all brokers.
+    pub owner_name: String,
+    pub name: String,
+    /// `None` for a secret that was left out.
+    pub value: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub secret: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "kebab-case")]
+pub enum ConfigEntryOwner {
+    Broker,
+    Group,
+    ClientMetrics,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct UserEntry {
+    pub name: String,
+    pub mechanism: String,
+    pub iterations: u32,
+    /// `None` if the secrets were left out.
+    pub keys: Option<UserKeys>,
+}
+
+/// In base64.
+#[derive(Serialize, Deserialize, Clone, PartialEq)]
+pub struct UserKeys {
+    pub salt: String,
+    pub stored_key: String,
+    pub server_key: String,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AclEntry {
+    pub permission: String,
+    pub principal: String,
+    pub host: String,
+    pub operation: String,
+    pub resource_type: String,
+    pub pattern: String,
+    pub resource_name: String,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct QuotaEntry {
+    /// Names by their type. `None` is the default.
+    pub entity: BTreeMap<String, Option<String>>,
+    pub key: String,
+    /// A text, because readers of JSON round long numbers.
+    pub value: String,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct OffsetsEntry {
+    pub group: String,
+    /// These are the start offsets of a share group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_share: bool,
+    pub topic: String,
+    pub topic_id: String,
+    pub partitions: Vec<OffsetEntry>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Default)]
+pub struct OffsetEntry {
+    pub partition: i32,
+    pub offset: i64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub metadata: String,
+    /// Only in the object store: the offset at the header's `safe_at`, if it was lower or fewer ranges were finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safe_offset: Option<i64>,
+    /// The ranges behind `offset` that a share group has finished, each as its first offset and the one behind its last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub finished: Vec<(i64, i64)>,
+    /// The finished ranges that belong to `safe_offset`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub safe_finished: Vec<(i64, i64)>,
+}
+
+impl OffsetEntry {
+    /// The place from which the group skips no input.
+    pub fn safe(&self) -> Self {
+        let Some(offset) = self.safe_offset else { return self.clone() };
+        Self { offset, finished: self.safe_finished.clone(), ..self.clone() }
+    }
+
+    /// Whether the group has finished a record here that it has not in `other`.
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let is_within = |(start, end): &(i64, i64)| {
+            let next = other.finished.partition_point(|(_, other_end)| other_end < end);
+            *end <= other.offset
+                || other.finished.get(next).is_some_and(|(first, _)| *first <= other.offset.max(*start))
+        };
+        self.offset > other.offset || !self.finished.iter().all(is_within)
+    }
+}
+
+/// The numbers of items, as commands report them.
+#[derive(Serialize, Default, PartialEq)]
+pub struct ContentCounts {
+    pub topics: usize,
+    pub partitions: usize,
+    pub configs: usize,
+    pub users: usize,
+    pub acls: usize,
+    pub quotas: usize,
+    pub groups: usize,
+    pub offsets: usize,
+}
+
+impl ClusterContents {
+    pub fn add(&mut self, part: proto::ExportMetadataResponse) -> Result<(), ClientError> {
+        self.header.cluster_id.push_str(&part.cluster_id);
+        self.header.metadata_offset = part.metadata_offset;
+        for proto::ExportedTopic { name, topic_id: id, assignments, configs, .. } in part.topics {
+            let replicas = assignments.into_iter().map(|one| one.brokers);
+            match self.topics.last_mut().filter(|last| last.id == id) {
+                Some(last) => last.replicas.extend(replicas),
+                None => {
+                    self.topics.push(TopicEntry { name, id, replicas: replicas.collect(), configs, logs: Vec::new() })
+                }
+            }
+        }
+        for proto::ExportedConfig { resource, name, value, sensitive: secret } in part.configs {
+            let resource = resource.unwrap_or_default();
+            let owner = ConfigEntryOwner::ALL.into_iter().find(|owner| owner.resource_type() == resource.r#type());
+            let owner = owner
+                .ok_or_else(|| ClientError::failed("the cluster has configs of a newer kind; upgrade this program"))?;
+            self.configs.push(ConfigEntry { owner, owner_name: resource.name().to_owned(), name, value, secret });
+        }
+        self.users.extend(part.credentials.into_iter().map(|one| {
+            let [salt, stored_key, server_key] =
+                [one.salt, one.stored_key, one.server_key].map(|key| BASE64.encode(key));
+            let keys = (!stored_key.is_empty()).then_some(UserKeys { salt, stored_key, server_key });
+            UserEntry { name: one.user, mechanism: one.mechanism, iterations: one.iterations, keys }
+        }));
+        self.acls.extend(part.acls.into_iter().map(|acl| {
+            let proto::ExportedAcl { resource_type, resource_name, pattern, principal, host, operation, permission } =
+                acl;
+            AclEntry { permission, principal, host, operation, resource_type, pattern, resource_name }
+        }));
+        self.quotas.extend(part.quotas.into_iter().map(|quota| {
+            let entity = quota.entity.into_iter().map(|part| (part.r#type, part.name)).collect();
+            QuotaEntry { entity, key: quota.key, value: quota.value.to_string() }
+        }));
+        Ok(())
+    }
+
+    pub fn add_offsets(&mut self, offsets: Vec<TopicOffsets>) {
+        let topics: BTreeMap<&str, &TopicEntry> = self.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
+        for TopicOffsets { group, is_share, topic_id, partitions, finished, .. } in offsets {
+            let Some(topic) = topics.get(topic_id.to_string().as_str()) else { continue };
+            let partitions = partitions.into_iter().filter(|(partition, _)| topic.has_partition(*partition));
+            let partitions: Vec<_> = partitions
+                .map(|(partition, (offset, metadata))| {
+                    let finished = finished.get(&partition).into_iter().flatten().map(|range| (range.start, range.end));
+                    OffsetEntry { partition, offset, metadata, finished: finished.collect(), ..Default::default() }
+                })
+                .collect();
+            if !partitions.is_empty() {
+                self.offsets.push(OffsetsEntry {
+                    group,
+                    is_share,
+                    topic: topic.name.clone(),
+                    topic_id: topic.id.clone(),
+                    partitions,
+                });
+            }
+        }
+        self.offsets.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
+    }
+
+    /// Removes parts, and notes that in the header. The replicas stay without their placement, because they have a number.
+    pub fn leave_out(&mut self, parts: &[BackupPart]) {
+        for part in parts {
+            match part {
+                BackupPart::Placement => {}
+                BackupPart::Configs => self.configs.clear(),
+                BackupPart::Users => self.users.clear(),
+                BackupPart::Acls => self.acls.clear(),
+                BackupPart::Quotas => self.quotas.clear(),
+                BackupPart::Offsets => self.offsets.clear(),
+                BackupPart::Secrets => {
+                    self.users.iter_mut().for_each(|user| user.keys = None);
+                    self.configs.iter_mut().filter(|config| config.secret).for_each(|config| config.value = None);
+                }
+            }
+        }
+        self.header.without.extend(parts);
+        self.header.without.sort();
+        self.header.without.dedup();
+    }
+
+    pub fn has_secrets(&self) -> bool {
+        self.users.iter().any(|user| user.keys.is_some())
+            || self.configs.iter().any(|one| one.secret && one.value.is_some())
+    }
+
+    pub fn counts(&self) -> ContentCounts {
+        ContentCounts {
+            topics: self.topics.len(),
+            partitions: self.topics.iter().map(|topic| topic.replicas.len()).sum(),
+            configs: self.configs.len(),
+            users: self.users.chunk_by(|a, b| a.name == b.name).count(),
+            acls: self.acls.len(),
+            quotas: self.quotas.len(),
+            groups: self.offsets.chunk_by(|a, b| a.group == b.group).count(),
+            offsets: self.offsets.iter().map(|entry| entry.partitions.len()).sum(),
+        }
+    }
+}
+
+impl TopicEntry {
+    pub fn has_partition(&self, partition: i32) -> bool {
+        usize::try_from(partition).is_ok_and(|index| index < self.replicas.len())
+    }
+}
+
+impl ConfigEntryOwner {
+    const ALL: [Self; 3] = [Self::Broker, Self::Group, Self::ClientMetrics];
+
+    pub fn resource_type(self) -> ConfigResourceType {
+        match self {
+            Self::Broker => ConfigResourceType::Broker,
+            Self::Group => ConfigResourceType::Group,
+            Self::ClientMetrics => ConfigResourceType::ClientMetrics,
+        }
+    }
+}
+
+impl ConfigEntry {
+    /// The owner as `odradek config` names it.
+    pub fn owner_text(&self) -> String {
+        match self.owner {
+            ConfigEntryOwner::Broker if self.owner_name.is_empty() => "brokers".to_owned(),
+            ConfigEntryOwner::Broker => format!("broker/{}", self.owner_name),
+            ConfigEntryOwner::Group => format!("group/{}", self.owner_name),
+            ConfigEntryOwner::ClientMetrics => format!("client-metrics/{}", self.owner_name),
+        }
+    }
+}
+
+impl UserEntry {
+    /// `None` without keys, or if they are no base64.
+    pub fn credential(&self) -> Option<proto::ExportedCredential> {
+        let keys = self.keys.as_ref()?;
+        Some(proto::ExportedCredential {
+            user: self.name.clone(),
+            mechanism: self.mechanism.clone(),
+            iterations: self.iterations,
+            salt: BASE64.decode(&keys.salt).ok()?,
+            stored_key: BASE64.decode(&keys.stored_key).ok()?,
+            server_key: BASE64.decode(&keys.server_key).ok()?,
+        })
+    }
+}
+
+impl AclEntry {
+    /// `None` for an unknown name.
+    pub fn binding(&self) -> Option<AclBinding> {
+        let Self { permission, principal, host, operation, resource_type, pattern, resource_name } = self.clone();
+        let message =
+            proto::ExportedAcl { resource_type, resource_name, pattern, principal, host, operation, permission };
+        messages::acl(&message)
+    }
+}
+
+impl QuotaEntry {
+    /// `None` for an unknown name, or a value that is no number.
+    pub fn quota(&self) -> Option<(QuotaEntity, QuotaKey, f64)> {
+        let parts = self.entity.iter().map(|(kind, name)| (kind.as_str(), name.as_deref()));
+        Some((quota_entity::of_parts(parts)?, QuotaKey::from_name(&self.key)?, self.value.parse().ok()?))
+    }
+}
+
+/// `2 topics (9 partitions), 1 user, 6 offsets of 2 groups`.
+impl std::fmt::Display for ContentCounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut items = vec![format!("{} ({})", counted(self.topics, "topic"), counted(self.partitions, "partition"))];
+        let others = [(self.configs, "config"), (self.users, "user"), (self.acls, "ACL"), (self.quotas, "quota")];
+        items.extend(others.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)));
+        if self.offsets > 0 {
+            items.push(format!("{} of {}", counted(self.offsets, "offset"), counted(self.groups, "group")));
+        }
+        f.write_str(&items.join(", "))
+    }
+}

@@ -1,0 +1,287 @@
+//! The chosen cluster, and the source of its connections.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use odradek_client::ClusterOptions;
+use odradek_client::admin::Admin;
+use odradek_client::error::{ClientError, Denial};
+use odradek_client::kafka::TopicClient;
+use odradek_client::target::credentials::ClientSettings;
+use odradek_client::target::profiles::ProfileStore;
+use odradek_client::target::{ClusterTarget, joined};
+use odradek_common::config::{HostPort, SaslMechanism};
+use odradek_common::security::{NodeKind, ScramMechanism, Secret};
+use odradek_node::World;
+use odradek_node::security::sasl::Dialer;
+use odradek_proto::admin::{ListBrokersRequest, QuorumStatusRequest};
+
+use crate::cluster::identity::configured_controllers;
+use crate::cluster::identity::reachable_controllers;
+use crate::cluster::identity::{NodeIdentity, identify, probe};
+use crate::cluster::{BrokerClient, ClusterAdmin, brokers};
+use crate::insight::ReaderClock;
+
+/// The longest waits for the identity of a node, before a read and before a change.
+const READ_PROBE_MAX: Duration = Duration::from_millis(500);
+const CHANGE_PROBE_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub struct Client {
+    pub world: World,
+    pub options: ClusterOptions,
+    /// Read once, so that `profile use` in another shell does not redirect a running command.
+    target: OnceLock<ClusterTarget>,
+    /// The brokers that the controllers listed, if the user named none.
+    listed_brokers: OnceLock<Vec<HostPort>>,
+    cluster_id: OnceLock<String>,
+    /// Set by [`Self::as_user`].
+    user: Option<String>,
+}
+
+impl Client {
+    /// A client without credentials.
+    pub fn new(options: ClusterOptions) -> Self {
+        Self::in_world(World::real(), options)
+    }
+
+    pub fn in_world(world: World, options: ClusterOptions) -> Self {
+        Self {
+            world,
+            options,
+            target: OnceLock::new(),
+            listed_brokers: OnceLock::new(),
+            cluster_id: OnceLock::new(),
+            user: None,
+        }
+    }
+
+    /// Chooses the cluster, and returns a client that connects with its client settings. Contacts no node.
+    pub async fn with_credentials(self) -> Result<Self, ClientError> {
+        let Some(settings) = self.target()?.settings else { return Ok(self) };
+        let dialer = Dialer::new(&self.world, &settings.security).await;
+        let dialer = dialer.map_err(|error| ClientError::usage(format!("{}: {error:#}", settings.path.display())))?;
+        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), ..self })
+    }
+
+    /// A client for a second cluster. The environment describes the first one, so only the flags choose this one.
+    pub async fn other_cluster(options: ClusterOptions) -> Result<Self, ClientError> {
+        let client = Self::new(options);
+        let own = ["ODRADEK_BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"];
+        let target = client.choose(|name| if own.contains(&name) { None } else { std::env::var(name).ok() })?;
+        let has_addresses = client.options.bootstrap.is_some() || client.options.profile.is_some();
+        if !has_addresses && target.settings.as_ref().is_none_or(|settings| settings.bootstrap.is_none()) {
+            return Err(ClientError::usage(
+                "--to-command-config has no bootstrap.servers; add --to-bootstrap HOST:PORT",
+            ));
+        }
+        Self { target: target.into(), ..client }.with_credentials().await
+    }
+
+    /// The same cluster and trust for another user, without this client's certificate or login. Contacts no node.
+    pub fn as_user(&self, user: &str, password: &Secret) -> Result<Self, ClientError> {
+        if self.login_mechanism().is_none() {
+            return Err(ClientError::usage("a login needs a --command-config with SASL_SSL or SASL_PLAINTEXT"));
+        }
+        let dialer = self.world.dialers.brokers.for_user(user, password.clone());
+        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), user: Some(user.to_owned()), ..self.clone() })
+    }
+
+    /// `None` for an open cluster, and before the cluster is chosen.
+    pub fn client_settings(&self) -> Option<&ClientSettings> {
+        self.target.get()?.settings.as_deref()
+    }
+
+    /// The mechanism of [`Self::as_user`]. `None` without SASL.
+    pub fn login_mechanism(&self) -> Option<&'static str> {
+        Some(match self.client_settings()?.security.sasl.as_ref()?.mechanism() {
+            SaslMechanism::OAuthBearer | SaslMechanism::Gssapi => ScramMechanism::Sha512.name(),
+            mechanism => mechanism.name(),
+        })
+    }
+
+    /// The name with which this client logs in.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref().or_else(|| self.client_settings()?.user())
+    }
+
+    /// The same cluster with a timeout of at most `limit`, for facts that a command can do without.
+    pub fn within(&self, limit: Duration) -> Self {
+        Self {
+            options: ClusterOptions {
+                timeout: self.options.timeout.min(self.world.with_handshake(limit)),
+                ..self.options.clone()
+            },
+            ..self.clone()
+        }
+    }
+
+    pub fn clock(&self) -> ReaderClock {
+        ReaderClock { now_ms: self.world.timestamp().0, format: odradek_client::text::time::brief }
+    }
+
+    pub fn target(&self) -> Result<ClusterTarget, ClientError> {
+        if let Some(target) = self.target.get() {
+            return Ok(target.clone());
+        }
+        let target = self.choose(|name| std::env::var(name).ok())?;
+        Ok(self.target.get_or_init(|| target).clone())
+    }
+
+    fn choose(&self, environment: impl Fn(&str) -> Option<String>) -> Result<ClusterTarget, ClientError> {
+        let from = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+        ClusterTarget::choose(&self.options, environment, &ProfileStore::of_user(&*self.world.fs), &from)
+    }
+
+    /// The brokers that the user named, or that [`Self::brokers`] has found.
+    pub fn bootstrap(&self) -> Result<Vec<HostPort>, ClientError> {
+        let ClusterTarget { addresses, source, .. } = self.target()?;
+        let brokers =
+            Some(addresses.brokers).filter(|named| !named.is_empty()).or_else(|| self.listed_brokers.get().cloned());
+        brokers.ok_or_else(|| ClientError::usage(format!("{source} names no broker; give one with -b HOST:PORT")))
+    }
+
+    /// A client for the calls that every cluster answers.
+    pub fn admin(&self) -> Result<ClusterAdmin, ClientError> {
+        Ok(match self.named_controllers()? {
+            Some(admin) => ClusterAdmin::Controllers(Box::new(admin)),
+            None => {
+                ClusterAdmin::Brokers(Box::new(BrokerClient::new(&self.world, self.bootstrap()?, self.options.timeout)))
+            }
+        })
+    }
+
+    /// A client for the brokers. If the user named only controllers, these list the brokers.
+    pub async fn brokers(&self) -> Result<BrokerClient, ClientError> {
+        if let (Err(_), Some(mut admin)) = (self.bootstrap(), self.named_controllers()?) {
+            let cluster_id = admin.call("quorum", QuorumStatusRequest { local: true }).await?.cluster_id;
+            let protocol = brokers::dialed_protocol(&self.world);
+            let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
+            let listed = Vec::from_iter(registered.iter().flat_map(|broker| brokers::addresses_for(broker, protocol)));
+            let nodes = identify(&self.world, NodeKind::Broker, &listed, self.options.timeout).await.into_iter();
+            let own: Vec<_> = nodes.filter(|node| node.cluster_id == cluster_id).map(|node| node.address).collect();
+            if own.is_empty() {
+                return Err(ClientError::unreachable(
+                    "no broker of these controllers responds; `odradek broker list` shows their addresses",
+                ));
+            }
+            self.listed_brokers.get_or_init(|| own);
+        }
+        Ok(BrokerClient::new(&self.world, self.bootstrap()?, self.options.timeout))
+    }
+
+    /// As [`Self::brokers`], and knows each broker's address.
+    pub async fn each_broker(&self) -> Result<BrokerClient, ClientError> {
+        let mut brokers = self.brokers().await?;
+        let retries = brokers.retries();
+        while let Err(failure) = brokers.refresh().await {
+            brokers.pause_or_fail(&retries, "cluster", failure).await?;
+        }
+        Ok(brokers)
+    }
+
+    /// Open connections to those brokers that respond now.
+    pub async fn connected_brokers(&self) -> BrokerClient {
+        let mut brokers = BrokerClient::new(&self.world, self.bootstrap().unwrap_or_default(), self.options.timeout);
+        brokers.connect_all().await;
+        brokers
+    }
+
+    /// A client for a topic that exists.
+    pub async fn topic(&self, name: &str) -> Result<TopicClient, ClientError> {
+        TopicClient::open(self.brokers().await?, name).await
+    }
+
+    /// As [`Self::topic`]. The cluster may create the topic.
+    pub async fn topic_to_write(&self, name: &str) -> Result<TopicClient, ClientError> {
+        TopicClient::open_or_create(self.brokers().await?, name).await
+    }
+
+    /// A client for a command that only Odradek's controllers answer.
+    pub async fn controllers(&self, command: &str) -> Result<Admin, ClientError> {
+        if let Some(admin) = self.named_controllers()? {
+            return Ok(admin);
+        }
+        let mut brokers = self.brokers().await?;
+        if let Some(admin) = reachable_controllers(&mut brokers, self.options.timeout).await? {
+            return Ok(admin);
+        }
+        Err(match configured_controllers(&mut brokers).await? {
+            Some(found) => match probe(&self.world, NodeKind::Controller, &found.addresses, READ_PROBE_MAX).await.1 {
+                Some(refusal) => {
+                    ClientError::denied(Denial::Connection, format!("`{command}` needs a controller: {refusal}"))
+                }
+                None => ClientError::unreachable(format!(
+                    "`{command}` needs a controller, and none of this cluster responds at {}; if they have other addresses \
+                     from here, give one with --admin",
+                    joined(&found.addresses)
+                )),
+            },
+            None => ClientError::failed(format!(
+                "`{command}` works only on Odradek, and {} is another kind of Kafka cluster",
+                self.target()?.label()
+            )),
+        })
+    }
+
+    fn named_controllers(&self) -> Result<Option<Admin>, ClientError> {
+        let controllers = self.target()?.addresses.controllers;
+        Ok((!controllers.is_empty()).then(|| {
+            let mut admin = Admin::new(&self.world, controllers, self.options.timeout);
+            admin.cluster_id = self.cluster_id.get().cloned();
+            admin
+        }))
+    }
+
+    /// Refuses addresses of two clusters.
+    pub async fn check_one_cluster(&self, is_change: bool) -> Result<(), ClientError> {
+        let ClusterTarget { addresses, source, .. } = self.target()?;
+        let has_both = !addresses.brokers.is_empty() && !addresses.controllers.is_empty();
+        if !(has_both || is_change && addresses.brokers.len() + addresses.controllers.len() > 1) {
+            return Ok(());
+        }
+        let limit = self.options.timeout.min(if is_change { CHANGE_PROBE_MAX } else { READ_PROBE_MAX });
+        let ((brokers, of_brokers), (controllers, of_controllers)) = tokio::join!(
+            probe(&self.world, NodeKind::Broker, &addresses.brokers, limit),
+            probe(&self.world, NodeKind::Controller, &addresses.controllers, limit)
+        );
+        if brokers.is_empty()
+            && controllers.is_empty()
+            && let Some(refusal) = of_brokers.or(of_controllers)
+        {
+            return Err(refusal);
+        }
+        // A controller that joins a quorum names no cluster until it has the metadata.
+        let mut nodes = brokers.iter().chain(&controllers).filter(|node| !node.cluster_id.is_empty());
+        if let Some(first) = nodes.next() {
+            if let Some(other) = nodes.find(|node| node.cluster_id != first.cluster_id) {
+                let [first, other] =
+                    [first, other].map(|NodeIdentity { address, cluster_id }| format!("{address} is in {cluster_id}"));
+                return Err(ClientError::failed(format!(
+                    "the addresses from {source} belong to two clusters: {first}, and {other}; give one address with -b"
+                )));
+            }
+            self.cluster_id.get_or_init(|| first.cluster_id.clone());
+        }
+        if is_change && has_both && brokers.is_empty() {
+            self.check_registered(&addresses.brokers).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Brokers that do not respond cannot name their cluster, so the controllers must know one of their addresses.
+    async fn check_registered(&self, named: &[HostPort]) -> Result<(), ClientError> {
+        let registered = brokers::list(&mut self.admin()?).await?;
+        if registered.iter().flat_map(brokers::addresses).any(|address| named.contains(&address)) {
+            return Ok(());
+        }
+        Err(ClientError::unreachable(format!(
+            "no broker at {} responds, and the controllers at {} know none there, so these may be two clusters; to change the \
+             controllers' cluster, give --admin alone",
+            joined(named),
+            joined(&self.target()?.addresses.controllers)
+        )))
+    }
+}

@@ -1,0 +1,284 @@
+//! The operations on ACLs. Odradek's controllers make them if they respond, because they know the super users and the caller's
+//! address, and need not send all ACLs. Otherwise `access` decides here, by what a broker reports in Kafka's protocol.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use odradek_client::access::change::{AclAuthor, AclChange};
+use odradek_client::access::rights::{AccessRight, ResourcePattern};
+use odradek_client::access::{decision, messages, no_authorizer, selection};
+use odradek_client::admin::Admin;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::relaying::refusal;
+use odradek_common::ErrorCode;
+use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, PatternKind, Resource, ResourceKind};
+use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
+use odradek_node::diagnostics::NodeQuery;
+use odradek_proto::admin::{
+    AccessDecision, AccessRule, AlterAclsRequest, AlterAclsResponse, DescribeAccessRequest, DescribeAccessResponse,
+    ListAclsRequest, ListAclsResponse,
+};
+use odradek_wire::create_acls_request::AclCreation;
+use odradek_wire::delete_acls_request::DeleteAclsFilter;
+use odradek_wire::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, DescribeClusterRequest, Str, own};
+
+use super::{BrokerClient, DETOUR_MAX};
+use crate::Client;
+use crate::cluster::identity::at_controllers;
+
+pub const SUPER_USERS: &str = "super.users";
+pub const IS_OPEN: &str = "allow.everyone.if.no.acl.found";
+/// The limit of a change at the controllers.
+pub const CHANGED_MAX: usize = 10_000;
+const VERSIONS: (i16, i16) = (1, 3);
+/// In a filter, this number matches every kind, pattern, operation or permission.
+const ANY: i8 = 1;
+/// A controller refuses a change with more than 10,000 records.
+const ACLS_AT_ONCE: usize = 1_000;
+
+/// An outcome that depends on the settings of the authorizer.
+pub struct Judged<T> {
+    pub outcome: T,
+    /// The broker has not revealed [`SUPER_USERS`] and [`IS_OPEN`], so their defaults were taken.
+    pub are_settings_assumed: bool,
+}
+
+/// One page of the ACLs that a request selects.
+pub async fn page(brokers: &mut BrokerClient, request: &ListAclsRequest) -> Result<ListAclsResponse, ClientError> {
+    match at_controllers(brokers, "ACLs", request, DETOUR_MAX).await? {
+        Some(page) => Ok(page),
+        None => Ok(selection::page(list(brokers).await?.iter(), request)),
+    }
+}
+
+/// Adds and removes ACLs. Without `force`, it refuses a change that takes ALTER on the cluster from the caller.
+pub async fn alter(
+    client: &Client,
+    additions: &BTreeSet<AclBinding>,
+    removals: &BTreeSet<AclBinding>,
+    force: bool,
+    validate_only: bool,
+) -> Result<Judged<AlterAclsResponse>, ClientError> {
+    let mut brokers = client.brokers().await?;
+    let [add, remove] = [additions, removals].map(|acls| Vec::from_iter(acls.iter().map(messages::of_acl)));
+    let request = AlterAclsRequest { add, remove, force, validate_only, ..Default::default() };
+    let is_small = additions.len() + removals.len() <= CHANGED_MAX;
+    let decided = if is_small { at_controllers(&mut brokers, "ACLs", &request, DETOUR_MAX).await? } else { None };
+    let judged = match decided {
+        Some(outcome) => Judged { outcome, are_settings_assumed: false },
+        None => {
+            let lack = |error: ClientError| error.for_lack_of([on_cluster(Operation::Alter)]);
+            let rules = BrokerRules::read(&mut brokers).await.map_err(lack)?;
+            let author = author(client);
+            let change =
+                AclChange::new(&rules.policy, &rules.index, |acl| rules.all.contains(acl), additions, removals);
+            let mut outcome = change.outcome(author.as_ref(), force).map_err(|error| refusal("ACLs", &error))?;
+            (outcome.losses, outcome.more_losses) = change.losses(rules.all.iter(), author.as_ref());
+            if !validate_only {
+                // This broker's list may lag, so it does not decide what is sent.
+                create(&mut brokers, &Vec::from_iter(additions.iter().cloned())).await.map_err(lack)?;
+                delete(&mut brokers, &Vec::from_iter(removals.difference(additions).cloned())).await.map_err(lack)?;
+            }
+            Judged { outcome, are_settings_assumed: rules.is_assumed }
+        }
+    };
+    if !validate_only {
+        client.connected_brokers().await.await_metadata().await;
+    }
+    Ok(judged)
+}
+
+/// `None` for a certificate or a token, whose principal only the broker knows.
+fn author(client: &Client) -> Option<AclAuthor> {
+    let is_anonymous = client.client_settings().is_none_or(|settings| !settings.security.has_identity());
+    let identity = client.user().map(Identity::of_user).or(is_anonymous.then(Identity::anonymous))?;
+    Some(AclAuthor { identity, address: None })
+}
+
+/// Decides whether a principal has these rights, and names the reasons.
+pub async fn explain(
+    brokers: &mut BrokerClient,
+    principal: &str,
+    host: Option<IpAddr>,
+    wanted: &[AccessRight],
+) -> Result<Judged<DescribeAccessResponse>, ClientError> {
+    if let Some((pattern, _)) = wanted.iter().find(|(pattern, _)| pattern.resource().is_none()) {
+        return Err(ClientError::usage(format!("{}: a check takes single names", pattern.text())));
+    }
+    let request = DescribeAccessRequest {
+        principal: principal.to_owned(),
+        host: host.map(|host| host.to_string()).unwrap_or_default(),
+        checks: wanted.iter().map(messages::of_right).collect(),
+        ..Default::default()
+    };
+    if let Some(outcome) = at_controllers(brokers, "ACLs", &request, DETOUR_MAX).await? {
+        return Ok(Judged { outcome, are_settings_assumed: false });
+    }
+    let rules = BrokerRules::read(brokers).await?;
+    let identity = Identity::of_principal(principal);
+    let caller = Caller { identity: &identity, address: host.unwrap_or(decision::UNNAMED_ADDRESS) };
+    let outcome = DescribeAccessResponse {
+        principal: request.principal,
+        decisions: decision::decide(&rules.policy, &rules.index, caller, wanted),
+        depends_on_host: host.is_none() && decision::depends_on_host(rules.all.iter(), principal, wanted),
+        ..Default::default()
+    };
+    Ok(Judged { outcome, are_settings_assumed: rules.is_assumed })
+}
+
+/// Completes the denial of an operation that needs all these rights with those that the caller lacks. Any other error stays.
+pub(crate) async fn with_missing(admin: &mut Admin, error: ClientError, needed: Vec<AccessRight>) -> ClientError {
+    if !error.lacks_permission() {
+        return error;
+    }
+    // These two stand for the same operations on every topic.
+    let wider = [Operation::Create, Operation::Delete].map(on_cluster);
+    let checks = needed.iter().chain(&wider).map(messages::of_right).collect();
+    admin.renew();
+    let Ok(own) = admin.call("permissions", DescribeAccessRequest { checks, ..Default::default() }).await else {
+        return error.for_lack_of(needed);
+    };
+    let (of_needed, of_wider) = own.decisions.split_at(needed.len().min(own.decisions.len()));
+    let is_covered = |(pattern, operation): &AccessRight| {
+        let mut held = wider.iter().zip(of_wider).filter(|(_, decision)| decision.allowed);
+        pattern.kind == ResourceKind::Topic && held.any(|((_, wide), _)| wide == operation)
+    };
+    let is_missing = |(right, decision): &(AccessRight, &AccessDecision)| !decision.allowed && !is_covered(right);
+    let missing = Vec::from_iter(needed.into_iter().zip(of_needed).filter(is_missing));
+    let error = match missing.iter().find(|(_, decision)| decision.rule() == AccessRule::MatchingAcl) {
+        Some(((pattern, operation), _)) => {
+            error.with_remedy(&format!("an ACL denies {operation} on {}, and must be revoked first", pattern.text()))
+        }
+        None => error,
+    };
+    error.for_lack_of(missing.into_iter().map(|(right, _)| right))
+}
+
+pub(super) fn on_cluster(operation: Operation) -> AccessRight {
+    (ResourcePattern::single(Resource::Cluster), operation)
+}
+
+/// The ACLs and the settings by which a broker decides.
+struct BrokerRules {
+    all: BTreeSet<AclBinding>,
+    index: AclIndex,
+    policy: AclPolicy,
+    is_assumed: bool,
+}
+
+impl BrokerRules {
+    async fn read(brokers: &mut BrokerClient) -> Result<Self, ClientError> {
+        let all = list(brokers).await?;
+        let mut index = AclIndex::default();
+        all.iter().for_each(|acl| index.insert(acl));
+        let policy = policy(brokers).await;
+        Ok(Self { all, index, is_assumed: policy.is_none(), policy: policy.unwrap_or_default() })
+    }
+}
+
+/// DescribeConfigs hides both settings, so they come from the diagnostics of Odradek's brokers, which need ALTER on the cluster.
+async fn policy(brokers: &mut BrokerClient) -> Option<AclPolicy> {
+    let request =
+        DescribeClusterRequest { unknown_tagged_fields: vec![NodeQuery::Settings.field()], ..Default::default() };
+    let response = brokers.call((0, 2), &request).await.ok()?;
+    let settings = std::str::from_utf8(own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS)?).ok()?;
+    let value = |name| settings.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
+    let super_users = value(SUPER_USERS);
+    let is_open = value(IS_OPEN);
+    // The diagnostics escape quotes and backslashes.
+    let unescaped = |user: &str| Vec::from_iter(user.trim().split(r"\\").map(|part| part.replace('\\', ""))).join(r"\");
+    // The values of config providers are not revealed.
+    (!super_users.contains("${") && !is_open.contains("${")).then(|| AclPolicy {
+        super_users: super_users.split(';').map(unescaped).collect(),
+        is_open_without_acls: is_open.trim().eq_ignore_ascii_case("true"),
+    })
+}
+
+/// All ACLs. Those with an operation or a kind of resource that this program does not know are left out.
+pub async fn list(brokers: &mut BrokerClient) -> Result<BTreeSet<AclBinding>, ClientError> {
+    describe(brokers, None).await
+}
+
+/// The ACLs that name exactly this principal, or all.
+pub async fn describe(
+    brokers: &mut BrokerClient,
+    principal: Option<&str>,
+) -> Result<BTreeSet<AclBinding>, ClientError> {
+    let request = DescribeAclsRequest {
+        resource_type_filter: ANY,
+        resource_name_filter: None,
+        pattern_type_filter: ANY,
+        principal_filter: principal.map(Str::from),
+        host_filter: None,
+        operation: ANY,
+        permission_type: ANY,
+        ..Default::default()
+    };
+    let response = brokers.call(VERSIONS, &request).await?;
+    check(response.error_code, response.error_message)
+        .map_err(|error| error.for_lack_of([on_cluster(Operation::Describe)]))?;
+    let acls = response.resources.iter().flat_map(|resource| {
+        resource.acls.iter().filter_map(move |acl| {
+            Some(AclBinding {
+                resource_kind: ResourceKind::from_code(resource.resource_type)?,
+                resource_name: resource.resource_name.as_str().into(),
+                pattern: PatternKind::from_code(resource.pattern_type)?,
+                principal: acl.principal.as_str().into(),
+                host: acl.host.as_str().into(),
+                operation: Operation::from_code(acl.operation)?,
+                permission: AclPermission::from_code(acl.permission_type)?,
+            })
+        })
+    });
+    Ok(acls.collect())
+}
+
+/// An ACL that exists already is no error.
+pub(super) async fn create(brokers: &mut BrokerClient, acls: &[AclBinding]) -> Result<(), ClientError> {
+    for chunk in acls.chunks(ACLS_AT_ONCE) {
+        let creations = chunk.iter().map(|acl| AclCreation {
+            resource_type: acl.resource_kind.code(),
+            resource_name: Str::from(&*acl.resource_name),
+            resource_pattern_type: acl.pattern.code(),
+            principal: Str::from(&*acl.principal),
+            host: Str::from(&*acl.host),
+            operation: acl.operation.code(),
+            permission_type: acl.permission.code(),
+            ..Default::default()
+        });
+        let request = CreateAclsRequest { creations: creations.collect(), ..Default::default() };
+        let results = brokers.call(VERSIONS, &request).await?.results;
+        results.into_iter().try_for_each(|result| check(result.error_code, result.error_message))?;
+    }
+    Ok(())
+}
+
+/// Deletes exactly these ACLs.
+async fn delete(brokers: &mut BrokerClient, acls: &[AclBinding]) -> Result<(), ClientError> {
+    for chunk in acls.chunks(ACLS_AT_ONCE) {
+        let filters = chunk.iter().map(|acl| DeleteAclsFilter {
+            resource_type_filter: acl.resource_kind.code(),
+            resource_name_filter: Some(Str::from(&*acl.resource_name)),
+            pattern_type_filter: acl.pattern.code(),
+            principal_filter: Some(Str::from(&*acl.principal)),
+            host_filter: Some(Str::from(&*acl.host)),
+            operation: acl.operation.code(),
+            permission_type: acl.permission.code(),
+            ..Default::default()
+        });
+        let request = DeleteAclsRequest { filters: filters.collect(), ..Default::default() };
+        for result in brokers.call(VERSIONS, &request).await?.filter_results {
+            check(result.error_code, result.error_message)?;
+            result.matching_acls.into_iter().try_for_each(|acl| check(acl.error_code, acl.error_message))?;
+        }
+    }
+    Ok(())
+}
+
+fn check(code: i16, message: Option<Str>) -> Result<(), ClientError> {
+    let message = match ErrorCode::from_code(code) {
+        ErrorCode::SecurityDisabled => Some(no_authorizer().message.into()),
+        _ => message,
+    };
+    odradek_client::kafka::relaying::check("ACLs", code, message)
+}

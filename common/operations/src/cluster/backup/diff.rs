@@ -1,0 +1,168 @@
+//! Compares a backup with a running cluster. Secrets are compared and never returned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::backup::BackupPart;
+use odradek_client::backup::contents::{AclEntry, ClusterContents, QuotaEntry, TopicEntry};
+use odradek_client::error::ClientError;
+use odradek_client::text::{self, quote};
+use serde::Serialize;
+
+use crate::Client;
+
+const HIDDEN: &str = "[hidden]";
+
+/// The kinds of items, in the order of the output.
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "lowercase")]
+pub enum ItemKind {
+    Topic,
+    Config,
+    User,
+    Acl,
+    Quota,
+    Offsets,
+}
+
+/// A kind and a name. The name quotes the texts that it joins, so no two items share one.
+type ItemKey = (ItemKind, String);
+/// The values of an item, by a field's name and the number that follows it.
+type ItemFields = BTreeMap<(String, Option<i32>), FieldValue>;
+
+#[derive(PartialEq)]
+struct FieldValue {
+    text: String,
+    is_secret: bool,
+}
+
+#[derive(Serialize)]
+pub struct ItemDifference {
+    pub kind: ItemKind,
+    pub name: String,
+    pub change: ItemChange,
+    /// Absent if the whole item is on one side only.
+    pub field: Option<String>,
+    pub file: Option<String>,
+    pub cluster: Option<String>,
+}
+
+#[derive(Serialize, Clone, Copy, PartialEq)]
+#[serde(rename_all = "snake_case")]
+pub enum ItemChange {
+    OnlyInFile,
+    OnlyInCluster,
+    Changed,
+}
+
+pub async fn compare(client: &Client, saved: &ClusterContents) -> Result<Vec<ItemDifference>, ClientError> {
+    let running = super::read_counterpart(saved, client, &mut client.controllers("cluster diff").await?).await?;
+    let has_placement = !saved.header.without.contains(&BackupPart::Placement);
+    Ok(differences(items(saved, has_placement), items(&running, has_placement)))
+}
+
+fn items(contents: &ClusterContents, has_placement: bool) -> BTreeMap<ItemKey, ItemFields> {
+    let mut items = BTreeMap::<ItemKey, ItemFields>::new();
+    let mut set = |key: ItemKey, field: (&str, Option<i32>), text: String, is_secret: bool| {
+        items.entry(key).or_default().insert((field.0.to_owned(), field.1), FieldValue { text, is_secret });
+    };
+    for TopicEntry { name, id, replicas, configs, .. } in &contents.topics {
+        let mut set = |field, text| set((ItemKind::Topic, name.clone()), field, text, false);
+        set(("id", None), id.clone());
+        set(("partitions", None), replicas.len().to_string());
+        configs.iter().for_each(|(name, value)| set((name, None), value.clone()));
+        if has_placement {
+            (0..).zip(replicas).for_each(|(index, ids)| set(("replicas of partition", Some(index)), text::ids(ids)))
+        } else {
+            set(("replication factor", None), replicas.first().map_or(0, Vec::len).to_string())
+        }
+    }
+    for config in &contents.configs {
+        let text = config.value.clone().unwrap_or_default();
+        set((ItemKind::Config, config.owner_text()), (&config.name, None), text, config.secret);
+    }
+    for user in &contents.users {
+        let key = || (ItemKind::User, format!("{} {}", quote(&user.name), user.mechanism));
+        set(key(), ("iterations", None), user.iterations.to_string(), false);
+        if let Some(keys) = &user.keys {
+            set(key(), ("credential", None), [&*keys.salt, &keys.stored_key, &keys.server_key].join(" "), true);
+        }
+    }
+    for acl in &contents.acls {
+        set((ItemKind::Acl, acl_name(acl)), ("", None), String::new(), false);
+    }
+    for quota in &contents.quotas {
+        let value = quota.quota().map_or_else(|| quota.value.clone(), |(.., value)| value.to_string());
+        set((ItemKind::Quota, entity_name(quota)), (&quota.key, None), value, false);
+    }
+    for entry in &contents.offsets {
+        let kind = if entry.is_share { "share group " } else { "" };
+        let name = format!("{kind}{} in {}", quote(&entry.group), entry.topic);
+        for one in &entry.partitions {
+            let text = if one.metadata.is_empty() {
+                one.offset.to_string()
+            } else {
+                format!("{} {}", one.offset, quote(&one.metadata))
+            };
+            set((ItemKind::Offsets, name.clone()), ("partition", Some(one.partition)), text, false);
+        }
+    }
+    items
+}
+
+fn acl_name(
+    AclEntry { permission, principal, host, operation, resource_type, pattern, resource_name }: &AclEntry,
+) -> String {
+    let from = if host == "*" { String::new() } else { format!(" from {}", quote(host)) };
+    format!("{permission} {}{from} {operation} on {resource_type} {pattern} {}", quote(principal), quote(resource_name))
+}
+
+fn entity_name(quota: &QuotaEntry) -> String {
+    let part = |(kind, name): (&String, &Option<String>)| {
+        format!("{kind} {}", name.as_deref().map_or("(default)".to_owned(), quote))
+    };
+    quota.entity.iter().rev().map(part).collect::<Vec<_>>().join(", ")
+}
+
+fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, ItemFields>) -> Vec<ItemDifference> {
+    let change = |in_file: bool, in_cluster: bool| match (in_file, in_cluster) {
+        (true, true) => ItemChange::Changed,
+        (true, false) => ItemChange::OnlyInFile,
+        (false, _) => ItemChange::OnlyInCluster,
+    };
+    let mut found = Vec::new();
+    let none = ItemFields::new();
+    for key @ (kind, name) in saved.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
+        let kind = *kind;
+        let old = saved.get(key);
+        let new = running.get(key);
+        // Configs and quotas are values of their own, and their owner is no item.
+        if old.is_some() != new.is_some() && !matches!(kind, ItemKind::Config | ItemKind::Quota) {
+            let change = change(old.is_some(), new.is_some());
+            found.push(ItemDifference { kind, name: name.clone(), change, field: None, file: None, cluster: None });
+            continue;
+        }
+        let old = old.unwrap_or(&none);
+        let new = new.unwrap_or(&none);
+        for field @ (word, number) in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+            let old = old.get(field);
+            let new = new.get(field);
+            // The number of partitions already reports the replicas of a new one.
+            if old == new || kind == ItemKind::Topic && number.is_some() && old.is_some() != new.is_some() {
+                continue;
+            }
+            let is_secret = old.into_iter().chain(new).any(|value| value.is_secret);
+            let [file, cluster] =
+                [old, new].map(|value| value.map(|value| if is_secret { HIDDEN } else { &value.text }.to_owned()));
+            let field = Some(number.map_or_else(|| word.clone(), |number| format!("{word} {number}")));
+            found.push(ItemDifference {
+                kind,
+                name: name.clone(),
+                change: change(old.is_some(), new.is_some()),
+                field,
+                file,
+                cluster,
+            });
+        }
+    }
+    found
+}

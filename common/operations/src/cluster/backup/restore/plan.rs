@@ -1,0 +1,477 @@
+//! Compares a backup with its target, and finds the items that the target lacks. No I/O.
+//!
+//! The cluster keeps no mark of a restore. It counts as empty if all of its topics and offsets are those of the file, so the rest of
+//! an interrupted restore passes, on whichever machine the command is repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::admin::PAGE;
+use odradek_client::backup::BackupPart;
+use odradek_client::backup::contents::{
+    ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry, enables_tiering,
+};
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::{counted, ids, some_of};
+use odradek_metadata::registry::{REGISTRY_GENERATION, parse_generation};
+use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
+
+use super::{RestoreOptions, defaults};
+use crate::cluster::unserved::StrayHolders;
+
+/// The configs in one call. A request holds at most 16 MiB.
+const CONFIG_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub struct RestorePlan {
+    /// The items to write. A topic of it that exists lacks partitions.
+    pub missing: ClusterContents,
+    /// The calls that create the topics, in their order.
+    pub batches: Vec<Vec<TopicPiece>>,
+    /// The topics that get the logs which brokers have set aside, by id, each with the last leader epoch in those logs.
+    pub stray_epochs: BTreeMap<String, i32>,
+    /// Those that were to be rewound, and have committed other offsets since their restore.
+    pub moved_groups: BTreeSet<String>,
+    pub notes: Vec<String>,
+}
+
+/// Up to [`PAGE`] partitions of a topic.
+pub struct TopicPiece {
+    pub topic: ExportedTopic,
+    /// The piece before it must exist, so a dry run cannot check this one.
+    pub continues: bool,
+}
+
+/// The first reason why the cluster is neither empty nor a part of the file.
+pub fn foreign_item(saved: &ClusterContents, present: &ClusterContents) -> Option<String> {
+    let topics: BTreeMap<_, _> = saved.topics.iter().map(|topic| (&topic.id, topic)).collect();
+    let is_foreign = |topic: &&TopicEntry| {
+        !topics.get(&topic.id).is_some_and(|saved| {
+            (&saved.name, &saved.configs) == (&topic.name, &topic.configs)
+                && saved.replicas.len() >= topic.replicas.len()
+        })
+    };
+    let foreign: Vec<_> = present.topics.iter().filter(is_foreign).map(|topic| &topic.name).collect();
+    if !foreign.is_empty() {
+        return Some(format!(
+            "the file has {} otherwise or not at all ({})",
+            counted(foreign.len(), "topic"),
+            some_of(foreign)
+        ));
+    }
+    let offsets = offsets_by_partition(saved);
+    let is_restored =
+        |key, offset| offsets.get(key).is_some_and(|saved| saved.offset == offset || saved.safe_offset == Some(offset));
+    let present = offsets_by_partition(present);
+    let (key, _) = present.iter().find(|(key, one)| !is_restored(*key, one.offset))?;
+    Some(format!("group {} has offsets that the file lacks", key.0))
+}
+
+fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), &OffsetEntry> {
+    let offsets = contents.offsets.iter().flat_map(|entry| {
+        entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one))
+    });
+    offsets.collect()
+}
+
+impl RestorePlan {
+    pub fn new(
+        options: &RestoreOptions,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+        strays: &BTreeMap<String, StrayHolders>,
+    ) -> Result<Self, ClientError> {
+        let mut plan = Self::default();
+        plan.add_topics(options, saved, present, brokers, strays)?;
+        plan.add_configs(options, saved, present, brokers);
+        plan.add_users(saved, present);
+        check_group_types(saved, present)?;
+        plan.add_offsets(options, saved, present);
+        let acls: BTreeSet<_> = present.acls.iter().collect();
+        plan.missing.acls = saved.acls.iter().filter(|acl| !acls.contains(acl)).cloned().collect();
+        let quotas: BTreeMap<_, _> = present.quotas.iter().map(|one| ((&one.entity, &one.key), &one.value)).collect();
+        let quotas =
+            saved.quotas.iter().filter(|one| is_due(options, quotas.get(&(&one.entity, &one.key)), &&one.value));
+        plan.missing.quotas = quotas.cloned().collect();
+        Ok(plan)
+    }
+
+    fn add_topics(
+        &mut self,
+        options: &RestoreOptions,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+        strays: &BTreeMap<String, StrayHolders>,
+    ) -> Result<(), ClientError> {
+        let usable: BTreeSet<i32> =
+            brokers.iter().filter(|one| !one.decommissioning).map(|one| one.broker_id).collect();
+        let by_name: BTreeMap<_, _> = present.topics.iter().map(|topic| (&topic.name, topic)).collect();
+        let keeps_placement = !saved.header.without.contains(&BackupPart::Placement);
+        let mut pieces = Vec::new();
+        let mut absent = BTreeSet::new();
+        let mut placed = 0;
+        let mut reduced = Vec::new();
+        for topic in &saved.topics {
+            let existing = match by_name.get(&topic.name) {
+                Some(other) if other.id != topic.id => {
+                    let message =
+                        format!("topic {} exists with another id; delete it, or remove it from the file", topic.name);
+                    return Err(ClientError::new(ErrorKind::Exists, message));
+                }
+                Some(same) if same.replicas.len() >= topic.replicas.len() => continue,
+                same => same.map_or(0, |same| same.replicas.len()),
+            };
+            if let Some(holders) = strays.get(&topic.id) {
+                let adopted = on_holders(topic, holders, |id| keeps_placement && usable.contains(id));
+                pieces.extend(pieces_of(&adopted, existing, None));
+                self.stray_epochs.insert(topic.id.clone(), holders.last_epoch);
+                self.missing.topics.push(TopicEntry { replicas: adopted.replicas[existing..].to_vec(), ..adopted });
+                continue;
+            }
+            let lacking: Vec<i32> =
+                topic.replicas.iter().flatten().copied().filter(|id| !usable.contains(id)).collect();
+            let factor = (!keeps_placement || !lacking.is_empty())
+                .then(|| topic.replicas.iter().map(Vec::len).max().unwrap_or(1));
+            reduced.extend(factor.filter(|factor| *factor > usable.len()).map(|_| &topic.name));
+            placed += usize::from(factor.is_some());
+            absent.extend(lacking);
+            pieces.extend(pieces_of(topic, existing, factor.map(|factor| factor.min(usable.len()))));
+            self.missing.topics.push(TopicEntry { replicas: topic.replicas[existing..].to_vec(), ..topic.clone() });
+        }
+        if usable.is_empty() {
+            return Err(ClientError::failed("the cluster has no broker; start the brokers before the restore"));
+        }
+        // A broker that has missed the deletion of a topic would take its old log for that of the restored one.
+        if let Some(BrokerDescription { broker_id: id, .. }) =
+            brokers.iter().find(|one| one.fenced && !pieces.is_empty())
+        {
+            return Err(ClientError::failed(format!(
+                "broker {id} does not serve; start it, or `odradek broker unregister {id}`"
+            )));
+        }
+        let topics = counted(reduced.len(), "topic");
+        let brokers = counted(usable.len(), "broker");
+        if !reduced.is_empty() && !options.reduce_replicas {
+            return Err(ClientError::failed(format!(
+                "the cluster has {brokers}, too few for the replicas of {topics} ({}); start more brokers, or add --reduce-replicas",
+                some_of(reduced)
+            )));
+        }
+        if placed > 0 && keeps_placement {
+            let placed = counted(placed, "topic");
+            let absent = ids(&Vec::from_iter(absent));
+            self.notes.push(format!(
+                "The cluster lacks broker {absent}, so the controller places the replicas of {placed} anew."
+            ));
+        }
+        if !reduced.is_empty() {
+            self.notes.push(format!("The replicas of {topics} are reduced to {}.", usable.len()));
+        }
+        if !self.stray_epochs.is_empty() {
+            let adopted = counted(self.stray_epochs.len(), "topic");
+            self.notes
+                .push(format!("Brokers have set logs of {adopted} aside, and take them back with their records."));
+        }
+        if options.source.is_none() {
+            self.notes.extend(tiering_note(&self.missing.topics));
+        }
+        self.batches = batches(pieces);
+        Ok(())
+    }
+
+    fn add_configs(
+        &mut self,
+        options: &RestoreOptions,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+    ) {
+        let key = |config: &ConfigEntry| (config.owner, config.owner_name.clone(), config.name.clone());
+        let values: BTreeMap<_, _> = present.configs.iter().map(|config| (key(config), &config.value)).collect();
+        let mut ownerless = BTreeSet::new();
+        let mut unknown = Vec::new();
+        let mut destroying = Vec::new();
+        for config in saved.configs.iter().filter(|config| is_due(options, values.get(&key(config)), &&config.value)) {
+            let is_of_one_broker = config.owner == ConfigEntryOwner::Broker && !config.owner_name.is_empty();
+            let number = |value: &Option<String>| parse_generation(value.as_deref()?);
+            let held = || values.get(&key(config)).and_then(|value| number(value));
+            if config.name == REGISTRY_GENERATION && held() > number(&config.value) {
+                self.notes.push(format!("{REGISTRY_GENERATION} keeps the cluster's value, which is higher."));
+            } else if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name)
+            {
+                ownerless.insert(&config.owner_name);
+            } else if config.value.is_none() {
+                unknown.push(format!("{} of {}", config.name, config.owner_text()));
+            } else if options.merge && config.owner == ConfigEntryOwner::Broker && defaults::may_destroy(&config.name) {
+                destroying.push(format!(
+                    "{}={} of {}",
+                    config.name,
+                    config.value.as_deref().unwrap_or_default(),
+                    config.owner_text()
+                ));
+            } else {
+                self.missing.configs.push(config.clone());
+            }
+        }
+        if !destroying.is_empty() {
+            self.notes.push(format!(
+                "These configs are left out, because they could delete records of the cluster's own topics: {}. `odradek config set` \
+                 shows their effect, and sets them.",
+                destroying.join(", ")
+            ));
+        }
+        if !ownerless.is_empty() {
+            self.notes.push(format!(
+                "The configs of broker {} are left out, because the cluster lacks it.",
+                some_of(ownerless)
+            ));
+        }
+        if !unknown.is_empty() {
+            self.notes.push(format!(
+                "Secret configs without a value are left out: {}. `odradek config set` sets them.",
+                some_of(unknown)
+            ));
+        }
+    }
+
+    /// A credential is never replaced. The operator and the nodes of the new cluster may log in with it.
+    fn add_users(&mut self, saved: &ClusterContents, present: &ClusterContents) {
+        let existing: BTreeMap<_, _> = present.users.iter().map(|user| ((&user.name, &user.mechanism), user)).collect();
+        // A user with a credential that the file lacks has a password of the new cluster. An old one must not open the account too.
+        let in_file: BTreeMap<_, _> =
+            saved.users.iter().map(|user| ((&user.name, &user.mechanism), &user.keys)).collect();
+        let differs = |(key, user): &(&(&String, &String), &&UserEntry)| in_file.get(*key) != Some(&&user.keys);
+        let own: BTreeSet<&String> = existing.iter().filter(differs).map(|(key, _)| key.0).collect();
+        let mut kept = BTreeSet::new();
+        let mut keyless = BTreeSet::new();
+        for user in &saved.users {
+            if own.contains(&user.name) {
+                kept.insert(&user.name);
+            } else if existing.contains_key(&(&user.name, &user.mechanism)) {
+                continue;
+            } else if user.keys.is_none() {
+                keyless.insert(&user.name);
+            } else {
+                self.missing.users.push(user.clone());
+            }
+        }
+        if !kept.is_empty() {
+            self.notes.push(format!("Users that exist keep their present passwords: {}.", some_of(kept)));
+        }
+        if !keyless.is_empty() {
+            self.notes.push(format!(
+                "Users without their secrets are left out: {}. `odradek user create` adds them.",
+                some_of(keyless)
+            ));
+        }
+    }
+
+    fn add_offsets(&mut self, options: &RestoreOptions, saved: &ClusterContents, present: &ClusterContents) {
+        let existing = offsets_by_partition(present);
+        for entry in &saved.offsets {
+            let rewinds = options.rewinds(&entry.group);
+            let partitions = entry.partitions.iter().filter_map(|one| {
+                let wanted = if rewinds { one.safe() } else { one.clone() };
+                let Some(present) = existing.get(&(&entry.group, &entry.topic_id, one.partition)) else {
+                    return Some(wanted);
+                };
+                if !rewinds || one.safe_offset.is_none() {
+                    return None;
+                }
+                // A group that has moved since an earlier run of this restore keeps its place.
+                if present.is_ahead_of(one) || ![wanted.offset, one.offset].contains(&present.offset) {
+                    self.moved_groups.insert(entry.group.clone());
+                    return None;
+                }
+                present.is_ahead_of(&wanted).then_some(wanted)
+            });
+            let partitions = Vec::from_iter(partitions);
+            if !partitions.is_empty() {
+                self.missing.offsets.push(OffsetsEntry { partitions, ..entry.clone() });
+            }
+        }
+        let has_finished = |entry: &&OffsetsEntry| entry.partitions.iter().any(|one| !one.finished.is_empty());
+        let finishing = BTreeSet::from_iter(self.missing.offsets.iter().filter(has_finished).map(|entry| &entry.group));
+        if !finishing.is_empty() && options.source.is_none() {
+            self.notes.push(format!(
+                "A share group keeps its finished records only as far as the logs reach now: {}. It receives those again that are \
+                 copied later.",
+                some_of(finishing)
+            ));
+        }
+        let of_new_logs = self.missing.offsets.iter().filter(|entry| !self.stray_epochs.contains_key(&entry.topic_id));
+        let beyond =
+            of_new_logs.filter(|entry| options.source.is_none() && entry.partitions.iter().any(|one| one.offset > 0));
+        let (shared, others): (Vec<_>, Vec<_>) = beyond.partition(|entry| entry.is_share);
+        if !shared.is_empty() {
+            let groups = some_of(BTreeSet::from_iter(shared.iter().map(|entry| &entry.group)));
+            self.notes.push(format!(
+                "A share group receives no record before its start offset, also in a new log: {groups}. Copy the records \
+                 with their offsets, or reset the group; --zero-offsets starts all groups at 0."
+            ));
+        }
+        if !others.is_empty() {
+            self.notes.push(
+                "A backup has no records, so these offsets lie beyond the ends of the new logs. A consumer that starts now follows its \
+                 auto.offset.reset; one that starts after the log has grown past its offset skips the records before it."
+                    .to_owned(),
+            );
+        }
+    }
+}
+
+/// A share group and another group cannot have the same name.
+fn check_group_types(saved: &ClusterContents, present: &ClusterContents) -> Result<(), ClientError> {
+    let types: BTreeMap<_, _> = present.offsets.iter().map(|entry| (&entry.group, entry.is_share)).collect();
+    let other = saved.offsets.iter().find(|entry| types.get(&entry.group) == Some(&!entry.is_share));
+    other.map_or(Ok(()), |OffsetsEntry { group, .. }| {
+        let message = format!("group {group} exists with another type; delete it, or remove it from the file");
+        Err(ClientError::new(ErrorKind::Exists, message))
+    })
+}
+
+/// A file has no heads, so a restored topic knows none of its former objects.
+fn tiering_note(topics: &[TopicEntry]) -> Option<String> {
+    let tiered = Vec::from_iter(topics.iter().filter(|topic| enables_tiering(&topic.configs)).map(|topic| &topic.name));
+    let count = counted(tiered.len(), "tiered topic");
+    (!tiered.is_empty()).then(|| {
+        format!(
+            "A file has no tiered records. The restore leaves out those of {count}: {}. --from-bucket restores them.",
+            some_of(tiered)
+        )
+    })
+}
+
+/// Whether a config or a quota is written. The file replaces the defaults of a new cluster, and no value of one in use.
+fn is_due<T: PartialEq>(options: &RestoreOptions, present: Option<&T>, saved: &T) -> bool {
+    present.is_none_or(|present| present != saved && !options.merge)
+}
+
+/// The topic with its replicas on the brokers that have its logs, and on those of the file that fit.
+fn on_holders(topic: &TopicEntry, holders: &StrayHolders, fits: impl Fn(&i32) -> bool) -> TopicEntry {
+    let replicas = topic.replicas.iter().enumerate();
+    let replicas =
+        replicas.map(|(index, saved)| holders.replicas(index, &Vec::from_iter(saved.iter().copied().filter(&fits))));
+    let mut adopted = TopicEntry { replicas: replicas.collect(), ..topic.clone() };
+    // The logs of a compacted topic are newer than its backup.
+    adopted.logs.iter_mut().for_each(|log| drop(log.head.take_if(|head| head.is_backup)));
+    adopted
+}
+
+/// The partitions from `existing` on. With a `factor`, the controller chooses their brokers.
+fn pieces_of(topic: &TopicEntry, existing: usize, factor: Option<usize>) -> impl Iterator<Item = TopicPiece> {
+    // A head is a second record.
+    let size = if topic.logs.is_empty() { PAGE } else { PAGE / 2 };
+    let last_leader_epoch = topic.logs.iter().map(|log| log.leader_epoch).max().unwrap_or(0);
+    (existing..topic.replicas.len()).step_by(size).map(move |first| {
+        let end = topic.replicas.len().min(first + size);
+        let heads = (first..end).filter_map(|index| Some((index as i32, topic.logs.get(index)?.head.clone()?.into())));
+        let assignments = (first..end).filter(|_| factor.is_none());
+        let assignments = assignments
+            .map(|index| ReplicaAssignment { partition: Some(index as i32), brokers: topic.replicas[index].clone() });
+        let topic = ExportedTopic {
+            name: topic.name.clone(),
+            topic_id: topic.id.clone(),
+            partitions: end as i32,
+            replication_factor: factor.unwrap_or(0) as i32,
+            assignments: assignments.collect(),
+            configs: topic.configs.clone(),
+            remote: heads.collect(),
+            last_leader_epoch,
+        };
+        TopicPiece { topic, continues: first > existing }
+    })
+}
+
+/// Each batch has about [`PAGE`] records.
+fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
+    let mut batches = Vec::<Vec<TopicPiece>>::new();
+    let mut records = 0;
+    let mut bytes = 0;
+    for piece in pieces {
+        let ExportedTopic { partitions, configs, remote, .. } = &piece.topic;
+        let full = records >= PAGE || bytes >= CONFIG_BYTES_MAX;
+        (records, bytes) = if full { (0, 0) } else { (records, bytes) };
+        records += 1 + configs.len() + remote.len() + PAGE.min(*partitions as usize);
+        bytes += configs.values().map(String::len).sum::<usize>();
+        match batches.last_mut() {
+            Some(batch) if !full => batch.push(piece),
+            _ => batches.push(vec![piece]),
+        }
+    }
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_gives_the_brokers_no_config_that_deletes_records() {
+        let names = ["log.retention.ms", "log.cleanup.policy", "odradek.topic.undelete.ms", "log.segment.bytes"];
+        let configs = names.map(|name| ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: String::new(),
+            name: name.to_owned(),
+            value: Some("1".to_owned()),
+            secret: false,
+        });
+        let saved = ClusterContents { configs: configs.into(), ..Default::default() };
+        let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+        for (merge, restored, notes) in [(false, &names[..], 0), (true, &names[3..], 1)] {
+            let options = RestoreOptions { merge, ..Default::default() };
+            let plan = RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
+                .expect("a plan");
+            assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), restored);
+            assert_eq!(plan.notes.len(), notes);
+        }
+    }
+
+    #[test]
+    fn the_higher_generation_of_the_registry_stays() {
+        let contents = |value: &str| {
+            let generation = ConfigEntry {
+                owner: ConfigEntryOwner::Broker,
+                owner_name: String::new(),
+                name: REGISTRY_GENERATION.to_owned(),
+                value: Some(value.to_owned()),
+                secret: false,
+            };
+            ClusterContents { configs: vec![generation], ..Default::default() }
+        };
+        let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+        for (saved, present, written) in [("9", "10", 0), ("10", "9", 1)] {
+            let options = RestoreOptions::default();
+            let plan = RestorePlan::new(&options, &contents(saved), &contents(present), &brokers, &BTreeMap::new())
+                .expect("a plan");
+            assert_eq!((plan.missing.configs.len(), plan.notes.len()), (written, 1 - written));
+        }
+    }
+
+    #[test]
+    fn the_preview_names_the_topics_whose_tiered_records_are_left_out() {
+        let topic = |name: &str, enable: &str| TopicEntry {
+            name: name.to_owned(),
+            id: name.to_owned(),
+            replicas: vec![vec![1]],
+            configs: [("remote.storage.enable".to_owned(), enable.to_owned())].into(),
+            logs: Vec::new(),
+        };
+        let notes = |topics| {
+            let options = RestoreOptions { dry_run: true, ..Default::default() };
+            let saved = ClusterContents { topics, ..Default::default() };
+            let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+            RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
+                .expect("a plan")
+                .notes
+        };
+        assert_eq!(notes(vec![topic("local", "false")]), [""; 0]);
+        assert_eq!(
+            notes(vec![topic("local", "false"), topic("years", "true")]),
+            [
+                "A file has no tiered records. The restore leaves out those of 1 tiered topic: years. --from-bucket restores them."
+            ]
+        );
+    }
+}

@@ -1,0 +1,276 @@
+//! The balancer for operators: its state, its pause, a broker's maintenance, and the words for its findings and those of plans.
+
+use std::time::Duration;
+
+use odradek_client::admin::Admin;
+use odradek_client::error::ClientError;
+use odradek_client::text::{bytes, counted, some_of};
+use odradek_metadata::plan::{Finding, FindingKind, Plan, PlannedMove};
+use odradek_proto::admin::{self as proto, DescribeBalanceRequest, PauseBalanceRequest, SetMaintenanceRequest};
+
+use crate::insight::lag::command;
+
+/// The levels of findings.
+pub const PROBLEM: &str = "problem";
+pub const NOTE: &str = "note";
+pub const DETAIL: &str = "detail";
+
+pub async fn describe(admin: &mut Admin) -> Result<proto::BalanceStatus, ClientError> {
+    admin.call("balance", DescribeBalanceRequest::default()).await
+}
+
+/// Pauses the balancer, without a `duration` until further notice. Zero ends the pause. Returns the time of its end.
+pub async fn pause(admin: &mut Admin, duration: Option<Duration>) -> Result<Option<i64>, ClientError> {
+    let request = PauseBalanceRequest { duration_ms: duration.map(millis), ..Default::default() };
+    Ok(admin.call("balance", request).await?.until_timestamp_ms)
+}
+
+/// Zero ends the maintenance. Returns the time of its end.
+pub async fn set_maintenance(admin: &mut Admin, id: i32, duration: Duration) -> Result<Option<i64>, ClientError> {
+    let request =
+        SetMaintenanceRequest { broker_id: Some(id), duration_ms: Some(millis(duration)), ..Default::default() };
+    Ok(admin.call(&format!("broker {id}"), request).await?.until_timestamp_ms)
+}
+
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}
+
+pub fn plan_response(plan: &Plan) -> proto::PlanReassignmentResponse {
+    proto::PlanReassignmentResponse {
+        moves: plan.moves.iter().map(move_listing).collect(),
+        findings: plan.findings.iter().map(|finding| finding_listing(finding, DETAIL)).collect(),
+        ..Default::default()
+    }
+}
+
+pub fn move_listing(planned: &PlannedMove) -> proto::PlannedMove {
+    proto::PlannedMove {
+        topic: planned.partition.topic.clone(),
+        partition: planned.partition.partition.0,
+        current: planned.current.iter().map(|id| id.0).collect(),
+        target: planned.target.iter().map(|id| id.0).collect(),
+        goal: planned.goal.name().to_owned(),
+    }
+}
+
+pub fn finding_listing(finding: &Finding, level: &str) -> proto::BalanceFinding {
+    let (kind, text, next_command) = words(finding);
+    proto::BalanceFinding {
+        kind: kind.to_owned(),
+        level: level.to_owned(),
+        text,
+        next_command,
+        brokers: finding.brokers.iter().map(|id| id.0).collect(),
+        until_timestamp_ms: finding.until.map(|until| until.0),
+    }
+}
+
+/// A finding's text with the end of its wait. `time` writes that in the reader's way.
+pub fn text_with_end(finding: &proto::BalanceFinding, time: impl Fn(i64) -> String) -> String {
+    match finding.until_timestamp_ms {
+        Some(until_ms) => format!("{} (until {})", finding.text, time(until_ms)),
+        None => finding.text.clone(),
+    }
+}
+
+fn partitions_of(finding: &Finding) -> String {
+    let names = finding.partitions.iter().map(|one| format!("{}:{}", one.topic, one.partition));
+    let names = Vec::from_iter(names).join(", ");
+    match finding.count.saturating_sub(finding.partitions.len()) {
+        0 => names,
+        more => format!("{names} and {}", counted(more, "other partition")),
+    }
+}
+
+/// The kind, the text and the next command.
+fn words(finding: &Finding) -> (&'static str, String, String) {
+    let partitions = partitions_of(finding);
+    let brokers =
+        format!("{} {}", if finding.brokers.len() == 1 { "broker" } else { "brokers" }, some_of(&finding.brokers));
+    let (is, has, its) = if finding.brokers.len() == 1 { ("is", "has", "its") } else { ("are", "have", "their") };
+    let [broker, other] = [finding.brokers.first(), finding.brokers.last()].map(|id| id.map_or(0, |id| id.0));
+    let first = finding.partitions.first();
+    let describe = first.map(|one| command("topic describe", &one.topic)).unwrap_or_default();
+    let odradek = |words: &str| format!("odradek {words}");
+    let stays = format!("a lost replica stays in {partitions}");
+    let or_open = if finding.brokers.is_empty() {
+        String::new()
+    } else {
+        format!(", or end the maintenance or the cordon of {brokers}")
+    };
+    match finding.kind {
+        FindingKind::Outage => (
+            "outage",
+            format!(
+                "nothing moves, because {brokers} are down and copying would overload the rest; start them, or decommission \
+                 those that are gone for good"
+            ),
+            odradek("broker list"),
+        ),
+        FindingKind::RackSilent => {
+            let rack = finding.rack.as_deref().unwrap_or_default();
+            ("rack_silent", format!("all of rack {rack} is down: {brokers}"), odradek("broker list"))
+        }
+        FindingKind::OldLevel => (
+            "old_level",
+            "the balancer moves nothing until all nodes and the features are upgraded".to_owned(),
+            odradek("quorum features upgrade"),
+        ),
+        FindingKind::NoSource => (
+            "no_source",
+            format!("{stays}: there is no leader to copy from; start a broker that was in sync"),
+            describe,
+        ),
+        FindingKind::NoBroker => (
+            "no_broker",
+            format!("{stays}: each broker that may take one has a replica already; add a broker{or_open}"),
+            odradek("broker list"),
+        ),
+        FindingKind::NoRoom => (
+            "no_room",
+            format!(
+                "{stays}: no other broker has room; add disks or a broker, or raise odradek.balance.disk.percent{or_open}"
+            ),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::EligibleLeader => (
+            "eligible_leader",
+            format!("{stays}: it may still lead, and too few others would be in sync; add or start a broker{or_open}"),
+            describe,
+        ),
+        FindingKind::Stalled => (
+            "stalled",
+            format!(
+                "nothing has been copied for 5 minutes for {partitions}; check the new brokers, or cancel the moves"
+            ),
+            odradek("reassign list"),
+        ),
+        FindingKind::RackFull => (
+            "rack_full",
+            format!("replicas share a rack in {partitions}: the other racks have no room; add disks or a broker there"),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::DiskFull => (
+            "disk_full",
+            format!(
+                "{brokers} {has} a disk above odradek.balance.disk.percent, and no permitted move relieves it; remove strays, \
+                 add disks or a broker, or shorten retention"
+            ),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::Paused => ("paused", "an operator has paused the balancer".to_owned(), odradek("balance resume")),
+        FindingKind::Absent => (
+            "absent",
+            format!("{brokers} {is} down and may return, so {its} replicas stay"),
+            odradek(&format!("broker describe {broker}")),
+        ),
+        FindingKind::Lost => (
+            "lost",
+            format!("{brokers} {has} been away for too long, so {its} replicas count as lost"),
+            odradek("broker list"),
+        ),
+        FindingKind::Maintenance => (
+            "maintenance",
+            format!(
+                "{brokers} {is} in maintenance, so neither the balancer nor a plan moves replicas from or to there"
+            ),
+            odradek(&format!("broker maintenance {broker} --end")),
+        ),
+        FindingKind::Held => (
+            "held",
+            format!("the balancer leaves {partitions} alone, because an operator has cancelled the move"),
+            odradek("balance resume"),
+        ),
+        FindingKind::Placed => (
+            "placed",
+            format!("the balancer only repairs what an operator has reassigned: {partitions}"),
+            odradek("balance resume"),
+        ),
+        FindingKind::Reassigning => (
+            "reassigning",
+            format!("the balancer waits for an operator's reassignment of {partitions}"),
+            odradek("reassign list"),
+        ),
+        FindingKind::Blocked => (
+            "blocked",
+            format!("an operator's reassignment of {partitions} cannot end, because {brokers} {is} lost"),
+            first
+                .map(|one| command("reassign cancel", &format!("{}:{}", one.topic, one.partition)))
+                .unwrap_or_default(),
+        ),
+        FindingKind::Decommission => (
+            "decommission",
+            format!("moves for racks and evenness wait for the decommission of {brokers}"),
+            odradek(&format!("broker decommission {broker}")),
+        ),
+        FindingKind::Freeing => (
+            "freeing",
+            format!("the next moves need room that other replicas are about to free: {partitions}"),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::FewReplicas => (
+            "few_replicas",
+            format!(
+                "a move would stop the producers of {partitions}, so only lost replicas are replaced; raise the replication factor \
+                 to min.insync.replicas"
+            ),
+            describe,
+        ),
+        FindingKind::StopsWrites => (
+            "stops_writes",
+            format!(
+                "producers with acks=all are refused by {partitions} until the new replicas are in sync: there are fewer replicas \
+                 than min.insync.replicas; lower it for the time of the move"
+            ),
+            describe,
+        ),
+        FindingKind::Relieved => (
+            "relieved",
+            format!(
+                "{brokers} {has} lately been too full, for {its} disks or compared with the others, so moves to there wait"
+            ),
+            odradek("balance resume"),
+        ),
+        FindingKind::Settling => (
+            "settling",
+            "moves for racks and evenness wait until all brokers have served for odradek.balance.settle.ms".to_owned(),
+            odradek("reassign plan"),
+        ),
+        FindingKind::Unmeasured => (
+            "unmeasured",
+            format!("the sizes on {brokers} are not known, so bytes are not weighed"),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::OneRack => {
+            ("one_rack", format!("the loss of one rack would take {partitions} offline"), odradek("reassign plan"))
+        }
+        FindingKind::Advice => (
+            "advice",
+            format!("the balancer only advises, and would move {partitions} for lost replicas, racks or room"),
+            odradek("config set brokers odradek.balance.mode=repair"),
+        ),
+        FindingKind::LittleRoom => (
+            "little_room",
+            format!(
+                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so no move for evenness goes there"
+            ),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::Oversized => (
+            "oversized",
+            format!(
+                "a broker's share is smaller than {partitions}; the rest is balanced, and more partitions would help"
+            ),
+            describe,
+        ),
+        FindingKind::Uneven => (
+            "uneven",
+            format!(
+                "after all moves, broker {broker} is {} fuller than broker {other}: racks, room or the sizes of partitions allow no better move",
+                bytes(finding.bytes)
+            ),
+            odradek("broker log-dirs"),
+        ),
+    }
+}

@@ -1,0 +1,124 @@
+//! Lists the brokers, and decommissions one. Only Odradek's controllers offer a decommission.
+
+use odradek_client::admin::Admin;
+use odradek_client::error::ClientError;
+use odradek_common::config::{HostPort, SecurityProtocol};
+use odradek_node::World;
+use odradek_proto::admin::{
+    BrokerDescription, DecommissionBrokerRequest, DecommissionStatus, DescribeDecommissionRequest, ListBrokersRequest,
+    RecommissionBrokerRequest,
+};
+
+use super::ClusterAdmin;
+use super::partitions::moves;
+use crate::Client;
+
+/// The registered brokers, by id.
+pub async fn list(admin: &mut ClusterAdmin) -> Result<Vec<BrokerDescription>, ClientError> {
+    let mut brokers = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
+    brokers.sort_by_key(|broker| broker.broker_id);
+    Ok(brokers)
+}
+
+/// The security protocol in which this world connects to brokers.
+pub fn dialed_protocol(world: &World) -> SecurityProtocol {
+    let dialer = &world.dialers.brokers;
+    SecurityProtocol::with(dialer.has_tls(), dialer.has_login())
+}
+
+/// Whether a client dials a listener with the protocol `own`, on a node whose listeners have the protocols `all`.
+///
+/// A listener of another protocol would refuse the client, and report that as a problem. It is dialed only if none fits: a proxy
+/// may end TLS, and older controllers name no protocols.
+pub fn is_dialed<'a>(dialed: SecurityProtocol, own: Option<&str>, mut all: impl Iterator<Item = &'a str>) -> bool {
+    own == Some(dialed.name()) || !all.any(|protocol| protocol == dialed.name())
+}
+
+/// The addresses of all listeners of a broker.
+pub fn addresses(broker: &BrokerDescription) -> Vec<HostPort> {
+    broker.endpoints.iter().filter_map(|endpoint| address_of(endpoint)).collect()
+}
+
+/// The addresses that a client of this protocol dials.
+pub fn addresses_for(broker: &BrokerDescription, dialed: SecurityProtocol) -> Vec<HostPort> {
+    let protocols = || broker.endpoint_protocols.iter().map(String::as_str);
+    let chosen =
+        broker.endpoints.iter().enumerate().filter(|(at, _)| is_dialed(dialed, protocols().nth(*at), protocols()));
+    chosen.filter_map(|(_, endpoint)| address_of(endpoint)).collect()
+}
+
+/// The address in `NAME://HOST:PORT`.
+pub fn address_of(endpoint: &str) -> Option<HostPort> {
+    endpoint.split_once("://")?.1.parse().ok()
+}
+
+/// Starts a decommission. `None` if an earlier attempt, whose response was lost, has removed the broker already.
+pub async fn decommission(
+    admin: &mut Admin,
+    id: i32,
+    validate_only: bool,
+) -> Result<Option<DecommissionStatus>, ClientError> {
+    let request = DecommissionBrokerRequest { broker_id: Some(id), validate_only, ..Default::default() };
+    match admin.call("decommission", request).await {
+        Err(_) if admin.in_doubt && !validate_only && !is_registered(admin, id).await? => Ok(None),
+        status => status.map(Some),
+    }
+}
+
+/// `None` once the broker is unregistered, which ends its decommission.
+pub async fn decommission_status(admin: &mut Admin, id: i32) -> Result<Option<DecommissionStatus>, ClientError> {
+    admin.renew();
+    match admin.call("decommission", DescribeDecommissionRequest { broker_id: Some(id), ..Default::default() }).await {
+        Err(_) if !is_registered(admin, id).await? => Ok(None),
+        status => status.map(Some),
+    }
+}
+
+async fn is_registered(admin: &mut Admin, id: i32) -> Result<bool, ClientError> {
+    Ok(admin.call("brokers", ListBrokersRequest::default()).await?.brokers.iter().any(|one| one.broker_id == id))
+}
+
+/// The bytes that other brokers still have to copy before a broker is empty. `None` if it does not report its sizes.
+pub async fn bytes_left(client: &Client, status: &DecommissionStatus) -> Option<u64> {
+    let sizes = moves::sizes(client, &status.partitions).await;
+    let left = status.partitions.iter().map(|partition| {
+        let size = |id: &i32| sizes.replica(*id, &partition.topic, partition.partition);
+        let copied = partition.waits_for.iter().filter_map(size).max().unwrap_or(0);
+        Some(size(&status.broker_id)?.saturating_sub(copied))
+    });
+    left.sum()
+}
+
+/// Stops a decommission, and returns the number of moves that this cancels.
+pub async fn recommission(client: &Client, id: i32) -> Result<i32, ClientError> {
+    let request = RecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
+    Ok(client.controllers("broker recommission").await?.call("recommission", request).await?.undone)
+}
+
+/// The partitions that a decommission waits for because they have no leader, as `TOPIC:PARTITION`.
+pub fn offline_partitions(status: &DecommissionStatus) -> Vec<String> {
+    let offline = status.partitions.iter().filter(|partition| partition.offline);
+    offline.map(|partition| format!("{}:{}", partition.topic, partition.partition)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_dials_the_listeners_of_its_protocol_or_else_all() {
+        let ports = |protocols: &[&str], dialed: &str| {
+            let broker = BrokerDescription {
+                endpoints: ["INNER://a:1", "OUTER://[::1]:2", "OTHER://a:3"].map(str::to_owned).into(),
+                endpoint_protocols: protocols.iter().map(|&name| name.to_owned()).collect(),
+                ..Default::default()
+            };
+            Vec::from_iter(addresses_for(&broker, dialed.parse().unwrap()).iter().map(|address| address.port))
+        };
+        let protocols = ["SSL", "SASL_SSL", "SASL_SSL"];
+        assert_eq!(ports(&protocols, "SSL"), [1]);
+        assert_eq!(ports(&protocols, "SASL_SSL"), [2, 3]);
+        assert_eq!(ports(&protocols, "PLAINTEXT"), [1, 2, 3]);
+        assert_eq!(ports(&[], "SSL"), [1, 2, 3]);
+    }
+}

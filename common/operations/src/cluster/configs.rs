@@ -1,0 +1,228 @@
+//! The calls on configs, in Kafka's protocol. Only a broker itself reads and checks its own configs.
+
+pub mod changes;
+pub mod inherited;
+pub mod loss;
+
+use std::collections::BTreeMap;
+
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::relaying::{check, only, outcome};
+use odradek_client::relay::Relay;
+use odradek_client::relay::configs::describe_configs;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_proto::admin::{self as proto, ConfigResourceType, ConfigSource};
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::describe_configs_response::DescribeConfigsResult;
+use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use odradek_wire::incremental_alter_configs_response::AlterConfigsResourceResponse;
+use odradek_wire::{ApiKey, DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest, Str};
+
+use super::{BrokerClient, ClusterCall};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum ConfigOwnerKind {
+    Topic,
+    Broker,
+    Group,
+    ClientMetrics,
+}
+
+impl ConfigOwnerKind {
+    /// The number in Kafka's protocol and in `admin.proto`.
+    pub fn code(self) -> i8 {
+        match self {
+            Self::Topic => 2,
+            Self::Broker => 4,
+            Self::ClientMetrics => 16,
+            Self::Group => 32,
+        }
+    }
+}
+
+/// A response has about 2 KiB for each topic.
+const RESOURCES_AT_ONCE: usize = 500;
+
+type ResourceName = (ConfigResourceType, String);
+
+/// A client for the broker that owns a resource. `None` if any broker will do.
+pub async fn owner_of(
+    brokers: &mut BrokerClient,
+    (kind, name): &ResourceName,
+) -> Result<Option<BrokerClient>, ClientError> {
+    let (ConfigResourceType::Broker | ConfigResourceType::BrokerLogger, Ok(id)) = (kind, name.parse::<i32>()) else {
+        return Ok(None);
+    };
+    let broker = brokers.metadata(Some(&[])).await?.brokers.into_iter().find(|broker| broker.node_id == id);
+    let absent = || {
+        ClientError::new(ErrorKind::NotFound, format!("broker {id} is not serving; `odradek broker list` shows all"))
+    };
+    let address =
+        broker.map(|broker| HostPort { host: broker.host.into(), port: broker.port as u16 }).ok_or_else(absent)?;
+    Ok(Some(BrokerClient::new(&brokers.world, vec![address], brokers.timeout)))
+}
+
+/// Describes these configs of each resource, or all configs without `names`.
+pub async fn describe(
+    brokers: &mut BrokerClient,
+    resources: &[ResourceName],
+    names: &[&str],
+) -> Result<Vec<DescribeConfigsResult>, ClientError> {
+    let mut results = Vec::new();
+    for chunk in resources.chunks(RESOURCES_AT_ONCE) {
+        results.extend(brokers.call((1, 4), &describe_request(chunk, names)).await?.results);
+    }
+    Ok(results)
+}
+
+fn describe_request(resources: &[ResourceName], names: &[&str]) -> DescribeConfigsRequest {
+    let resources = resources.iter().map(|(kind, name)| DescribeConfigsResource {
+        resource_type: *kind as i8,
+        resource_name: name.into(),
+        configuration_keys: (!names.is_empty()).then(|| names.iter().copied().map(Str::from).collect()),
+        ..Default::default()
+    });
+    DescribeConfigsRequest { resources: resources.collect(), ..Default::default() }
+}
+
+/// The values in force, by the names of the resource and of the config. A refused resource has none.
+pub async fn effective(
+    brokers: &mut BrokerClient,
+    resources: Vec<ResourceName>,
+    names: &[&str],
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, ClientError> {
+    let values = describe(brokers, &resources, names).await?.into_iter().map(|result| {
+        let values = result.configs.into_iter().filter_map(|config| Some((config.name.into(), config.value?.into())));
+        (result.resource_name.into(), values.collect())
+    });
+    Ok(values.collect())
+}
+
+/// All configs of a resource, with the values of all their sources.
+pub async fn with_sources(
+    brokers: &mut BrokerClient,
+    resource: ResourceName,
+) -> Result<Vec<proto::EffectiveConfig>, ClientError> {
+    brokers.relayed(async |relay| read_sources(relay, resource).await).await?
+}
+
+async fn read_sources(relay: &Relay, (kind, name): ResourceName) -> Result<Vec<proto::EffectiveConfig>, ClientError> {
+    let resources = vec![proto::ConfigResource { r#type: kind.into(), name: Some(name) }];
+    let described = describe_configs(relay, resources, &Default::default()).await;
+    let proto::DescribedConfigs { configs, error, message, .. } = only(described)?;
+    match error.as_str() {
+        "" => Ok(configs),
+        "BROKER_NOT_AVAILABLE" => Err(ClientError::unreachable(message)),
+        error => Err(ClientError::named(error, format!("{message} ({error})"))),
+    }
+}
+
+/// The configs that were set on the resources themselves. Resources without any are left out.
+pub async fn own(
+    brokers: &mut BrokerClient,
+    resources: Vec<ResourceName>,
+) -> Result<Vec<proto::ConfiguredResource>, ClientError> {
+    let mut found = Vec::new();
+    for result in describe(brokers, &resources, &[]).await? {
+        // A topic may have been deleted since it was listed.
+        if ErrorCode::from_code(result.error_code) != ErrorCode::UnknownTopicOrPartition {
+            check(&result.resource_name, result.error_code, result.error_message)?;
+        }
+        let resource =
+            proto::ConfigResource { r#type: result.resource_type.into(), name: Some(result.resource_name.into()) };
+        let source = match (resource.r#type(), resource.name()) {
+            (ConfigResourceType::Broker, "") => ConfigSource::DynamicDefaultBrokerConfig,
+            (ConfigResourceType::Broker, _) => ConfigSource::DynamicBrokerConfig,
+            (ConfigResourceType::Group, _) => ConfigSource::DynamicGroupConfig,
+            (ConfigResourceType::ClientMetrics, _) => ConfigSource::DynamicClientMetricsConfig,
+            _ => ConfigSource::DynamicTopicConfig,
+        };
+        let configs = result.configs.into_iter().filter(|config| config.config_source == source as i8);
+        let configs =
+            configs.map(|config| (config.name.into(), config.value.map_or_else(|| "[hidden]".into(), String::from)));
+        found.push(proto::ConfiguredResource { resource: Some(resource), configs: configs.collect() });
+    }
+    found.retain(|resource| !resource.configs.is_empty());
+    Ok(found)
+}
+
+impl ClusterCall for proto::ListConfigsRequest {
+    const PREFERS_CONTROLLERS: bool = true;
+
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        use ConfigResourceType::{Broker, ClientMetrics, Group, Topic, Unspecified};
+        let is_wanted = |(kind, _): &ResourceName| [Unspecified, *kind].contains(&self.r#type());
+        let metadata = brokers.metadata(None).await?;
+        let mut names = vec![(Broker, String::new())];
+        names.extend(metadata.topics.into_iter().filter_map(|topic| Some((Topic, topic.name?.into()))));
+        if brokers.serves(ApiKey::ListConfigResources, 1).await? {
+            for kind in [ClientMetrics, Group] {
+                let listed = brokers
+                    .call(
+                        (1, 1),
+                        &ListConfigResourcesRequest { resource_types: vec![kind as i8], ..Default::default() },
+                    )
+                    .await?;
+                check("configs", listed.error_code, None)?;
+                names.extend(listed.config_resources.into_iter().map(|one| (kind, one.resource_name.into())));
+            }
+        }
+        names.retain(is_wanted);
+        let mut resources = own(brokers, names).await?;
+        for name in metadata.brokers.iter().map(|broker| (Broker, broker.node_id.to_string())).filter(is_wanted) {
+            let mut owner = owner_of(brokers, &name).await?;
+            resources.extend(own(owner.as_mut().unwrap_or(brokers), vec![name]).await?);
+        }
+        resources.sort_by_cached_key(|one| one.resource.clone().map(|resource| (resource.r#type, resource.name)));
+        Ok(proto::ListConfigsResponse { resources, ..Default::default() })
+    }
+}
+
+impl ClusterCall for proto::AlterConfigsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let resource = self.resource.clone().unwrap_or_default();
+        let validate_only = self.validate_only;
+        let mut owner = owner_of(brokers, &(resource.r#type(), resource.name().to_owned())).await?;
+        let result = only(alter(owner.as_mut().unwrap_or(brokers), vec![self], validate_only).await?)?;
+        check(resource.name(), result.error_code, result.error_message).map(|()| Default::default())
+    }
+}
+
+impl ClusterCall for proto::BatchAlterConfigsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let resources = alter(brokers, self.resources, self.validate_only).await?.into_iter().map(|one| {
+            let resource =
+                proto::ConfigResource { r#type: one.resource_type.into(), name: Some(one.resource_name.into()) };
+            let (error, message) = outcome(one.error_code, one.error_message);
+            proto::ResourceOutcome { resource: Some(resource), error, message }
+        });
+        Ok(proto::BatchAlterConfigsResponse { resources: resources.collect(), ..Default::default() })
+    }
+}
+
+/// The admin API has Kafka's numbers for types and operations.
+async fn alter(
+    brokers: &mut BrokerClient,
+    requests: Vec<proto::AlterConfigsRequest>,
+    validate_only: bool,
+) -> Result<Vec<AlterConfigsResourceResponse>, ClientError> {
+    let resources = requests.into_iter().map(|request| {
+        let configs = request.changes.into_iter().map(|change| AlterableConfig {
+            config_operation: change.operation() as i8,
+            name: change.name.into(),
+            value: change.value.map(Str::from),
+            ..Default::default()
+        });
+        let resource = request.resource.unwrap_or_default();
+        AlterConfigsResource {
+            resource_type: resource.r#type() as i8,
+            resource_name: resource.name().into(),
+            configs: configs.collect(),
+            ..Default::default()
+        }
+    });
+    let request =
+        IncrementalAlterConfigsRequest { resources: resources.collect(), validate_only, ..Default::default() };
+    Ok(brokers.call((0, 1), &request).await?.responses)
+}

@@ -1,0 +1,106 @@
+//! Changes the configs of many resources, and explains refusals.
+
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::names::suggestion;
+use odradek_common::config::{broker_definitions, client_metrics_definitions, group_definitions, topic_definitions};
+use odradek_proto::admin::{
+    AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ConfigOperation, ConfigResource,
+};
+
+use crate::cluster::ClusterAdmin;
+use crate::cluster::configs::ConfigOwnerKind;
+use crate::cluster::topics::changes::check_not_internal;
+
+const OWNERS_AT_ONCE: usize = 200;
+
+/// The same changes for one or more owners of configs.
+pub struct ConfigAlteration<'a> {
+    pub kind: ConfigOwnerKind,
+    /// Names, not patterns. The empty name of a broker stands for all brokers.
+    pub owners: &'a [String],
+    pub changes: &'a [ConfigChange],
+    pub validate_only: bool,
+    /// Allows an internal topic a policy that deletes records.
+    pub force: bool,
+}
+
+impl ConfigAlteration<'_> {
+    pub async fn send(self, admin: &mut ClusterAdmin) -> Result<(), ClientError> {
+        let Self { kind, owners, changes, validate_only, force } = self;
+        if kind == ConfigOwnerKind::Topic && !force && changes.iter().any(may_delete_records) {
+            owners.iter().try_for_each(|topic| check_not_internal(topic, "another cleanup.policy than compact"))?;
+        }
+        let request = |name: &String| AlterConfigsRequest {
+            resource: Some(ConfigResource { r#type: kind.code().into(), name: Some(name.clone()) }),
+            changes: changes.to_vec(),
+            ..Default::default()
+        };
+        let outcome = match owners {
+            [name] => admin.call(name, AlterConfigsRequest { validate_only, ..request(name) }).await.map(drop),
+            _ => alter_all(admin, &Vec::from_iter(owners.iter().map(request)), validate_only).await,
+        };
+        let names = Vec::from_iter(changes.iter().map(|change| change.name.clone()));
+        outcome.map_err(|error| with_near_config(error, kind, &names))
+    }
+}
+
+/// The change that sets a config, or deletes it for `None`.
+pub fn set_or_delete(name: &str, value: Option<String>) -> ConfigChange {
+    let operation = if value.is_some() { ConfigOperation::Set } else { ConfigOperation::Delete };
+    ConfigChange { name: name.to_owned(), operation: Some(operation.into()), value }
+}
+
+/// Whether a change can give a compacted topic the policy `delete`.
+pub fn may_delete_records(change: &ConfigChange) -> bool {
+    use ConfigOperation::{Delete, Subtract};
+    change.name == "cleanup.policy"
+        && (change.operation() == Delete || change.operation() != Subtract && change.value().contains("delete"))
+}
+
+/// Checks every request before it makes the first change.
+pub(crate) async fn alter_all(
+    admin: &mut ClusterAdmin,
+    requests: &[AlterConfigsRequest],
+    validate_only: bool,
+) -> Result<(), ClientError> {
+    let with = |end: &'static str| move |error: ClientError| error.reworded(|message| format!("{message}; {end}"));
+    send_all(admin, requests, true).await.map_err(with("nothing is changed"))?;
+    if validate_only {
+        return Ok(());
+    }
+    send_all(admin, requests, false).await.map_err(with("others may be changed; run the command again"))
+}
+
+async fn send_all(
+    admin: &mut ClusterAdmin,
+    requests: &[AlterConfigsRequest],
+    validate_only: bool,
+) -> Result<(), ClientError> {
+    for chunk in requests.chunks(OWNERS_AT_ONCE) {
+        let request = BatchAlterConfigsRequest { resources: chunk.to_vec(), validate_only, ..Default::default() };
+        let outcomes = admin.call("configs", request).await?.resources;
+        if let Some(one) = outcomes.into_iter().find(|one| !one.error.is_empty()) {
+            let message = format!("{}: {} ({})", one.resource.unwrap_or_default().name(), one.message, one.error);
+            return Err(ClientError::named(&one.error, message));
+        }
+    }
+    Ok(())
+}
+
+/// Adds the known names near an unknown config that a refusal mentions.
+pub fn with_near_config(mut error: ClientError, kind: ConfigOwnerKind, typed: &[String]) -> ClientError {
+    let definitions = match kind {
+        ConfigOwnerKind::Topic => topic_definitions(),
+        ConfigOwnerKind::Broker => broker_definitions(),
+        ConfigOwnerKind::Group => group_definitions(),
+        ConfigOwnerKind::ClientMetrics => client_metrics_definitions(),
+    };
+    let known = || definitions.iter().map(|definition| definition.name);
+    let unknown = typed.iter().find(|name| error.message.contains(*name) && !known().any(|known| known == *name));
+    if error.kind == ErrorKind::Failed
+        && let Some(hint) = unknown.and_then(|name| suggestion(name, known()))
+    {
+        error.message = format!("{error}; {hint}");
+    }
+    error
+}

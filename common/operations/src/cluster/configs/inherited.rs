@@ -1,0 +1,111 @@
+//! The value that a config takes when its owner's own value is removed. Only a broker knows it, because it may be in the broker's file.
+
+use odradek_client::error::ClientError;
+use odradek_client::relay::Relay;
+use odradek_common::config::{broker_synonym, dynamic_definition, topic_definition, unit_synonyms};
+use odradek_proto::admin::{ConfigResourceType, ConfigSource, ConfigSynonym, EffectiveConfig};
+
+use crate::cluster::BrokerClient;
+
+/// The value that applies if the stronger sources hold none.
+#[derive(Debug, PartialEq)]
+pub struct InheritedValue {
+    pub value: Option<String>,
+    pub source: ConfigSource,
+}
+
+/// All configs of one broker, with the values of all sources.
+pub struct BrokerConfigs(pub Vec<EffectiveConfig>);
+
+impl BrokerConfigs {
+    pub async fn of(brokers: &mut BrokerClient, id: i32) -> Result<Self, ClientError> {
+        brokers.relayed(async |relay| Self::read(relay, Some(id)).await).await?
+    }
+
+    /// The configs of the first broker that responds.
+    pub async fn of_any(brokers: &mut BrokerClient) -> Result<Self, ClientError> {
+        brokers.relayed(async |relay| Self::read(relay, None).await).await?
+    }
+
+    /// As [`Self::of_any`]. `None` for a user who may not describe the configs of the cluster.
+    pub async fn if_allowed(brokers: &mut BrokerClient) -> Result<Option<Self>, ClientError> {
+        match Self::of_any(brokers).await {
+            Err(error) if error.lacks_permission() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Reads one broker, or any for `None`.
+    pub(super) async fn read(relay: &Relay, broker: Option<i32>) -> Result<Self, ClientError> {
+        let ids = broker.map_or_else(|| relay.brokers().iter().map(|peer| peer.id.0).collect(), |id| vec![id]);
+        let mut found = Err(ClientError::unreachable("no broker serves"));
+        for id in ids {
+            found = super::read_sources(relay, (ConfigResourceType::Broker, id.to_string())).await;
+            if found.is_ok() {
+                break;
+            }
+        }
+        found.map(Self)
+    }
+
+    /// The strongest value from the sources below `above`, in the unit of `name`. Below a topic, `name` is a topic's config.
+    ///
+    /// The synonyms of the config itself do not suffice: they lack `log.retention.hours` unless `log.retention.ms` is set.
+    pub fn below(&self, above: ConfigSource, name: &str) -> InheritedValue {
+        let (names, definition): (Vec<&str>, _) = match above {
+            ConfigSource::DynamicTopicConfig => (broker_synonym(name).collect(), topic_definition(name)),
+            _ if name.ends_with(".ms") => (unit_synonyms(name), dynamic_definition(name)),
+            _ => (vec![name], dynamic_definition(name)),
+        };
+        let rank = |name: &String| names.iter().position(|known| known == name);
+        let values = self.0.iter().filter(|config| rank(&config.name).is_some()).flat_map(|config| &config.synonyms);
+        let values = values.filter(|one| one.source > above.into() && rank(&one.name).is_some());
+        match values.min_by_key(|one| (one.source, rank(&one.name))) {
+            Some(strongest) => InheritedValue { value: in_unit_of(name, strongest), source: strongest.source() },
+            None => InheritedValue {
+                value: definition.and_then(|known| known.default).map(str::to_owned),
+                source: ConfigSource::DefaultConfig,
+            },
+        }
+    }
+}
+
+fn in_unit_of(name: &str, found: &ConfigSynonym) -> Option<String> {
+    let factor: i64 = match found.name.rsplit('.').next() {
+        Some("hours") if name.ends_with(".ms") => 3_600_000,
+        Some("minutes") if name.ends_with(".ms") => 60_000,
+        _ => return found.value.clone(),
+    };
+    Some(found.value.as_ref()?.trim().parse::<i64>().ok()?.saturating_mul(factor).max(-1).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use ConfigSource::*;
+
+    use super::*;
+
+    #[test]
+    fn the_default_is_the_strongest_weaker_value_in_the_configs_unit() {
+        let config = |name: &str, values: &[(ConfigSource, &str)]| {
+            let synonyms = values.iter().map(|(source, value)| ConfigSynonym {
+                name: name.to_owned(),
+                value: Some(value.to_string()),
+                source: (*source).into(),
+            });
+            EffectiveConfig { name: name.to_owned(), synonyms: synonyms.collect(), ..Default::default() }
+        };
+        let broker = BrokerConfigs(vec![
+            config("log.retention.hours", &[(StaticBrokerConfig, "24"), (DefaultConfig, "168")]),
+            config("log.retention.ms", &[(DynamicDefaultBrokerConfig, "5000")]),
+        ]);
+        for (above, name, value, source) in [
+            (DynamicTopicConfig, "retention.ms", "5000", DynamicDefaultBrokerConfig),
+            (DynamicDefaultBrokerConfig, "log.retention.ms", "86400000", StaticBrokerConfig),
+            (DynamicBrokerConfig, "log.retention.hours", "24", StaticBrokerConfig),
+            (DynamicTopicConfig, "cleanup.policy", "delete", DefaultConfig),
+        ] {
+            assert_eq!(broker.below(above, name), InheritedValue { value: Some(value.to_owned()), source }, "{name}");
+        }
+    }
+}

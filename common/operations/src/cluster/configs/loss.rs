@@ -1,0 +1,313 @@
+//! The preview of a change of configs: the topics that it reaches, and the records that it deletes there.
+//!
+//! A broker's config reaches the topics that inherit it. As every preview of a loss, this one marks what it cannot read.
+
+use std::collections::BTreeMap;
+
+use odradek_client::relay::Relay;
+use odradek_common::BrokerId;
+use odradek_common::config::{broker_synonym, dynamic_definition, topic_definition};
+use odradek_proto::admin::{
+    self as proto, ConfigChange, ConfigOperation, ConfigResourceType, ConfigSource, DeletedTopic,
+};
+use odradek_wire::describe_configs_response::DescribeConfigsResult;
+use serde::Serialize;
+
+use super::inherited::BrokerConfigs;
+use super::{ConfigOwnerKind, RESOURCES_AT_ONCE, describe_request};
+use crate::Client;
+use crate::cluster::record_loss::{KeptRecords, PREVIEW_TIMEOUT, RecordLoss};
+use crate::cluster::topics::deleted;
+
+const TIERED: &str = "remote.storage.enable";
+pub(crate) const UNCLEAN: &str = "unclean.leader.election.enable";
+/// The configs of topics that decide which records they accept and keep.
+pub const POLICY_CONFIGS: [&str; 7] =
+    ["cleanup.policy", "max.message.bytes", "min.insync.replicas", TIERED, "retention.bytes", "retention.ms", UNCLEAN];
+/// The config that removes the records of deleted topics.
+pub(crate) const UNDELETE_MS: &str = "odradek.topic.undelete.ms";
+const DESCRIBE_CONFIGS: i16 = 4;
+
+/// By the name of the config.
+pub type ConfigValues = BTreeMap<String, String>;
+
+/// The owners of configs, with the changes for each of them.
+#[derive(Clone, Copy)]
+pub struct ConfigEdits<'a> {
+    pub kind: ConfigOwnerKind,
+    /// The names of topics, or the id of one broker. The empty name stands for all brokers.
+    pub owners: &'a [String],
+    pub changes: &'a [ConfigChange],
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct ConfigLoss {
+    /// `None` unless a topic keeps less than before. Retention deletes whole segments, so the counts are upper limits.
+    pub retention: Option<RecordLoss>,
+    /// The topics that start to keep only the last record of each key.
+    pub compacted: Vec<String>,
+    /// The topics that lose the records which only the object store has.
+    pub untiered: Vec<String>,
+    /// The deleted topics that can no longer be restored.
+    pub purged: Vec<String>,
+    /// The partitions without a leader that get an unclean election.
+    pub unclean_partitions: usize,
+    /// A default or a topic cannot be read, so the loss may be larger.
+    pub is_partial: bool,
+    #[serde(skip)]
+    pub reached: Vec<ReachedTopic>,
+}
+
+/// A topic with its effective [`POLICY_CONFIGS`].
+#[derive(Debug)]
+pub struct ReachedTopic {
+    pub name: String,
+    pub before: ConfigValues,
+    pub after: ConfigValues,
+}
+
+impl ConfigLoss {
+    /// Contacts no node for configs that cannot delete records.
+    pub async fn preview(client: &Client, edits: ConfigEdits<'_>) -> Self {
+        let limited = client.within(PREVIEW_TIMEOUT);
+        let mut loss = Self::default();
+        if !edits.of_topics().is_empty() {
+            let read = match limited.brokers().await {
+                Ok(mut brokers) => brokers.relayed(async |relay| Self::read(relay, edits).await).await,
+                Err(error) => Err(error),
+            };
+            loss = read.unwrap_or(Self { is_partial: true, ..loss });
+        }
+        if let Some(retention) = loss.retention.take() {
+            loss.retention = Some(retention.with_unfinished(client).await);
+        }
+        if edits.undelete_period_ms().is_some() {
+            let kept = match limited.controllers("config").await {
+                Ok(mut admin) => deleted::matching(&mut admin, &[]).await,
+                Err(error) => Err(error),
+            };
+            loss.is_partial |= kept.is_err();
+            loss.purged = edits.purged(kept.unwrap_or_default(), client.world.timestamp().0);
+        }
+        loss
+    }
+
+    /// As [`Self::preview`], without the topics that are `purged`.
+    pub async fn read(relay: &Relay, edits: ConfigEdits<'_>) -> Self {
+        let mut loss = Self::default();
+        loss.find_reached(relay, edits).await;
+        let image = relay.image();
+        let mut shortened = BTreeMap::new();
+        let mut unmeasured = 0;
+        for ReachedTopic { name, before, after } in &loss.reached {
+            let partitions = Vec::from_iter(image.topic_by_name(name).into_iter().flat_map(|topic| topic.partitions()));
+            let kept = KeptRecords::of(after);
+            if kept.is_less_than(KeptRecords::of(before)) {
+                shortened.insert(name.clone(), kept);
+                // Brokers report only the size of their local logs.
+                if is_on(after, TIERED) && kept.bytes.is_some() {
+                    unmeasured += partitions.len();
+                }
+            }
+            if has_policy(after, "compact") && !has_policy(before, "compact") {
+                loss.compacted.push(name.clone());
+            }
+            if is_on(before, TIERED) && !is_on(after, TIERED) {
+                loss.untiered.push(name.clone());
+            }
+            if is_on(after, UNCLEAN) && !is_on(before, UNCLEAN) {
+                loss.unclean_partitions += partitions.iter().filter(|(_, one)| !image.is_alive(one.leader)).count();
+            }
+        }
+        if !shortened.is_empty() {
+            let mut retention = RecordLoss::read(relay, &shortened).await;
+            retention.unknown_partitions = retention.unknown_partitions.max(unmeasured);
+            loss.retention = Some(retention);
+        }
+        loss
+    }
+
+    /// Whether it is certain that no present record is deleted.
+    pub fn is_nothing(&self) -> bool {
+        [&self.compacted, &self.untiered, &self.purged].iter().all(|topics| topics.is_empty())
+            && self.retention.as_ref().is_none_or(RecordLoss::is_nothing)
+            && self.unclean_partitions == 0
+            && !self.is_partial
+    }
+
+    async fn find_reached(&mut self, relay: &Relay, edits: ConfigEdits<'_>) {
+        let changes = edits.of_topics();
+        if changes.is_empty() {
+            return;
+        }
+        let mut defaults = None;
+        if changes.iter().any(|(_, change)| change.operation() == ConfigOperation::Delete) {
+            defaults = BrokerConfigs::read(relay, edits.broker()).await.ok();
+        }
+        let topics = Vec::from_iter(edits.topics(relay).into_iter().map(|name| (ConfigResourceType::Topic, name)));
+        for chunk in topics.chunks(RESOURCES_AT_ONCE) {
+            let request = describe_request(chunk, &POLICY_CONFIGS);
+            let response = match edits.broker().and_then(|id| relay.broker(id).ok()) {
+                Some(peer) => relay.ask(&peer, DESCRIBE_CONFIGS, &request).await.ok(),
+                None => relay.ask_any(DESCRIBE_CONFIGS, &request).await.ok(),
+            };
+            self.is_partial |= response.is_none();
+            for result in response.into_iter().flat_map(|response| response.results) {
+                self.add_reached(result, edits, &changes, defaults.as_ref());
+            }
+        }
+    }
+
+    fn add_reached(
+        &mut self,
+        result: DescribeConfigsResult,
+        edits: ConfigEdits<'_>,
+        changes: &[(&str, &ConfigChange)],
+        defaults: Option<&BrokerConfigs>,
+    ) {
+        if result.error_code != 0 {
+            self.is_partial = true;
+            return;
+        }
+        let values =
+            result.configs.iter().filter_map(|one| Some((one.name.to_string(), one.value.as_ref()?.to_string())));
+        let before = ConfigValues::from_iter(values);
+        let mut after = before.clone();
+        let mut is_reached = false;
+        for (name, change) in changes {
+            // A lower number is a stronger source.
+            let source = result.configs.iter().find(|one| one.name == *name).map(|one| one.config_source);
+            let source = source.unwrap_or(ConfigSource::DefaultConfig as i8);
+            if source < edits.source() as i8 {
+                continue;
+            }
+            is_reached = true;
+            let present = before.get(*name).map_or("", String::as_str);
+            let value = match change.operation() {
+                ConfigOperation::Delete if source != edits.source() as i8 => Some(present.to_owned()),
+                ConfigOperation::Delete => defaults.and_then(|known| known.below(edits.source(), &change.name).value),
+                ConfigOperation::Set => Some(change.value().to_owned()),
+                // Kafka edits the built-in list for an owner without a value.
+                _ if source != edits.source() as i8 => {
+                    Some(edited(topic_definition(name).and_then(|known| known.default).unwrap_or_default(), change))
+                }
+                _ => Some(edited(present, change)),
+            };
+            self.is_partial |= value.is_none();
+            after.extend(value.map(|value| ((*name).to_owned(), value)));
+        }
+        if is_reached {
+            self.reached.push(ReachedTopic { name: result.resource_name.into(), before, after });
+        }
+    }
+}
+
+impl From<ConfigLoss> for proto::RecordLoss {
+    fn from(loss: ConfigLoss) -> Self {
+        let retention = loss.retention.map(Self::from).unwrap_or_default();
+        Self {
+            is_partial: loss.is_partial || retention.is_partial,
+            compacted_topics: loss.compacted,
+            untiered_topics: loss.untiered,
+            purged_topics: loss.purged,
+            unclean_partitions: loss.unclean_partitions as i32,
+            ..retention
+        }
+    }
+}
+
+impl<'a> ConfigEdits<'a> {
+    /// The names of the deleted topics that are older than a new period of [`UNDELETE_MS`].
+    pub fn purged(self, kept: Vec<DeletedTopic>, now_ms: i64) -> Vec<String> {
+        let Some(period_ms) = self.undelete_period_ms() else { return Vec::new() };
+        let expired = kept.into_iter().filter(|topic| topic.deleted_timestamp_ms.saturating_add(period_ms) <= now_ms);
+        expired.map(|topic| topic.name).collect()
+    }
+
+    /// The built-in period stands for that of the controllers' files, which no call reports.
+    fn undelete_period_ms(self) -> Option<i64> {
+        let change =
+            self.changes.iter().find(|change| self.kind == ConfigOwnerKind::Broker && change.name == UNDELETE_MS)?;
+        change.value.as_deref().or_else(|| dynamic_definition(UNDELETE_MS)?.default)?.trim().parse().ok()
+    }
+
+    /// The changes of [`POLICY_CONFIGS`], each with the name that it has in a topic.
+    fn of_topics(self) -> Vec<(&'static str, &'a ConfigChange)> {
+        let is_meant = |name: &str, change: &ConfigChange| match self.kind {
+            ConfigOwnerKind::Topic => change.name == name,
+            ConfigOwnerKind::Broker => broker_synonym(name).next() == Some(change.name.as_str()),
+            ConfigOwnerKind::Group | ConfigOwnerKind::ClientMetrics => false,
+        };
+        let named = |change| Some((POLICY_CONFIGS.into_iter().find(|name| is_meant(name, change))?, change));
+        self.changes.iter().filter_map(named).collect()
+    }
+
+    fn broker(self) -> Option<i32> {
+        if self.kind == ConfigOwnerKind::Broker { self.owners.first()?.parse().ok() } else { None }
+    }
+
+    /// The source of the values that these owners set.
+    fn source(self) -> ConfigSource {
+        match (self.kind, self.broker()) {
+            (ConfigOwnerKind::Topic, _) => ConfigSource::DynamicTopicConfig,
+            (_, Some(_)) => ConfigSource::DynamicBrokerConfig,
+            (_, None) => ConfigSource::DynamicDefaultBrokerConfig,
+        }
+    }
+
+    /// The topics that the changes may reach.
+    fn topics(self, relay: &Relay) -> Vec<String> {
+        if self.kind == ConfigOwnerKind::Topic {
+            return self.owners.to_vec();
+        }
+        let broker = self.broker().map(BrokerId);
+        let image = relay.image();
+        let held = image
+            .topics_by_name()
+            .filter(|topic| topic.partitions().any(|(_, one)| broker.is_none_or(|id| one.replicas.contains(&id))));
+        held.map(|topic| topic.name.to_string()).collect()
+    }
+}
+
+/// A list after items are appended or subtracted.
+fn edited(list: &str, change: &ConfigChange) -> String {
+    let named = Vec::from_iter(change.value().split(',').map(str::trim));
+    let mut items = Vec::from_iter(list.split(',').map(str::trim).filter(|item| !named.contains(item)));
+    if change.operation() == ConfigOperation::Append {
+        items.extend(named);
+    }
+    items.join(",")
+}
+
+pub fn has_policy(values: &ConfigValues, policy: &str) -> bool {
+    values.get("cleanup.policy").is_some_and(|list| list.split(',').any(|item| item.trim() == policy))
+}
+
+fn is_on(values: &ConfigValues, name: &str) -> bool {
+    values.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lower_limit_of_a_deleting_policy_keeps_less() {
+        let kept = |changed: &str| {
+            let pairs = format!("cleanup.policy=delete retention.ms=9000 retention.bytes=-1 {changed}");
+            let pairs = pairs.split(' ').filter_map(|pair| pair.split_once('='));
+            KeptRecords::of(&pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        };
+        for (before, after, expected) in [
+            ("", "", false),
+            ("", "retention.ms=5000", true),
+            ("", "retention.ms=19000", false),
+            ("retention.ms=-1", "", true),
+            ("", "retention.bytes=100", true),
+            ("cleanup.policy=compact", "cleanup.policy=compact,delete", true),
+            ("cleanup.policy=compact", "cleanup.policy=compact retention.ms=1", false),
+        ] {
+            assert_eq!(kept(after).is_less_than(kept(before)), expected, "from {before} to {after}");
+        }
+    }
+}

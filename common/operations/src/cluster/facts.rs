@@ -1,0 +1,79 @@
+//! Derives the facts that `insight::health` judges, for `odradek status` and for the console.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::error::ClientError;
+use odradek_client::kafka::relaying::refusal;
+use odradek_client::relay::{Relay, transactions};
+use odradek_metadata::{Image, Topic};
+use odradek_proto::admin::{
+    DescribeTransactionsRequest, ListTransactionsRequest, OngoingReassignment, TransactionDescription,
+};
+
+use crate::insight::evidence::{NodeStates, PartitionState, StoredPartition};
+use crate::insight::health::TopicFacts;
+
+pub const MIN_ISR: &str = "min.insync.replicas";
+/// Each description takes two requests.
+const TRANSACTIONS_MAX: usize = 1_000;
+/// Above [`TRANSACTIONS_MAX`], the transactions that are older than this come first.
+const LONG_TRANSACTION_MS: i64 = 10_000;
+
+/// Whether a replica is outside its ISR. Only then does [`of_topics`] need the topic's moves.
+pub fn lacks_replicas(topic: &Topic) -> bool {
+    topic.partitions().any(|(_, partition)| partition.isr.len() < partition.replicas.len())
+}
+
+/// The facts of all topics, in the order of their names.
+pub fn of_topics(
+    image: &Image,
+    nodes: &NodeStates,
+    moves: &[OngoingReassignment],
+    min_isr: impl Fn(&Topic) -> Option<usize>,
+) -> Vec<TopicFacts> {
+    // A replica that a reassignment adds is out of sync by design.
+    let adding: BTreeMap<_, _> =
+        moves.iter().map(|one| ((one.topic.as_str(), one.partition), one.adding.len())).collect();
+    let topics = image.topics_by_name().map(|topic| {
+        let min_isr = min_isr(topic).unwrap_or(1);
+        let mut facts =
+            TopicFacts { name: topic.name.to_string(), is_internal: topic.is_internal(), ..Default::default() };
+        for (index, partition) in topic.partitions() {
+            let adding = *adding.get(&(&*topic.name, index.0)).unwrap_or(&0);
+            let copies = partition.replicas.len().saturating_sub(adding);
+            let leader = partition.has_leader().then_some(partition.leader.0);
+            let isr = partition.isr.iter().map(|id| id.0);
+            match nodes.partition(StoredPartition { leader, isr, copies, adding, min_isr }) {
+                PartitionState::Offline => facts.offline += 1,
+                PartitionState::BelowMinIsr => facts.below_min_isr += 1,
+                PartitionState::UnderReplicated => facts.under_replicated += 1,
+                PartitionState::Unconfirmed => facts.unconfirmed += 1,
+                PartitionState::InSync => {}
+            }
+        }
+        facts
+    });
+    topics.collect()
+}
+
+/// At most 1,000 open transactions, the oldest first, and the error of a coordinator whose transactions are missing.
+pub async fn open_transactions(relay: &Relay) -> Result<(Vec<TransactionDescription>, Option<String>), ClientError> {
+    let states: Vec<String> = ["Ongoing", "PrepareCommit", "PrepareAbort"].map(String::from).into();
+    let open = ListTransactionsRequest { states: states.clone(), ..Default::default() };
+    let failed = |error| refusal("transactions", &error);
+    let mut listed = transactions::list_transactions(relay, open.clone()).await.map_err(failed)?;
+    if listed.transactions.len() > TRANSACTIONS_MAX {
+        let long = ListTransactionsRequest { longer_than_ms: Some(LONG_TRANSACTION_MS), ..open };
+        let long = transactions::list_transactions(relay, long).await.unwrap_or_default().transactions;
+        let long: BTreeSet<i64> = long.iter().map(|one| one.producer_id).collect();
+        listed.transactions.sort_by_key(|one| !long.contains(&one.producer_id));
+    }
+    let ids = listed.transactions.into_iter().take(TRANSACTIONS_MAX).map(|one| one.transactional_id);
+    let request = DescribeTransactionsRequest { transactional_ids: ids.collect(), ..Default::default() };
+    let mut described = transactions::describe_transactions(relay, request).await.map_err(failed)?.transactions;
+    let undescribed = described.iter().find(|one| !one.error.is_empty()).map(|one| one.message.clone());
+    // A transaction may have ended since it was listed.
+    described.retain(|one| states.contains(&one.state));
+    described.sort_by_key(|one| one.started_at_ms);
+    Ok((described, listed.failures.pop().map(|failure| failure.message).or(undescribed)))
+}

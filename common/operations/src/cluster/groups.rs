@@ -1,0 +1,204 @@
+//! The calls on groups, through the relay that the controllers use as well.
+//!
+//! Odradek's leaders report the age of the oldest unread record. From Apache Kafka, that record is fetched.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use odradek_client::error::ClientError;
+use odradek_client::kafka::offsets::OffsetQuery;
+use odradek_client::kafka::relaying::refusal;
+use odradek_client::relay::{Relay, groups};
+use odradek_common::{ErrorCode, PartitionIndex, TopicPartition};
+use odradek_proto::admin as proto;
+use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX};
+use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
+use odradek_wire::{FetchRequest, own};
+use serde::Serialize;
+
+use super::record_loss::PREVIEW_TIMEOUT;
+use super::{BrokerClient, ClusterAdmin, ClusterCall};
+use crate::Client;
+use crate::cluster::identity::at_controllers;
+use crate::insight::lag::{total_delayed, total_records};
+
+const FETCHES_AT_ONCE: usize = 4;
+/// Enough for some transaction markers. A broker returns a larger first batch whole.
+const FETCH_BYTES: i32 = 4096;
+/// The age stays unknown if so many fetches return only markers.
+const FETCHES_MAX: usize = 4;
+/// The longest search for a controller before a reset, which cannot be taken back without one.
+const RECORDER_SEARCH_MAX: Duration = Duration::from_secs(3);
+
+impl ClusterCall for proto::ListGroupsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        brokers.relayed_read("groups", async |relay| groups::list_groups(relay, self).await).await
+    }
+}
+
+impl ClusterCall for proto::DescribeGroupRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        brokers.relayed(async |relay| describe(relay, self).await).await?
+    }
+}
+
+impl ClusterCall for proto::DeleteGroupsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        brokers.relayed_change("group", &self).await
+    }
+}
+
+impl ClusterCall for proto::RemoveGroupMembersRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        brokers.relayed_change("group", &self).await
+    }
+}
+
+impl ClusterCall for proto::ResetOffsetsRequest {
+    /// Prefers a controller, because only controllers record the former offsets.
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        if !self.validate_only {
+            let limit = RECORDER_SEARCH_MAX.min(brokers.timeout);
+            match at_controllers(brokers, &format!("group {}", self.group()), &self, limit).await {
+                Ok(Some(response)) => return Ok(response),
+                // With this field, the plan is too large for the metadata log. Nothing has changed.
+                Err(error) if error.wrong_field.as_deref() != Some("request_id") => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        brokers.relayed_change("group", &self).await
+    }
+}
+
+impl ClusterCall for proto::DeleteOffsetsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        brokers.relayed_change("group", &self).await
+    }
+}
+
+pub async fn describe(
+    relay: &Relay,
+    request: proto::DescribeGroupRequest,
+) -> Result<proto::DescribeGroupResponse, ClientError> {
+    let mut group = groups::describe_group(relay, request).await.map_err(|error| refusal("group", &error))?;
+    let untimed = group.offsets.iter_mut().filter(|offset| offset.lag.is_some() && offset.lag_ms.is_none());
+    // The timestamp of a delayed record does not tell when it was due.
+    let untimed = untimed.filter(|offset| offset.delayed.is_none());
+    let add_age = async |offset: &mut proto::GroupOffset| {
+        offset.lag_ms = oldest_unread(relay, offset).await.and_then(|timestamp| own::age_ms(timestamp, relay.now_ms()));
+    };
+    stream::iter(untimed).for_each_concurrent(FETCHES_AT_ONCE, add_age).await;
+    Ok(group)
+}
+
+/// The timestamp of the first record from the committed offset on, or [`own::ALL_READ`].
+pub(crate) async fn oldest_unread(relay: &Relay, at: &proto::GroupOffset) -> Option<i64> {
+    let leader = relay.image().partition_by_name(&at.topic, PartitionIndex(at.partition))?.leader;
+    let leader = relay.brokers().into_iter().find(|peer| peer.id == leader)?;
+    let mut fetch_offset = at.committed?;
+    for _ in 0..FETCHES_MAX {
+        if fetch_offset >= at.log_end? {
+            return Some(own::ALL_READ);
+        }
+        let partition = FetchPartition {
+            partition: at.partition,
+            fetch_offset,
+            partition_max_bytes: FETCH_BYTES,
+            ..Default::default()
+        };
+        let topic = FetchTopic { topic: at.topic.as_str().into(), partitions: vec![partition], ..Default::default() };
+        let request = FetchRequest { replica_id: -1, session_epoch: -1, topics: vec![topic], ..Default::default() };
+        let data = relay.ask(&leader, 12, &request).await.ok()?.responses.pop()?.partitions.pop()?;
+        if ErrorCode::from_code(data.error_code) == ErrorCode::OffsetOutOfRange {
+            return oldest_retained(relay, at).await;
+        }
+        for batch in Batches::new(data.records?.into_bytes()?).map_while(Result::ok) {
+            let mut records = batch.records(DECOMPRESSED_BYTES_MAX).ok()?.map_while(Result::ok);
+            if !batch.header.attributes.is_control()
+                && let Some(record) = records.find(|record| record.offset.0 >= fetch_offset)
+            {
+                return Some(record.timestamp.0);
+            }
+            fetch_offset = fetch_offset.max(batch.header.next_offset().0);
+        }
+    }
+    None
+}
+
+/// The timestamp of the partition's first record, for a group whose next record was deleted.
+async fn oldest_retained(relay: &Relay, at: &proto::GroupOffset) -> Option<i64> {
+    let at = TopicPartition::new(&at.topic, at.partition);
+    let first = relay.ask_leaders([(at.clone(), OffsetQuery::at(0))].into()).await.of(&at).ok()?;
+    Some(if first.offset < 0 { own::ALL_READ } else { first.timestamp })
+}
+
+/// What a group loses with its committed offsets.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct OffsetLoss {
+    /// The partitions in which it forgets its position.
+    pub partitions: usize,
+    /// The records that it skips if it then starts at the end. `None` if unknown.
+    pub unread: Option<i64>,
+}
+
+impl OffsetLoss {
+    pub fn of(offsets: &[proto::GroupOffset]) -> Self {
+        Self {
+            partitions: offsets.iter().filter(|offset| offset.committed.is_some()).count(),
+            unread: total_records(offsets).map(|records| records + total_delayed(offsets).unwrap_or(0)),
+        }
+    }
+
+    /// The loss of the offsets that `is_lost` accepts, by group. A group that cannot be read is missing.
+    pub async fn read(
+        client: &Client,
+        names: &[String],
+        is_lost: impl Fn(&proto::GroupOffset) -> bool,
+    ) -> BTreeMap<String, Self> {
+        let Ok(mut brokers) = client.within(PREVIEW_TIMEOUT).brokers().await else { return BTreeMap::new() };
+        let listing =
+            |name: &String| proto::GroupListing { group: name.clone(), coordinator: -1, ..Default::default() };
+        let listings = names.iter().map(listing).collect();
+        let described = brokers.relayed(async |relay| groups::survey::describe_all(relay, listings).await).await;
+        let mut losses = BTreeMap::new();
+        for mut group in described.unwrap_or_default().into_values().flatten() {
+            group.offsets.retain(&is_lost);
+            losses.insert(group.group, Self::of(&group.offsets));
+        }
+        losses
+    }
+}
+
+/// Deletes groups, and returns the outcome of each.
+pub async fn delete(
+    admin: &mut ClusterAdmin,
+    groups: Vec<String>,
+    validate_only: bool,
+) -> Result<Vec<proto::GroupOutcome>, ClientError> {
+    let request = proto::DeleteGroupsRequest { groups, validate_only, ..Default::default() };
+    let mut outcomes = admin.call("groups", request).await?.groups;
+    if admin.in_doubt() && !validate_only {
+        // An earlier attempt, whose response was lost, may have deleted the group.
+        for one in outcomes.iter_mut().filter(|one| one.error == ErrorCode::GroupIdNotFound.name()) {
+            one.error.clear();
+            one.message.clear();
+        }
+    }
+    Ok(outcomes)
+}
+
+/// A member's tasks of one role, by the names that Kafka Streams gives them, such as `0_3`.
+pub fn task_names(member: &proto::GroupMember, role: &str) -> Vec<String> {
+    let tasks = member.tasks.iter().filter(|tasks| tasks.role == role);
+    tasks.flat_map(|tasks| tasks.partitions.iter().map(|index| format!("{}_{index}", tasks.subtopology))).collect()
+}
+
+/// Fails if brokers are missing from a result.
+pub fn check_complete(what: &str, failures: &[proto::BrokerFailure]) -> Result<(), ClientError> {
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let messages: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    Err(ClientError::failed(format!("{what}: {}", messages.join("; "))))
+}

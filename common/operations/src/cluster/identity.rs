@@ -1,0 +1,247 @@
+//! Identifies the nodes behind addresses: their role and their cluster. Also finds the controllers of a broker.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use odradek_client::access::rights::ResourcePattern;
+use odradek_client::admin::Admin;
+use odradek_client::error::{ClientError, Denial, ErrorKind};
+use odradek_client::kafka::BrokerConnection;
+use odradek_client::kafka::relaying::FoundControllers;
+use odradek_common::ErrorCode;
+use odradek_common::config::{HostPort, Voter};
+use odradek_common::security::{NodeKind, Operation, Resource};
+use odradek_node::{World, grpc};
+use odradek_proto::admin::{ConfigResourceType, QuorumStatusRequest};
+use odradek_proto::call::{AdminCall, AdminVersion, send};
+use odradek_wire::{ApiKey, DescribeClusterRequest, MetadataRequest, own};
+
+use super::BrokerClient;
+
+/// The wait for further nodes after the first has responded.
+const GRACE: Duration = Duration::from_millis(200);
+/// A command that has not ended after this time may have been given a wrong port.
+const SUSPICION_DELAY: Duration = Duration::from_millis(400);
+const PROBE_MAX: Duration = Duration::from_secs(5);
+/// A broker without an active controller does not answer a question for the members of the quorum.
+const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Every broker of Odradek has a value for this config, and no broker of Apache Kafka has.
+const OWN_CONFIG: &str = "odradek.disk.free.hard.bytes";
+const CONTROLLER_CONFIGS: [&str; 2] = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
+
+#[derive(Clone, Debug)]
+pub struct NodeIdentity {
+    pub address: HostPort,
+    pub cluster_id: String,
+}
+
+/// Asks each address once, in the protocol of `role`. Addresses that do not respond are left out.
+pub async fn identify(world: &World, role: NodeKind, addresses: &[HostPort], limit: Duration) -> Vec<NodeIdentity> {
+    probe(world, role, addresses, limit).await.0
+}
+
+/// Like [`identify`], and also returns the error of a node that refuses the connection or the login.
+pub async fn probe(
+    world: &World,
+    role: NodeKind,
+    addresses: &[HostPort],
+    limit: Duration,
+) -> (Vec<NodeIdentity>, Option<ClientError>) {
+    let ask = async |address: &HostPort| {
+        let cluster_id = match role {
+            NodeKind::Broker => cluster_of_broker(world, address, limit).await?,
+            NodeKind::Controller => cluster_of_controller(world, address).await?,
+        };
+        Ok::<_, Option<ClientError>>(NodeIdentity { address: address.clone(), cluster_id })
+    };
+    let pending: FuturesUnordered<_> = addresses.iter().map(|address| Box::pin(ask(address))).collect();
+    let mut answers = pending
+        .filter_map(|answer| std::future::ready(answer.map_or_else(|refusal| refusal.map(Err), |node| Some(Ok(node)))));
+    let mut found = Vec::new();
+    let mut refusal = None;
+    while let Ok(Some(answer)) = world.timeout(if found.is_empty() { limit } else { GRACE }, answers.next()).await {
+        match answer {
+            Ok(node) => found.push(node),
+            Err(error) => refusal = Some(error),
+        }
+    }
+    (found, refusal)
+}
+
+/// The error is `None` for a node that does not respond.
+async fn cluster_of_broker(world: &World, address: &HostPort, limit: Duration) -> Result<String, Option<ClientError>> {
+    let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
+    let mut connection =
+        BrokerConnection::open(world, address).await.map_err(|error| ClientError::of_refused(&error))?;
+    connection.call(world, limit, 4, 12, &request).await.map_err(|_| None)?.cluster_id.map(String::from).ok_or(None)
+}
+
+async fn cluster_of_controller(world: &World, address: &HostPort) -> Result<String, Option<ClientError>> {
+    let channel = grpc::channel(world, &address.host, address.port);
+    let ask = |version| send(channel.clone(), version, tonic::Request::new(QuorumStatusRequest { local: true }));
+    let status = match ask(AdminVersion::V2).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => ask(AdminVersion::V1).await,
+        answer => answer,
+    };
+    Ok(status.map_err(|status| odradek_client::admin::refused_connection(address, &status))?.cluster_id)
+}
+
+/// The reason why these nodes close connections without a response, if that is their security protocol.
+pub async fn wrong_protocol(world: &World, addresses: &[HostPort]) -> Option<ClientError> {
+    let ask = |address: &HostPort| {
+        let address = address.clone();
+        Box::pin(async move {
+            match world.dialers.brokers.diagnose(world, &address.host, address.port).await {
+                Some(refusal) => Some(ClientError::denied(Denial::Connection, format!("{address}: {refusal}"))),
+                None => lacks_tls(world, &address).await,
+            }
+        })
+    };
+    let mut answers = addresses.iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(std::future::ready);
+    world.timeout(PROBE_MAX, answers.next()).await.ok()?
+}
+
+/// A listener without TLS closes a handshake without a word. The probe for that sends no credentials.
+async fn lacks_tls(world: &World, address: &HostPort) -> Option<ClientError> {
+    if !world.dialers.brokers.has_tls() || world.dialers.brokers.dial(world, &address.host, address.port).await.is_ok()
+    {
+        return None;
+    }
+    BrokerConnection::open(&world.dialing(Default::default(), Default::default()), address).await.ok()?;
+    Some(ClientError::denied(
+        Denial::Connection,
+        format!("{address} has no TLS: correct the port or security.protocol"),
+    ))
+}
+
+/// Completes only if the addresses belong to nodes of the other role, or to listeners with another security protocol. A command races
+/// against this, and so need not wait for its timeout.
+pub async fn wrong_port(world: &World, role: NodeKind, addresses: &[HostPort]) -> ClientError {
+    let (other, problem, flag) = match role {
+        NodeKind::Broker => (NodeKind::Controller, "a controller's port, not a broker's", "--admin"),
+        NodeKind::Controller => (NodeKind::Broker, "a broker's port, not a controller's", "--bootstrap"),
+    };
+    world.sleep(SUSPICION_DELAY).await;
+    if identify(world, role, addresses, PROBE_MAX).await.is_empty() {
+        if let Some(NodeIdentity { address, .. }) = identify(world, other, addresses, PROBE_MAX).await.first() {
+            return ClientError::unreachable(format!("{address} is {problem}; use `{flag} {address}` instead"));
+        }
+        if let Some(error) = wrong_protocol(world, addresses).await {
+            return error;
+        }
+    }
+    std::future::pending().await
+}
+
+/// The controllers in the broker's configuration, which it can report even without a majority. `None` for Apache Kafka.
+pub async fn configured_controllers(brokers: &mut BrokerClient) -> Result<Option<FoundControllers>, ClientError> {
+    if let Some(found) = stated_controllers(brokers).await? {
+        return Ok(Some(found));
+    }
+    let configs = own_configs(brokers, &[&CONTROLLER_CONFIGS[..], &[OWN_CONFIG]].concat()).await;
+    let needed = (ResourcePattern::single(Resource::Cluster), Operation::DescribeConfigs);
+    let (cluster_id, own) = configs.map_err(|error| error.for_lack_of([needed]))?;
+    if !own.contains_key(OWN_CONFIG) {
+        return Ok(None);
+    }
+    let items = CONTROLLER_CONFIGS.iter().filter_map(|name| own.get(*name)).flat_map(|list| list.split(','));
+    let address = |item: &str| item.trim().parse().map(|voter: Voter| voter.address).or_else(|_| item.parse()).ok();
+    Ok(Some(FoundControllers { addresses: items.filter_map(address).collect(), registered: Vec::new(), cluster_id }))
+}
+
+/// The controllers that a broker names to every user. `None` for Apache Kafka, and for release 0.2.0 or earlier.
+async fn stated_controllers(brokers: &mut BrokerClient) -> Result<Option<FoundControllers>, ClientError> {
+    if !brokers.serves(ApiKey::DescribeCluster, 0).await? {
+        return Ok(None);
+    }
+    let unknown_tagged_fields = vec![own::numbers_field(own::CONTROLLER_ADDRESSES, [])];
+    let response =
+        brokers.call((0, 0), &DescribeClusterRequest { unknown_tagged_fields, ..Default::default() }).await?;
+    let Some(field) = own::field(&response.unknown_tagged_fields, own::CONTROLLER_ADDRESSES) else {
+        return Ok(None);
+    };
+    let text = String::from_utf8_lossy(field);
+    let mut lines = text.split('\n').map(|line| Vec::from_iter(line.split(',').filter_map(|one| one.parse().ok())));
+    let addresses = lines.next().unwrap_or_default();
+    let registered = lines.next().unwrap_or_default();
+    Ok(Some(FoundControllers { addresses, registered, cluster_id: response.cluster_id.into() }))
+}
+
+/// Makes a call that Kafka's protocol can make too, at controllers that respond within `limit`.
+///
+/// `None` leaves the call to the brokers, and nothing has changed then. Their answer counts for a permission, because a
+/// controller's listener may know the caller by another name. A controller may also be too old, or have no authorizer.
+pub(crate) async fn at_controllers<R: AdminCall>(
+    brokers: &mut BrokerClient,
+    subject: &str,
+    request: &R,
+    limit: Duration,
+) -> Result<Option<R::Response>, ClientError> {
+    let Some(mut admin) = reachable_controllers(brokers, limit).await? else { return Ok(None) };
+    let is_unable = |code| matches!(code, Some(ErrorCode::UnsupportedVersion | ErrorCode::SecurityDisabled));
+    match admin.call(subject, request.clone()).await {
+        Err(error) if !admin.in_doubt && (error.lacks_permission() || is_unable(error.code)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The cluster's id, and those of these configs that the connected broker reveals.
+async fn own_configs(
+    brokers: &mut BrokerClient,
+    names: &[&str],
+) -> Result<(String, BTreeMap<String, String>), ClientError> {
+    let metadata = brokers.metadata(Some(&[])).await?;
+    // The connected broker's id is unknown. It describes itself and refuses the other ids.
+    let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));
+    let mut configs = BTreeMap::new();
+    for result in super::configs::describe(brokers, &ids.collect::<Vec<_>>(), names).await? {
+        if ErrorCode::from_code(result.error_code) == ErrorCode::ClusterAuthorizationFailed {
+            odradek_client::kafka::relaying::check("the brokers' configs", result.error_code, None)?;
+        }
+        configs.extend(result.configs.into_iter().filter_map(|one| Some((one.name.into(), one.value?.into()))));
+    }
+    Ok((metadata.cluster_id.map(String::from).unwrap_or_default(), configs))
+}
+
+/// The addresses of the voters. They may all have been replaced since the broker's file was written.
+async fn quorum_addresses(brokers: &mut BrokerClient, limit: Duration) -> Vec<HostPort> {
+    let world = brokers.world.clone();
+    let status = world.timeout(limit.min(MEMBERS_TIMEOUT), super::nodes::describe_quorum(brokers)).await;
+    let voters = status.ok().and_then(Result::ok).into_iter().flat_map(|status| status.controllers);
+    voters.filter_map(|voter| Some(HostPort { port: voter.port.try_into().ok()?, host: voter.host })).collect()
+}
+
+/// A client for the controllers that respond within `limit` and prove to be of the broker's cluster. From this machine, an
+/// address such as localhost:9192 may lead to another cluster.
+pub async fn reachable_controllers(brokers: &mut BrokerClient, limit: Duration) -> Result<Option<Admin>, ClientError> {
+    if brokers.known.controllers.is_none() {
+        let mut found = match configured_controllers(brokers).await {
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            Err(error) if matches!(error.denial(), Some(Denial::Connection | Denial::Login)) => return Err(error),
+            found => found.ok().flatten(),
+        };
+        if let Some(FoundControllers { addresses, registered, cluster_id }) = &mut found {
+            let world = brokers.world.clone();
+            let responding = async |addresses: &[HostPort]| -> Vec<HostPort> {
+                let nodes = identify(&world, NodeKind::Controller, addresses, limit).await.into_iter();
+                nodes.filter(|node| node.cluster_id == *cluster_id).map(|node| node.address).collect()
+            };
+            let configured = std::mem::take(addresses);
+            *addresses = responding(&configured).await;
+            if addresses.is_empty() {
+                let mut members =
+                    if registered.is_empty() { quorum_addresses(brokers, limit).await } else { registered.clone() };
+                members.retain(|address| !configured.contains(address));
+                *addresses = responding(&members).await;
+            }
+        }
+        brokers.known.controllers = Some(found.filter(|found| !found.addresses.is_empty()));
+    }
+    Ok(brokers.known.controllers.clone().flatten().map(|found| {
+        let mut admin = Admin::new(&brokers.world, found.addresses, brokers.timeout);
+        admin.cluster_id = Some(found.cluster_id);
+        admin
+    }))
+}

@@ -1,0 +1,317 @@
+//! Collects the facts from which `insight::lag` explains the lag of groups.
+//!
+//! The number of requests grows with the brokers, not with the groups. The timestamp of an unread record costs a read from the
+//! log, so a survey reuses those of an earlier one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::relaying::refusal;
+use odradek_client::relay::groups::{self, CONSUMERS, SHARE, STREAMS, survey};
+use odradek_client::relay::{Relay, transactions};
+use odradek_common::time::Instant;
+use odradek_common::unread::ReadPosition;
+use odradek_common::{ErrorCode, TopicId, TopicPartition};
+use odradek_metadata::Image;
+use odradek_proto::admin::{self as proto, DescribeGroupResponse, GroupListing, GroupOffset};
+use odradek_wire::own;
+
+use super::BrokerClient;
+use crate::insight::group_watch::{GroupWatch, LogFacts, has_commits};
+use crate::insight::lag::{GroupFacts, GroupLag, OpenTransaction, OpenTransactions};
+
+const FETCHES_AT_ONCE: usize = 4;
+/// Compaction may remove a record without moving the log's start, so its timestamp is read again after this time.
+const TIMESTAMP_AGE_MAX: Duration = Duration::from_secs(600);
+/// The brokers' work for a timestamp, in units of [`LagSurvey::effort`]. Apache Kafka returns a whole batch for it.
+const LOOKUP_EFFORT: usize = 5;
+const FETCH_EFFORT: usize = 30;
+
+/// A topic, a partition and an offset.
+type RecordPosition = (TopicId, i32, i64);
+
+#[derive(Default)]
+pub struct LagSurvey {
+    /// The worst first.
+    pub groups: Vec<GroupLag>,
+    /// The groups of all protocols, by name. Empty in a survey of named groups.
+    pub listed: Vec<GroupListing>,
+    /// The listed groups that were not chosen.
+    pub skipped: BTreeSet<String>,
+    /// The errors of groups that are missing.
+    pub gaps: Vec<ClientError>,
+    /// The brokers' work for this survey. A group or one of its offsets counts as 1.
+    pub effort: usize,
+    /// By group. A later survey continues them.
+    pub watches: BTreeMap<String, Arc<GroupWatch>>,
+    described: BTreeMap<String, DescribeGroupResponse>,
+    described_at: Instant,
+    /// The timestamps of the oldest unread records, with the time at which each was read.
+    timestamps: BTreeMap<RecordPosition, (i64, Instant)>,
+}
+
+impl LagSurvey {
+    /// Stands for an earlier survey of which only one group's watch is left.
+    pub fn of_watch(group: &str, watch: Arc<GroupWatch>) -> Self {
+        Self { watches: [(group.to_owned(), watch)].into(), ..Self::default() }
+    }
+
+    /// Surveys the named groups, or all that read topics. An `earlier` survey adds rates, and the time that records have waited.
+    pub async fn read(
+        brokers: &mut BrokerClient,
+        named: &[String],
+        earlier: Option<&Self>,
+    ) -> Result<Self, ClientError> {
+        Self::read_chosen(brokers, named, earlier, &mut |_| true).await
+    }
+
+    /// As [`Self::read`], and of the listed groups only those that `is_chosen` accepts. It gets them in the order of their names.
+    pub async fn read_chosen(
+        brokers: &mut BrokerClient,
+        named: &[String],
+        earlier: Option<&Self>,
+        is_chosen: &mut (dyn FnMut(&GroupListing) -> bool + Send),
+    ) -> Result<Self, ClientError> {
+        let mut survey = Self::default();
+        let world = brokers.world.clone();
+        let mut observed_ms = 0;
+        let collect = async |relay: &Relay| {
+            survey.describe(relay, named, is_chosen).await?;
+            survey.described_at = world.instant();
+            observed_ms = survey.add_ages(relay, earlier).await;
+            let dated =
+                survey.described.values_mut().filter(|group| !named.is_empty() || group.offsets.iter().any(is_unread));
+            let dated = dated.collect();
+            survey::add_histories(relay, dated).await;
+            Ok::<_, ClientError>(open_transactions(relay, &survey.described).await)
+        };
+        let transactions = &brokers.relayed(collect).await??;
+        for (name, group) in &survey.described {
+            let earlier = earlier.and_then(|earlier| {
+                let elapsed = survey.described_at.saturating_since(earlier.described_at);
+                Some((earlier.described.get(name)?, elapsed.as_millis() as i64))
+            });
+            let watch = &survey.watches[name];
+            survey.groups.push(GroupFacts { group, earlier, transactions, watch }.explain_at(observed_ms));
+        }
+        GroupLag::sort(&mut survey.groups);
+        Ok(survey)
+    }
+
+    /// A group has its history if it was named, or if it has unread records.
+    pub fn description(&self, group: &str) -> Option<&DescribeGroupResponse> {
+        self.described.get(group)
+    }
+
+    /// Whether an offset is unknown because a leader has moved or a topic is new since the client read the metadata.
+    pub fn needs_newer_metadata(&self) -> bool {
+        let errors = [ErrorCode::NotLeaderOrFollower, ErrorCode::UnknownTopicOrPartition].map(|code| code.name());
+        self.described.values().flat_map(|group| &group.offsets).any(|offset| errors.contains(&offset.error.as_str()))
+    }
+
+    async fn describe(
+        &mut self,
+        relay: &Relay,
+        named: &[String],
+        is_chosen: &mut (dyn FnMut(&GroupListing) -> bool + Send),
+    ) -> Result<(), ClientError> {
+        let mut wanted: Vec<GroupListing> = BTreeSet::from_iter(named).into_iter().map(|it| unlisted(it)).collect();
+        if named.is_empty() {
+            let listed =
+                groups::list_groups(relay, Default::default()).await.map_err(|error| refusal("groups", &error))?;
+            self.gaps.extend(listed.failures.into_iter().map(|failure| ClientError::failed(failure.message)));
+            self.listed = listed.groups;
+            self.listed.sort_by(|one, other| one.group.cmp(&other.group));
+            // Groups of other protocols, such as Kafka Connect's, commit no offsets.
+            let readers = ["", CONSUMERS, SHARE, STREAMS];
+            for group in self.listed.iter().filter(|group| readers.contains(&group.protocol_type.as_str())) {
+                if is_chosen(group) {
+                    wanted.push(group.clone());
+                } else {
+                    self.skipped.insert(group.group.clone());
+                }
+            }
+        }
+        for (name, result) in survey::describe_all(relay, wanted).await {
+            match result.map_err(|error| refusal("group", &error)) {
+                Ok(group) => {
+                    self.effort += 1 + group.offsets.len();
+                    self.described.insert(name, group);
+                }
+                // The group was deleted since it was listed.
+                Err(error) if error.kind == ErrorKind::NotFound && named.is_empty() => {}
+                Err(error) => self.gaps.push(error.about_group(&name)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets each group's watch judge its partitions. Returns the time of that.
+    async fn add_ages(&mut self, relay: &Relay, earlier: Option<&Self>) -> i64 {
+        let starts = survey::log_starts(relay, self.open_offsets().map(partition).collect()).await;
+        self.confirm_losses(relay, &starts, earlier).await;
+        let image = relay.image();
+        let mut missing = BTreeMap::new();
+        let mut timestamps = BTreeMap::new();
+        for one in self.open_offsets().filter(|one| one.delayed.is_none()) {
+            let Some(position) = first_unread(one, &starts, &image) else { continue };
+            let known = earlier.and_then(|earlier| earlier.timestamps.get(&position));
+            match known.filter(|(_, read_at)| self.described_at < *read_at + TIMESTAMP_AGE_MAX) {
+                Some(known) => drop(timestamps.insert(position, *known)),
+                None => drop(missing.insert(position, GroupOffset { committed: Some(position.2), ..one.clone() })),
+            }
+        }
+        self.timestamps = timestamps;
+        self.read_timestamps(relay, missing).await;
+        let now_ms = relay.now_ms();
+        let facts = |one: &GroupOffset| {
+            let timestamp = first_unread(one, &starts, &image).and_then(|at| self.timestamps.get(&at));
+            // The log's end was read after the lag of a share group, and may be newer.
+            let absent = if one.lag == Some(0) { own::ALL_READ } else { own::NOT_KNOWN };
+            Some(LogFacts {
+                topic_id: image.topic_id(&one.topic)?,
+                log_start: if is_open(one) { *starts.get(&partition(one))? } else { 0 },
+                timestamp: timestamp.map_or(absent, |(timestamp, _)| *timestamp),
+            })
+        };
+        // A group behind a silent coordinator keeps its watch.
+        self.watches = earlier.map(|earlier| earlier.watches.clone()).unwrap_or_default();
+        self.watches.retain(|name, _| {
+            !self.gaps.is_empty() || self.described.contains_key(name) || self.skipped.contains(name)
+        });
+        for (name, group) in &mut self.described {
+            Arc::make_mut(self.watches.entry(name.clone()).or_default()).observe(group, facts, now_ms);
+        }
+        // A record may arrive at an offset that had none.
+        self.timestamps.retain(|_, (timestamp, _)| *timestamp != own::ALL_READ);
+        now_ms
+    }
+
+    fn open_offsets(&self) -> impl Iterator<Item = &GroupOffset> {
+        let judged = self.described.values().filter(|group| has_commits(group));
+        judged.flat_map(|group| &group.offsets).filter(|one| is_open(one))
+    }
+
+    /// Reads the commits again that are newly below their log's start. They were read before that start, and Kafka Streams deletes
+    /// records as soon as it has committed them.
+    async fn confirm_losses(&mut self, relay: &Relay, starts: &BTreeMap<TopicPartition, i64>, earlier: Option<&Self>) {
+        let is_behind = |one: &GroupOffset| {
+            is_unread(one) && starts.get(&partition(one)).is_some_and(|start| one.committed < Some(*start))
+        };
+        let is_new = |name: &str, one: &GroupOffset| {
+            earlier.and_then(|earlier| earlier.watches.get(name)?.standing(one).lost) <= Some(0)
+        };
+        let suspects = self.described.values();
+        let suspects = suspects.filter(|it| it.offsets.iter().any(|one| is_behind(one) && is_new(&it.group, one)));
+        let suspects: Vec<_> = suspects.map(|group| unlisted(&group.group)).collect();
+        if suspects.is_empty() {
+            return;
+        }
+        for (name, again) in survey::describe_all(relay, suspects).await {
+            let (Some(group), Ok(again)) = (self.described.get_mut(&name), again) else { continue };
+            self.effort += 1 + again.offsets.len();
+            let mut again: BTreeMap<_, _> = again.offsets.into_iter().map(|one| (partition(&one), one)).collect();
+            for one in group.offsets.iter_mut().filter(|one| is_behind(one)) {
+                if let Some(newer) = again.remove(&partition(one)).filter(|newer| newer.lag.is_some()) {
+                    *one = newer;
+                }
+            }
+        }
+    }
+
+    async fn read_timestamps(&mut self, relay: &Relay, missing: BTreeMap<RecordPosition, GroupOffset>) {
+        let asked = missing.iter().map(|((_, _, offset), one)| (partition(one), *offset)).collect();
+        let found = survey::oldest_unread(relay, asked).await;
+        let mut unanswered = Vec::new();
+        self.effort += LOOKUP_EFFORT * found.len();
+        for (position, one) in missing {
+            match found.get(&(partition(&one), position.2)) {
+                Some(timestamp) => drop(self.timestamps.insert(position, (*timestamp, self.described_at))),
+                None => unanswered.push((position, one)),
+            }
+        }
+        self.effort += FETCH_EFFORT * unanswered.len();
+        for some in unanswered.chunks(FETCHES_AT_ONCE) {
+            let fetches: Vec<_> = some.iter().map(|(_, one)| super::groups::oldest_unread(relay, one)).collect();
+            for (timestamp, (position, _)) in join_all(fetches).await.into_iter().zip(some) {
+                self.timestamps.extend(timestamp.map(|timestamp| (*position, (timestamp, self.described_at))));
+            }
+        }
+    }
+}
+
+fn is_unread(offset: &GroupOffset) -> bool {
+    offset.lag > Some(0)
+}
+
+/// Whether the partition may have records that the group has not read.
+fn is_open(offset: &GroupOffset) -> bool {
+    offset.lag.or(offset.log_end) > Some(0) || offset.delayed > Some(0)
+}
+
+/// A listing that `describe_all` completes by a lookup.
+fn unlisted(group: &str) -> GroupListing {
+    GroupListing { group: group.to_owned(), coordinator: -1, ..Default::default() }
+}
+
+fn partition(offset: &GroupOffset) -> TopicPartition {
+    TopicPartition::new(&offset.topic, offset.partition)
+}
+
+/// The position of the first unread record that retention has not deleted.
+fn first_unread(one: &GroupOffset, starts: &BTreeMap<TopicPartition, i64>, image: &Image) -> Option<RecordPosition> {
+    if !is_open(one) {
+        return None;
+    }
+    let log_start = *starts.get(&partition(one))?;
+    let position = ReadPosition { committed: one.committed, log_start, log_end: one.log_end? };
+    Some((image.topic_id(&one.topic)?, one.partition, position.first_retained()))
+}
+
+/// The oldest open transaction of each partition with unread records. A broker that does not respond only costs a reason.
+async fn open_transactions(relay: &Relay, groups: &BTreeMap<String, DescribeGroupResponse>) -> OpenTransactions {
+    let unread = groups.values().flat_map(|group| &group.offsets).filter(|one| is_unread(one));
+    let unread: BTreeSet<_> = unread.map(|one| (&one.topic, one.partition)).collect();
+    let topics = unread
+        .into_iter()
+        .map(|(topic, index)| proto::TopicPartitions { topic: topic.clone(), partitions: vec![index] });
+    let request = proto::DescribeProducersRequest { topics: topics.collect(), ..Default::default() };
+    let partitions = transactions::describe_producers(relay, request).await.unwrap_or_default().partitions;
+    let oldest = partitions.into_iter().filter_map(|at| {
+        let (first_offset, producer_id) =
+            at.producers.iter().filter_map(|one| Some((one.transaction_start_offset?, one.producer_id))).min()?;
+        Some((
+            (at.topic, at.partition),
+            OpenTransaction { transactional_id: None, producer_id, first_offset, started_ms: None },
+        ))
+    });
+    let mut open: OpenTransactions = oldest.collect();
+    if !open.is_empty() {
+        name_owners(relay, &mut open).await;
+    }
+    open
+}
+
+async fn name_owners(relay: &Relay, open: &mut OpenTransactions) {
+    let request = proto::ListTransactionsRequest {
+        producer_ids: open.values().map(|one| one.producer_id).collect(),
+        ..Default::default()
+    };
+    let listed = transactions::list_transactions(relay, request).await.unwrap_or_default().transactions;
+    let request = proto::DescribeTransactionsRequest {
+        transactional_ids: listed.into_iter().map(|one| one.transactional_id).collect(),
+        ..Default::default()
+    };
+    for owner in transactions::describe_transactions(relay, request).await.unwrap_or_default().transactions {
+        for at in
+            owner.topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.clone(), *index)))
+        {
+            if let Some(one) = open.get_mut(&at).filter(|one| one.producer_id == owner.producer_id) {
+                (one.transactional_id, one.started_ms) = (Some(owner.transactional_id.clone()), owner.started_at_ms);
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The operations on mirrors. The active controller carries them out, because it has the settings of the sources.
+//!
+//! `odradek mirror` and the console call this module. Neither of them contacts a source.
+
+use std::time::Duration;
+
+use odradek_client::admin::Admin;
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::names::suggestion;
+use odradek_client::text::quote;
+use odradek_common::ErrorCode;
+use odradek_node::{Backoff, World};
+use odradek_proto::admin::{
+    ListMirrorsRequest, MirrorListing, PromoteMirrorRequest, PromoteMirrorResponse, VerifyMirrorRequest,
+    VerifyMirrorResponse,
+};
+use odradek_proto::call::AdminCall;
+
+/// Exceeds a controller's wait for a silent source, so that the error names the source and not the controller.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time between two reports of a promotion that waits.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+pub async fn list(admin: &mut Admin) -> Result<Vec<MirrorListing>, ClientError> {
+    admin.renew();
+    Ok(admin.call("mirrors", ListMirrorsRequest::default()).await?.mirrors)
+}
+
+/// Makes a call on the mirror `name`. The controller may have to wait for the source.
+pub async fn call<R: AdminCall>(admin: &mut Admin, name: &str, request: R) -> Result<R::Response, ClientError> {
+    let result = admin.call_slow(name, request, SOURCE_TIMEOUT).await;
+    explained(admin, name, result).await
+}
+
+/// Repeats a promotion until it succeeds or `wait` has passed, and returns the last response. `report` receives the others.
+pub async fn promote(
+    world: &World,
+    admin: &mut Admin,
+    mut request: PromoteMirrorRequest,
+    wait: Duration,
+    mut report: impl FnMut(&PromoteMirrorResponse),
+) -> Result<PromoteMirrorResponse, ClientError> {
+    let deadline = world.instant() + wait;
+    let work = SOURCE_TIMEOUT + REPORT_INTERVAL + Duration::from_millis(request.quiet_ms().into());
+    let mut backoff = Backoff::REQUEST;
+    loop {
+        let started = world.instant();
+        let result = admin.call_slow(&request.name, request.clone(), work).await;
+        let response = explained(admin, &request.name, result).await?;
+        let now = world.instant();
+        if response.is_promoted || request.validate_only || now >= deadline {
+            return Ok(response);
+        }
+        report(&response);
+        // A controller that returns early must not be called in a tight loop.
+        if now < started + Duration::from_millis(request.wait_ms.into()) / 2 {
+            world.back_off(&mut backoff).await;
+        }
+        request.wait_ms = deadline.saturating_since(now).min(REPORT_INTERVAL).as_millis() as u32;
+    }
+}
+
+/// Returns the results of all partitions, in their order. `progress` receives the messages that have arrived so far.
+pub async fn verify(
+    admin: &mut Admin,
+    request: VerifyMirrorRequest,
+    progress: impl Fn(&[VerifyMirrorResponse]) + Sync,
+) -> Result<VerifyMirrorResponse, ClientError> {
+    let name = request.name.clone();
+    let result = admin.read_stream(&name, request, SOURCE_TIMEOUT, progress).await;
+    let mut parts = explained(admin, &name, result).await?;
+    let mut whole = parts.pop().unwrap_or_default();
+    whole.partitions.extend(parts.into_iter().flat_map(|part| part.partitions));
+    if whole.partitions.len() < whole.partition_count as usize {
+        return Err(ClientError::failed("the controller has ended the comparison early; repeat the command"));
+    }
+    whole.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    Ok(whole)
+}
+
+/// Gives the errors for an unknown and for an existing mirror their kinds, and suggests a name.
+async fn explained<T>(admin: &mut Admin, name: &str, result: Result<T, ClientError>) -> Result<T, ClientError> {
+    let error = match result {
+        Ok(response) => return Ok(response),
+        Err(error) => error,
+    };
+    Err(match error.code {
+        Some(ErrorCode::DuplicateResource) => ClientError { kind: ErrorKind::Exists, ..error },
+        Some(ErrorCode::ResourceNotFound) => {
+            let message = match list(admin).await {
+                Ok(all) if all.iter().all(|mirror| mirror.name != name) => {
+                    let near = suggestion(name, all.iter().map(|mirror| &mirror.name));
+                    let hint = near.as_deref().unwrap_or("`odradek mirror list` shows all");
+                    format!("there is no mirror {}; {hint}", quote(name))
+                }
+                _ => error.message,
+            };
+            ClientError { kind: ErrorKind::NotFound, message, ..error }
+        }
+        _ => error,
+    })
+}

@@ -1,0 +1,137 @@
+//! Requests elections of leaders, a page of partitions at a time, and previews unclean ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use odradek_client::admin::PAGE;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::address_of;
+use odradek_client::kafka::offsets::OffsetQuery;
+use odradek_client::kafka::traffic::WITHIN;
+use odradek_common::TopicPartition;
+use odradek_proto::admin::{ElectLeadersRequest, ElectionType, PartitionName, PartitionOutcome};
+use serde::Serialize;
+
+use super::moves::with_progress;
+use crate::cluster::{BrokerClient, ClusterAdmin};
+
+/// The error of a partition that has the requested leader already. It is no failure.
+pub const NOT_NEEDED: &str = "ELECTION_NOT_NEEDED";
+
+/// Elects the leaders of these partitions, or of all for `None`. Returns the outcome of each partition. `confirms_loss`: the user has
+/// confirmed a preview of these unclean elections.
+pub async fn elect(
+    admin: &mut ClusterAdmin,
+    election: ElectionType,
+    partitions: Option<&[PartitionName]>,
+    confirms_loss: bool,
+) -> Result<Vec<PartitionOutcome>, ClientError> {
+    let request = ElectLeadersRequest { election_type: Some(election.into()), confirms_loss, ..Default::default() };
+    let Some(partitions) = partitions else {
+        return Ok(admin.call("elections", ElectLeadersRequest { all: true, ..request }).await?.partitions);
+    };
+    let mut outcomes = Vec::new();
+    for page in partitions.chunks(PAGE) {
+        let response =
+            admin.call("elections", ElectLeadersRequest { partitions: page.to_vec(), ..request.clone() }).await;
+        outcomes.extend(response.map_err(|error| with_progress(error, outcomes.len(), partitions.len()))?.partitions);
+    }
+    Ok(outcomes)
+}
+
+/// What unclean elections would do.
+#[derive(Debug, Default, Serialize)]
+pub struct UncleanPreview {
+    pub candidates: Vec<UncleanCandidate>,
+    /// The number of partitions that stay offline, because all their replicas are down.
+    pub stranded: usize,
+}
+
+/// A partition without a leader, and the replica that would become its leader.
+#[derive(Debug, Serialize)]
+pub struct UncleanCandidate {
+    pub topic: String,
+    pub partition: i32,
+    pub broker: i32,
+    /// The end of that broker's log. The partition loses its records from there on.
+    pub end: Option<i64>,
+    /// The replicas on brokers that are down.
+    pub absent: Vec<i32>,
+}
+
+/// The ends of logs, by broker, topic and partition.
+type ReplicaEnds = BTreeMap<(i32, String, i32), i64>;
+
+impl UncleanPreview {
+    /// Covers the partitions without a leader that `is_chosen` accepts by their topic and index.
+    pub async fn read(brokers: &mut BrokerClient, is_chosen: impl Fn(&str, i32) -> bool) -> Result<Self, ClientError> {
+        let metadata = brokers.metadata(None).await?;
+        brokers.addresses = metadata.brokers.iter().filter_map(address_of).collect();
+        let serving = BTreeSet::from_iter(brokers.broker_ids());
+        let mut leaderless = Vec::new();
+        for topic in &metadata.topics {
+            let name = topic.name.as_deref().unwrap_or_default();
+            for one in topic.partitions.iter().filter(|one| one.leader_id < 0 && is_chosen(name, one.partition_index)) {
+                leaderless.push((name, one.partition_index, &one.replica_nodes));
+            }
+        }
+        let calls = Vec::from_iter(serving.iter().map(|id| ends_at(brokers, *id, &leaderless)));
+        let ends = ReplicaEnds::from_iter(join_all(calls).await.into_iter().flatten());
+        leaderless.sort();
+        let candidates = leaderless
+            .iter()
+            .filter_map(|(topic, index, replicas)| UncleanCandidate::of(topic, *index, replicas, &serving, &ends));
+        let candidates = Vec::from_iter(candidates);
+        Ok(Self { stranded: leaderless.len() - candidates.len(), candidates })
+    }
+
+    pub fn partitions(&self) -> Vec<PartitionName> {
+        let candidates = self.candidates.iter();
+        candidates.map(|one| PartitionName { topic: one.topic.clone(), partition: Some(one.partition) }).collect()
+    }
+
+    /// The brokers whose return would avoid the loss.
+    pub fn absent(&self) -> Vec<i32> {
+        let absent = self.candidates.iter().flat_map(|one| one.absent.iter().copied());
+        BTreeSet::from_iter(absent).into_iter().collect()
+    }
+}
+
+impl UncleanCandidate {
+    /// The controller elects the serving replica with the longest log, and the first one among equals.
+    fn of(topic: &str, partition: i32, replicas: &[i32], serving: &BTreeSet<i32>, ends: &ReplicaEnds) -> Option<Self> {
+        let (up, absent): (Vec<i32>, _) = replicas.iter().partition(|id| serving.contains(id));
+        let logs = up.into_iter().rev().map(|id| (id, ends.get(&(id, topic.to_owned(), partition)).copied()));
+        let (broker, end) = logs.max_by_key(|(_, end)| *end)?;
+        Some(Self { topic: topic.to_owned(), partition, broker, end, absent })
+    }
+}
+
+/// The ends of one broker's logs of these partitions, each of which has its topic, index and replicas.
+async fn ends_at(brokers: &BrokerClient, id: i32, partitions: &[(&str, i32, &Vec<i32>)]) -> ReplicaEnds {
+    let Ok(peer) = brokers.peer(id) else { return ReplicaEnds::new() };
+    let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::LATEST };
+    let held = partitions.iter().filter(|(_, _, replicas)| replicas.contains(&id));
+    let asked = held.map(|(topic, index, _)| (peer.clone(), TopicPartition::new(*topic, *index), query)).collect();
+    let answers = brokers.call_leaders(WITHIN, asked).await.partitions.into_iter();
+    let ends = answers.filter_map(|(at, found)| Some(((id, at.topic, at.partition.0), found.ok()?.offset)));
+    ends.filter(|(_, end)| *end >= 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_serving_log_is_the_candidate() {
+        let candidate = |serving: &[i32], ends: &[(i32, i64)]| {
+            let ends = ends.iter().map(|(id, end)| ((*id, "t".to_owned(), 0), *end)).collect();
+            let found = UncleanCandidate::of("t", 0, &[3, 2, 1], &serving.iter().copied().collect(), &ends)?;
+            Some((found.broker, found.end, found.absent))
+        };
+        assert_eq!(candidate(&[4], &[]), None);
+        assert_eq!(candidate(&[1, 2], &[]), Some((2, None, vec![3])));
+        assert_eq!(candidate(&[1, 2], &[(1, 20), (2, 20)]), Some((2, Some(20), vec![3])));
+        assert_eq!(candidate(&[1, 2], &[(1, 30), (2, 20)]), Some((1, Some(30), vec![3])));
+    }
+}

@@ -1,0 +1,181 @@
+//! Starts, cancels and lists moves of replicas, and measures their progress in bytes and time.
+
+use odradek_client::admin::PAGE;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::log_dirs::ReplicaSizes;
+use odradek_common::time::Instant;
+use odradek_proto::admin::{
+    AlterReassignmentsRequest, ListReassignmentsRequest, OngoingReassignment, PartitionName, PartitionOutcome,
+    PlanReassignmentRequest, PlannedMove, Reassignment,
+};
+
+use super::throttle;
+use crate::Client;
+use crate::cluster::ClusterAdmin;
+
+/// The moves that give each partition of a topic this number of replicas.
+pub async fn plan_factor(admin: &mut ClusterAdmin, topic: &str, factor: i32) -> Result<Vec<PlannedMove>, ClientError> {
+    let topics = vec![topic.to_owned()];
+    let request =
+        PlanReassignmentRequest { topics, replication_factor: factor, needs_sizes: true, ..Default::default() };
+    let mut moves = admin.call(topic, request).await?.moves;
+    // A plan also balances the brokers, which nobody requested for a partition with the right number of replicas.
+    moves.retain(|one| one.target.len() != one.current.len());
+    Ok(moves)
+}
+
+/// The request that starts a planned move.
+pub fn start_of(planned: &PlannedMove) -> Reassignment {
+    let topic = planned.topic.clone();
+    let replicas = planned.target.clone();
+    Reassignment { topic, partition: Some(planned.partition), replicas, cancel: false }
+}
+
+/// Starts moves, after their throttle if they have a `rate`. Returns the outcome of each partition.
+pub async fn start(
+    client: &Client,
+    moves: &[Reassignment],
+    rate: Option<u64>,
+    keep_replication_factor: bool,
+) -> Result<Vec<PartitionOutcome>, ClientError> {
+    let mut admin = client.admin()?;
+    if let Some(rate) = rate {
+        throttle::set(&mut admin, &mut client.brokers().await?, moves, rate).await?;
+    }
+    alter(&mut admin, moves, keep_replication_factor).await
+}
+
+/// Cancels the moves of these topics and partitions. Returns the outcome of each.
+pub async fn cancel(
+    admin: &mut ClusterAdmin,
+    partitions: impl IntoIterator<Item = (String, i32)>,
+) -> Result<Vec<PartitionOutcome>, ClientError> {
+    let request = |(topic, index)| Reassignment { topic, partition: Some(index), replicas: Vec::new(), cancel: true };
+    alter(admin, &Vec::from_iter(partitions.into_iter().map(request)), false).await
+}
+
+async fn alter(
+    admin: &mut ClusterAdmin,
+    reassignments: &[Reassignment],
+    keep_replication_factor: bool,
+) -> Result<Vec<PartitionOutcome>, ClientError> {
+    let mut done = Vec::with_capacity(reassignments.len());
+    for piece in reassignments.chunks(PAGE) {
+        let request =
+            AlterReassignmentsRequest { reassignments: piece.to_vec(), keep_replication_factor, ..Default::default() };
+        let answer = admin.call("reassignments", request).await;
+        let mut outcomes = answer.map_err(|error| with_progress(error, done.len(), reassignments.len()))?.partitions;
+        if admin.in_doubt() && piece.iter().all(|one| one.cancel) {
+            // An earlier attempt, whose response was lost, may have cancelled the move.
+            let undone = outcomes.iter_mut().filter(|one| one.error == "NO_REASSIGNMENT_IN_PROGRESS");
+            for one in undone {
+                one.error.clear();
+                one.message.clear();
+            }
+        }
+        done.extend(outcomes);
+    }
+    Ok(done)
+}
+
+/// Adds the number of partitions that earlier requests changed.
+pub(super) fn with_progress(error: ClientError, done: usize, all: usize) -> ClientError {
+    if done == 0 {
+        return error;
+    }
+    error.reworded(|error| {
+        format!("{error}; only the first {done} of {all} partitions were requested; run the command again")
+    })
+}
+
+/// The running moves of these topics, or of all without `topics`.
+pub async fn ongoing(admin: &mut ClusterAdmin, topics: &[String]) -> Result<Vec<OngoingReassignment>, ClientError> {
+    let mut found = Vec::<OngoingReassignment>::new();
+    let mut more = true;
+    while more {
+        let after =
+            found.last().map(|last| PartitionName { topic: last.topic.clone(), partition: Some(last.partition) });
+        let ask = ListReassignmentsRequest { topics: topics.to_vec(), limit: PAGE as i32, after, ..Default::default() };
+        let page = admin.call("reassignments", ask).await?;
+        more = page.more;
+        found.extend(page.reassignments);
+    }
+    Ok(found)
+}
+
+/// The sizes of all replicas, which only inform. They are empty if nothing is `moving`, or if no broker responds.
+pub async fn sizes<Move>(client: &Client, moving: &[Move]) -> ReplicaSizes {
+    if !moving.is_empty()
+        && let Ok(mut cluster) = client.each_broker().await
+    {
+        return ReplicaSizes::fetch(&mut cluster).await;
+    }
+    ReplicaSizes::default()
+}
+
+/// The bytes that the new replicas of a planned move have to fetch. `None` if no replica reports its size.
+pub fn bytes_to_copy(planned: &PlannedMove, sizes: &ReplicaSizes) -> Option<u64> {
+    let adding = planned.target.iter().filter(|id| !planned.current.contains(id)).count();
+    Some(sizes.largest(&planned.current, &planned.topic, planned.partition)?.saturating_mul(adding as u64))
+}
+
+/// The bytes that new replicas hold, and those that they need.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct CopiedBytes {
+    /// Invariant: at most `total`.
+    pub done: u64,
+    pub total: u64,
+}
+
+/// `None` if the leader does not report its size.
+pub fn copied(one: &OngoingReassignment, sizes: &ReplicaSizes) -> Option<CopiedBytes> {
+    let size = |id: i32| sizes.replica(id, &one.topic, one.partition);
+    let total = size(one.leader)?;
+    let done = one.adding.iter().map(|id| size(*id).unwrap_or(0).min(total)).sum();
+    Some(CopiedBytes { done, total: total * one.adding.len() as u64 })
+}
+
+/// `None` if the progress of any move is unknown.
+pub fn all_copied(ongoing: &[OngoingReassignment], sizes: &ReplicaSizes) -> Option<CopiedBytes> {
+    ongoing.iter().try_fold(CopiedBytes::default(), |sum, one| {
+        copied(one, sizes).map(|one| CopiedBytes { done: sum.done + one.done, total: sum.total + one.total })
+    })
+}
+
+/// The pace of a move since a first observation.
+#[derive(Clone, Copy, Debug)]
+pub struct MovePace {
+    begin: Instant,
+    /// The bytes left at that time, if known.
+    first: Option<u64>,
+}
+
+impl MovePace {
+    pub fn new(begin: Instant, first: Option<u64>) -> Self {
+        Self { begin, first }
+    }
+
+    /// `None` if unknown, for instance before anything has moved.
+    pub fn seconds_left(&self, left: Option<u64>, now: Instant) -> Option<u64> {
+        let left = left?;
+        let elapsed = now.saturating_since(self.begin).as_secs_f64();
+        let done = self.first?.checked_sub(left).filter(|done| *done > 0)?;
+        Some((left as f64 * elapsed / done as f64).ceil() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_estimate_follows_the_pace_so_far() {
+        let after = |secs| Instant(0) + Duration::from_secs(secs);
+        let pace = |first| MovePace::new(Instant(0), first);
+        assert_eq!(pace(Some(100)).seconds_left(Some(75), after(10)), Some(30));
+        assert_eq!(pace(Some(100)).seconds_left(Some(100), after(10)), None);
+        assert_eq!(pace(None).seconds_left(Some(1), after(10)), None);
+    }
+}

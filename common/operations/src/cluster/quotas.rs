@@ -1,0 +1,184 @@
+//! The operations on quotas, in Kafka's protocol, and the choice among the quotas of a client.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use odradek_client::access::rights::AccessInputError;
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::relaying::check;
+use odradek_client::text::units;
+use odradek_common::security::{Operation, QuotaEntity, QuotaKey, QuotaName};
+use odradek_metadata::proto::Record;
+use odradek_metadata::{Image, quota_entity, quota_record};
+use odradek_wire::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use odradek_wire::{AlterClientQuotasRequest, DescribeClientQuotasRequest, Str};
+
+use super::BrokerClient;
+use super::acls::on_cluster;
+
+/// A controller refuses a change with more than 10,000 records, and an entity has up to four quotas.
+const ENTITIES_AT_ONCE: usize = 1_000;
+
+pub type ClusterQuotas = BTreeMap<(QuotaEntity, QuotaKey), f64>;
+pub type QuotaChanges = Vec<(QuotaKey, Option<f64>)>;
+
+pub async fn list(brokers: &mut BrokerClient) -> Result<ClusterQuotas, ClientError> {
+    let response = brokers.call((0, 1), &DescribeClientQuotasRequest::default()).await?;
+    check("quotas", response.error_code, response.error_message)
+        .map_err(|error| error.for_lack_of([on_cluster(Operation::DescribeConfigs)]))?;
+    let mut quotas = ClusterQuotas::new();
+    for entry in response.entries.unwrap_or_default() {
+        let parts = entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref()));
+        let Some(entity) = quota_entity::of_parts(parts) else { continue };
+        quotas.extend(
+            entry.values.iter().filter_map(|one| Some(((entity.clone(), QuotaKey::from_name(&one.key)?), one.value))),
+        );
+    }
+    Ok(quotas)
+}
+
+/// `None` removes a quota.
+pub async fn alter(
+    brokers: &mut BrokerClient,
+    entity: &QuotaEntity,
+    limits: &[(QuotaKey, Option<f64>)],
+    validate_only: bool,
+) -> Result<(), ClientError> {
+    send(brokers, vec![entry(entity, limits)], validate_only).await.map_err(lacking_alter_configs)
+}
+
+/// Removes these quotas of an entity, or all without `keys`. Returns their former limits.
+pub async fn remove(
+    brokers: &mut BrokerClient,
+    entity: &QuotaEntity,
+    keys: &[QuotaKey],
+    validate_only: bool,
+) -> Result<ClusterQuotas, ClientError> {
+    let mut quotas = list(brokers).await.map_err(lacking_alter_configs)?;
+    quotas.retain(|(of, key), _| of == entity && (keys.is_empty() || keys.contains(key)));
+    if quotas.is_empty() {
+        return Err(ClientError::new(ErrorKind::NotFound, "there is no such quota; `odradek quota list` shows all"));
+    }
+    let removals = Vec::from_iter(quotas.keys().map(|(_, key)| (*key, None)));
+    alter(brokers, entity, &removals, validate_only).await.map(|()| quotas)
+}
+
+/// Reads a limit with its unit, as `10MiB/s`, `150%` or `20/s`.
+pub fn limit(key: QuotaKey, text: &str) -> Result<f64, AccessInputError> {
+    let limit = match key {
+        QuotaKey::ProducerByteRate | QuotaKey::ConsumerByteRate => Some(units::byte_rate(text)? as f64),
+        QuotaKey::RequestPercentage => text.trim_end_matches('%').trim_end().parse().ok(),
+        _ => text.trim_end_matches("/s").parse().ok(),
+    };
+    limit.filter(|limit: &f64| limit.is_finite() && *limit > 0.0).ok_or(AccessInputError::Limit)
+}
+
+/// Whether quotas of this entity can apply to a user by its name or as a default.
+pub fn concerns_user(entity: &QuotaEntity, name: &str) -> bool {
+    match entity {
+        QuotaEntity::User(user) | QuotaEntity::UserAndClientId(user, _) => match user {
+            QuotaName::Default => true,
+            QuotaName::Named(named) => **named == *name,
+        },
+        QuotaEntity::ClientId(_) | QuotaEntity::Ip(_) => false,
+    }
+}
+
+/// The quota of each kind that a broker applies to this client.
+pub fn applying(
+    all: &ClusterQuotas,
+    user: &str,
+    client_id: Option<&str>,
+    ip: Option<IpAddr>,
+) -> Result<ClusterQuotas, ClientError> {
+    let has_client = |entity: &QuotaEntity| {
+        matches!(
+            entity,
+            QuotaEntity::ClientId(QuotaName::Named(_)) | QuotaEntity::UserAndClientId(_, QuotaName::Named(_))
+        )
+    };
+    let candidates = all.iter().filter(|((entity, _), _)| client_id.is_some() || !has_client(entity));
+    let records =
+        candidates.map(|((entity, key), limit)| Record { kind: Some(quota_record(entity, *key, Some(*limit))) });
+    let mut image = Image::new();
+    let applied = image.apply_records(&records.collect::<Vec<_>>(), 0);
+    applied.map_err(|error| ClientError::failed(format!("the broker's quotas are inconsistent: {error}")))?;
+    let user = user.into();
+    let client_id = client_id.unwrap_or("any").into();
+    let of_client = QuotaKey::ALL.into_iter().filter_map(|key| {
+        image.client_quota(&user, &client_id, key).map(|(entity, limit)| ((entity.clone(), key), limit))
+    });
+    // A default sorts before the names.
+    let of_address = all.iter().rfind(|((entity, _), _)| match entity {
+        QuotaEntity::Ip(QuotaName::Named(address)) => ip.is_some() && address.parse().ok() == ip,
+        entity => *entity == QuotaEntity::Ip(QuotaName::Default),
+    });
+    Ok(of_client.chain(of_address.map(|(at, limit)| (at.clone(), *limit))).collect())
+}
+
+/// As [`alter`], for many entities with a few requests.
+pub async fn alter_all(
+    brokers: &mut BrokerClient,
+    entities: &[(QuotaEntity, QuotaChanges)],
+    validate_only: bool,
+) -> Result<(), ClientError> {
+    for chunk in entities.chunks(ENTITIES_AT_ONCE) {
+        send(brokers, chunk.iter().map(|(entity, limits)| entry(entity, limits)).collect(), validate_only).await?;
+    }
+    Ok(())
+}
+
+async fn send(brokers: &mut BrokerClient, entries: Vec<EntryData>, validate_only: bool) -> Result<(), ClientError> {
+    let count = entries.len();
+    let request = AlterClientQuotasRequest { entries, validate_only, ..Default::default() };
+    let results = brokers.call((0, 1), &request).await?.entries;
+    if results.len() < count {
+        return Err(ClientError::failed("the broker's response lacks some quotas"));
+    }
+    results.into_iter().try_for_each(|result| check("quotas", result.error_code, result.error_message))
+}
+
+fn lacking_alter_configs(error: ClientError) -> ClientError {
+    error.for_lack_of([on_cluster(Operation::AlterConfigs)])
+}
+
+fn entry(entity: &QuotaEntity, limits: &[(QuotaKey, Option<f64>)]) -> EntryData {
+    let entity = quota_entity::parts(entity).map(|(kind, name)| EntityData {
+        entity_type: kind.into(),
+        entity_name: name.map(Str::from),
+        ..Default::default()
+    });
+    let ops = limits.iter().map(|(key, limit)| OpData {
+        key: key.name().into(),
+        value: limit.unwrap_or_default(),
+        remove: limit.is_none(),
+        ..Default::default()
+    });
+    EntryData { entity: entity.collect(), ops: ops.collect(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_quota_of_each_kind_applies() {
+        use QuotaEntity::{ClientId, Ip, User, UserAndClientId};
+        use QuotaKey::{ConnectionCreationRate, ConsumerByteRate, ProducerByteRate};
+        let named = |name: &str| QuotaName::Named(name.into());
+        let all = ClusterQuotas::from([
+            ((UserAndClientId(named("alice"), named("any")), ProducerByteRate), 1.0),
+            ((User(named("alice")), ProducerByteRate), 2.0),
+            ((User(QuotaName::Default), ProducerByteRate), 3.0),
+            ((ClientId(named("any")), ConsumerByteRate), 4.0),
+            ((Ip(named("10.0.0.1")), ConnectionCreationRate), 5.0),
+            ((Ip(QuotaName::Default), ConnectionCreationRate), 6.0),
+        ]);
+        let limits = |user, client, ip: &str| {
+            Vec::from_iter(applying(&all, user, client, ip.parse().ok()).expect("valid").into_values())
+        };
+        assert_eq!(limits("alice", Some("any"), "10.0.0.1"), [4.0, 1.0, 5.0]);
+        assert_eq!(limits("alice", None, "10.0.0.2"), [2.0, 6.0]);
+        assert_eq!(limits("bob", Some("other"), ""), [3.0, 6.0]);
+    }
+}

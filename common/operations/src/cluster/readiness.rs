@@ -1,0 +1,153 @@
+//! Waits until a cluster serves, as a client sees it.
+//!
+//! The controllers' list is not enough: after all nodes were killed, it shows the dead brokers as serving. A broker responds only
+//! when its metadata contains its new registration, so its own answer never describes its predecessor.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use odradek_client::error::ClientError;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_common::security::NodeKind;
+use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
+use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse};
+
+use super::discovery::{NodeAddress, NodeClient, check};
+use super::identity::wrong_protocol;
+use crate::Client;
+
+/// The interval grows, because each attempt reads the metadata of all partitions.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// Kafka's `ConfigResource.Type`.
+const TOPIC_RESOURCE: i8 = 2;
+
+/// `in_sync` also waits until all replicas are in sync.
+pub async fn wait(cluster: &Client, in_sync: bool) -> Result<(), ClientError> {
+    let brokers = BTreeSet::from_iter(cluster.target()?.addresses.brokers);
+    let timeout = cluster.options.timeout;
+    if brokers.is_empty() {
+        return Err(ClientError::usage("name the brokers to wait for with --bootstrap HOST:PORT,..."));
+    }
+    let client = NodeClient::new(&cluster.world, timeout);
+    let mut obstacle = None;
+    while let Err(error) = check_cluster(&client, &brokers, in_sync).await {
+        if error.denial().is_some() {
+            return Err(error);
+        }
+        if client.remaining().is_zero() {
+            // The deadline has cut the last attempt short, so the one before it names the cause.
+            let seconds = timeout.as_secs_f64();
+            let late = |cause: &str| format!("not ready after {seconds} s: {cause}; `odradek status` shows more");
+            return Err(obstacle.unwrap_or(error).reworded(late));
+        }
+        obstacle = Some(error);
+        cluster.world.sleep(((timeout - client.remaining()) / 32).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+    }
+    Ok(())
+}
+
+async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>, in_sync: bool) -> Result<(), ClientError> {
+    let views = try_join_all(brokers.iter().map(|address| async move {
+        match client.metadata(address).await {
+            Ok(view) => Ok(view),
+            Err(error) => Err(explain(client, address, error).await),
+        }
+    }));
+    let views = views.await?;
+    let serving = |view: &MetadataResponse| view.brokers.iter().map(|broker| broker.node_id).collect::<BTreeSet<_>>();
+    for (address, view) in brokers.iter().zip(&views) {
+        let ids = serving(view);
+        let count = brokers.len();
+        let problem = match broker_id(client, address).await {
+            Some(id) if !ids.contains(&id) => Some(format!("broker {id} is fenced")),
+            None if ids.len() < count => Some(format!("only {} of {count} brokers are serving", ids.len())),
+            _ => (ids != serving(&views[0])).then(|| "the brokers disagree on which of them are serving".to_owned()),
+        };
+        if let Some(problem) = problem {
+            return Err(ClientError::failed(problem));
+        }
+        check_partitions(client, address, view, in_sync).await.map_err(ClientError::into_failure)?;
+    }
+    let quorum = try_join_all(brokers.iter().map(|address| check_quorum(client, address))).await;
+    quorum.map(drop).map_err(|error| ClientError::failed(format!("a broker reaches no active controller: {error}")))
+}
+
+async fn explain(client: &NodeClient, address: &HostPort, error: io::Error) -> ClientError {
+    let mut refusal = ClientError::of_refused(&error);
+    // A broker that is starting refuses the connection or keeps it waiting. One with another protocol closes it.
+    if refusal.is_none() && !matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut) {
+        let probe = wrong_protocol(&client.world, std::slice::from_ref(address));
+        refusal = client.world.timeout(client.remaining(), probe).await.ok().flatten();
+    }
+    refusal.unwrap_or_else(|| ClientError::unreachable(format!("the broker at {address} does not respond: {error}")))
+}
+
+/// A broker without diagnostics does not name itself.
+async fn broker_id(client: &NodeClient, address: &HostPort) -> Option<i32> {
+    let node = NodeAddress { role: NodeKind::Broker, id: None, address: address.clone() };
+    let answer = client.query(&node, NodeQuery::Identity).await.ok()?;
+    serde_json::from_slice(&answer).ok().map(|identity: NodeIdentity| identity.node_id)
+}
+
+async fn check_partitions(
+    client: &NodeClient,
+    broker: &HostPort,
+    view: &MetadataResponse,
+    in_sync: bool,
+) -> Result<(), ClientError> {
+    let leaderless = view.topics.iter().flat_map(|topic| names(topic, |partition| partition.leader_id < 0));
+    refuse_any(leaderless, "no leader")?;
+    let is_short = |partition: &MetadataResponsePartition| partition.isr_nodes.len() < partition.replica_nodes.len();
+    if in_sync {
+        return refuse_any(view.topics.iter().flat_map(|topic| names(topic, is_short)), "replicas out of sync");
+    }
+    let short: Vec<_> = view.topics.iter().filter(|topic| topic.partitions.iter().any(is_short)).collect();
+    let resources = short.iter().map(|topic| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: topic.name.clone().unwrap_or_default(),
+        configuration_keys: Some(vec!["min.insync.replicas".into()]),
+        ..Default::default()
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    let results = if short.is_empty() { Vec::new() } else { client.call(broker, 4, &request).await?.results };
+    let refusing = short.into_iter().zip(results).flat_map(|(topic, result)| {
+        let min = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()).unwrap_or(1);
+        names(topic, move |partition| is_short(partition) && partition.isr_nodes.len() < min)
+    });
+    refuse_any(refusing, "fewer replicas in sync than min.insync.replicas")
+}
+
+/// New topics and producer ids need a controller.
+async fn check_quorum(client: &NodeClient, broker: &HostPort) -> Result<(), ClientError> {
+    let partitions = vec![PartitionData::default()];
+    let topic = TopicData { topic_name: "__cluster_metadata".into(), partitions, ..Default::default() };
+    let response = client.call(broker, 0, &DescribeQuorumRequest { topics: vec![topic], ..Default::default() }).await?;
+    let of_partitions =
+        response.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
+    // A user without the permission cannot check the quorum, and still needs the rest of the answer.
+    let is_known = |code: &i16| ErrorCode::from_code(*code) != ErrorCode::ClusterAuthorizationFailed;
+    of_partitions.chain([response.error_code]).filter(is_known).try_for_each(|code| check(code, None))
+}
+
+fn names(
+    topic: &MetadataResponseTopic,
+    select: impl Fn(&MetadataResponsePartition) -> bool,
+) -> impl Iterator<Item = String> {
+    let selected = topic.partitions.iter().filter(move |partition| select(partition));
+    selected.map(|partition| format!("{}-{}", topic.name.as_deref().unwrap_or_default(), partition.partition_index))
+}
+
+fn refuse_any(mut partitions: impl Iterator<Item = String>, problem: &str) -> Result<(), ClientError> {
+    let Some(first) = partitions.next() else { return Ok(()) };
+    Err(ClientError::failed(match partitions.count() {
+        0 => format!("partition {first} has {problem}"),
+        others => format!("partition {first} and {others} more have {problem}"),
+    }))
+}

@@ -1,0 +1,217 @@
+//! Creates topics with the ids of stray logs, on the brokers that have them.
+//!
+//! No file is moved from here. Each broker takes its logs back when its metadata has the topic.
+
+use std::collections::BTreeMap;
+
+use odradek_client::admin::{Admin, PAGE};
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::quote;
+use odradek_metadata::Topic;
+use odradek_node::unserved::StrayStanding;
+use odradek_proto::admin::{ExportedTopic, ReplicaAssignment, RestoreTopicsRequest};
+use serde::Serialize;
+
+use super::StraySelection;
+use crate::Client;
+use crate::cluster::Image;
+use crate::cluster::unserved::{BrokerStray, StrayHolders, UnservedSurvey};
+
+/// Keeps a directory with an absurd number from creating that many partitions.
+const EMPTY_PARTITIONS_MAX: usize = 100_000;
+
+pub struct AdoptionOptions<'a> {
+    pub selection: StraySelection<'a>,
+    pub new_name: Option<&'a String>,
+    /// Adopts although a broker or a disk that may have a longer log is out of reach.
+    pub force: bool,
+    /// Without it, the adoption is only checked.
+    pub execute: bool,
+}
+
+#[derive(Serialize)]
+pub struct TopicAdoption {
+    pub topic: String,
+    pub topic_id: String,
+    /// Of a topic that exists with fewer partitions; otherwise 0.
+    pub existing_partitions: usize,
+    pub partitions: usize,
+    /// The new partitions of which no log was found.
+    pub empty_partitions: Vec<usize>,
+    pub brokers: Vec<i32>,
+    pub bytes: u64,
+    #[serde(skip)]
+    holders: StrayHolders,
+}
+
+pub async fn adopt(
+    client: &Client,
+    survey: UnservedSurvey,
+    options: &AdoptionOptions<'_>,
+) -> Result<Vec<TopicAdoption>, ClientError> {
+    if !options.force
+        && let Some(doubt) = survey.doubts().first()
+    {
+        return Err(ClientError::failed(format!(
+            "{doubt}, and may have the longest logs; bring it back, or add --force to adopt the others"
+        )));
+    }
+    let image = client.brokers().await?.read_image().await?;
+    let topics = plan(options, survey.strays, &image)?;
+    let mut admin = client.controllers("broker strays adopt").await?;
+    for topic in &topics {
+        topic.write(&mut admin, true).await?;
+    }
+    for topic in topics.iter().filter(|_| options.execute) {
+        topic.write(&mut admin, false).await?;
+    }
+    Ok(topics)
+}
+
+fn plan(
+    options: &AdoptionOptions<'_>,
+    strays: Vec<BrokerStray>,
+    image: &Image,
+) -> Result<Vec<TopicAdoption>, ClientError> {
+    let is_free = |stray: &&BrokerStray| matches!(stray.log.standing, StrayStanding::Unknown | StrayStanding::Purged);
+    // All logs of an id count, whatever their directories are called.
+    let mut holders = StrayHolders::of(strays.iter().filter(is_free));
+    let mut selected = options.selection.select(strays)?;
+    // A topic that somebody has deleted returns only by its name.
+    let is_named = |stray: &BrokerStray| options.selection.topics.contains(&stray.log.topic);
+    selected.retain(|stray| is_named(stray) || stray.log.standing == StrayStanding::Unknown);
+    let mut topics = Vec::new();
+    // The name of the largest log counts, because a copy by hand has another name and is older.
+    selected.sort_by_key(|stray| std::cmp::Reverse(stray.log.bytes));
+    for BrokerStray { log, .. } in selected.iter().filter(is_free) {
+        let Some((topic_id, holders)) = log.topic_id.as_ref().and_then(|id| holders.remove_entry(id)) else { continue };
+        let topic = options.new_name.or(log.known_as.as_ref()).unwrap_or(&log.topic);
+        topics.push(TopicAdoption::new(topic.clone(), topic_id, holders, image)?);
+    }
+    let is_adopted = |name: &String| {
+        selected.iter().filter(is_free).any(|stray| stray.log.topic == *name && stray.log.topic_id.is_some())
+    };
+    if let Some(refused) = selected.iter().find(|stray| is_named(stray) && !is_adopted(&stray.log.topic)) {
+        return Err(obstacle(refused));
+    }
+    topics.sort_by(|a, b| a.topic.cmp(&b.topic));
+    if let Some([first, second]) = topics.windows(2).find(|pair| pair[0].topic == pair[1].topic) {
+        return Err(ClientError::failed(format!(
+            "the logs with the ids {} and {} would both become topic {}; adopt one at a time, with --id and --as",
+            first.topic_id, second.topic_id, first.topic
+        )));
+    }
+    Ok(topics)
+}
+
+fn obstacle(BrokerStray { broker_id, log }: &BrokerStray) -> ClientError {
+    let topic = quote(log.known_as.as_ref().unwrap_or(&log.topic));
+    match log.standing {
+        StrayStanding::Copy => ClientError::new(
+            ErrorKind::Exists,
+            format!(
+                "these logs are copies of topic {topic}, which exists and usually has all their records; `odradek log dump PATH \
+                 --records` prints those that it lacks. To adopt them instead, delete it with --purge, which loses all its later records"
+            ),
+        ),
+        StrayStanding::Deleted => ClientError::failed(format!(
+            "these logs are copies of a deleted topic; `odradek topic undelete {topic}` restores it, and `odradek topic delete \
+             {topic} --deleted` frees its id for them"
+        )),
+        StrayStanding::Tail => ClientError::failed(format!(
+            "{} on broker {broker_id} is only the end of a log of topic {topic}; `odradek log dump PATH --records` prints its \
+             records",
+            log.path
+        )),
+        StrayStanding::Unknown | StrayStanding::Purged => ClientError::failed(format!(
+            "{} on broker {broker_id} has no topic id; restore its partition.metadata",
+            log.path
+        )),
+    }
+}
+
+impl TopicAdoption {
+    fn new(topic: String, topic_id: String, holders: StrayHolders, image: &Image) -> Result<Self, ClientError> {
+        let existing = image.topic_by_name(&topic);
+        if existing.is_some_and(|other| other.id.to_string() != topic_id) {
+            let message = format!(
+                "another topic has the name {} now; delete it first, or adopt the logs with the id {topic_id} alone, with --as NAME",
+                quote(&topic)
+            );
+            return Err(ClientError::new(ErrorKind::Exists, message));
+        }
+        let existing_partitions = existing.map_or(0, |topic| topic.partitions().len());
+        let partitions = holders.partitions.last_key_value().map_or(0, |(last, _)| last + 1);
+        if partitions > existing_partitions + holders.partitions.len() + EMPTY_PARTITIONS_MAX {
+            let last = partitions - 1;
+            return Err(ClientError::failed(format!(
+                "a log of {topic} is named as partition {last}, and too many before it are missing; correct its directory's name"
+            )));
+        }
+        let empty = (existing_partitions..partitions).filter(|index| !holders.partitions.contains_key(index));
+        let brokers = std::collections::BTreeSet::from_iter(holders.partitions.values().flatten().copied());
+        Ok(Self {
+            topic,
+            topic_id,
+            existing_partitions,
+            partitions,
+            empty_partitions: empty.collect(),
+            brokers: brokers.into_iter().collect(),
+            bytes: holders.bytes,
+            holders,
+        })
+    }
+
+    /// A dry run checks the first piece of a large topic.
+    async fn write(&self, admin: &mut Admin, validate_only: bool) -> Result<(), ClientError> {
+        let pieces = (self.existing_partitions..self.partitions).step_by(PAGE);
+        for first in pieces.take(if validate_only { 1 } else { usize::MAX }) {
+            let request = RestoreTopicsRequest {
+                topics: vec![self.piece(first)],
+                stray_epochs: BTreeMap::from([(self.topic_id.clone(), self.holders.last_epoch)]),
+                validate_only,
+                ..Default::default()
+            };
+            restore_topics(admin, request).await?;
+        }
+        Ok(())
+    }
+
+    fn piece(&self, first: usize) -> ExportedTopic {
+        let end = self.partitions.min(first + PAGE);
+        let assignment =
+            |index| ReplicaAssignment { partition: Some(index as i32), brokers: self.holders.replicas(index, &[]) };
+        // The former configs are unknown. These delete nothing that a reader could miss.
+        let configs: &[_] = if Topic::is_compacted_name(&self.topic) {
+            &[("cleanup.policy", "compact")]
+        } else {
+            &[("cleanup.policy", "delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")]
+        };
+        ExportedTopic {
+            name: self.topic.clone(),
+            topic_id: self.topic_id.clone(),
+            partitions: end as i32,
+            replication_factor: 0,
+            assignments: (first..end).map(assignment).collect(),
+            configs: configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            ..Default::default()
+        }
+    }
+}
+
+/// # Errors
+/// Also if the controller has ignored `stray_epochs`. A dry run shows that before empty logs are made.
+pub(crate) async fn restore_topics(admin: &mut Admin, request: RestoreTopicsRequest) -> Result<(), ClientError> {
+    let has_strays = !request.stray_epochs.is_empty();
+    let has_source = !request.source_incarnation.is_empty();
+    admin.renew();
+    let response = admin.call("topics", request).await?;
+    let lacking = if has_strays && response.adopted_topics == 0 {
+        "adopt stray logs"
+    } else if has_source && !response.has_source {
+        "restore from an object store"
+    } else {
+        return Ok(());
+    };
+    Err(ClientError::failed(format!("the active controller cannot {lacking}; upgrade the controllers first")))
+}

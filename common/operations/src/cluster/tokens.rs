@@ -1,0 +1,140 @@
+//! The calls on delegation tokens, in Kafka's protocol.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_common::ErrorCode;
+use odradek_common::security::DelegationToken;
+use odradek_common::time::Timestamp;
+use odradek_wire::create_delegation_token_request::CreatableRenewers;
+use odradek_wire::describe_delegation_token_request::DescribeDelegationTokenOwner;
+use odradek_wire::{
+    CreateDelegationTokenRequest, DescribeDelegationTokenRequest, ExpireDelegationTokenRequest,
+    RenewDelegationTokenRequest, Str,
+};
+
+use super::BrokerClient;
+
+/// The first version with an owner other than the caller.
+const WITH_OWNER: i16 = 3;
+
+/// A token with its secret.
+pub struct HeldToken {
+    pub token: DelegationToken,
+    pub hmac: Bytes,
+}
+
+pub async fn create(
+    brokers: &mut BrokerClient,
+    owner: Option<&str>,
+    renewers: &[String],
+    lifetime: Option<Duration>,
+) -> Result<HeldToken, ClientError> {
+    let renewer =
+        |(principal_type, principal_name)| CreatableRenewers { principal_type, principal_name, ..Default::default() };
+    let mut request = CreateDelegationTokenRequest {
+        renewers: renewers.iter().map(|one| renewer(split(one))).collect(),
+        max_lifetime_ms: milliseconds(lifetime),
+        ..Default::default()
+    };
+    (request.owner_principal_type, request.owner_principal_name) = owner.map(split).unzip();
+    let created = brokers.call((WITH_OWNER, WITH_OWNER), &request).await?;
+    check("token", created.error_code)?;
+    let token = DelegationToken {
+        id: created.token_id.as_str().into(),
+        owner: joined(&created.principal_type, &created.principal_name),
+        requester: joined(&created.token_requester_principal_type, &created.token_requester_principal_name),
+        renewers: renewers.iter().map(|one| one.as_str().into()).collect(),
+        issued_at: Timestamp(created.issue_timestamp_ms),
+        expires_at: Timestamp(created.expiry_timestamp_ms),
+        expires_at_max: Timestamp(created.max_timestamp_ms),
+    };
+    Ok(HeldToken { token, hmac: created.hmac })
+}
+
+/// The tokens that the caller may see, the oldest first.
+pub async fn list(brokers: &mut BrokerClient, owner: Option<&str>) -> Result<Vec<HeldToken>, ClientError> {
+    let owners = owner.map(split).map(|(principal_type, principal_name)| {
+        vec![DescribeDelegationTokenOwner { principal_type, principal_name, ..Default::default() }]
+    });
+    let response = brokers.call((1, 3), &DescribeDelegationTokenRequest { owners, ..Default::default() }).await?;
+    check("tokens", response.error_code)?;
+    let held = response.tokens.into_iter().map(|one| {
+        let token = DelegationToken {
+            id: one.token_id.as_str().into(),
+            owner: joined(&one.principal_type, &one.principal_name),
+            requester: joined(&one.token_requester_principal_type, &one.token_requester_principal_name),
+            renewers: one.renewers.iter().map(|one| joined(&one.principal_type, &one.principal_name)).collect(),
+            issued_at: Timestamp(one.issue_timestamp),
+            expires_at: Timestamp(one.expiry_timestamp),
+            expires_at_max: Timestamp(one.max_timestamp),
+        };
+        HeldToken { token, hmac: one.hmac }
+    });
+    let mut held: Vec<_> = held.collect();
+    held.sort_by_key(|one| (one.token.issued_at, one.token.id.clone()));
+    Ok(held)
+}
+
+/// Returns the new expiry.
+pub async fn renew(brokers: &mut BrokerClient, held: &HeldToken, period: Option<Duration>) -> Result<i64, ClientError> {
+    let request = RenewDelegationTokenRequest {
+        hmac: held.hmac.clone(),
+        renew_period_ms: milliseconds(period),
+        ..Default::default()
+    };
+    let response = brokers.call((1, 2), &request).await?;
+    check(&held.token.id, response.error_code).map(|()| response.expiry_timestamp_ms)
+}
+
+/// Returns the new expiry. Without a period, the token ends now.
+pub async fn expire(
+    brokers: &mut BrokerClient,
+    held: &HeldToken,
+    period: Option<Duration>,
+) -> Result<i64, ClientError> {
+    let request = ExpireDelegationTokenRequest {
+        hmac: held.hmac.clone(),
+        expiry_time_period_ms: milliseconds(period),
+        ..Default::default()
+    };
+    let response = brokers.call((1, 2), &request).await?;
+    check(&held.token.id, response.error_code).map(|()| response.expiry_timestamp_ms)
+}
+
+/// -1 selects the brokers' default.
+fn milliseconds(period: Option<Duration>) -> i64 {
+    period.map_or(-1, |period| i64::try_from(period.as_millis()).unwrap_or(i64::MAX))
+}
+
+fn split(principal: &str) -> (Str, Str) {
+    let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
+    (kind.into(), name.into())
+}
+
+fn joined(kind: &str, name: &str) -> std::sync::Arc<str> {
+    format!("{kind}:{name}").into()
+}
+
+/// These responses have no messages.
+fn check(subject: &str, code: i16) -> Result<(), ClientError> {
+    let error = ErrorCode::from_code(code);
+    let problem = match error {
+        ErrorCode::DelegationTokenAuthDisabled => {
+            "tokens are disabled; set the same delegation.token.secret.key on all brokers and controllers"
+        }
+        ErrorCode::DelegationTokenRequestNotAllowed => {
+            "this needs a login by password, certificate or OAuth; a token or an anonymous connection is not enough"
+        }
+        ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
+        ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",
+        ErrorCode::DelegationTokenNotFound => "there is no such token",
+        ErrorCode::UnsupportedVersion => {
+            "the cluster's levels allow no tokens; upgrade all nodes, and then run `odradek quorum features upgrade`"
+        }
+        _ => return odradek_client::kafka::relaying::check(subject, code, None),
+    };
+    let kind = if error == ErrorCode::DelegationTokenNotFound { ErrorKind::NotFound } else { ErrorKind::Failed };
+    Err(ClientError::new(kind, format!("{subject}: {problem} ({})", error.name())))
+}

@@ -1,0 +1,227 @@
+//! The calls on topics, in Kafka's protocol.
+
+pub mod changes;
+pub mod deleted;
+pub mod logs;
+pub mod tiers;
+
+use std::collections::BTreeMap;
+
+use odradek_client::error::ClientError;
+use odradek_client::kafka::relaying::{check, only, outcome};
+use odradek_common::{ErrorCode, Uuid};
+use odradek_proto::admin::{self as proto, ConfigResourceType};
+use odradek_wire::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
+use odradek_wire::create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
+use odradek_wire::delete_topics_request::DeleteTopicState;
+use odradek_wire::describe_topic_partitions_request::{Cursor, TopicRequest};
+use odradek_wire::{
+    ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest,
+};
+
+use super::{BrokerClient, ClusterCall};
+
+impl ClusterCall for proto::CreateTopicRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let assignments = self.assignments.iter().map(|one| CreatableReplicaAssignment {
+            partition_index: one.partition(),
+            broker_ids: one.brokers.clone(),
+            ..Default::default()
+        });
+        let configs = self.configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.into(),
+            value: Some(value.into()),
+            ..Default::default()
+        });
+        let topic = CreatableTopic {
+            name: self.name.as_str().into(),
+            num_partitions: self.partitions.unwrap_or(-1),
+            replication_factor: self.replication_factor.unwrap_or(-1) as i16,
+            assignments: assignments.collect(),
+            configs: configs.collect(),
+            ..Default::default()
+        };
+        let request = CreateTopicsRequest {
+            topics: vec![topic],
+            timeout_ms: brokers.timeout_ms(),
+            validate_only: self.validate_only,
+            ..Default::default()
+        };
+        let created = only(brokers.call((5, 7), &request).await?.topics)?;
+        check(&self.name, created.error_code, created.error_message)?;
+        if !self.validate_only {
+            await_partitions(brokers, &self.name, created.num_partitions).await;
+        }
+        Ok(proto::CreateTopicResponse {
+            topic_id: created.topic_id.to_string(),
+            partitions: created.num_partitions,
+            replication_factor: created.replication_factor.into(),
+            ..Default::default()
+        })
+    }
+}
+
+impl ClusterCall for proto::CreatePartitionsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let assignments = self
+            .assignments
+            .iter()
+            .map(|one| CreatePartitionsAssignment { broker_ids: one.brokers.clone(), ..Default::default() });
+        let topic = CreatePartitionsTopic {
+            name: self.name.as_str().into(),
+            count: self.partitions,
+            assignments: (!self.assignments.is_empty()).then(|| assignments.collect()),
+            ..Default::default()
+        };
+        let request = CreatePartitionsRequest {
+            topics: vec![topic],
+            timeout_ms: brokers.timeout_ms(),
+            validate_only: self.validate_only,
+            ..Default::default()
+        };
+        let result = only(brokers.call((0, 3), &request).await?.results)?;
+        check(&self.name, result.error_code, result.error_message)?;
+        if !self.validate_only {
+            await_partitions(brokers, &self.name, self.partitions).await;
+        }
+        Ok(Default::default())
+    }
+}
+
+/// Apache Kafka responds before the broker knows of the change, so the next command of a script could miss the partitions.
+async fn await_partitions(brokers: &mut BrokerClient, topic: &str, count: i32) {
+    let world = brokers.world.clone();
+    let limit = brokers.timeout;
+    let visible = async {
+        while let Ok(metadata) = brokers.metadata(Some(&[topic])).await
+            && metadata.topics.iter().any(|topic| (topic.partitions.len() as i32) < count)
+        {
+            world.sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    // The change is made, whether or not this broker catches up.
+    let _ = world.timeout(limit, visible).await;
+}
+
+impl ClusterCall for proto::ListTopicsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let topics = brokers.metadata(None).await?.topics.into_iter();
+        let topics = topics.filter(|topic| self.include_internal || !topic.is_internal).map(|topic| {
+            let partitions = || topic.partitions.iter();
+            let first = partitions().find(|one| one.partition_index == 0);
+            proto::TopicListing {
+                topic_id: topic.topic_id.to_string(),
+                partitions: partitions().len() as i32,
+                replication_factor: first.map_or(0, |first| first.replica_nodes.len() as i32),
+                internal: topic.is_internal,
+                under_replicated: partitions().filter(|one| one.isr_nodes.len() < one.replica_nodes.len()).count()
+                    as i32,
+                offline: partitions().filter(|one| one.leader_id < 0).count() as i32,
+                name: topic.name.map(String::from).unwrap_or_default(),
+            }
+        });
+        let mut topics: Vec<_> = topics.collect();
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(proto::ListTopicsResponse { topics, ..Default::default() })
+    }
+}
+
+impl ClusterCall for proto::DescribeTopicRequest {
+    const PREFERS_CONTROLLERS: bool = true;
+
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let topic = only(brokers.metadata(Some(&[&self.name])).await?.topics)?;
+        if ErrorCode::from_code(topic.error_code) == ErrorCode::InvalidTopicException {
+            return Err(ClientError::no_topic(&self.name));
+        }
+        check(&self.name, topic.error_code, None)?;
+        // A running reassignment always has a replica to wait for. Other topics are described without a controller.
+        let may_move = topic.partitions.iter().any(|one| one.isr_nodes.len() < one.replica_nodes.len());
+        let partitions = topic.partitions.into_iter().map(|one| proto::PartitionDescription {
+            partition: one.partition_index,
+            leader: one.leader_id,
+            leader_epoch: one.leader_epoch,
+            partition_epoch: -1,
+            replicas: one.replica_nodes,
+            isr: one.isr_nodes,
+            ..Default::default()
+        });
+        let mut partitions: BTreeMap<_, _> = partitions.map(|one| (one.partition, one)).collect();
+        add_eligible_leaders(brokers, &self.name, &mut partitions).await?;
+        let moves = if may_move { super::partitions::ongoing_if_known(brokers).await } else { Vec::new() };
+        for one in moves.into_iter().filter(|one| one.topic == self.name) {
+            if let Some(partition) = partitions.get_mut(&one.partition) {
+                (partition.adding_replicas, partition.removing_replicas) = (one.adding, one.removing);
+            }
+        }
+        let own = match super::configs::own(brokers, vec![(ConfigResourceType::Topic, self.name.clone())]).await {
+            Err(error) if error.denial() == Some(odradek_client::error::Denial::Permission) => None,
+            own => Some(own?),
+        };
+        Ok(proto::DescribeTopicResponse {
+            name: self.name,
+            topic_id: topic.topic_id.to_string(),
+            internal: topic.is_internal,
+            partitions: partitions.into_values().collect(),
+            configs_hidden: own.is_none(),
+            configs: own.and_then(|mut own| own.pop()).map(|own| own.configs).unwrap_or_default(),
+            ..Default::default()
+        })
+    }
+}
+
+async fn add_eligible_leaders(
+    brokers: &mut BrokerClient,
+    topic: &str,
+    partitions: &mut BTreeMap<i32, proto::PartitionDescription>,
+) -> Result<(), ClientError> {
+    let topics = vec![TopicRequest { name: topic.into(), ..Default::default() }];
+    let mut request = DescribeTopicPartitionsRequest { topics, ..Default::default() };
+    while brokers.serves(ApiKey::DescribeTopicPartitions, 0).await? {
+        let page = brokers.call((0, 0), &request).await?;
+        for one in page.topics.into_iter().flat_map(|topic| topic.partitions) {
+            if let Some(partition) = partitions.get_mut(&one.partition_index) {
+                partition.elr = one.eligible_leader_replicas.unwrap_or_default();
+                partition.last_known_elr = one.last_known_elr.unwrap_or_default();
+            }
+        }
+        let Some(next) = page.next_cursor else { break };
+        request.cursor =
+            Some(Cursor { topic_name: next.topic_name, partition_index: next.partition_index, ..Default::default() });
+    }
+    Ok(())
+}
+
+impl ClusterCall for proto::DeleteTopicRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        assert!(!self.validate_only, "Kafka's DeleteTopics has no dry run");
+        let request = DeleteTopicsRequest {
+            topic_names: vec![self.name.as_str().into()],
+            timeout_ms: brokers.timeout_ms(),
+            ..Default::default()
+        };
+        let result = only(brokers.call((1, 5), &request).await?.responses)?;
+        check(&self.name, result.error_code, result.error_message).map(|()| Default::default())
+    }
+}
+
+/// Deletes by id.
+impl ClusterCall for proto::BatchDeleteTopicsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        assert!(!self.validate_only, "Kafka's DeleteTopics has no dry run");
+        let id = |topic: &proto::DeleteTopicRequest| topic.topic_id.parse::<Uuid>().unwrap_or_default();
+        let topics =
+            self.topics.iter().map(|topic| DeleteTopicState { name: None, topic_id: id(topic), ..Default::default() });
+        let request =
+            DeleteTopicsRequest { topics: topics.collect(), timeout_ms: brokers.timeout_ms(), ..Default::default() };
+        let results = brokers.call((6, 6), &request).await?.responses.into_iter();
+        let mut results: BTreeMap<_, _> =
+            results.map(|one| (one.topic_id, outcome(one.error_code, one.error_message))).collect();
+        let topics = self.topics.into_iter().map(|topic| {
+            let (error, message) =
+                results.remove(&id(&topic)).unwrap_or_else(|| outcome(ErrorCode::UnknownServerError.code(), None));
+            proto::TopicOutcome { name: topic.name, topic_id: topic.topic_id, error, message }
+        });
+        Ok(proto::TopicOutcomes { topics: topics.collect(), ..Default::default() })
+    }
+}

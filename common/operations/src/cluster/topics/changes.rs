@@ -1,0 +1,118 @@
+//! The changes of topics that need more than one call: guards, batches, and the check after a lost response.
+
+use std::collections::BTreeSet;
+
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_proto::admin::{
+    BatchDeleteTopicsRequest, CreatePartitionsRequest, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
+    DescribeTopicRequest,
+};
+
+use crate::cluster::ClusterAdmin;
+use crate::cluster::configs::ConfigOwnerKind;
+use crate::cluster::configs::changes::with_near_config;
+
+const TOPICS_AT_ONCE: usize = 500;
+
+/// The state that the cluster keeps in a topic. `None` for a user's topic.
+pub fn internal_contents(topic: &str) -> Option<&'static str> {
+    match topic {
+        "__consumer_offsets" => Some("all groups with their offsets"),
+        "__transaction_state" => Some("the state of all transactions"),
+        "__share_group_state" => Some("the state of all share groups"),
+        _ => None,
+    }
+}
+
+/// Kafka's protocol has no guard for the topics in which the cluster keeps its own state.
+pub(crate) fn check_not_internal(topic: &str, action: &str) -> Result<(), ClientError> {
+    let Some(contents) = internal_contents(topic) else { return Ok(()) };
+    Err(ClientError::failed(format!(
+        "{topic} is an internal topic, and {action} can lose {contents}; add --force if you mean that"
+    )))
+}
+
+/// Creates a topic. `None` if an earlier attempt, whose response was lost, has created it.
+pub async fn create(
+    admin: &mut ClusterAdmin,
+    mut request: CreateTopicRequest,
+) -> Result<Option<CreateTopicResponse>, ClientError> {
+    // Controllers of API version 1 read an absent number as 0, not as the default.
+    request.partitions.get_or_insert(-1);
+    request.replication_factor.get_or_insert(-1);
+    match admin.call(&request.name, request.clone()).await {
+        Ok(created) => Ok(Some(created)),
+        Err(error) if error.kind == ErrorKind::Exists && admin.in_doubt() && !request.validate_only => Ok(None),
+        Err(error) => {
+            Err(with_near_config(error, ConfigOwnerKind::Topic, &Vec::from_iter(request.configs.into_keys())))
+        }
+    }
+}
+
+/// Refuses the deletion of an internal topic, unless it is forced.
+pub fn check_deletable(topic: &str, force: bool) -> Result<(), ClientError> {
+    if force { Ok(()) } else { check_not_internal(topic, "its deletion") }
+}
+
+/// Deletes a topic by its name.
+pub async fn delete(admin: &mut ClusterAdmin, request: DeleteTopicRequest) -> Result<(), ClientError> {
+    check_deletable(&request.name, request.force)?;
+    match admin.call(&request.name, request.clone()).await {
+        // An earlier attempt, whose response was lost, may have deleted the topic.
+        Err(error) if error.kind == ErrorKind::NotFound && admin.in_doubt() => Ok(()),
+        outcome => outcome.map(drop),
+    }
+}
+
+/// Deletes topics by their ids, which protect a topic that is created again under a listed name.
+///
+/// Returns the names of the topics that no longer exist, also after a failure.
+pub async fn delete_each(
+    admin: &mut ClusterAdmin,
+    requests: Vec<DeleteTopicRequest>,
+) -> (BTreeSet<String>, Result<(), ClientError>) {
+    let mut gone = BTreeSet::new();
+    let mut outcome = requests.iter().try_for_each(|request| check_deletable(&request.name, request.force));
+    if outcome.is_err() {
+        return (gone, outcome);
+    }
+    for chunk in requests.chunks(TOPICS_AT_ONCE) {
+        let request = BatchDeleteTopicsRequest { topics: chunk.to_vec(), ..Default::default() };
+        let response = match admin.call("topics", request).await {
+            Ok(response) => response,
+            Err(error) => return (gone, Err(error)),
+        };
+        for one in response.topics {
+            if one.error.is_empty() || ErrorKind::of_name(&one.error) == ErrorKind::NotFound {
+                gone.insert(one.name);
+            } else if outcome.is_ok() {
+                outcome = Err(ClientError::named(&one.error, format!("{}: {} ({})", one.name, one.message, one.error)));
+            }
+        }
+    }
+    (gone, outcome)
+}
+
+/// Refuses an internal topic, which Apache Kafka would accept.
+pub async fn add_partitions(admin: &mut ClusterAdmin, request: CreatePartitionsRequest) -> Result<(), ClientError> {
+    let topic = &request.name;
+    let contents = internal_contents(topic);
+    // Odradek's own refusal explains more, so an internal topic still gets a dry run.
+    let validate_only = request.validate_only || contents.is_some();
+    match admin.call(topic, CreatePartitionsRequest { validate_only, ..request.clone() }).await {
+        Ok(_) => {}
+        // An earlier attempt, whose response was lost, may have succeeded.
+        Err(_) if admin.in_doubt() && !validate_only && count_partitions(admin, topic).await? == request.partitions => {
+        }
+        Err(error) => return Err(error),
+    }
+    let Some(contents) = contents else { return Ok(()) };
+    Err(ClientError::failed(format!(
+        "{topic} is an internal topic, and another number of partitions loses {contents}; leave it as it is"
+    )))
+}
+
+pub async fn count_partitions(admin: &mut ClusterAdmin, topic: &str) -> Result<i32, ClientError> {
+    let request = DescribeTopicRequest { name: topic.to_owned(), ..Default::default() };
+    Ok(admin.call(topic, request).await?.partitions.len() as i32)
+}

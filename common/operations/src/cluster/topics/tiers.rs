@@ -1,0 +1,172 @@
+//! Where the records of a tiered topic are: on the brokers' disks, in the object store, or still to be uploaded.
+//!
+//! Only Odradek's controllers report the store's part. A description that came from brokers leaves those figures unknown.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_client::backup::contents::enables_tiering;
+use odradek_client::kafka::log_dirs::ReplicaSizes;
+use odradek_proto::admin::{DescribeTopicResponse, OffsetPosition, PartitionDescription};
+use serde::Serialize;
+
+use super::logs;
+use crate::Client;
+
+/// A leader that does not respond within this time costs only its own figures.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The figures of one partition of a tiered topic. `None`: unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct PartitionTiers {
+    /// Of the largest replica.
+    pub local_bytes: Option<u64>,
+    pub remote_bytes: Option<i64>,
+    pub remote_segments: Option<i64>,
+    /// Also `None` while the store has no records.
+    pub remote_start_offset: Option<i64>,
+    pub remote_end_offset: Option<i64>,
+    /// The offsets below the high watermark that are not in the store.
+    pub upload_lag_records: Option<i64>,
+}
+
+/// What the brokers report of one partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReportedLog {
+    pub log_start: Option<i64>,
+    pub high_watermark: Option<i64>,
+    pub local_bytes: Option<u64>,
+}
+
+impl PartitionTiers {
+    pub fn new(partition: &PartitionDescription, log: ReportedLog) -> Self {
+        let local = Self { local_bytes: log.local_bytes, ..Self::default() };
+        // Only controllers report the partition epoch.
+        if partition.partition_epoch < 0 {
+            return local;
+        }
+        let remote = partition.remote.clone().unwrap_or_default();
+        let has_records = remote.start_offset < remote.end_offset;
+        // Records below the log start will never be uploaded.
+        let next_upload = partition.remote.as_ref().map(|remote| remote.end_offset).max(log.log_start);
+        Self {
+            remote_bytes: Some(remote.bytes),
+            remote_segments: Some(remote.segments),
+            remote_start_offset: has_records.then_some(remote.start_offset),
+            remote_end_offset: has_records.then_some(remote.end_offset),
+            upload_lag_records: log.high_watermark.zip(next_upload).map(|(end, next)| end.saturating_sub(next).max(0)),
+            ..local
+        }
+    }
+}
+
+/// Whether `remote.storage.enable` is on, or the store still has records. Without the configs, any head counts.
+pub fn is_tiered(topic: &DescribeTopicResponse) -> bool {
+    let mut heads =
+        topic.partitions.iter().filter_map(|partition| partition.remote.as_ref()).filter(|head| !head.is_backup);
+    enables_tiering(&topic.configs) || heads.any(|head| topic.configs_hidden || head.start_offset < head.end_offset)
+}
+
+/// Completes the descriptions of topics by the brokers' figures. It reads the sizes of replicas once for all topics.
+#[derive(Default)]
+pub struct TierSurvey {
+    sizes: Option<ReplicaSizes>,
+}
+
+impl TierSurvey {
+    /// The figures by partition. Empty for a topic that is not tiered, and then no broker is asked.
+    pub async fn read(&mut self, client: &Client, topic: &DescribeTopicResponse) -> BTreeMap<i32, PartitionTiers> {
+        if !is_tiered(topic) {
+            return BTreeMap::new();
+        }
+        let mut starts = BTreeMap::new();
+        let mut ends = BTreeMap::new();
+        if let Ok(mut brokers) = client.within(LEADER_TIMEOUT).each_broker().await {
+            let names = std::slice::from_ref(&topic.name);
+            starts = logs::offsets(&mut brokers, names, OffsetPosition::LogStart, None).await.unwrap_or_default();
+            ends = logs::offsets(&mut brokers, names, OffsetPosition::LogEnd, None).await.unwrap_or_default();
+            if self.sizes.is_none() {
+                self.sizes = Some(ReplicaSizes::fetch(&mut brokers).await);
+            }
+        }
+        let figures = topic.partitions.iter().map(|one| {
+            let at = (topic.name.clone(), one.partition);
+            let log = ReportedLog {
+                log_start: starts.get(&at).copied().flatten(),
+                high_watermark: ends.get(&at).copied().flatten(),
+                local_bytes: self
+                    .sizes
+                    .as_ref()
+                    .and_then(|sizes| sizes.largest(&one.replicas, &topic.name, one.partition)),
+            };
+            (one.partition, PartitionTiers::new(one, log))
+        });
+        figures.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_proto::admin::RemoteRecords;
+
+    use super::*;
+
+    fn partition(head: Option<(i64, i64)>) -> PartitionDescription {
+        let remote = head.map(|(start_offset, end_offset)| RemoteRecords {
+            start_offset,
+            end_offset,
+            bytes: (end_offset - start_offset) * 10,
+            segments: (end_offset - start_offset) / 20,
+            ..Default::default()
+        });
+        PartitionDescription { remote, ..Default::default() }
+    }
+
+    #[test]
+    fn the_lag_counts_the_readable_offsets_behind_the_store() {
+        for (head, log_start, high_watermark, lag) in [
+            (Some((0, 60)), Some(0), Some(100), Some(40)),
+            (Some((0, 60)), None, Some(100), Some(40)),
+            (Some((0, 60)), Some(90), Some(100), Some(10)),
+            (Some((0, 60)), Some(0), Some(50), Some(0)),
+            (Some((0, 60)), Some(0), None, None),
+            (None, Some(30), Some(100), Some(70)),
+            (None, None, Some(100), None),
+        ] {
+            let tiers =
+                PartitionTiers::new(&partition(head), ReportedLog { log_start, high_watermark, local_bytes: None });
+            assert_eq!(tiers.upload_lag_records, lag, "{head:?} {log_start:?} {high_watermark:?}");
+        }
+    }
+
+    #[test]
+    fn a_description_from_brokers_leaves_the_store_unknown() {
+        let log = ReportedLog { log_start: Some(0), high_watermark: Some(100), local_bytes: Some(7) };
+        let from_brokers = PartitionDescription { partition_epoch: -1, ..partition(None) };
+        assert_eq!(
+            PartitionTiers::new(&from_brokers, log),
+            PartitionTiers { local_bytes: Some(7), ..Default::default() }
+        );
+        assert_eq!(PartitionTiers::new(&partition(None), log).remote_bytes, Some(0));
+    }
+
+    #[test]
+    fn a_topic_is_tiered_by_its_config_or_by_its_records_in_the_store() {
+        for (enable, configs_hidden, head, expected) in [
+            (None, false, None, false),
+            (Some(" True"), false, None, true),
+            (Some("false"), false, Some((0, 60)), true),
+            (Some("false"), false, Some((60, 60)), false),
+            (None, true, Some((60, 60)), true),
+        ] {
+            let configs = enable.map(|value| ("remote.storage.enable".to_owned(), value.to_owned()));
+            let topic = DescribeTopicResponse {
+                configs: configs.into_iter().collect(),
+                configs_hidden,
+                partitions: vec![partition(head)],
+                ..Default::default()
+            };
+            assert_eq!(is_tiered(&topic), expected, "{topic:?}");
+        }
+    }
+}

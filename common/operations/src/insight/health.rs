@@ -1,0 +1,527 @@
+//! The health of a cluster: whether its data is safe, and the problems that need a person, the gravest first.
+//!
+//! `odradek status`, and the console's pages, alarms and metrics, all show this judgement.
+
+use odradek_client::text::{bytes, counted, some_of};
+use odradek_proto::admin::{BalanceFinding, Loss, OpenLosses};
+use serde::Serialize;
+
+use super::disks::{DirectoryFacts, DiskForecast};
+use super::evidence::{BrokerState, HealthVerdict, NodeStates};
+use super::group_findings::GroupTrouble;
+use super::lag::{GroupLag, command};
+use super::node_troubles::NodeTrouble;
+use super::quorum::{QuorumHealth, RECOVER_COMMAND};
+use super::{ReaderClock, group_findings, span};
+use crate::cluster::balance;
+
+/// One client with a wrong password is refused by every broker.
+const REFUSALS_SHOWN: usize = 3;
+
+#[derive(Default)]
+pub struct ClusterFacts {
+    pub nodes: NodeStates,
+    /// `None` if the topics could not be read.
+    pub topics: Option<Vec<TopicFacts>>,
+    pub directories: Vec<DirectoryFacts>,
+    /// The worst first.
+    pub groups: Vec<GroupLag>,
+    pub node_troubles: Vec<NodeTrouble>,
+    pub refused_peers: Vec<NodeTrouble>,
+    pub open_losses: Option<OpenLosses>,
+    pub balance: Vec<BalanceFinding>,
+    /// The errors of checks that could not be made.
+    pub gaps: Vec<String>,
+}
+
+/// Numbers of partitions. A partition counts in the first field that applies.
+#[derive(Default)]
+pub struct TopicFacts {
+    pub name: String,
+    pub is_internal: bool,
+    pub offline: usize,
+    pub below_min_isr: usize,
+    pub under_replicated: usize,
+    pub unconfirmed: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DataSafety {
+    /// Every partition has a leader, all its replicas are in sync and respond, and active controllers confirm that.
+    Safe,
+    AtRisk,
+    Unavailable,
+    /// Records are lost, or may be, and nobody has acknowledged it.
+    Lost,
+    #[default]
+    Unknown,
+}
+
+impl DataSafety {
+    pub fn verdict(self) -> HealthVerdict {
+        match self {
+            Self::Safe => HealthVerdict::Good,
+            Self::AtRisk | Self::Unavailable | Self::Lost => HealthVerdict::Bad,
+            Self::Unknown => HealthVerdict::Unknown,
+        }
+    }
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Safe => "all data is safe",
+            Self::AtRisk => "some data has too few copies",
+            Self::Unavailable => "some data cannot be read",
+            Self::Lost => "records are lost, or may be",
+            Self::Unknown => "the state of the data is unknown",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct HealthFinding {
+    /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `twin`, `broker`, `offline`, `writes`, `copies`, `disk`,
+    /// `balance`, `lost`, `late` or `unknown`.
+    pub kind: &'static str,
+    /// Bad or unknown.
+    pub verdict: HealthVerdict,
+    pub problem: String,
+    pub next_command: String,
+    /// The node's own advice. Only for a problem that a node reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+    #[serde(skip)]
+    pub subject: FindingSubject,
+}
+
+/// The facts of a finding, for a front end that words it in another language or links to its subject.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FindingSubject {
+    Quorum(QuorumHealth),
+    /// The brokers whose metadata belongs to another history than the controllers' log.
+    DivergedBrokers(Vec<i32>),
+    NoBroker,
+    /// The brokers that are fenced, or do not respond.
+    AbsentBrokers(Vec<i32>),
+    /// The brokers that run, and have not learnt that the controllers have fenced them.
+    CutOffBrokers(Vec<i32>),
+    /// The finding's kind names their trouble. Internal topics are last.
+    Partitions {
+        count: usize,
+        topics: Vec<String>,
+    },
+    Directory {
+        broker: i32,
+        path: String,
+        trouble: DirectoryTrouble,
+    },
+    Node(NodeTrouble),
+    Balance(BalanceFinding),
+    Loss(Box<Loss>),
+    MoreLosses(usize),
+    Group(String, GroupTrouble),
+    MoreGroups(usize, GroupTrouble),
+    /// A check could not be made.
+    Gap,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum DirectoryTrouble {
+    Offline,
+    NearlyFull { free_bytes: u64 },
+    Filling(DiskForecast),
+}
+
+/// Something that an operator may want to know, and that needs nobody.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct HealthNote {
+    /// `balance`, `missed`, `strays` or `refused`.
+    pub kind: &'static str,
+    pub text: String,
+    pub next_command: String,
+}
+
+impl HealthFinding {
+    /// The finding for a check that could not be made.
+    pub fn of_gap(error: &str) -> Self {
+        finding("unknown", FindingSubject::Gap, error.to_owned(), "odradek broker list")
+    }
+}
+
+fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: impl Into<String>) -> HealthFinding {
+    let verdict = if subject == FindingSubject::Gap { HealthVerdict::Unknown } else { HealthVerdict::Bad };
+    HealthFinding { kind, verdict, problem, next_command: next.into(), remedy: None, subject }
+}
+
+impl ClusterFacts {
+    pub fn safety(&self) -> DataSafety {
+        let has_loss = self.open_losses.is_some() || self.groups.iter().any(GroupLag::has_lost);
+        let Some(topics) = &self.topics else { return if has_loss { DataSafety::Lost } else { DataSafety::Unknown } };
+        let nodes = &self.nodes;
+        let is_confirmed = nodes.quorum.is_some()
+            && nodes.brokers.keys().any(|id| nodes.verdict_of_broker(*id) == HealthVerdict::Good)
+            && topics.iter().all(|topic| topic.unconfirmed == 0);
+        if topics.iter().any(|topic| topic.offline > 0) {
+            DataSafety::Unavailable
+        } else if has_loss {
+            DataSafety::Lost
+        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) {
+            DataSafety::AtRisk
+        } else if is_confirmed && self.gaps.is_empty() {
+            DataSafety::Safe
+        } else {
+            DataSafety::Unknown
+        }
+    }
+
+    /// Empty for a healthy cluster. A group is late from `late_ms` on.
+    pub fn findings(&self, late_ms: i64, clock: ReaderClock) -> Vec<HealthFinding> {
+        let mut findings = Vec::from_iter([self.of_history(), self.of_quorum()].into_iter().flatten());
+        // A broker that refuses logins also seems to be silent.
+        findings.extend(self.node_troubles.iter().map(of_node));
+        let of_brokers_and_topics = [
+            self.of_cut_off_brokers(),
+            self.of_absent_brokers(),
+            self.of_unchecked_brokers(),
+            self.of_partitions("offline", "no leader for", |topic| topic.offline),
+            self.of_partitions("writes", "too few replicas for acks=all in", |topic| topic.below_min_isr),
+            self.of_partitions("copies", "replicas are out of sync in", |topic| topic.under_replicated),
+        ];
+        findings.extend(of_brokers_and_topics.into_iter().flatten());
+        findings.extend(self.directories.iter().filter_map(|directory| of_directory(directory, clock)));
+        findings.extend(
+            self.balance.iter().filter(|one| one.level == balance::PROBLEM).map(|one| {
+                finding("balance", FindingSubject::Balance(one.clone()), one.text.clone(), &one.next_command)
+            }),
+        );
+        findings.extend(self.open_losses.iter().flat_map(of_losses));
+        findings.extend(group_findings::findings(&self.groups, late_ms, clock));
+        findings.extend(self.gaps.iter().map(|gap| HealthFinding::of_gap(gap)));
+        findings
+    }
+
+    pub fn notes(&self, clock: ReaderClock) -> Vec<HealthNote> {
+        let of_balancer = self.balance.iter().filter(|one| one.level == balance::NOTE).map(|one| HealthNote {
+            kind: "balance",
+            text: balance::text_with_end(one, |time_ms| clock.at(time_ms)),
+            next_command: one.next_command.clone(),
+        });
+        let abandoned = self.groups.iter().filter(|group| group.loss.is_some() && group.is_abandoned);
+        let abandoned: Vec<&String> = abandoned.map(|group| &group.group).collect();
+        let missed = abandoned.first().map(|first| HealthNote {
+            kind: "missed",
+            text: format!(
+                "retention has passed {}: {}",
+                counted(abandoned.len(), "abandoned group"),
+                some_of(&abandoned)
+            ),
+            next_command: command("group why", first),
+        });
+        let strays: u64 = self.directories.iter().filter_map(|directory| directory.stray_bytes).sum();
+        let strays = (strays > 0).then(|| HealthNote {
+            kind: "strays",
+            text: format!("logs that brokers have set aside take {}", bytes(strays)),
+            next_command: "odradek broker strays".to_owned(),
+        });
+        let refused = self.refused_peers.iter().take(REFUSALS_SHOWN).map(|refusal| HealthNote {
+            kind: "refused",
+            text: format!("{} {}: {}", refusal.node.kind, refusal.node.id, refusal.message),
+            next_command: "odradek doctor client".to_owned(),
+        });
+        of_balancer.chain(missed).chain(strays).chain(refused).collect()
+    }
+
+    fn has_active_controller(&self) -> bool {
+        self.nodes.quorum.as_ref().is_some_and(|quorum| quorum.active.is_some())
+    }
+
+    fn of_history(&self) -> Option<HealthFinding> {
+        let quorum = self.nodes.quorum.as_ref()?;
+        let subject = FindingSubject::DivergedBrokers(quorum.diverged.clone());
+        Some(finding("history", subject, quorum.divergence()?, RECOVER_COMMAND))
+    }
+
+    fn of_quorum(&self) -> Option<HealthFinding> {
+        let quorum = self.nodes.quorum.as_ref()?;
+        let problem = quorum.outage().or_else(|| nodes("controller", &quorum.silent, "respond"))?;
+        Some(finding("quorum", FindingSubject::Quorum(quorum.clone()), problem, "odradek quorum status"))
+    }
+
+    fn of_cut_off_brokers(&self) -> Option<HealthFinding> {
+        let ids = self.nodes.brokers_in(BrokerState::CutOff);
+        let brokers = nodes("broker", &ids, "reach the controllers")?;
+        let problem = format!("{brokers}, which have fenced {}", if ids.len() == 1 { "it" } else { "them" });
+        Some(finding("broker", FindingSubject::CutOffBrokers(ids), problem, "odradek report"))
+    }
+
+    fn of_absent_brokers(&self) -> Option<HealthFinding> {
+        let [down, silent] = [BrokerState::Down, BrokerState::Silent].map(|state| self.nodes.brokers_in(state));
+        if down.len() == self.nodes.brokers.len() && (self.topics.is_some() || self.has_active_controller()) {
+            return Some(finding("broker", FindingSubject::NoBroker, "no broker serves".into(), "odradek broker list"));
+        }
+        let problems = [nodes("broker", &down, "serve"), nodes("broker", &silent, "respond")];
+        let problem = problems.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))?;
+        // The cause of a silence may also be the way from here to the broker.
+        let next = if silent.is_empty() { "odradek broker list" } else { "odradek doctor client" };
+        let mut ids = [down, silent].concat();
+        ids.sort_unstable();
+        Some(finding("broker", FindingSubject::AbsentBrokers(ids), problem, next))
+    }
+
+    fn of_unchecked_brokers(&self) -> Option<HealthFinding> {
+        let ids = self.nodes.brokers_in(BrokerState::Unchecked);
+        let problem = format!("the state of {} is unknown", counted(ids.len(), "broker"));
+        // A gap names the cause.
+        (!ids.is_empty() && self.gaps.is_empty()).then(|| HealthFinding::of_gap(&problem))
+    }
+
+    fn of_partitions(&self, kind: &'static str, words: &str, count: fn(&TopicFacts) -> usize) -> Option<HealthFinding> {
+        let mut topics: Vec<&TopicFacts> = self.topics.iter().flatten().filter(|topic| count(topic) > 0).collect();
+        topics.sort_by_key(|topic| (topic.is_internal, &topic.name));
+        let next = command("topic describe", &topics.first()?.name);
+        let count = topics.iter().copied().map(count).sum();
+        let topics: Vec<String> = topics.into_iter().map(|topic| topic.name.clone()).collect();
+        let problem = format!("{words} {} of {}", counted(count, "partition"), some_of(&topics));
+        Some(finding(kind, FindingSubject::Partitions { count, topics }, problem, next))
+    }
+}
+
+/// Whether a group is late and meant to run. Abandoned groups and topics would otherwise keep a cluster unhealthy for days.
+pub fn needs_person(group: &GroupLag, late_ms: i64, clock: ReaderClock) -> bool {
+    group.is_meant_to_run(late_ms, clock.now_ms) && group.lateness(late_ms) == HealthVerdict::Bad
+}
+
+fn nodes(noun: &str, ids: &[i32], verb: &str) -> Option<String> {
+    match ids {
+        [] => None,
+        [id] => Some(format!("{noun} {id} does not {verb}")),
+        ids => Some(format!("{noun}s {} do not {verb}", some_of(ids))),
+    }
+}
+
+fn of_node(trouble: &NodeTrouble) -> HealthFinding {
+    let (owner, next) = match &trouble.mirror {
+        Some(name) => (format!("mirror {name}"), command("mirror status", name)),
+        None => (format!("{} {}", trouble.node.kind, trouble.node.id), "odradek report".to_owned()),
+    };
+    let problem = format!("{owner}: {}", trouble.text());
+    let remedy = Some(trouble.remedy.clone()).filter(|remedy| !remedy.is_empty());
+    let kind = trouble.area().name();
+    HealthFinding { remedy, ..finding(kind, FindingSubject::Node(trouble.clone()), problem, next) }
+}
+
+fn of_losses(open: &OpenLosses) -> Vec<HealthFinding> {
+    let named = open.newest.iter().map(|loss| {
+        let subject = FindingSubject::Loss(Box::new(loss.clone()));
+        finding("lost", subject, loss.summary.clone(), format!("odradek loss show {}", loss.id))
+    });
+    let more = usize::try_from(open.count).unwrap_or(0).saturating_sub(open.newest.len());
+    let problem = format!("{more} more {}", if more == 1 { "loss" } else { "losses" });
+    let more = (more > 0).then(|| finding("lost", FindingSubject::MoreLosses(more), problem, "odradek loss list"));
+    named.chain(more).collect()
+}
+
+fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<HealthFinding> {
+    let DirectoryFacts { broker, path, .. } = directory;
+    let (trouble, problem, next) = if directory.is_offline {
+        (
+            DirectoryTrouble::Offline,
+            format!("{path} of broker {broker} is offline"),
+            format!("broker log-dirs {broker}"),
+        )
+    } else if directory.is_nearly_full() {
+        let free_bytes = directory.free_bytes?;
+        let problem = format!("broker {broker} has {} left in {path}", bytes(free_bytes));
+        let trouble = DirectoryTrouble::NearlyFull { free_bytes };
+        match directory.stray_bytes.filter(|strays| *strays > free_bytes) {
+            Some(strays) => (trouble, format!("{problem}; stray logs take {}", bytes(strays)), "broker strays".into()),
+            None => (trouble, problem, "topic list --sort size".into()),
+        }
+    } else {
+        let forecast = directory.forecast()?;
+        let topic = &forecast.topic;
+        let problem = if forecast.is_imminent() {
+            let growth = bytes(forecast.bytes_per_second());
+            format!("broker {broker} is full in {}: {topic} grows by {growth}/s", span(forecast.full_in_ms))
+        } else {
+            let time = clock.at(clock.now_ms + forecast.full_in_ms);
+            format!("broker {broker} is full by {time}: {topic} grows by {} a day", bytes(forecast.bytes_per_day))
+        };
+        (DirectoryTrouble::Filling(forecast), problem, "topic list --sort growth".into())
+    };
+    let subject = FindingSubject::Directory { broker: *broker, path: path.clone(), trouble };
+    Some(finding("disk", subject, problem, format!("odradek {next}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::insight::CLOCK;
+    use crate::insight::disks::ReplicaFacts;
+    use crate::insight::evidence::MetadataDoubt;
+
+    fn healthy() -> ClusterFacts {
+        with_brokers([BrokerState::Responding; 3], None)
+    }
+
+    fn with_brokers(states: [BrokerState; 3], doubt: Option<MetadataDoubt>) -> ClusterFacts {
+        let quorum = Some(QuorumHealth { voters: 3, active: Some(100), ..Default::default() });
+        let nodes = NodeStates { brokers: (1..).zip(states).collect(), quorum, doubt };
+        ClusterFacts { nodes, topics: Some(Vec::new()), ..Default::default() }
+    }
+
+    fn lines(facts: &ClusterFacts) -> Vec<String> {
+        facts.findings(300_000, CLOCK).iter().map(|one| format!("{} | {}", one.problem, one.next_command)).collect()
+    }
+
+    #[test]
+    fn causes_precede_their_effects() {
+        assert_eq!((healthy().safety(), lines(&healthy())), (DataSafety::Safe, Vec::new()));
+        let nodes = NodeStates { quorum: None, ..healthy().nodes };
+        assert_eq!(ClusterFacts { nodes, ..healthy() }.safety(), DataSafety::Unknown);
+        let orders = TopicFacts { name: "orders".into(), offline: 1, under_replicated: 2, ..Default::default() };
+        let clicks = ReplicaFacts { topic: "clicks".into(), last_day_bytes: 41 << 30, ..Default::default() };
+        let disk = |broker, free| DirectoryFacts {
+            kept_bytes: None,
+            stray_bytes: None,
+            broker,
+            path: "/d".into(),
+            is_offline: false,
+            free_bytes: Some(free),
+            total_bytes: Some(1 << 40),
+            replicas: vec![clicks.clone()],
+        };
+        let directories = vec![disk(1, 1 << 30), disk(2, 82 << 30), disk(4, 900 << 30)];
+        let mut facts = ClusterFacts { topics: Some(vec![orders]), directories, ..healthy() };
+        facts.nodes.brokers.insert(3, BrokerState::Down);
+        assert_eq!(facts.safety(), DataSafety::Unavailable);
+        assert_eq!(
+            lines(&facts),
+            [
+                "broker 3 does not serve | odradek broker list",
+                "no leader for 1 partition of orders | odradek topic describe orders",
+                "replicas are out of sync in 2 partitions of orders | odradek topic describe orders",
+                "broker 1 has 1.0 GiB left in /d | odradek topic list --sort size",
+                "broker 2 is full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
+            ]
+        );
+    }
+
+    #[test]
+    fn data_is_not_safe_beside_a_loss_and_an_abandoned_group_is_a_note() {
+        let newest = vec![Loss { id: 7, summary: "orders:0 lost offsets 100 to 199".into(), ..Default::default() }];
+        let facts = ClusterFacts { open_losses: Some(OpenLosses { count: 3, newest }), ..healthy() };
+        assert_eq!(facts.safety(), DataSafety::Lost);
+        assert_eq!(
+            lines(&facts),
+            ["orders:0 lost offsets 100 to 199 | odradek loss show 7", "2 more losses | odradek loss list"]
+        );
+        for (is_abandoned, expected) in [(false, (DataSafety::Lost, 1, 0)), (true, (DataSafety::Safe, 0, 1))] {
+            let loss = Some(crate::insight::lag::RecordLoss { records: 5, topic: None });
+            let facts =
+                ClusterFacts { groups: vec![GroupLag { loss, is_abandoned, ..Default::default() }], ..healthy() };
+            assert_eq!((facts.safety(), lines(&facts).len(), facts.notes(CLOCK).len()), expected);
+        }
+    }
+
+    #[test]
+    fn data_is_not_safe_without_a_confirmed_broker() {
+        use BrokerState::*;
+        for (states, doubt, expected) in [
+            (
+                [CutOff; 3],
+                Some(MetadataDoubt::Outdated),
+                "brokers 1, 2, 3 do not reach the controllers, which have fenced them | odradek report",
+            ),
+            ([Down; 3], None, "no broker serves | odradek broker list"),
+            (
+                [Responding, Down, Silent],
+                Some(MetadataDoubt::Frozen),
+                "broker 2 does not serve; broker 3 does not respond | odradek doctor client",
+            ),
+            ([Unchecked; 3], None, "the state of 3 brokers is unknown | odradek broker list"),
+        ] {
+            let facts = with_brokers(states, doubt);
+            assert_eq!((facts.safety(), lines(&facts)), (DataSafety::Unknown, vec![expected.to_owned()]));
+        }
+    }
+
+    #[test]
+    fn each_mirror_with_a_problem_is_named_once() {
+        let conditions = [("controller:100", "a"), ("broker:1", "a"), ("controller:100", "b")];
+        let conditions = conditions.map(|(node, name)| odradek_proto::admin::NodeCondition {
+            node: node.into(),
+            event: "mirror.stopped".into(),
+            subject: name.into(),
+            message: "it has stopped".into(),
+            ..Default::default()
+        });
+        assert_eq!(
+            lines(&ClusterFacts { node_troubles: NodeTrouble::all_of(&conditions), ..healthy() }),
+            ["a", "b"].map(|name| format!("mirror {name}: it has stopped | odradek mirror status {name}"))
+        );
+    }
+
+    #[test]
+    fn only_a_problem_of_the_balancer_is_a_finding() {
+        let one = |level: &str| BalanceFinding {
+            level: level.into(),
+            text: format!("a {level}"),
+            next_command: "odradek balance".into(),
+            until_timestamp_ms: Some(CLOCK.now_ms + 60_000),
+            ..Default::default()
+        };
+        let facts =
+            ClusterFacts { balance: [balance::PROBLEM, balance::NOTE, balance::DETAIL].map(one).into(), ..healthy() };
+        assert_eq!(lines(&facts), ["a problem | odradek balance"]);
+        assert_eq!(Vec::from_iter(facts.notes(CLOCK).into_iter().map(|note| note.text)), ["a note (until +60s)"]);
+    }
+
+    #[test]
+    fn a_disk_that_fills_today_has_its_minutes() {
+        let clicks = ReplicaFacts { topic: "clicks".into(), bytes_per_second: 10 << 20, ..Default::default() };
+        let disk = DirectoryFacts { free_bytes: Some(3_600 << 20), replicas: vec![clicks], ..Default::default() };
+        assert_eq!(
+            lines(&ClusterFacts { directories: vec![disk], ..healthy() }),
+            ["broker 0 is full in 6 min: clicks grows by 10.0 MiB/s | odradek topic list --sort growth"]
+        );
+    }
+
+    #[test]
+    fn data_is_not_safe_while_a_broker_has_another_history() {
+        let mut facts = with_brokers([BrokerState::Responding; 3], Some(MetadataDoubt::OtherHistory));
+        facts.nodes.quorum = facts.nodes.quorum.map(|quorum| QuorumHealth { diverged: vec![2], ..quorum });
+        assert_eq!(facts.findings(0, CLOCK)[0].verdict, HealthVerdict::Bad);
+        assert_eq!(facts.safety(), DataSafety::Unknown);
+        assert_eq!(
+            lines(&facts),
+            [
+                "broker 2 has metadata that the controllers lack; stop all controllers first | odradek quorum recover --config FILE"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_crashed_group_is_late_and_an_abandoned_one_is_not() {
+        let group = |name: &str, since_ms| GroupLag {
+            group: name.to_owned(),
+            members: 0,
+            lag: Some(5),
+            lag_ms: Some(840_000),
+            topic: Some("orders".to_owned()),
+            reason: crate::insight::lag::LagReason::NoMembers { since_ms },
+            age: odradek_common::unread::UnreadAge::exactly(840_000),
+            ..Default::default()
+        };
+        assert!(needs_person(&group("undated", None), 300_000, CLOCK));
+        let groups = vec![
+            group("old", Some(0)),
+            GroupLag { lag_ms: Some(9_000_000), ..group("batch", None) },
+            group("-a b", Some(CLOCK.now_ms - 900_000)),
+        ];
+        assert_eq!(
+            lines(&ClusterFacts { groups, ..healthy() }),
+            ["-a b is 14 min behind on orders: no members since -900s | odradek group why -- '-a b'"]
+        );
+    }
+}

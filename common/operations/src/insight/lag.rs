@@ -1,0 +1,859 @@
+//! The judgement of a group: its lag with the most likely reason, the records that it has lost, and what is not known.
+//!
+//! `status`, `group why`, the console's pages, charts and alarms all take it from [`GroupFacts::explain_at`].
+//!
+//! The reason is that of the partition furthest behind. Causes outside the consumers are checked before their speed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::relay::groups::SHARE;
+use odradek_client::text::units::count;
+use odradek_client::text::{counted, quote};
+use odradek_common::unread::{ABANDONED_MS, UnreadAge};
+use odradek_proto::admin::{DescribeGroupResponse, GroupOffset, Rebalance};
+use serde::Serialize;
+
+use super::evidence::HealthVerdict;
+use super::group_watch::{GroupWatch, PartitionStanding, has_commits};
+use super::queue::QueueTotals;
+use super::{ReaderClock, span};
+
+/// Consumers commit every 5 s by default, so a healthy member appears up to that far behind.
+pub(super) const NORMAL_MS: i64 = 10_000;
+/// One member is blamed only if it is this many times further behind than every other.
+const OUTLIER_FACTOR: i64 = 5;
+/// A loop has at least this many rebalances in which the group lost a member, or a member asked for another assignment.
+const LOOP_SETBACKS_MIN: usize = 3;
+/// The longest pause within a loop. It exceeds the default of `max.poll.interval.ms`, after which a stuck member leaves.
+const LOOP_PAUSE_MAX_MS: i64 = 360_000;
+
+/// The oldest open transaction of a partition. Consumers of committed records stop at its first offset.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct OpenTransaction {
+    /// `None` if no coordinator reports the transaction.
+    pub transactional_id: Option<String>,
+    pub producer_id: i64,
+    pub first_offset: i64,
+    pub started_ms: Option<i64>,
+}
+
+/// By topic and partition.
+pub type OpenTransactions = BTreeMap<(String, i32), OpenTransaction>;
+
+pub struct GroupFacts<'a> {
+    /// With its history, if the coordinator keeps one.
+    pub group: &'a DescribeGroupResponse,
+    /// An earlier description with its age in milliseconds, for rates.
+    pub earlier: Option<(&'a DescribeGroupResponse, i64)>,
+    pub transactions: &'a OpenTransactions,
+    /// Has observed `group`.
+    pub watch: &'a GroupWatch,
+}
+
+/// Rates are records per second.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum LagReason {
+    CaughtUp,
+    #[default]
+    NoCommits,
+    /// Nothing is left to read, because the unread records were deleted.
+    Lost,
+    /// Nothing is left to read, because an offset lies beyond its log's end.
+    BeyondEnd,
+    /// A member has a partition with records, and has committed nothing there.
+    Uncommitted,
+    Unavailable {
+        partition: i32,
+        error: String,
+    },
+    NoMembers {
+        since_ms: Option<i64>,
+    },
+    /// The offsets are committed from outside the group, as by consumers that use `assign()`.
+    Standalone {
+        /// The last survey in which a commit had advanced.
+        committed_at_ms: Option<i64>,
+        observed_ms: i64,
+    },
+    Rebalancing {
+        since_ms: Option<i64>,
+    },
+    /// A streams group assigns no task, because a topic of its topology is missing or has other partitions.
+    NotReady,
+    /// The group rebalances again and again.
+    RebalanceLoop {
+        count: usize,
+        since_ms: i64,
+        /// The instance id or client id behind most of these rebalances.
+        member: Option<String>,
+    },
+    Unassigned,
+    OpenTransaction(OpenTransaction),
+    /// Records of a share group wait for dead letters that cannot be written.
+    Held {
+        records: i64,
+    },
+    /// The members of a share group do not acknowledge in time.
+    LocksExpire {
+        locks: i64,
+    },
+    /// The members of a share group release records, or lose their connections.
+    Redelivered {
+        records: i64,
+    },
+    /// The lag is that of an ordinary interval between commits.
+    Reading,
+    SlowMember {
+        member: String,
+        rate: Option<u64>,
+        others_rate: Option<u64>,
+    },
+    /// The member is faster than the others, but its partitions receive more.
+    BusyMember {
+        member: String,
+        rate: u64,
+        others_rate: u64,
+    },
+    Stalled {
+        observed_ms: i64,
+    },
+    TooSlow {
+        read_rate: u64,
+        write_rate: u64,
+    },
+    CatchingUp {
+        remaining_ms: i64,
+    },
+    /// No member stands out, and rates are unknown.
+    Behind {
+        partitions: usize,
+        of: usize,
+    },
+}
+
+/// Records that were deleted before the group committed them.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct RecordLoss {
+    /// In all topics. Offsets are counted, so markers and compacted records are included.
+    pub records: i64,
+    /// The only topic with a loss, if there is one.
+    pub topic: Option<String>,
+}
+
+/// A partition in which the age of the oldest unread record is not known exactly.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct LagDoubt {
+    pub topic: String,
+    pub partition: i32,
+    #[serde(flatten)]
+    pub cause: DoubtCause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum DoubtCause {
+    Uncommitted {
+        records: i64,
+    },
+    ClockAhead {
+        ahead_ms: i64,
+    },
+    /// The record has no timestamp, or its leader has not told it.
+    Undated,
+    /// The log has lost records, or the offset is not of this log. The group may skip the next records.
+    BeyondEnd {
+        committed: i64,
+        log_end: i64,
+    },
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct GroupLag {
+    pub group: String,
+    #[serde(skip)]
+    pub is_share: bool,
+    pub members: usize,
+    /// The records of a share group that are not due yet. They are no part of `lag`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delayed: Option<i64>,
+    /// `None` for a group of another type, and if no leader tells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueTotals>,
+    /// Unread records. `None` if unknown.
+    pub lag: Option<i64>,
+    /// The age of the oldest unread record of the partition that `reason` explains. `None` if unknown.
+    pub lag_ms: Option<i64>,
+    /// The topic of that partition.
+    pub topic: Option<String>,
+    pub reason: LagReason,
+    pub loss: Option<RecordLoss>,
+    pub doubt: Option<LagDoubt>,
+    /// It has had no member and no commit for long. What it misses is a note, and no loss.
+    #[serde(skip)]
+    pub is_abandoned: bool,
+    /// Over all topics that the group reads.
+    #[serde(skip)]
+    pub age: UnreadAge,
+    /// Whether the start of each log was compared with the commit.
+    #[serde(skip)]
+    pub is_loss_known: bool,
+}
+
+/// The unread records of all partitions with a commit. Unknown without any commit, or if a log end is missing.
+pub fn total_records(offsets: &[GroupOffset]) -> Option<i64> {
+    let lags = committed(offsets).map(|offset| offset.lag.map(|lag| lag.max(0)));
+    lags.reduce(|sum, lag| Some(sum?.saturating_add(lag?)))?
+}
+
+/// The records that are not due yet. `None` if there are none.
+pub fn total_delayed(offsets: &[GroupOffset]) -> Option<i64> {
+    offsets.iter().filter_map(|offset| offset.delayed).reduce(i64::saturating_add).filter(|sum| *sum > 0)
+}
+
+/// The age of the oldest unread record. Unknown without any commit, or if one partition's age is unknown.
+pub fn longest_ms(offsets: &[GroupOffset]) -> Option<i64> {
+    let longest = committed(offsets).map(|offset| offset.lag_ms).reduce(|longest, age| Some(longest?.max(age?)))?;
+    // An age of 0 proves nothing beside a partition without a commit, or after a deletion of the unread records.
+    let is_doubtful = |one: &GroupOffset| one.lag.map_or(one.log_end > Some(0), |lag| lag > 1);
+    longest.filter(|age| *age > 0 || !offsets.iter().any(is_doubtful))
+}
+
+fn committed(offsets: &[GroupOffset]) -> impl Iterator<Item = &GroupOffset> {
+    offsets.iter().filter(|offset| offset.committed.is_some())
+}
+
+/// The committed offset. In a share group, each finished record behind the start offset adds 1.
+fn progress(offset: &GroupOffset) -> Option<i64> {
+    let finished = offset.log_end.zip(offset.lag).map(|(end, lag)| end - lag - offset.delayed());
+    finished.or(offset.committed)
+}
+
+/// Whether a partition may be further behind than the interval between commits explains.
+fn is_late(standing: PartitionStanding) -> bool {
+    standing.waiting > 0 && standing.age.max_ms.is_none_or(|age| age >= NORMAL_MS)
+}
+
+type JudgedPartition<'a> = (&'a GroupOffset, PartitionStanding);
+
+fn loss(partitions: &[JudgedPartition<'_>]) -> Option<RecordLoss> {
+    let losses = partitions.iter().filter(|(_, standing)| standing.lost > Some(0));
+    let records = losses.clone().filter_map(|(_, standing)| standing.lost).reduce(i64::saturating_add)?;
+    let topics: BTreeSet<&String> = losses.map(|(offset, _)| &offset.topic).collect();
+    let topic = if topics.len() == 1 { topics.into_iter().next().cloned() } else { None };
+    Some(RecordLoss { records, topic })
+}
+
+/// The doubt that leaves room for the greatest age.
+fn doubt(partitions: &[JudgedPartition<'_>]) -> Option<LagDoubt> {
+    let beyond = partitions.iter().find_map(|(offset, _)| {
+        let (committed, log_end) = offset.committed.zip(offset.log_end).filter(|(committed, end)| committed > end)?;
+        let cause = DoubtCause::BeyondEnd { committed, log_end };
+        Some(LagDoubt { topic: offset.topic.clone(), partition: offset.partition, cause })
+    });
+    if beyond.is_some() {
+        return beyond;
+    }
+    let doubtful = partitions.iter().filter(|(_, it)| it.waiting > 0 && !it.age.is_exact() && it.lost <= Some(0));
+    let (offset, standing) = doubtful.max_by_key(|(_, it)| (it.age.max_ms.unwrap_or(i64::MAX), it.waiting))?;
+    let cause = match (offset.committed, standing.ahead_ms) {
+        (None, _) => DoubtCause::Uncommitted { records: standing.waiting },
+        (_, Some(ahead_ms)) => DoubtCause::ClockAhead { ahead_ms },
+        _ => DoubtCause::Undated,
+    };
+    Some(LagDoubt { topic: offset.topic.clone(), partition: offset.partition, cause })
+}
+
+impl GroupFacts<'_> {
+    /// Without the present time, a loop of rebalances is found only while one of them runs.
+    pub fn explain(&self) -> GroupLag {
+        self.explain_at(i64::MAX)
+    }
+
+    pub fn explain_at(&self, now_ms: i64) -> GroupLag {
+        let group = self.group;
+        let mut lag = GroupLag {
+            group: group.group.clone(),
+            is_share: group.r#type == SHARE,
+            members: group.members.len(),
+            delayed: total_delayed(&group.offsets),
+            queue: QueueTotals::of(&group.offsets),
+            reason: if self.is_not_ready() { LagReason::NotReady } else { LagReason::NoCommits },
+            ..Default::default()
+        };
+        let mut partitions: Vec<_> = group.offsets.iter().map(|one| (one, self.watch.standing(one))).collect();
+        // Old commits of a topic that the group no longer reads must not hide a late partition that it does read.
+        let worst = partitions.iter().copied().max_by_key(|&(one, it)| {
+            let is_held = !one.member_id.is_empty();
+            (one.log_end.is_none(), is_late(it) && is_held, is_late(it), it.waiting > 0, one.lag_ms, one.lag)
+        });
+        let Some((worst, standing)) = worst.filter(|_| has_commits(group)) else {
+            return GroupLag { is_loss_known: true, ..lag };
+        };
+        let read: BTreeSet<_> =
+            group.offsets.iter().filter(|it| !it.member_id.is_empty()).map(|it| &it.topic).collect();
+        partitions.retain(|(one, _)| read.is_empty() || read.contains(&one.topic));
+        lag.loss = loss(&partitions);
+        lag.doubt = doubt(&partitions);
+        lag.is_loss_known = partitions.iter().all(|(_, standing)| standing.lost.is_some());
+        lag.age = partitions.iter().fold(UnreadAge::exactly(0), |age, (_, standing)| age.older(standing.age));
+        lag.lag = total_records(&group.offsets).filter(|records| *records > 0 || lag.doubt.is_none());
+        lag.lag_ms = worst.lag_ms.filter(|age| *age > 0 || lag.loss.is_none());
+        lag.topic = Some(worst.topic.clone());
+        let is_beyond = matches!(lag.doubt, Some(LagDoubt { cause: DoubtCause::BeyondEnd { .. }, .. }));
+        lag.reason = match self.reason(worst, standing, now_ms) {
+            LagReason::CaughtUp if lag.loss.is_some() => LagReason::Lost,
+            LagReason::CaughtUp if is_beyond => LagReason::BeyondEnd,
+            reason => reason,
+        };
+        if is_beyond {
+            lag.age.max_ms = None;
+            lag.lag_ms = lag.lag_ms.filter(|age| *age > 0);
+        }
+        lag.is_abandoned = group.members.is_empty() && self.idle_ms(lag.lag_ms, now_ms) >= Some(ABANDONED_MS);
+        lag
+    }
+
+    /// The time since the last commit or member. Without a history, the oldest unread record dates the group's stop.
+    fn idle_ms(&self, lag_ms: Option<i64>, now_ms: i64) -> Option<i64> {
+        let history = self.group.history.as_ref();
+        let last = history.and_then(|history| history.rebalances.last());
+        let emptied_ms = last.filter(|last| last.outcome == "empty").map(|last| last.at_ms);
+        let used_ms = history.and_then(|history| history.committed_ms).max(emptied_ms).max(self.watch.committed_at_ms);
+        used_ms.map(|at_ms| now_ms.saturating_sub(at_ms)).or(lag_ms)
+    }
+
+    fn reason(&self, worst: &GroupOffset, standing: PartitionStanding, now_ms: i64) -> LagReason {
+        let last = self.group.history.as_ref().and_then(|history| history.rebalances.last());
+        let since = |outcome: &str| last.filter(|last| last.outcome == outcome).map(|last| last.at_ms);
+        let transaction = self.transactions.get(&(worst.topic.clone(), worst.partition));
+        // A consumer may commit just before the marker of the previous transaction. A commit behind the first offset shows that
+        // the group reads uncommitted records.
+        let blocks = |open: &&OpenTransaction| {
+            worst.committed.is_some_and(|offset| (open.first_offset - 1..=open.first_offset).contains(&offset))
+        };
+        let queue = QueueTotals::of(&self.group.offsets).unwrap_or_default();
+        if worst.log_end.is_none() {
+            LagReason::Unavailable { partition: worst.partition, error: worst.error.clone() }
+        } else if self.is_not_ready() {
+            LagReason::NotReady
+        } else if standing.waiting == 0 {
+            LagReason::CaughtUp
+        } else if queue.held > 0 && (queue.letters == 0 || is_late(standing)) {
+            LagReason::Held { records: queue.held }
+        } else if let Some(open) = transaction.filter(blocks) {
+            LagReason::OpenTransaction(open.clone())
+        } else if is_late(standing)
+            && let Some(repeated) = self.rebalance_loop(now_ms)
+        {
+            repeated
+        } else if self.group.members.is_empty() {
+            self.standalone(now_ms).unwrap_or(LagReason::NoMembers { since_ms: since("empty") })
+        } else if self.group.state != "Stable" {
+            LagReason::Rebalancing { since_ms: since("open") }
+        } else if worst.member_id.is_empty() {
+            LagReason::Unassigned
+        } else if let Some(failing) = queue.failing(worst, is_late(standing)) {
+            failing
+        } else if !is_late(standing) {
+            LagReason::Reading
+        } else if worst.committed.is_none() {
+            LagReason::Uncommitted
+        } else if self.group.r#type == SHARE {
+            // Members share their partitions, so none can be blamed.
+            self.all_members()
+        } else {
+            self.one_member(worst).unwrap_or_else(|| self.all_members())
+        }
+    }
+
+    fn is_not_ready(&self) -> bool {
+        self.group.state == "NotReady"
+    }
+
+    /// A group that no member has ever joined has no protocol. Any other one must be seen to commit.
+    fn standalone(&self, now_ms: i64) -> Option<LagReason> {
+        let committed_at_ms = self.watch.committed_at_ms;
+        let observed_ms = self.watch.empty_since_ms.map_or(0, |since| now_ms.saturating_sub(since).max(0));
+        let is_standalone =
+            self.group.protocol_type.is_empty() || committed_at_ms.is_some() && self.group.r#type != SHARE;
+        is_standalone.then_some(LagReason::Standalone { committed_at_ms, observed_ms })
+    }
+
+    /// The last rebalances, if they follow each other closely and their rhythm continues.
+    fn rebalance_loop(&self, now_ms: i64) -> Option<LagReason> {
+        let all = &self.group.history.as_ref()?.rebalances;
+        let pause_after = |one: &Rebalance, at_ms: i64| at_ms.saturating_sub(one.at_ms.saturating_add(one.took_ms));
+        let pauses = all.windows(2).rev().map(|pair| pause_after(&pair[0], pair[1].at_ms));
+        let pauses: Vec<i64> = pauses.take_while(|pause| *pause <= LOOP_PAUSE_MAX_MS).collect();
+        let run = &all[all.len().checked_sub(pauses.len() + 1)?..];
+        let last = all.last()?;
+        let continues = last.outcome == "open" || pause_after(last, now_ms) <= 2 * pauses.iter().max()? + NORMAL_MS;
+        // A group that grows only joins, and a job that runs repeatedly only leaves its group empty.
+        let is_setback = |why: &str| {
+            if self.group.members.is_empty() {
+                why.ends_with("timeout")
+            } else {
+                !matches!(why, "join" | "topics" | "coordinator-load")
+            }
+        };
+        let mut setbacks = 0;
+        let mut by_member = BTreeMap::<&str, usize>::new();
+        for rebalance in run {
+            let causes = rebalance.causes.iter().filter(|cause| is_setback(&cause.why));
+            let names: BTreeSet<_> = causes.map(|one| one.instance_id.as_deref().unwrap_or(&one.client_id)).collect();
+            setbacks += usize::from(!names.is_empty());
+            names.into_iter().for_each(|name| *by_member.entry(name).or_default() += 1);
+        }
+        let member = by_member.into_iter().find(|(name, count)| !name.is_empty() && count * 2 > setbacks);
+        (continues && setbacks >= LOOP_SETBACKS_MIN).then(|| LagReason::RebalanceLoop {
+            count: run.len(),
+            since_ms: run[0].at_ms,
+            member: member.map(|(name, _)| name.to_owned()),
+        })
+    }
+
+    fn assigned(&self) -> impl Iterator<Item = &GroupOffset> {
+        committed(&self.group.offsets).filter(|offset| !offset.member_id.is_empty())
+    }
+
+    fn one_member(&self, worst: &GroupOffset) -> Option<LagReason> {
+        let is_own = |offset: &GroupOffset| offset.member_id == worst.member_id;
+        let distance = |offset: &GroupOffset| if worst.lag_ms.is_some() { offset.lag_ms } else { offset.lag };
+        let others = || self.assigned().filter(|offset| !is_own(offset));
+        if others().filter_map(distance).max()?.saturating_mul(OUTLIER_FACTOR) > distance(worst)? {
+            return None;
+        }
+        let peers = others().map(|offset| &offset.member_id).collect::<BTreeSet<_>>().len();
+        let rate = self.rate(is_own, |offset| offset.committed).map(|rate| rate.round() as u64);
+        let others_rate = self.rate(|offset| !is_own(offset), |offset| offset.committed);
+        let member = self.name_of(&worst.member_id);
+        Some(match (rate, others_rate.map(|sum| (sum / peers as f64).round() as u64)) {
+            (Some(rate), Some(others_rate)) if rate > others_rate => {
+                LagReason::BusyMember { member, rate, others_rate }
+            }
+            (rate, others_rate) => LagReason::SlowMember { member, rate, others_rate },
+        })
+    }
+
+    fn all_members(&self) -> LagReason {
+        let rates = self.rate(|_| true, progress).zip(self.rate(|_| true, |offset| offset.log_end));
+        match rates.zip(self.earlier) {
+            None => LagReason::Behind {
+                partitions: self.assigned().filter(|offset| is_late(self.watch.standing(offset))).count(),
+                of: self.assigned().count(),
+            },
+            Some(((0.0, _), (_, observed_ms))) => LagReason::Stalled { observed_ms },
+            Some(((read, written), _)) if read > written => {
+                let records: f64 = self.assigned().filter_map(|offset| offset.lag).map(|lag| lag.max(0) as f64).sum();
+                LagReason::CatchingUp { remaining_ms: (records / (read - written) * 1_000.0) as i64 }
+            }
+            Some(((read, written), _)) => {
+                LagReason::TooSlow { read_rate: read.round() as u64, write_rate: written.round() as u64 }
+            }
+        }
+    }
+
+    /// The advance per second of one offset of the chosen partitions.
+    fn rate(&self, is_chosen: impl Fn(&GroupOffset) -> bool, offset: fn(&GroupOffset) -> Option<i64>) -> Option<f64> {
+        let (earlier, elapsed_ms) = self.earlier.filter(|(_, elapsed_ms)| *elapsed_ms > 0)?;
+        let before: BTreeMap<_, _> = earlier.offsets.iter().map(|one| ((&one.topic, one.partition), one)).collect();
+        let advances = self.assigned().filter(|one| is_chosen(one)).filter_map(|one| {
+            Some(offset(one)?.saturating_sub(offset(before.get(&(&one.topic, one.partition))?)?).max(0) as f64)
+        });
+        advances.reduce(|sum, advance| sum + advance).map(|records| records * 1_000.0 / elapsed_ms as f64)
+    }
+
+    /// The instance id, else a client id that no other member shares, else the member id.
+    fn name_of(&self, member_id: &str) -> String {
+        let members = &self.group.members;
+        let is_unique =
+            |id: &&str| !id.is_empty() && members.iter().filter(|other| other.client_id == *id).count() == 1;
+        let member = members.iter().find(|member| member.member_id == member_id);
+        let name = member.and_then(|one| one.instance_id.as_deref().or(Some(one.client_id.as_str()).filter(is_unique)));
+        name.unwrap_or(member_id).to_owned()
+    }
+}
+
+impl GroupLag {
+    /// A group is bad if it has lost records, or if it is late.
+    pub fn verdict(&self, late_ms: i64) -> HealthVerdict {
+        if self.loss.is_some() { HealthVerdict::Bad } else { self.lateness(late_ms) }
+    }
+
+    /// A group is late from an age of `late_ms` on.
+    pub fn lateness(&self, late_ms: i64) -> HealthVerdict {
+        let late_ms = late_ms.max(1);
+        if self.age.min_ms >= late_ms {
+            HealthVerdict::Bad
+        } else if self.age.max_ms.is_some_and(|age| age < late_ms) {
+            HealthVerdict::Good
+        } else {
+            HealthVerdict::Unknown
+        }
+    }
+
+    /// Sorts the worst group first. A lag of unknown age may be the worst.
+    pub fn sort(groups: &mut [Self]) {
+        let rank = |one: &Self| match one.reason {
+            _ if one.loss.is_some() => (i64::MAX, one.lag),
+            LagReason::CaughtUp => (0, None),
+            LagReason::NoCommits => (1, None),
+            _ => (one.lag_ms.unwrap_or(i64::MAX - 1), one.lag),
+        };
+        groups.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.group.cmp(&b.group)));
+    }
+
+    /// Whether the group is known to be less than a second behind.
+    pub fn is_current(&self) -> bool {
+        self.reason != LagReason::NotReady
+            && self.queue.is_none_or(|queue| !queue.has_given_up())
+            && self.verdict(1_000) == HealthVerdict::Good
+            && self.lag_ms.is_some_and(|age| age < 1_000)
+    }
+
+    /// Whether rates would make the reason more exact.
+    pub fn needs_rates(&self) -> bool {
+        matches!(self.reason, LagReason::Behind { .. } | LagReason::SlowMember { rate: None, .. })
+    }
+
+    /// Whether a second survey would tell more.
+    pub fn needs_sample(&self) -> bool {
+        self.needs_rates() || matches!(self.reason, LagReason::Standalone { committed_at_ms: None, .. })
+    }
+
+    /// The loss, the doubt and the reason in words.
+    pub fn why(&self, clock: ReaderClock) -> String {
+        let loss = self.loss.as_ref().map(|RecordLoss { records, topic }| {
+            let of = topic.as_ref().map(|topic| format!(" of {topic}")).unwrap_or_default();
+            let verb = if *records == 1 { "was" } else { "were" };
+            format!("{}{of} {verb} deleted unread", counted(*records as usize, "record"))
+        });
+        let doubt = self.doubt.as_ref().map(|LagDoubt { topic, partition, cause }| match *cause {
+            DoubtCause::Uncommitted { records } => {
+                format!("{topic}:{partition} has {} and no commit", counted(records as usize, "record"))
+            }
+            DoubtCause::ClockAhead { ahead_ms } => {
+                format!("the timestamps of {topic}:{partition} are {} ahead", span(ahead_ms))
+            }
+            DoubtCause::Undated => format!("the next record of {topic}:{partition} has no known time"),
+            DoubtCause::BeyondEnd { committed, log_end } => {
+                format!("its offset {committed} lies beyond the end of {topic}:{partition}, which is {log_end}")
+            }
+        });
+        let is_told = matches!(self.reason, LagReason::Lost | LagReason::BeyondEnd)
+            || self.reason == LagReason::Uncommitted && doubt.is_some();
+        let reason = (!is_told).then(|| self.reason_text(clock));
+        let delayed = self.delayed.map(|records| format!("{} not due yet", counted(records as usize, "record")));
+        let events = self.queue.iter().flat_map(|queue| queue.events(&self.reason)).map(|event| event.text());
+        [loss, doubt, reason, delayed].into_iter().flatten().chain(events).collect::<Vec<_>>().join("; ")
+    }
+
+    fn reason_text(&self, clock: ReaderClock) -> String {
+        let topic = self.topic.as_deref().unwrap_or_default();
+        let compared = |rate: &u64, others: &u64| format!("({} records/s, others {})", count(*rate), count(*others));
+        match &self.reason {
+            LagReason::NoCommits if self.is_share => "no start offsets".to_owned(),
+            LagReason::Reading if self.is_share => "normal between delivery and acknowledgement".to_owned(),
+            LagReason::Stalled { observed_ms } if self.is_share => {
+                format!("no record was finished within {}", span(*observed_ms))
+            }
+            LagReason::NotReady => "not ready: a topic of its topology is missing, or has other partitions".to_owned(),
+            LagReason::CaughtUp => "caught up".to_owned(),
+            LagReason::NoCommits => "no committed offsets".to_owned(),
+            LagReason::Unavailable { partition, error } => format!("{topic}:{partition} cannot be read ({error})"),
+            LagReason::NoMembers { since_ms } => format!("no members{}", clock.since(*since_ms)),
+            LagReason::Lost => "the unread records were deleted".to_owned(),
+            LagReason::BeyondEnd => "an offset lies beyond its log's end".to_owned(),
+            LagReason::Uncommitted => format!("a partition of {topic} has no commit"),
+            LagReason::Standalone { committed_at_ms: Some(at_ms), .. } => {
+                format!("commits without members, as with assign(); the last at {}", clock.at(*at_ms))
+            }
+            LagReason::Standalone { observed_ms: ..NORMAL_MS, .. } => {
+                "no members; consumers that use assign() may run".to_owned()
+            }
+            LagReason::Standalone { observed_ms, .. } => {
+                format!("no members, and no commit within {}", span(*observed_ms))
+            }
+            LagReason::Rebalancing { since_ms } => format!("rebalancing{}", clock.since(*since_ms)),
+            LagReason::RebalanceLoop { count, since_ms, member } => {
+                let cause = member.as_ref().map(|member| format!(", mostly because of {member}")).unwrap_or_default();
+                format!("rebalance loop: {count} rebalances{}{cause}", clock.since(Some(*since_ms)))
+            }
+            LagReason::Unassigned => format!("no member reads {topic}"),
+            LagReason::OpenTransaction(open) => {
+                let owner = open.transactional_id.clone().unwrap_or_else(|| format!("producer {}", open.producer_id));
+                let age = open.started_ms.map(|started| format!(" for {}", span(clock.now_ms - started)));
+                format!("open transaction of {owner}{}", age.unwrap_or_default())
+            }
+            LagReason::Held { records } => {
+                format!("{} held until dead letters can be written", counted(*records as usize, "record"))
+            }
+            LagReason::LocksExpire { locks } => {
+                format!(
+                    "members do not acknowledge in time: {} expired within 10 min",
+                    counted(*locks as usize, "lock")
+                )
+            }
+            LagReason::Redelivered { records } => {
+                format!(
+                    "members have failed at {}, which the group delivers again",
+                    counted(*records as usize, "record")
+                )
+            }
+            LagReason::Reading => "normal between two commits".to_owned(),
+            LagReason::SlowMember { member, rate: Some(rate), others_rate: Some(others) } => {
+                format!("one slow member: {member} {}", compared(rate, others))
+            }
+            LagReason::SlowMember { member, .. } => format!("one slow member: {member}"),
+            LagReason::BusyMember { member, rate, others_rate } => {
+                format!("one member receives most records: {member} {}", compared(rate, others_rate))
+            }
+            LagReason::Stalled { observed_ms } => format!("no commit advanced within {}", span(*observed_ms)),
+            LagReason::TooSlow { read_rate, write_rate } => {
+                format!("members read {} records/s, producers write {}", count(*read_rate), count(*write_rate))
+            }
+            LagReason::CatchingUp { remaining_ms } => format!("catching up, about {} to go", span(*remaining_ms)),
+            LagReason::Behind { partitions, of } => format!("members are behind on {partitions} of {of} partitions"),
+        }
+    }
+
+    /// The command that shows more about the reason.
+    pub fn next_command(&self) -> String {
+        let topic = self.topic.as_deref().unwrap_or_default();
+        match &self.reason {
+            _ if self.loss.is_some() => command("group describe", &self.group),
+            LagReason::NotReady => command("group describe --topology", &self.group),
+            LagReason::Held { .. } => "odradek status".to_owned(),
+            LagReason::LocksExpire { .. } => {
+                format!("odradek config get {} --all", quote(&format!("group/{}", self.group)))
+            }
+            LagReason::CaughtUp | LagReason::Reading | LagReason::Redelivered { .. } if self.is_share => {
+                self.next_for_queue()
+            }
+            LagReason::Unavailable { .. } => command("topic describe", topic),
+            LagReason::OpenTransaction(OpenTransaction { transactional_id: Some(id), .. }) => {
+                command("txn describe", id)
+            }
+            LagReason::OpenTransaction(_) => format!("odradek txn find-hanging --topic={}", quote(topic)),
+            LagReason::NoMembers { since_ms: Some(_) }
+            | LagReason::Rebalancing { since_ms: Some(_) }
+            | LagReason::RebalanceLoop { .. } => command("group describe --history", &self.group),
+            _ => command("group describe", &self.group),
+        }
+    }
+
+    fn next_for_queue(&self) -> String {
+        match self.queue.unwrap_or_default() {
+            QueueTotals { lost: 1.., .. } => "odradek loss list".to_owned(),
+            QueueTotals { letters: 1.., .. } => command("dlq list", &self.group),
+            _ if self.delayed.is_some() => command("group delayed", &self.group),
+            _ => command("group describe", &self.group),
+        }
+    }
+}
+
+/// A command with a name as its last argument.
+pub fn command(words: &str, name: &str) -> String {
+    format!("odradek {words} {}{}", if name.starts_with('-') { "-- " } else { "" }, quote(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_proto::admin::{GroupHistory, GroupMember, RebalanceCause};
+
+    use super::*;
+    use crate::insight::CLOCK;
+
+    /// Each partition has its member, committed offset, log end and age in seconds.
+    fn group(partitions: &[(&str, i64, i64, i64)]) -> DescribeGroupResponse {
+        let mut group = DescribeGroupResponse {
+            state: "Stable".to_owned(),
+            protocol_type: "consumer".to_owned(),
+            ..Default::default()
+        };
+        for (partition, &(member, committed, end, age)) in (0..).zip(partitions) {
+            group
+                .members
+                .extend((!member.is_empty()).then(|| GroupMember { member_id: member.into(), ..Default::default() }));
+            group.offsets.push(GroupOffset {
+                topic: "orders".to_owned(),
+                partition,
+                member_id: member.to_owned(),
+                committed: Some(committed),
+                log_end: Some(end),
+                lag: Some(end - committed),
+                lag_ms: Some(age * 1_000),
+                ..Default::default()
+            });
+        }
+        group
+    }
+
+    #[test]
+    fn a_queue_has_causes_of_its_own_and_tells_what_it_has_given_up() {
+        use odradek_proto::admin::QueueStanding as Standing;
+        let quiet = Standing::default();
+        for (start, age, queue, expected) in [
+            (10, 0, quiet, "caught up"),
+            (5, 1, Standing { held: 2, ..quiet }, "2 records held until dead letters can be written"),
+            (
+                5,
+                60,
+                Standing { retrying: 1, expired: 3, retried: 3, ..quiet },
+                "members do not acknowledge in time: 3 locks expired within 10 min",
+            ),
+            (
+                5,
+                1,
+                Standing { retrying: 5, retried: 9, ..quiet },
+                "members have failed at 5 records, which the group delivers again",
+            ),
+            (
+                5,
+                1,
+                Standing { retrying: 1, retried: 1, ..quiet },
+                "normal between delivery and acknowledgement; 1 record retried within 10 min",
+            ),
+            (10, 0, Standing { dropped: 7, ..quiet }, "caught up; 7 records dropped without a dead letter within 1 h"),
+            (
+                10,
+                0,
+                Standing { lost: 4, letters: 1, ..quiet },
+                "caught up; 4 unfinished records deleted within 1 h; 1 dead letter within 10 min",
+            ),
+        ] {
+            let mut jobs = DescribeGroupResponse { r#type: SHARE.to_owned(), ..group(&[("a", start, 10, age)]) };
+            jobs.offsets[0].queue = Some(queue);
+            assert_eq!(why(&jobs, None), expected);
+        }
+    }
+
+    /// A transaction is open at offset 700 of partition 0.
+    fn why(group: &DescribeGroupResponse, earlier: Option<&DescribeGroupResponse>) -> String {
+        let transactional_id = Some("pay-3".to_owned());
+        let started_ms = Some(CLOCK.now_ms - 3_000);
+        let open = OpenTransaction { transactional_id, producer_id: 1, first_offset: 700, started_ms };
+        let transactions = &[(("orders".to_owned(), 0), open)].into();
+        let earlier = earlier.map(|earlier| (earlier, 10_000));
+        GroupFacts { group, earlier, transactions, watch: &GroupWatch::default() }.explain().why(CLOCK)
+    }
+
+    #[test]
+    fn one_description_gives_a_reason() {
+        for (partitions, expected) in [
+            (&[][..], "no committed offsets"),
+            (&[("", 5, 5, 0)], "caught up"),
+            (&[("", 0, 5, 60)], "no members"),
+            (&[("a", 0, 5, 4), ("b", 5, 5, 0)], "normal between two commits"),
+            (&[("a", 0, 5, 60), ("b", 4, 5, 2), ("", 0, 5, 9_000)], "one slow member: a"),
+            (&[("a", 0, 5, 60), ("b", 0, 5, 50)], "members are behind on 2 of 2 partitions"),
+            (&[("a", 5, 5, 0), ("", 0, 5, 50)], "no member reads orders"),
+            (&[("a", 700, 800, 3)], "open transaction of pay-3 for 3 s"),
+            (&[("a", 701, 800, 3)], "normal between two commits"),
+            (&[("a", 10, 800, 60)], "members are behind on 1 of 1 partitions"),
+        ] {
+            assert_eq!(why(&group(partitions), None), expected, "{partitions:?}");
+        }
+    }
+
+    #[test]
+    fn two_descriptions_give_rates() {
+        let earlier = group(&[("a", 0, 1_000, 60), ("b", 0, 1_000, 60)]);
+        for (partitions, expected) in [
+            ([("a", 100, 1_000, 60), ("b", 1_000, 1_000, 0)], "one slow member: a (10 records/s, others 100)"),
+            (
+                [("a", 5_000, 9_000, 60), ("b", 1_000, 1_000, 0)],
+                "one member receives most records: a (500 records/s, others 100)",
+            ),
+            ([("a", 0, 1_000, 70), ("b", 0, 1_000, 70)], "no commit advanced within 10 s"),
+            ([("a", 50, 1_100, 60), ("b", 50, 1_100, 60)], "members read 10 records/s, producers write 20"),
+            ([("a", 200, 1_000, 60), ("b", 200, 1_000, 60)], "catching up, about 40 s to go"),
+        ] {
+            assert_eq!(why(&group(&partitions), Some(&earlier)), expected);
+        }
+    }
+
+    #[test]
+    fn a_share_group_advances_behind_its_start_offset_and_blames_no_member() {
+        let share = |lag, delayed, age| {
+            let mut group = group(&[("a", 0, 1_000, age), ("b", 1_000, 1_000, 0)]);
+            group.offsets[0].lag = Some(lag);
+            group.offsets[0].delayed = delayed;
+            DescribeGroupResponse { r#type: SHARE.to_owned(), ..group }
+        };
+        for (later, expected) in [
+            (share(1_000, None, 70), "no record was finished within 10 s"),
+            (share(500, None, 70), "catching up, about 10 s to go"),
+            (share(400, Some(600), 70), "no record was finished within 10 s; 600 records not due yet"),
+            (share(0, Some(1), 0), "caught up; 1 record not due yet"),
+        ] {
+            assert_eq!(why(&later, Some(&share(1_000, None, 60))), expected);
+        }
+    }
+
+    #[test]
+    fn a_streams_group_that_is_not_ready_says_so_with_and_without_commits() {
+        for partitions in [&[][..], &[("a", 5, 5, 0)], &[("a", 0, 5, 60)]] {
+            let group = DescribeGroupResponse { state: "NotReady".to_owned(), ..group(partitions) };
+            assert!(why(&group, None).starts_with("not ready"), "{partitions:?}");
+        }
+    }
+
+    #[test]
+    fn the_history_dates_a_reason() {
+        for (member, state, outcome, expected) in [
+            ("", "Empty", "empty", "no members since -90s"),
+            ("", "Empty", "loaded", "no members"),
+            ("a", "Reconciling", "open", "rebalancing since -90s"),
+        ] {
+            let last = Rebalance { at_ms: CLOCK.now_ms - 90_000, outcome: outcome.to_owned(), ..Default::default() };
+            let history = Some(GroupHistory { rebalances: vec![last], ..Default::default() });
+            let group = DescribeGroupResponse { state: state.to_owned(), history, ..group(&[(member, 0, 5, 60)]) };
+            assert_eq!(why(&group, None), expected);
+        }
+    }
+
+    #[test]
+    fn repeated_setbacks_are_a_loop_while_their_rhythm_continues() {
+        let looping = "rebalance loop: 4 rebalances since";
+        let behind = "members are behind";
+        for (member, why, pause_s, quiet_s, expected) in [
+            ("a", "session-timeout", 45, 30, "rebalance loop: 4 rebalances since -165s, mostly because of flaky"),
+            ("a", "leave", 300, 299, looping),
+            ("", "rebalance-timeout", 300, 10, looping),
+            ("a", "leave", 5, 60, behind),
+            ("a", "leave", 3_600, 1, behind),
+            ("a", "join", 5, 1, behind),
+            ("", "leave", 5, 1, "no members"),
+        ] {
+            let rebalance = |earlier: i64| Rebalance {
+                at_ms: CLOCK.now_ms - (quiet_s + earlier * pause_s) * 1_000,
+                causes: vec![RebalanceCause { why: why.into(), client_id: "flaky".into(), ..Default::default() }],
+                ..Default::default()
+            };
+            let history =
+                Some(GroupHistory { rebalances: (0..4).rev().map(rebalance).collect(), ..Default::default() });
+            let group = &DescribeGroupResponse { history, ..group(&[(member, 0, 5, 600)]) };
+            let facts = GroupFacts {
+                group,
+                earlier: None,
+                transactions: &OpenTransactions::new(),
+                watch: &GroupWatch::default(),
+            };
+            let said = facts.explain_at(CLOCK.now_ms).why(CLOCK);
+            assert!(said.starts_with(expected), "{why} every {pause_s} s: {said}");
+        }
+    }
+
+    #[test]
+    fn missing_numbers_are_unknown_and_not_zero() {
+        assert_eq!((total_records(&[GroupOffset::default()]), longest_ms(&[])), (None, None));
+        assert_eq!(longest_ms(&group(&[("a", 100, 10_000, 0)]).offsets), None, "the records are deleted");
+        let mut group = group(&[("a", 0, 5, 60), ("b", 90, 5, 0)]);
+        assert_eq!(total_records(&group.offsets), Some(5), "a commit beyond the end hides no lag");
+        (group.offsets[1].log_end, group.offsets[1].lag, group.offsets[1].lag_ms) = (None, None, None);
+        assert_eq!(total_records(&group.offsets), None);
+        assert!(why(&group, None).starts_with("orders:1 cannot be read"));
+    }
+}

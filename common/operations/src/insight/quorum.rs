@@ -1,0 +1,123 @@
+//! Judges the controllers: which ones are silent, and whether the others can decide.
+
+use odradek_client::text::some_of;
+use odradek_proto::admin::{ControllerStatus, QuorumStatusResponse};
+
+/// The command that makes the brokers' metadata that of the controllers.
+pub const RECOVER_COMMAND: &str = "odradek quorum recover --config FILE";
+
+/// A follower is heard at least twice a second.
+const SILENCE_MS: i64 = 5_000;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct QuorumHealth {
+    pub voters: usize,
+    /// The ids of the voters that do not respond.
+    pub silent: Vec<i32>,
+    /// `None` without a majority, whichever controller the survivors remember as active.
+    pub active: Option<i32>,
+    /// The brokers whose metadata belongs to another history than the controllers' log.
+    pub diverged: Vec<i32>,
+}
+
+impl QuorumHealth {
+    pub fn of(status: &QuorumStatusResponse) -> Self {
+        // The times are compared with each other, because the reader's clock may differ.
+        let latest = status.controllers.iter().map(|one| one.last_fetch_timestamp_ms).max().unwrap_or(-1);
+        // A follower of version 0.1.0 reports no time for any other controller, not even for its leader.
+        let lacks_times = status
+            .controllers
+            .iter()
+            .any(|one| one.controller_id == status.leader_id && one.last_fetch_timestamp_ms < 0);
+        let is_silent = |one: &&ControllerStatus| match one.reachable {
+            Some(reachable) => !reachable,
+            None if lacks_times => false,
+            None => one.controller_id != status.leader_id && latest - one.last_fetch_timestamp_ms > SILENCE_MS,
+        };
+        let voters = || status.controllers.iter().filter(|one| one.voter);
+        let silent: Vec<i32> = voters().filter(is_silent).map(|one| one.controller_id).collect();
+        let mut health =
+            Self { voters: voters().count(), silent, active: None, diverged: status.diverged_brokers.clone() };
+        health.active =
+            Some(status.leader_id).filter(|id| *id >= 0 && health.has_majority() && !health.silent.contains(id));
+        health
+    }
+
+    pub fn has_majority(&self) -> bool {
+        self.silent.len() * 2 < self.voters
+    }
+
+    /// The problem of the brokers that do not follow the controllers.
+    pub fn divergence(&self) -> Option<String> {
+        let brokers = match &self.diverged[..] {
+            [] => return None,
+            [id] => format!("broker {id} has"),
+            ids => format!("brokers {} have", some_of(ids)),
+        };
+        Some(format!("{brokers} metadata that the controllers lack; stop all controllers first"))
+    }
+
+    /// The reason why the metadata cannot change. `None` with an active controller.
+    pub fn outage(&self) -> Option<String> {
+        let alive = self.voters - self.silent.len();
+        let voters = self.voters;
+        self.active.is_none().then(|| {
+            if self.has_majority() {
+                "no controller is active; an election is under way".to_owned()
+            } else if voters == 0 {
+                "no majority: the brokers reach no active controller".to_owned()
+            } else {
+                format!("no majority: {alive} of {voters} controllers can be reached, and {} must", voters / 2 + 1)
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remembered_leader_is_not_active_without_a_majority() {
+        let up = Some(true);
+        let down = Some(false);
+        for (controllers, silent, active) in [
+            ([(up, -1), (up, -1), (down, -1)], vec![2], Some(0)),
+            ([(down, -1), (up, -1), (down, -1)], vec![0, 2], None),
+            ([(down, -1), (up, -1), (up, -1)], vec![0], None),
+            ([(None, 90_000), (None, 89_500), (None, 60_000)], vec![2], Some(0)),
+            ([(None, 90_000), (None, -1), (None, 60_000)], vec![1, 2], None),
+        ] {
+            let controllers =
+                (0..).zip(controllers).map(|(controller_id, (reachable, last_fetch_timestamp_ms))| ControllerStatus {
+                    controller_id,
+                    voter: true,
+                    reachable,
+                    last_fetch_timestamp_ms,
+                    ..Default::default()
+                });
+            let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
+            assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active, ..Default::default() });
+        }
+    }
+
+    #[test]
+    fn an_older_follower_accuses_no_other_controller() {
+        let silent = |times: [i64; 3]| {
+            let controllers = (1..).zip(times).map(|(controller_id, last_fetch_timestamp_ms)| ControllerStatus {
+                controller_id,
+                voter: true,
+                last_fetch_timestamp_ms,
+                ..Default::default()
+            });
+            QuorumHealth::of(&QuorumStatusResponse {
+                leader_id: 2,
+                controllers: controllers.collect(),
+                ..Default::default()
+            })
+            .silent
+        };
+        assert_eq!(silent([900_000, -1, -1]), [0; 0]);
+        assert_eq!(silent([900_000, 900_000, -1]), [3], "the leader knows");
+    }
+}

@@ -1,0 +1,228 @@
+//! The effect of a reset of offsets, in records and in time, and the request that commits exactly the previewed offsets.
+//!
+//! The command line and the console use it. A preview changes nothing, and also works while the group has members.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt, stream};
+use odradek_client::access::rights::{AccessRight, ResourcePattern};
+use odradek_client::admin::error_of;
+use odradek_client::error::ClientError;
+use odradek_client::relay::{Relay, records, status::status};
+use odradek_common::TopicId;
+use odradek_common::security::{Operation, Resource};
+use odradek_proto::admin::{
+    GroupOffset, ListOffsetsRequest, OffsetPosition, OffsetReset, ResetKind, ResetOffset, ResetOffsetsRequest,
+    ResetOffsetsResponse, TopicPartitions,
+};
+use odradek_wire::own::ALL_READ;
+use serde::Serialize;
+
+use crate::cluster::groups::oldest_unread;
+use crate::cluster::{BrokerClient, ClusterAdmin};
+
+/// The partitions of each direction whose times are read, the largest moves first. Each costs two small fetches.
+const TIMED_PARTITIONS_MAX: usize = 16;
+const FETCHES_AT_ONCE: usize = 4;
+
+/// The effect of a reset of a share group that its offsets do not show.
+pub const SHARE_RESET_NOTE: &str =
+    "The share group delivers all records from the new offsets on, also those that it has finished.";
+
+/// The planned change of one partition's committed offset.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct OffsetMove {
+    pub topic: String,
+    #[serde(skip)]
+    pub topic_id: Option<TopicId>,
+    pub partition: i32,
+    /// `None`: nothing is committed.
+    pub old_offset: Option<i64>,
+    /// `None`: the committed offset is deleted.
+    pub new_offset: Option<i64>,
+    /// The requested offset, if it is outside of the log.
+    pub asked_offset: Option<i64>,
+    /// The offsets in the log that the group skips, or if negative reads again. 0 without both offsets.
+    pub records: i64,
+    #[serde(skip)]
+    metadata: String,
+}
+
+/// The records that a reset skips, or those that it reads again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct RecordStretch {
+    pub records: i64,
+    /// The timestamp of the oldest of them. `None` if unknown.
+    pub from_ms: Option<i64>,
+    /// The timestamp of the first record after them. `None` if they reach the end of a log.
+    pub until_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct ResetPreview {
+    pub group: String,
+    /// A share group also forgets its acknowledgements and delivery counts, which no undo restores.
+    pub is_share: bool,
+    /// Ordered by topic and partition.
+    pub moves: Vec<OffsetMove>,
+    pub skipped: RecordStretch,
+    pub repeated: RecordStretch,
+}
+
+type LogOffsets = BTreeMap<(String, i32), i64>;
+
+impl ResetPreview {
+    /// # Errors
+    /// Also if one partition cannot be reset, because then none is.
+    pub async fn read(
+        brokers: &mut BrokerClient,
+        group: &str,
+        is_share: bool,
+        resets: &[OffsetReset],
+    ) -> Result<Self, ClientError> {
+        brokers.relayed(async |relay| Self::plan(relay, group, is_share, resets).await).await?
+    }
+
+    async fn plan(relay: &Relay, group: &str, is_share: bool, resets: &[OffsetReset]) -> Result<Self, ClientError> {
+        let planned =
+            relay.plan_reset(group, is_share, resets).await.map_err(|error| error_of(group, &status(&error)))?;
+        if let Some(failed) = planned.iter().find(|offset| !offset.error.is_empty()) {
+            return Err(ClientError::named(&failed.error, format!("{} ({})", failed.message, failed.error)));
+        }
+        let image = relay.image();
+        let moves = planned.into_iter().map(|offset| OffsetMove {
+            topic_id: image.topic_id(&offset.topic),
+            topic: offset.topic,
+            partition: offset.partition,
+            old_offset: offset.old_offset,
+            new_offset: Some(offset.new_offset).filter(|new| *new >= 0),
+            asked_offset: offset.asked_offset,
+            records: 0,
+            metadata: offset.new_metadata,
+        });
+        let mut moves: Vec<OffsetMove> = moves.collect();
+        let (starts, ends) = futures::join!(
+            log_offsets(relay, &moves, OffsetPosition::LogStart),
+            log_offsets(relay, &moves, OffsetPosition::LogEnd)
+        );
+        for one in &mut moves {
+            let at = (one.topic.clone(), one.partition);
+            let start = *starts.get(&at).unwrap_or(&0);
+            let end = *ends.get(&at).unwrap_or(&i64::MAX);
+            let in_log = |offset: i64| offset.min(end).max(start);
+            one.records = one.new_offset.zip(one.old_offset).map_or(0, |(new, old)| in_log(new) - in_log(old));
+        }
+        let (skipped, repeated) = futures::join!(stretch(relay, &moves, &ends, 1), stretch(relay, &moves, &ends, -1));
+        Ok(Self { group: group.to_owned(), is_share, moves, skipped, repeated })
+    }
+
+    /// The partitions whose committed offset changes.
+    pub fn changes(&self) -> impl Iterator<Item = &OffsetMove> {
+        self.moves.iter().filter(|one| one.old_offset != one.new_offset)
+    }
+
+    /// The permissions for [`Self::commit`].
+    pub fn needed_rights(&self) -> Vec<AccessRight> {
+        let group = ResourcePattern::single(Resource::Group(&self.group));
+        let topics = self.changes().map(|one| (ResourcePattern::single(Resource::Topic(&one.topic)), Operation::Read));
+        let deletion = self.changes().any(|one| one.new_offset.is_none()).then(|| (group.clone(), Operation::Delete));
+        Vec::from_iter(std::collections::BTreeSet::from_iter(topics.chain([(group, Operation::Read)]).chain(deletion)))
+    }
+
+    /// Commits the previewed offsets, whatever was written since. Returns the change's metadata offset, if it was recorded.
+    pub async fn commit(&self, admin: &mut ClusterAdmin) -> Result<Option<i64>, ClientError> {
+        let reset = |one: &OffsetMove| OffsetReset {
+            topic: Some(one.topic.clone()),
+            partitions: vec![one.partition],
+            kind: if one.new_offset.is_some() { ResetKind::Offset } else { ResetKind::Uncommitted }.into(),
+            value: one.new_offset,
+            metadata: one.metadata.clone(),
+        };
+        let resets = self.changes().map(reset).collect();
+        let response = reset_offsets(admin, &self.group, self.is_share, resets, false).await?;
+        let Some(failed) = response.offsets.iter().find(|offset| !offset.error.is_empty()) else {
+            return Ok(response.change_offset);
+        };
+        let outcome = if response.change_offset.is_some() { "; other partitions are reset" } else { "" };
+        Err(ClientError::named(&failed.error, format!("{} ({}){outcome}", failed.message, failed.error)))
+    }
+}
+
+/// Resets offsets. A call is repeated when its response is lost, and a repeated shift would go twice as far. A shift is therefore
+/// planned first, and the resulting offsets are committed. With `is_share`, a missing group becomes a share group.
+pub async fn reset_offsets(
+    admin: &mut ClusterAdmin,
+    group: &str,
+    is_share: bool,
+    resets: Vec<OffsetReset>,
+    validate_only: bool,
+) -> Result<ResetOffsetsResponse, ClientError> {
+    let subject = format!("group {group}");
+    let request = |resets, validate_only| ResetOffsetsRequest {
+        group: Some(group.to_owned()),
+        resets,
+        validate_only,
+        is_share,
+        ..Default::default()
+    };
+    // An older controller ignores the field, and would create a consumer group.
+    if is_share && !admin.call(&subject, request(resets.clone(), true)).await?.is_share {
+        return Err(ClientError::failed("the controller does not know share groups; upgrade it"));
+    }
+    if validate_only || resets.iter().all(|reset| reset.kind() != ResetKind::Shift) {
+        return admin.call(&subject, request(resets, validate_only)).await;
+    }
+    let mut planned = admin.call(&subject, request(resets, true)).await?;
+    if planned.offsets.is_empty() || planned.offsets.iter().any(|offset| !offset.error.is_empty()) {
+        return Ok(planned);
+    }
+    let to_offset = |offset: &ResetOffset| OffsetReset {
+        topic: Some(offset.topic.clone()),
+        partitions: vec![offset.partition],
+        kind: ResetKind::Offset.into(),
+        value: Some(offset.new_offset),
+        ..Default::default()
+    };
+    let done = admin.call(&subject, request(planned.offsets.iter().map(to_offset).collect(), false)).await?;
+    planned.change_offset = done.change_offset;
+    // Both lists are sorted by topic and partition.
+    for (planned, done) in planned.offsets.iter_mut().zip(done.offsets) {
+        planned.new_offset = done.new_offset;
+        planned.error = done.error;
+        planned.message = done.message;
+    }
+    Ok(planned)
+}
+
+async fn log_offsets(relay: &Relay, moves: &[OffsetMove], position: OffsetPosition) -> LogOffsets {
+    let topics = moves.chunk_by(|a, b| a.topic == b.topic).map(|moves| TopicPartitions {
+        topic: moves[0].topic.clone(),
+        partitions: moves.iter().map(|one| one.partition).collect(),
+    });
+    let request = ListOffsetsRequest { topics: topics.collect(), position: position.into(), ..Default::default() };
+    let listed = records::list_offsets(relay, request).await.unwrap_or_default().offsets;
+    listed.into_iter().filter_map(|one| Some(((one.topic, one.partition), one.offset?))).collect()
+}
+
+/// Sums the moves of one direction, which is 1 or -1.
+async fn stretch(relay: &Relay, moves: &[OffsetMove], ends: &LogOffsets, direction: i64) -> RecordStretch {
+    let mut moves: Vec<&OffsetMove> = moves.iter().filter(|one| one.records.signum() == direction).collect();
+    moves.sort_by_key(|one| -one.records.abs());
+    let records = moves.iter().map(|one| one.records.abs()).fold(0, i64::saturating_add);
+    let times = async |one: &OffsetMove| {
+        let topic = one.topic.clone();
+        let partition = one.partition;
+        let log_end = ends.get(&(topic.clone(), partition)).copied();
+        let at = |committed| GroupOffset { topic: topic.clone(), partition, committed, log_end, ..Default::default() };
+        let from = oldest_unread(relay, &at(one.old_offset.min(one.new_offset))).await;
+        let until = oldest_unread(relay, &at(one.old_offset.max(one.new_offset))).await;
+        [from, until].map(|time| time.filter(|time| *time != ALL_READ && *time >= 0))
+    };
+    let timed = stream::iter(moves.into_iter().take(TIMED_PARTITIONS_MAX)).map(times);
+    let times: Vec<_> = timed.buffer_unordered(FETCHES_AT_ONCE).collect().await;
+    RecordStretch {
+        records,
+        from_ms: times.iter().filter_map(|[from, _]| *from).min(),
+        until_ms: times.iter().map(|[_, until]| *until).reduce(|a, b| Some(a?.max(b?))).flatten(),
+    }
+}
