@@ -1,4 +1,5 @@
-//! `odradek container` as a plain process: configs from pipes, the variables of other images, and an early signal.
+//! `odradek container` as a plain process: configs from pipes, the variables of other images, an early signal, and the
+//! guide's three nodes in combined mode.
 
 use std::fs;
 use std::io::Write;
@@ -14,6 +15,8 @@ use odradek_tests::{Cli, ensure_eq, wait_for};
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+use crate::operations::guide::GuidePage;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
@@ -141,6 +144,59 @@ fn commands_read_pipes(service: &Service) -> anyhow::Result<()> {
     service.until("group reset-offsets readers --from-file <(echo orders,0,0)")?;
     let plan = r#"{"version":1,"partitions":[{"topic":"orders","partition":0,"replicas":[1]}]}"#;
     service.until(&format!("reassign run --plan /dev/stdin < <(echo '{plan}')"))
+}
+
+/// Adapts the guide's config of `node1` to the service with this node ID, on loopback ports.
+///
+/// [`Service::bash`] overrides the log directory and the metrics listener.
+fn combined_config(shown: &str, node_id: usize, services: &[Service]) -> anyhow::Result<String> {
+    let own = &services[node_id - 1];
+    let mut changes = vec![
+        ("node.id=1".to_owned(), format!("node.id={node_id}")),
+        ("//node1:9092".to_owned(), format!("//{}", own.address)),
+        ("//:9092".to_owned(), format!("//{}", own.address)),
+        ("//:9093".to_owned(), format!("//{}", own.controller)),
+    ];
+    for (id, service) in (1..=services.len()).zip(services) {
+        changes.push((format!("@node{id}:9093"), format!("@{}", service.controller)));
+    }
+    let mut config = shown.to_owned();
+    for (from, to) in &changes {
+        ensure!(config.contains(from.as_str()), "the guide's config lacks {from}");
+        config = config.replace(from.as_str(), to);
+    }
+    Ok(config)
+}
+
+#[test]
+fn the_guides_three_combined_nodes_replicate_a_topic_and_survive_a_crash() -> anyhow::Result<()> {
+    let section = GuidePage::read("machines.md")?.section("Combined mode: three machines with both roles")?;
+    let shown = section.blocks_of("properties").concat();
+    let _permit = Permit::take();
+    let services = [Service::new()?, Service::new()?, Service::new()?];
+    let cluster_id = "q1Sh-9_ISia_zwGINzRvyQ";
+    let container = format!("CLUSTER_ID={cluster_id} exec odradek container");
+    let mut nodes = Vec::new();
+    for (node_id, service) in (1..=services.len()).zip(&services) {
+        fs::write(service.dir.path().join("server.properties"), combined_config(&shown, node_id, &services)?)?;
+        service.says(&format!("{container} config --config server.properties"), 0, cluster_id)?;
+        nodes.push(service.start(&format!("{container} --config server.properties"))?);
+    }
+    services[0].until("topic create orders --partitions 3 --replication-factor 3 --if-not-exists")?;
+    services[0].until("wait --in-sync")?;
+    for partition in 0..3 {
+        services[0].until(&format!("produce orders --partition {partition} < <(echo book)"))?;
+    }
+
+    nodes[0].kill();
+    let survivor = Cli::bootstrap(&services[2].address);
+    for partition in 0..3 {
+        services[1].until(&format!("produce orders --partition {partition} < <(echo lamp)"))?;
+        // A repeated command may have written its record twice, so the output may be longer.
+        let consume = format!("--timeout 5 consume orders --partition {partition} --from earliest --exit-at-end");
+        wait_for("both records", LIMIT, || survivor.says(&consume, 0, "book\nlamp\n").map(Some))?;
+    }
+    Ok(())
 }
 
 #[test]
