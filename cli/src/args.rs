@@ -81,14 +81,14 @@ pub use undo::UndoArgs;
     help_template = overview::HELP,
     mut_subcommands = overview::with_both_modes,
     after_help = "\
-The first of these chooses the cluster: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or ODRADEK_PROFILE in the
-environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above; a
-running `odradek dev`.
+The cluster is selected by the first of these that is present: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or
+ODRADEK_PROFILE in the environment; BOOTSTRAP or ADMIN in the environment; `odradek profile use`; the file .odradek/env of
+`deploy/cluster up`, in this directory or a parent; a running `odradek dev`.
 
 A secured cluster needs a client.properties: from --command-config or ODRADEK_COMMAND_CONFIG, or the one that the profile or
-.odradek/env names. Its bootstrap.servers names the cluster unless flags do.
+.odradek/env names. Its bootstrap.servers selects the cluster unless a flag does.
 
-Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group,
+Exit codes: 0 success; 1 failed, refused or unhealthy; 2 usage error; 3 no broker or controller responds; 4 the topic, partition, group,
 broker, user, token, mirror or subject does not exist; 5 the topic, user, mirror or certificate exists already.
 
 Examples:
@@ -111,17 +111,17 @@ pub struct Args {
 pub enum Command {
     /// Run a whole cluster in this process, for development and tests.
     Dev(odradek_launch::dev::DevArgs),
-    /// Show whether the cluster is healthy, and the command to type next if not.
+    /// Check the cluster's health, and suggest the next command for each problem.
     #[command(alias = "health")]
     Status(StatusArgs),
-    /// Check this machine and its configs, or the way from a client to a cluster.
+    /// Check this machine and its configs, or test a client's connectivity to a cluster.
     Doctor(doctor::DoctorArgs),
     /// Show live rates by topic, producer, consumer and broker.
     Top(records::TopArgs),
     /// Show who changed topics, configs and brokers, and when.
     #[command(alias = "history")]
     Changes(ChangesArgs),
-    /// Take back a changed setting or a reset of offsets, within seven days.
+    /// Undo a config change or an offset reset from the last seven days.
     #[command(aliases = ["revert", "rollback"])]
     Undo(UndoArgs),
     /// Serve the web console. `odradek console --help` shows its options.
@@ -136,34 +136,34 @@ pub enum Command {
     /// Show, set and unset configs of topics, brokers, groups and client metrics.
     #[command(subcommand, aliases = ["configs"])]
     Config(ConfigCommand),
-    /// List, fence, retire and unregister brokers, and show their disks.
+    /// List, fence, decommission and unregister brokers, and show their disks.
     #[command(subcommand, aliases = ["brokers"])]
     Broker(BrokerCommand),
-    /// Show consumer groups with their lag and members, reset their offsets, and delete them.
+    /// Show consumer groups with their members and consumer lag, reset their offsets, and delete them.
     #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
     Group(GroupCommand),
     /// Register, check, compare and import schemas, in the cluster's registry or another one.
     #[command(aliases = ["schemas", "registry", "subject", "subjects"])]
     Schema(schema::SchemaCommandArgs),
-    /// List, show and replay the dead letters of share groups.
+    /// List, show and replay the dead-letter queues (DLQ) of share groups.
     #[command(subcommand, aliases = ["dead-letters"])]
     Dlq(records::DlqCommand),
-    /// Show transactions, find those that nothing will end, and abort them.
+    /// Show transactions, find hanging transactions, and abort them.
     #[command(subcommand, aliases = ["txns", "transaction", "transactions"])]
     Txn(TxnCommand),
-    /// Elect leaders: the preferred ones, or any replica of a partition without a leader.
+    /// Run a preferred or an unclean leader election.
     #[command(subcommand)]
     Elect(ElectCommand),
-    /// Move partitions to other brokers or disks, or change their number of replicas.
+    /// Reassign partitions to other brokers or disks, or change their replication factor.
     #[command(subcommand, aliases = ["reassignments"])]
     Reassign(ReassignCommand),
-    /// Show or pause the balancer, which repairs and evens out the placement of replicas.
+    /// Show or pause the balancer, which replaces lost replicas and rebalances partitions across brokers.
     #[command(alias = "balancer")]
     Balance(BalanceArgs),
     /// Delete records.
     #[command(subcommand)]
     Records(RecordsCommand),
-    /// List, show and acknowledge losses of records.
+    /// List, show and acknowledge data loss events.
     #[command(subcommand, aliases = ["losses"])]
     Loss(LossCommand),
     /// Check the object store of tiered storage.
@@ -172,41 +172,41 @@ pub enum Command {
     /// Show, add, remove and recover controllers, and show the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
-    /// Back up, restore and compare the cluster's metadata, and restart its nodes in turn.
+    /// Back up, restore and compare the cluster's metadata, and run a rolling restart.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Create, list and delete users with passwords (SCRAM).
+    /// Create, list and delete SCRAM users.
     #[command(subcommand, aliases = ["users"])]
     User(UserCommand),
-    /// Grant, deny, revoke and explain permissions.
+    /// Grant, deny, revoke and check ACLs.
     #[command(subcommand, aliases = ["acls"])]
     Acl(AclCommand),
-    /// Limit the rates of users, client ids and addresses.
+    /// Manage quotas for users, client ids and IP addresses.
     #[command(subcommand, aliases = ["quotas"])]
     Quota(QuotaCommand),
     /// Create, list, renew and expire delegation tokens.
     #[command(subcommand, aliases = ["tokens", "delegation-token", "delegation-tokens"])]
     Token(TokenCommand),
-    /// Create an authority, issue and renew certificates, and show their expiry.
+    /// Create a certificate authority (CA), issue and renew TLS certificates, and show when they expire.
     #[command(subcommand, aliases = ["certs", "certificate", "certificates"])]
     Cert(CertCommand),
-    /// Name clusters, and switch between them.
+    /// Save connection profiles for clusters, and switch between them.
     #[command(subcommand, aliases = ["profiles", "context"])]
     Profile(ProfileCommand),
-    /// Create cluster ids and format the directories of nodes.
+    /// Generate cluster ids and format the storage directories of nodes.
     #[command(subcommand)]
     Storage(StorageCommand),
-    /// Copy topics from a running Kafka cluster with the same offsets, and move to them.
+    /// Replicate topics from a running Kafka cluster with the same offsets, for migration or disaster recovery.
     #[command(subcommand, aliases = ["mirrors"])]
     Mirror(mirror::MirrorCommand),
-    /// Take over a stopped Apache Kafka cluster with its topics, configs, records and committed offsets.
+    /// Migrate a stopped Apache Kafka cluster in place, with its topics, configs, records and committed offsets.
     Adopt(AdoptArgs),
-    /// Print or check the files of a log directory, without a cluster.
+    /// Dump or verify the files of a log directory offline.
     #[command(subcommand)]
     Log(LogCommand),
-    /// Write each line of standard input to a topic as a record.
+    /// Produce each line of standard input to a topic as a record.
     Produce(ProduceArgs),
-    /// Print the records of topics, one on each line.
+    /// Consume records from topics, and print one per line.
     Consume(ConsumeArgs),
     /// Measure the throughput and latency of a cluster.
     #[command(subcommand)]
@@ -220,7 +220,7 @@ pub enum Command {
     Pod(odradek_launch::pod::PodArgs),
     /// Write the man pages into a directory.
     Manual(manual::ManualArgs),
-    /// Print a script that completes this command line in a shell.
+    /// Print a shell completion script.
     #[command(after_help = "\
 To install it:
   odradek completions bash > ~/.local/share/bash-completion/completions/odradek
@@ -272,30 +272,30 @@ Examples:
         #[arg(long, value_name = "TOPIC")]
         topic: Vec<String>,
     },
-    /// List the logs that brokers have set aside, adopt them as topics, or remove them.
+    /// List stray logs (partition directories that brokers have set aside), adopt them as topics, or remove them.
     Strays(strays::StraysArgs),
     /// Remove a broker that will not return. Move its replicas away first. Its id can be used again.
     Unregister {
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
-        /// Even if the broker is serving. It then stops.
+        /// Unregister the broker even if it is running. It then shuts down.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         flags: LossFlags,
     },
-    /// Take a broker out of service while its process runs. Other brokers take over its leaderships until `unfence`.
+    /// Take a broker out of service without stopping it. Other brokers lead its partitions until `unfence`.
     #[command(after_help = "\
 Examples:
   odradek broker fence 3
   odradek broker unfence 3
 
-No replica moves: those of the broker follow the new leaders, and are in sync again soon after it is unfenced. It stays fenced
+No replicas are moved. The broker's replicas follow the new leaders, and are in sync again soon after it is unfenced. It stays fenced
 when it or the controllers restart.")]
     Fence {
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
-        /// Even if the broker has the only in-sync replica of a partition, which then has no leader.
+        /// Fence the broker even if it has the only in-sync replica of a partition. That partition goes offline.
         #[arg(long)]
         force: bool,
     },
@@ -319,7 +319,7 @@ Examples:
 The cluster continues if the command is interrupted; run it again to see the progress. When everything has moved, the broker is
 unregistered and its process ends. If it is started again, it joins the cluster without replicas.")]
     Decommission(DecommissionArgs),
-    /// Announce that a broker will be away, so that the balancer does not replace its replicas.
+    /// Put a broker into maintenance mode, so that the balancer does not replace its replicas while it is down.
     Maintenance(MaintenanceArgs),
     /// Cancel the decommissioning of a broker. Replicas that have already moved do not return.
     Recommission {
@@ -330,17 +330,17 @@ unregistered and its process ends. If it is started again, it joins the cluster 
 
 #[derive(Debug, Subcommand)]
 pub enum QuorumCommand {
-    /// Show the active controller, and how far the other controllers and the brokers are behind it. Fails without a majority.
+    /// Show the active controller and the metadata lag of the other controllers and the brokers. Fails without a majority.
     #[command(alias = "describe")]
     Status,
     /// Make a running controller a voter, once it has caught up.
     Add(quorum::QuorumAddArgs),
-    /// Remove a controller from the quorum, unless that would cost the majority.
+    /// Remove a controller from the quorum, unless the quorum would lose its majority.
     #[command(alias = "rm")]
     Remove(quorum::QuorumRemoveArgs),
-    /// Register another address of a controller.
+    /// Register a new address for a controller.
     Move(quorum::QuorumMoveArgs),
-    /// Form a new quorum from one stopped controller, after the majority was lost for good.
+    /// Form a new quorum from one stopped controller, after a majority of the controllers is permanently lost.
     Recover(quorum::QuorumRecoverArgs),
     /// Show the finalized features of the cluster, or change one.
     Features(features::FeaturesArgs),
@@ -372,11 +372,11 @@ pub struct StorageFormatArgs {
     /// Skip directories that are already formatted for this node and cluster.
     #[arg(long, short = 'g')]
     pub ignore_formatted: bool,
-    /// A first user, as SCRAM-SHA-512=[name=admin,password=secret]. Further keys: iterations, salt, and saltedpassword in place of
-    /// password. Can be repeated. Give all controllers the same users; brokers ignore them.
+    /// An initial user, as SCRAM-SHA-512=[name=admin,password=secret]. Further keys: iterations, salt, and saltedpassword in
+    /// place of password. Can be repeated. Give all controllers the same users; brokers ignore them.
     #[arg(long, short = 'S', value_name = "CREDENTIAL", value_parser = |text: &str| Ok::<_, std::convert::Infallible>(Secret::new(text)))]
     pub add_scram: Vec<Secret>,
-    /// A file with one value of --add-scram in each line, which keeps passwords out of the list of processes. `-` is standard input.
+    /// A file with one value of --add-scram in each line, which keeps passwords out of the process list. `-` is standard input.
     #[arg(long, value_name = "FILE")]
     pub add_scram_file: Option<PathBuf>,
     #[command(flatten)]

@@ -29,8 +29,11 @@ const PHRASES: &[(&str, &str)] = &[
 const TASKS: &[(&str, &str)] = &[
     ("queue", "a queue is a share group: `odradek group` shows it, and `odradek dlq` its dead letters"),
     ("restore", "`odradek cluster restore` restores a backup, and `odradek topic undelete` a deleted topic"),
-    ("rebalance", "`odradek balance` shows the balancer; by hand, `odradek reassign plan` spreads replicas"),
-    ("upgrade", "`odradek cluster roll` restarts the nodes, and `odradek quorum features upgrade` ends an upgrade"),
+    ("rebalance", "`odradek balance` shows the balancer; to rebalance manually, use `odradek reassign plan`"),
+    (
+        "upgrade",
+        "`odradek cluster roll` restarts the nodes, and `odradek quorum features upgrade` finalizes an upgrade",
+    ),
 ];
 
 /// Parses a command line. The error comes with the command that it concerns, as `odradek topic create`.
@@ -174,7 +177,7 @@ fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
         }
         "password" | "sasl-password" | "username" | "sasl-mechanism" | "security-protocol" | "tls" | "config-file" => {
             let flag = if takes("source_config") { "--source-config" } else { "--command-config" };
-            format!("put the login and the settings for TLS into a file, and give it with {flag}")
+            format!("put the credentials and the TLS settings into a file, and give it with {flag}")
         }
         "add" if name == "odradek acl" => "use `odradek acl grant USER`".to_owned(),
         "allow-principal" | "principal" => "the principal needs no flag: `odradek acl grant USER`".to_owned(),

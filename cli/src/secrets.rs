@@ -30,7 +30,7 @@ pub fn read_password(path: &Path) -> Result<Secret, ClientError> {
     }
     let password = password_of(&read_stream(path, PASSWORD_BYTES_MAX)?)?;
     if password.expose().trim() != password.expose() {
-        output::note("warning: the password begins or ends with a blank, which is part of it");
+        output::note("warning: the password begins or ends with whitespace, which is part of it");
     }
     Ok(password)
 }

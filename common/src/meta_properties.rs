@@ -52,8 +52,8 @@ pub enum MetaPropertiesError {
     NewerVersion { path: PathBuf, version: i64 },
     #[error("{}: the directory belongs to cluster {found}, not to {expected}; it is left untouched", .path.display())]
     OtherCluster { path: PathBuf, found: String, expected: String },
-    #[error("{}: the directory belongs to node {found}, not to node {expected}; look at node.id and log.dirs, and let \
-             no two nodes share a directory", .path.display())]
+    #[error("{}: the directory belongs to node {found}, not to node {expected}; check node.id and log.dirs, and let no \
+             two nodes share a directory", .path.display())]
     OtherNode { path: PathBuf, found: i32, expected: i32 },
     #[error("{}: the directory is formatted already, for node {} of cluster {}; with --ignore-formatted it is left as \
              it is", .path.display(), .found.node_id, .found.cluster_id)]
@@ -76,7 +76,7 @@ impl MetaProperties {
         };
         match number("version")? {
             VERSION => {}
-            0 => return Err(malformed("version=0 is of a Kafka with ZooKeeper; only version 1 is read".to_owned())),
+            0 => return Err(malformed("version=0 is from a ZooKeeper-based Kafka; only version 1 is read".to_owned())),
             version => return Err(NewerVersion { path: path.to_owned(), version }),
         }
         let node_id = number("node.id")?;
@@ -208,7 +208,7 @@ mod tests {
         for (text, expected) in [
             ("", "version is missing"),
             ("version=2\nnode.id=1", "version=2 is not known; a newer version"),
-            ("version=0\nbroker.id=1", "of a Kafka with ZooKeeper"),
+            ("version=0\nbroker.id=1", "from a ZooKeeper-based Kafka"),
             ("version=1\ncluster.id=c", "node.id is missing"),
             ("version=1\nnode.id=1", "cluster.id is missing"),
             ("version=1\nnode.id=5000000000\ncluster.id=c", "out of range"),

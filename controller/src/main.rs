@@ -19,7 +19,7 @@ struct Arguments {
     /// The configuration, in Kafka's .properties format and with Kafka's names.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Overrides one name of the file. May be given more than once.
+    /// Overrides one config of the file. May be given more than once.
     #[arg(long = "set", value_name = "NAME=VALUE")]
     sets: Vec<String>,
 }

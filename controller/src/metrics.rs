@@ -53,10 +53,10 @@ pub fn register(
 pub fn readiness(node: &RaftNode, now: Instant, shutdown: &Shutdown) -> Readiness {
     let leader = node.raft.server_metrics().borrow_watched().current_leader;
     let reason = match leader {
-        _ if shutdown.is_triggered() => "this controller shuts down",
+        _ if shutdown.is_triggered() => "this controller is shutting down",
         None => "the quorum has no leader",
         // A controller that is cut off still names the last leader.
-        Some(_) if !node.hears_majority(now) => "this controller reaches no majority of the quorum",
+        Some(_) if !node.hears_majority(now) => "this controller cannot reach a majority of the quorum",
         Some(leader) => return Readiness::Ready(format!("controller {leader} leads the quorum")),
     };
     Readiness::NotReady(reason.to_owned())

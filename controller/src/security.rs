@@ -138,7 +138,7 @@ impl ControllerSecurity {
             tracing::warn!(
                 event = "listener.plaintext_accepted", listener = %listener.name,
                 remedy = "remove odradek.controller.plaintext.enable once all nodes and operators have credentials",
-                "the controller's listener also serves peers without TLS and without a login"
+                "the controller's listener also serves peers without TLS or authentication"
             );
         }
         Ok(Arc::new(Self {

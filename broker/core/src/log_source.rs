@@ -94,8 +94,8 @@ pub enum OfflineReason {
     #[error("the partition's log directory is offline")]
     DirectoryOffline,
     #[error(
-        "the partition's log is in the directory with directory.id={0}, which is none of log.dirs: add that directory again; if \
-         its disk is gone for good, add an empty directory"
+        "the partition's log is in the directory with directory.id={0}, which is not in log.dirs: add that directory \
+         again; if its disk is permanently lost, add an empty directory"
     )]
     DirectoryOmitted(Uuid),
     #[error("several log directories hold the partition, and metadata names none of them: leave one, and it is opened")]

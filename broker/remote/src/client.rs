@@ -122,10 +122,10 @@ impl StoreClient {
                     Ok(contents) => claim.backups.push(contents),
                     Err(file::BackupFileError::OtherVersion(_)) => {
                         return Err(ClientError::failed(format!(
-                            "the backup {key} is of a newer release; use its program"
+                            "the backup {key} is of a newer release; restore it with that release"
                         )));
                     }
-                    Err(_) => claim.problems.push(format!("The backup {key} is damaged.")),
+                    Err(_) => claim.problems.push(format!("The backup {key} is corrupt.")),
                 },
                 // Its cluster has replaced it.
                 Err(error) if error.kind == StoreErrorKind::NotFound => {}
@@ -211,7 +211,10 @@ impl StoreClient {
     }
 
     pub(crate) fn failed(&self, error: &StoreError) -> ClientError {
-        ClientError::failed(format!("{}: {error}; `odradek doctor --config FILE` tries the store", self.location))
+        ClientError::failed(format!(
+            "{}: {error}; `odradek doctor --config FILE` tests the object store",
+            self.location
+        ))
     }
 }
 

@@ -14,7 +14,7 @@ pub const FRAME_BYTES: usize = 14;
 /// Bytes that are not what their key says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("it is cut short, or fails its checksum")]
+    #[error("it is truncated, or fails its checksum")]
     Damaged,
     #[error("it has format version {0}, which only a newer version of Odradek reads")]
     Version(u16),

@@ -231,7 +231,7 @@ fn settle_safe_offsets(
 fn left_out_note(contents: &ClusterContents) -> String {
     let header = &contents.header;
     let mut note =
-        "No backup has mirrors, delegation tokens, deleted topics, the ledger of losses, or the nodes' own files."
+        "No backup has mirrors, delegation tokens, deleted topics, the data loss ledger, or the nodes' own files."
             .to_owned();
     if !header.mirrors.is_empty() {
         note += &format!(" The cluster had the mirror {}, whose topics come back writable.", some_of(&header.mirrors));

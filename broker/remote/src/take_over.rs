@@ -78,7 +78,7 @@ impl StoreClient {
         }
         if let Some(running) = former.iter().find(|claim| self.is_running(claim)) {
             return Err(ClientError::failed(format!(
-                "{running} may still run; stop it for good, and repeat this when it has missed {MISSED_BACKUPS} backups"
+                "{running} may still run; stop it permanently, and repeat this when it has missed {MISSED_BACKUPS} backups"
             )));
         }
         let own = self.claim(heir).await?.backups;

@@ -243,7 +243,7 @@ pub(super) fn absent(id: TopicIdPartition, image: &Image) -> PartitionError {
     match image.partition(id.topic_id, id.partition) {
         Some(registration) => PartitionError {
             current_leader: Some(CurrentLeader { leader: registration.leader, epoch: registration.leader_epoch }),
-            ..PartitionError::new(ErrorCode::NotLeaderOrFollower, "this broker is no replica of the partition")
+            ..PartitionError::new(ErrorCode::NotLeaderOrFollower, "this broker is not a replica of the partition")
         },
         None => ErrorCode::UnknownTopicOrPartition.into(),
     }

@@ -53,7 +53,7 @@ impl Upkeep {
                     let isr: Vec<_> = proposal.isr.iter().map(|member| member.broker.0).collect();
                     tracing::info!(
                         event = "isr.shrinking", partition = %partition.name, ?isr,
-                        "the ISR is to shrink: its other members lag"
+                        "shrinking the ISR: its other members are lagging"
                     );
                 }
                 self.flusher.carry_out(partition, effects);
@@ -109,8 +109,8 @@ impl Upkeep {
                 event = "transaction.hanging", partition = %partition.name, producer_id = %late.producer_id,
                 epoch = late.epoch.0, first_offset = late.txn_start_offset.map(|offset| offset.0),
                 silent_ms = now.0.saturating_sub(late.last_timestamp.0),
-                "a transaction hangs: nothing after its first offset is readable with read_committed; when its \
-                 coordinator does not know it (`odradek txn find-hanging`), end it by `odradek txn abort`"
+                "a transaction is hanging: nothing after its first offset is readable with read_committed; when its \
+                 coordinator does not know it (`odradek txn find-hanging`), abort it with `odradek txn abort`"
             );
         }
     }

@@ -59,7 +59,7 @@ const ATTRIBUTES_LOW_BYTE: usize = 22;
 const TRANSACTIONAL: u8 = 0x10;
 
 const TRANSACTION_REFUSAL: &str =
-    "transactional records take a transactional id in the request, and leave to write under it";
+    "transactional records require a transactional id in the request, and authorization to write with it";
 
 const HELD_BACK: &str = "a batch has to wait until its producer repeats an earlier one that was refused";
 
@@ -517,7 +517,7 @@ fn not_enlisted(error: ErrorCode, enlisting: Enlisting) -> AppendResult {
     };
     let message = match error {
         ErrorCode::InvalidTxnState => "the partition was not added to the transaction".to_owned(),
-        _ => format!("the transaction's coordinator says {error}"),
+        _ => format!("the transaction's coordinator returned {error}"),
     };
     let error = if again { ErrorCode::NotEnoughReplicas } else { error };
     AppendResult { message: Some(message), ..AppendResult::failed(error) }

@@ -20,7 +20,7 @@ impl Api {
             tracing::warn!(
                 event = "listener.wrong_protocol", recurring = "SASL", listener = &*context.listener, peer = %context.peer,
                 remedy = "correct security.protocol in the client, or give it the address of a listener with SASL",
-                "a client logs in at a listener without SASL"
+                "a client attempts SASL authentication on a listener without SASL"
             );
         }
         HandlerOutcome::Done(SaslHandshakeResponse {

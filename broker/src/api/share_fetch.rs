@@ -169,7 +169,7 @@ impl Api {
             event = "share.sessions_exhausted",
             recurring = "",
             remedy = "raise group.share.max.share.sessions",
-            "members of share groups get no records, because this broker has no room for their sessions"
+            "members of share groups get no records, because this broker has reached its limit of share sessions"
         );
         // Clients retry without a pause (KAFKA-19231).
         HandlerOutcome::Waiting(self.world.clock.sleep_until(self.world.instant() + wait_max)).map(|()| message.into())

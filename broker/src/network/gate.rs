@@ -96,7 +96,7 @@ impl ListenerGate {
     pub(super) async fn admit(&self, api: &Api, socket: Socket) -> Option<AdmittedClient> {
         let audited = AuditedLogin { listener: &self.name, peer: socket.peer, mechanism: AuditedLogin::CERTIFICATE };
         if self.is_closed() {
-            AuditedLogin { mechanism: "", ..audited }.refused("", "the settings of the listener are not in force");
+            AuditedLogin { mechanism: "", ..audited }.refused("", "the settings of the listener are not applied");
             return None;
         }
         let mut client = Client::new(self.name.clone(), socket.peer);

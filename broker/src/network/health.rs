@@ -37,7 +37,7 @@ pub(super) fn log_stalled(listener: &str, peer: SocketAddr, reason: &dyn std::fm
     tracing::warn!(
         event = "connection.stalled", recurring = "", listener, %peer, %reason,
         remedy = "check this client and its link",
-        "connections are closed because their bytes do not move"
+        "connections are closed because they have stalled"
     );
 }
 
@@ -88,9 +88,9 @@ fn check_memory(purpose: &str, is_full: bool) {
             ongoing = purpose,
             grace_ms = 5_000,
             remedy = "look for a slow disk or slow clients, or raise odradek.memory.request.bytes",
-            "the memory for {purpose} is used up: clients wait"
+            "the memory for {purpose} is exhausted: clients wait"
         );
     } else {
-        log::ended("memory.full", purpose, format_args!("the memory for {purpose} has room again"));
+        log::ended("memory.full", purpose, format_args!("the memory for {purpose} is available again"));
     }
 }

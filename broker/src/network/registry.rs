@@ -259,7 +259,7 @@ impl RegistryServer {
 
     async fn identify(&self, connection: &RegistryConnection, headers: &HeaderMap) -> Result<Identity, RegistryError> {
         let (Some(logins), Some(gate)) = (&self.logins, &self.gate) else { return Ok(connection.certified.clone()) };
-        let missing = "This registry needs a login: send a user and a password (Basic), or a token (Bearer).";
+        let missing = "This registry requires authentication: send a user and a password (Basic), or a token (Bearer).";
         let header = headers.get(AUTHORIZATION).ok_or_else(|| Problem::NotLoggedIn.because(missing))?;
         let now = self.api.world.instant();
         let former =
@@ -272,7 +272,7 @@ impl RegistryServer {
         let peer = connection.peer;
         let (identity, mechanism) = Box::pin(logins.check(header.as_bytes(), peer)).await.map_err(|refusal| {
             let problem = if refusal.is_transient() { Problem::Unavailable } else { Problem::NotLoggedIn };
-            problem.because(format!("The login is refused: {refusal}."))
+            problem.because(format!("Authentication failed: {refusal}."))
         })?;
         if former.is_none() {
             AuditedLogin { listener: &gate.name, peer, mechanism }.accepted(&identity);

@@ -80,7 +80,7 @@ impl WriteTimeout<'_> {
             let is_needed = wait.counted.is_some() && self.response_memory.is_pressed();
             let silence = now.saturating_since(wait.progress_at);
             if silence >= self.longest || (is_needed && silence >= PRESSED_TIMEOUT) {
-                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no bytes"));
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading"));
             }
             wait.timer = self.world.clock.sleep_until(self.world.instant() + CHECK_INTERVAL);
         }

@@ -131,11 +131,11 @@ impl BrokerPhase {
     fn readiness(self) -> Readiness {
         let reason = match self {
             Self::Serving => return Readiness::Ready("this broker has caught up and is not fenced".to_owned()),
-            Self::Recovering => "this broker opens and recovers its logs",
-            Self::Registering => "this broker waits for its registration at the active controller",
-            Self::CatchingUp => "this broker catches up with the metadata",
+            Self::Recovering => "this broker is opening and recovering its logs",
+            Self::Registering => "this broker is waiting to register with the active controller",
+            Self::CatchingUp => "this broker is catching up with the metadata",
             Self::Fenced => "this broker is fenced",
-            Self::Stopping => "this broker shuts down",
+            Self::Stopping => "this broker is shutting down",
         };
         Readiness::NotReady(reason.to_owned())
     }

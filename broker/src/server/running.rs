@@ -73,7 +73,7 @@ impl RunningBroker {
         self.image_writers.close().await;
         match failure {
             None => Ok(()),
-            Some(cause) => anyhow::bail!("broker {} cannot go on: {cause}", self.config.node_id),
+            Some(cause) => anyhow::bail!("broker {} cannot continue: {cause}", self.config.node_id),
         }
     }
 
@@ -151,7 +151,7 @@ impl RunningBroker {
         if self.world.timeout(self.config.life.controlled_shutdown_timeout, is_permitted).await.is_err() {
             tracing::warn!(
                 event = "broker.stop_timed_out",
-                "the controller did not move every leader away in time; stopping all the same"
+                "the controller did not move every leader away in time; stopping anyway"
             );
         }
     }

@@ -110,7 +110,7 @@ fn invalid(message: String) -> io::Error {
 /// Parses the lines after version and count. Refuses incomplete files.
 pub(crate) fn parse_lines(bytes: &[u8]) -> io::Result<Vec<&str>> {
     let text = std::str::from_utf8(bytes).map_err(|_| invalid("not a text file".to_owned()))?;
-    let text = text.strip_suffix('\n').ok_or_else(|| invalid("the last line is cut off".to_owned()))?;
+    let text = text.strip_suffix('\n').ok_or_else(|| invalid("the last line is truncated".to_owned()))?;
     let mut lines = text.split('\n');
     match lines.next().map(str::trim) {
         Some("0") => {}
@@ -142,7 +142,7 @@ pub fn read_offsets(fs: &dyn Fs, path: &Path) -> io::Result<BTreeMap<TopicPartit
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         result => result?,
     };
-    parse_offsets(&bytes).map_err(|error| invalid(format!("{} is damaged: {error}", path.display())))
+    parse_offsets(&bytes).map_err(|error| invalid(format!("{} is corrupt: {error}", path.display())))
 }
 
 fn parse_offsets(bytes: &[u8]) -> io::Result<BTreeMap<TopicPartition, Offset>> {

@@ -85,7 +85,7 @@ impl StorageError {
 
 /// Damaged data on disk.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{} is damaged at byte {position} (offset {offset}): {reason}", file.display())]
+#[error("{} is corrupt at byte {position} (offset {offset}): {reason}", file.display())]
 pub struct Corruption {
     pub file: PathBuf,
     /// Position of the first damaged batch in the file, in bytes.

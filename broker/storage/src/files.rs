@@ -314,7 +314,7 @@ pub fn last_leader_epoch(fs: &dyn Fs, dir: &Path) -> LeaderEpoch {
 pub fn read_leader_epochs(fs: &dyn Fs, path: &Path) -> io::Result<Vec<EpochEntry>> {
     let bytes = read_file(fs, path, leader_epochs::FILE_BYTES_MAX)?;
     let epochs = LeaderEpochs::parse(&bytes)
-        .ok_or_else(|| invalid("it is cut off, or its epochs and offsets do not ascend".to_owned()))?;
+        .ok_or_else(|| invalid("it is truncated, or its epochs and offsets do not ascend".to_owned()))?;
     Ok(epochs.entries().to_vec())
 }
 

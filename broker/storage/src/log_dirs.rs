@@ -537,7 +537,7 @@ fn open_dir(
     if checkpoints::is_marker_outdated(fs, dir)? {
         tracing::warn!(
             event = "disk.checkpoint_damaged",
-            "the high watermarks in {} have changed since the clean stop; recovering as after a crash",
+            "the high watermarks in {} have changed since the clean shutdown; recovering as after a crash",
             dir.display()
         );
         fs.remove_file(&dir.join(checkpoints::CLEAN_SHUTDOWN))?;

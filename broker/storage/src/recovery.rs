@@ -340,7 +340,7 @@ impl Loader {
                 None => {
                     tracing::warn!(
                         event = "index.damaged",
-                        "the producer snapshot {} is damaged: removing it",
+                        "the producer snapshot {} is corrupt: removing it",
                         path.display()
                     );
                     self.remove_snapshot(offset)?;

@@ -95,7 +95,7 @@ impl KeptTail {
         tracing::warn!(
             event = "log.tail_kept", %partition, from = %facts.offsets.start, to = %facts.offsets.end,
             remedy = "`odradek log dump PATH --records` prints them, and `odradek broker strays` removes them",
-            "records that may be committed are cut from the log, and kept in {}", path.display()
+            "records that may be committed are truncated from the log, and kept in {}", path.display()
         );
         Ok(Self { path })
     }

@@ -136,7 +136,7 @@ impl TxnIndex {
     }
 
     fn read(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the transaction index is damaged");
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the transaction index is corrupt");
         let (file, _) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
         let len = file.len()?;
         if !(self.bytes..=FILE_BYTES_MAX).contains(&len) {

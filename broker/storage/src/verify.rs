@@ -116,7 +116,7 @@ pub fn partition(
     let standing = if fs.exists(&parent.join(META_PROPERTIES))? {
         verifier.checkpoints(parent)?
     } else {
-        verifier.note(dir, "stands apart from a log directory: there are no checkpoints to compare with".to_owned());
+        verifier.note(dir, "is not inside a log directory: there are no checkpoints to compare with".to_owned());
         KnownOffsets::default()
     };
     verifier.partition(dir, &standing)?;
@@ -175,7 +175,7 @@ impl Verifier<'_> {
         for entry in self.fs.read_dir(dir)?.into_iter().filter(|entry| entry.is_dir) {
             let path = dir.join(&entry.name);
             if entry.name.ends_with(DELETE_SUFFIX) && entry.name.contains('.') {
-                self.note(&path, "is a deleted partition's; the next start removes it".to_owned());
+                self.note(&path, "belongs to a deleted partition; the next start removes it".to_owned());
             } else if parse_kept(&entry.name).is_some() {
                 self.note(&path, "belongs to a deleted topic that can be restored, and was not checked".to_owned());
             } else if entry.name.ends_with(STRAY_SUFFIX) || entry.name.ends_with(FUTURE_SUFFIX) {
@@ -221,7 +221,7 @@ impl Verifier<'_> {
         match checkpoints::read_offsets(self.fs, path) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let what = error.to_string();
-                let prefix = format!("{} is damaged: ", path.display());
+                let prefix = format!("{} is corrupt: ", path.display());
                 let what = what.strip_prefix(&prefix).unwrap_or(&what).to_owned();
                 self.file_problem(path, what, &format!("it is ignored: {without}"));
                 Ok(BTreeMap::new())

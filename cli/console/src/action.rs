@@ -81,7 +81,7 @@ fn offer<A: Action>(v: &Visit, preview: Preview<A::Plan>) -> Page {
 }
 
 async fn confirm<A: Action>(v: &Visit) -> PageResult<Reply> {
-    let english = "Nothing was changed by this request. Begin the action again, to see its present effect.";
+    let english = "Nothing was changed by this request. Start the action again to see its current effect.";
     let expired = || PageError::new(410, v.t(english, "此请求未做任何更改。请重新发起操作，以查看当前的影响。"));
     let ticket = v.console.tickets.find(v, v.param(TICKET_FIELD)).filter(|ticket| ticket.path == A::PATH);
     let ticket = ticket.ok_or_else(expired)?;
@@ -94,13 +94,16 @@ async fn confirm<A: Action>(v: &Visit) -> PageResult<Reply> {
         Err(error) => return or_form::<A>(&first, Err(error)).await,
     };
     if again.terms.facts != pending.terms.facts || again.view.refusal.is_some() {
-        let english = "Nothing was done, because the facts have changed since the preview. This is the effect now.";
+        let english =
+            "Nothing was done, because the cluster's state has changed since the preview. This is the effect now.";
         let changed = PageError::new(409, v.t(english, "预览之后情况已有变化，因此未执行任何操作。以下是当前的影响。"));
         return Ok(offer::<A>(&first, again).with_error(&changed).into());
     }
     if !pending.terms.accepts(v.param(NAME_FIELD)) {
-        let wrong =
-            PageError::field(NAME_FIELD, v.t("The name differs. Nothing was done.", "名称不一致，未执行任何操作。"));
+        let wrong = PageError::field(
+            NAME_FIELD,
+            v.t("The name does not match. Nothing was done.", "名称不一致，未执行任何操作。"),
+        );
         return Ok(offer::<A>(&first.with_error(wrong.clone()), again).with_error(&wrong).into());
     }
     let TicketState::Pending(PendingPlan { plan, terms, .. }) = std::mem::replace(&mut *state, TicketState::Used)

@@ -109,7 +109,7 @@ impl Alarms {
         let origin = MessageOrigin { cluster: site.name.clone(), link: site.absolute(&links::alarms()) };
         let state = files.read_state().unwrap_or_else(|problem| {
             let is_kept = files.set_state_aside().is_ok();
-            tracing::warn!(event = "console.alarm_file", is_kept, "{problem}; the alarms start anew");
+            tracing::warn!(event = "console.alarm_file", is_kept, "{problem}; the alarms start again");
             AlarmState::default()
         });
         let is_unsaved = state.origin != origin;

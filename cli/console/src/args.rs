@@ -20,7 +20,7 @@ use odradek_terminal::GlobalArgs;
     version = odradek_node::version::text(),
     after_help = "\
 The cluster is chosen as by `odradek`: flags, the environment, the profile in use, or the cluster of `deploy/cluster up`.
-With a --command-config that has a password, readers log in with their own user of the cluster, and have its permissions.
+With a --command-config that has a password, users log in with their own cluster credentials, and have their own permissions.
 Otherwise the console has no login: to share it, put it behind a proxy that authenticates.
 
 Examples:
@@ -68,26 +68,26 @@ pub struct WebArgs {
     /// The address to listen on. Without a host, all of IPv4 and IPv6. Port 0 takes a free one.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9191", value_parser = listen_address)]
     pub listen: HostPort,
-    /// The address at which readers open the console, if a proxy serves it. Allows its host, and sets the base path.
+    /// The address at which users open the console, if a proxy serves it. Allows its host, and sets the base path.
     #[arg(long, alias = "public-url", value_parser = public_url)]
     pub url: Option<PublicUrl>,
     /// The path below which all pages are, such as /kafka. A proxy may pass it on or remove it.
     #[arg(long, value_name = "PATH", value_parser = base_path)]
     base_path: Option<String>,
-    /// A host name that readers use, besides localhost and IP addresses. Can be repeated.
+    /// A host name under which users reach the console, besides localhost and IP addresses. Can be repeated.
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = host_name)]
     pub allow_host: Vec<String>,
     /// The header in which a proxy names the user, for audit lines.
     #[arg(long, value_name = "HEADER")]
     pub user_header: Option<HeaderName>,
-    /// The address of a proxy that may name the user, and the reader's address in X-Forwarded-For. Can be repeated. Default:
-    /// this machine's loopback addresses may name the user.
+    /// The address of a proxy that may name the user, and the client's address in X-Forwarded-For. Can be repeated. Default: this
+    /// machine's loopback addresses may name the user.
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub trusted_proxy: Vec<IpAddr>,
     /// Serve HTTPS with the key and the certificates in this PEM file. A changed file is read again.
     #[arg(long, value_name = "FILE")]
     tls_store: Option<PathBuf>,
-    /// Ask for no login: every reader has the permissions of --command-config.
+    /// Disable the login: every user has the permissions of --command-config.
     #[arg(long)]
     pub no_login: bool,
 }

@@ -113,7 +113,7 @@ async fn serve(args: ConsoleArgs, client: Client, dir: &Path) -> anyhow::Result<
     let address = listener.local_addr()?;
     if needs_login && !address.ip().is_loopback() && !args.web.is_https() {
         return Err(ClientError::usage(format!(
-            "readers' passwords would reach {address} unencrypted; give the console a certificate with --tls-store FILE, \
+            "users' passwords would reach {address} unencrypted; give the console a certificate with --tls-store FILE, \
              or name the HTTPS address of its proxy with --url"
         ))
         .into());

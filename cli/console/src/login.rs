@@ -43,8 +43,8 @@ pub fn is_required(client: &Client, args: &WebArgs) -> Result<bool, ClientError>
         return Ok(false);
     }
     Err(ClientError::usage(format!(
-        "{} logs in without a password, so readers cannot log in with theirs. Use a listener with SCRAM or PLAIN, or give \
-         every reader the rights of this file with --no-login, behind a proxy that authenticates",
+        "{} authenticates without a password, so users cannot log in with theirs. Use a listener with SCRAM or PLAIN, \
+         or give every user the permissions of this file with --no-login, behind a proxy that authenticates",
         settings.path.display()
     )))
 }

@@ -40,7 +40,7 @@ pub struct WatchArgs {
     /// The time between two readings of brokers and traffic. Other facts, and large clusters, are read at multiples of it.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = interval)]
     pub interval: Duration,
-    /// A group is late from this lag on.
+    /// The consumer lag from which a group counts as lagging.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::duration)]
     pub late: Duration,
 }

@@ -174,16 +174,16 @@ pub fn judge(facts: &ClientFacts, wording: Wording) -> Diagnosis {
     out
 }
 
-/// The step of the first error, as `the login (bootstrap kafka:9092)`.
+/// The step of the first error, as `authentication (bootstrap kafka:9092)`.
 pub fn failed_step(diagnosis: &Diagnosis) -> Option<String> {
     let finding = diagnosis.findings.first().filter(|finding| finding.severity == Severity::Error)?;
     let step = match finding.check {
-        "client.lookup" => "the name lookup",
+        "client.lookup" => "the DNS lookup",
         "client.connect" => "the connection",
         "client.port" | "client.api_versions" => "ApiVersions",
         "client.protocol" => "the security protocol",
         "client.certificate" => "the certificate",
-        "client.login" => "the login",
+        "client.login" => "authentication",
         "client.wrong_cluster" | "client.wrong_broker" => "the broker's identity",
         "client.leader" => "the leaders",
         "client.coordinator" => "the coordinator",

@@ -101,7 +101,7 @@ async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyRep
     let plan = DevPlan::prepare(args.clone()).await.map_err(failed)?;
     plan.warnings.iter().for_each(|warning| output::note(&warning.to_string()));
     if plan.is_exposed {
-        output::note(&format!("other machines can reach --host {}, and need no login by default", args.host));
+        output::note(&format!("other machines can reach --host {}, without authentication by default", args.host));
     }
     if let Some(store) = plan.temporary_store() {
         output::note(&format!("a cluster in memory is new at each start; delete {store} after this one has ended"));

@@ -152,7 +152,7 @@ impl SchemaDraft {
         let mut results = Vec::new();
         for part in self.parts() {
             let subject = part.import.unwrap_or(subject);
-            let circle = || RegistryFailure::OfSchema(format!("the imports of {subject} form a circle"));
+            let circle = || RegistryFailure::OfSchema(format!("the imports of {subject} form a cycle"));
             let text = self.text_of(&part, &known).ok_or_else(circle)?;
             let before = registry.look_up(subject, &text).await?;
             let created = before.is_none();

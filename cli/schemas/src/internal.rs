@@ -47,7 +47,7 @@ impl InternalTopic {
         let mut record = decode(self, key.map(Bytes::copy_from_slice), value).map_err(|error| match error {
             InternalRecordError::NoKey | InternalRecordError::NoValue => "a part of the record is missing",
             InternalRecordError::UnknownType(_) | InternalRecordError::UnknownMetadataType(_) => "the type is unknown",
-            InternalRecordError::Damaged(_) => "the record is damaged, or has a newer version",
+            InternalRecordError::Damaged(_) => "the record is corrupt, or has a newer version",
         })?;
         let json = match (self, part) {
             (Self::Metadata, _) => record,

@@ -251,7 +251,7 @@ impl RegistryClient {
         };
         match status {
             300..=399 => RegistryFailure::Unusable(format!("{message}; give the URL to which it redirects")),
-            401 => RegistryFailure::Unusable(format!("{url} refuses the login; {}", self.remedy_of_login(url))),
+            401 => RegistryFailure::Unusable(format!("{url} rejects the credentials; {}", self.remedy_of_login(url))),
             403 if self.acts_as_user() => RegistryFailure::Denied(message),
             _ => RegistryFailure::Refused { status, code: error_code.unwrap_or(status.into()), message },
         }

@@ -15,7 +15,7 @@ Examples:
   odradek acl list alice                  includes the ACLs for all users
   odradek acl list --topic orders         includes those for its prefixes and for all topics")]
     List(AclListArgs),
-    /// Allow a role or single operations.
+    /// Allow a role or individual operations.
     #[command(aliases = ["allow", "add", "create"], after_help = "\
 Examples:
   odradek acl grant alice --producer --topic orders
@@ -26,7 +26,7 @@ Examples:
 A final * makes a name a prefix, and * alone means all. READ, WRITE, DELETE and ALTER include DESCRIBE, and ALTER_CONFIGS includes
 DESCRIBE_CONFIGS. Unlike kafka-acls, --producer does not allow the creation of topics.")]
     Grant(AclChangeArgs),
-    /// Forbid a role or single operations, whatever other ACLs allow. Super users are not affected.
+    /// Deny a role or individual operations, overriding any ACL that allows them. Super users are not affected.
     #[command(after_help = "\
 Example:
   odradek acl deny '*' --operation delete --topic 'prod-*'")]
@@ -40,7 +40,7 @@ Examples:
 
 Only ACLs with exactly these names are removed. The exit code is 4 if there is none.")]
     Revoke(AclRevokeArgs),
-    /// Show whether a user may do something, and the ACL that decides it.
+    /// Check whether a user is authorized for an operation, and show the deciding ACL.
     #[command(aliases = ["why", "can", "explain"], after_help = "\
 Examples:
   odradek acl check alice --producer --topic orders
@@ -70,7 +70,7 @@ pub struct AclChangeArgs {
     /// Show the ACLs, and who would lose access, without creating them.
     #[arg(long, alias = "validate-only")]
     pub dry_run: bool,
-    /// Even if this command's own user loses ALTER on the cluster.
+    /// Proceed even if this command's own user loses ALTER on the cluster.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -96,7 +96,7 @@ pub struct AclRevokeArgs {
     /// Only show them, which is the default.
     #[arg(long, alias = "validate-only", conflicts_with = "execute")]
     pub dry_run: bool,
-    /// Even if this command's own user loses ALTER on the cluster.
+    /// Proceed even if this command's own user loses ALTER on the cluster.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -140,7 +140,7 @@ pub struct AclResources {
     /// A user, as the owner of tokens.
     #[arg(long, value_name = "USER", value_parser = owner)]
     pub user_principal: Vec<String>,
-    /// Take all names as they are, also with a *, or all as prefixes.
+    /// Treat all names as literals, even with a *, or all as prefixes.
     #[arg(long, value_enum, ignore_case = true, value_name = "KIND")]
     pub resource_pattern_type: Option<AclPatternChoice>,
 }

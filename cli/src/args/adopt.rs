@@ -30,13 +30,13 @@ pub struct AdoptArgs {
     /// A config that overrides the files.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Leave ACLs, SCRAM users, quotas and delegation tokens behind, instead of taking them over.
+    /// Do not migrate ACLs, SCRAM users, quotas and delegation tokens.
     #[arg(long)]
     pub without_security: bool,
     /// Continue after an unclean shutdown, or without the directories of some in-sync replicas.
     #[arg(long)]
     pub force: bool,
-    /// Only report what would be taken over, and what prevents it.
+    /// Only report what would be migrated, and what prevents it.
     #[arg(long)]
     pub dry_run: bool,
 }

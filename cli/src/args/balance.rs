@@ -13,11 +13,11 @@ const HOLD_MAX: Duration = Duration::from_secs(366 * 86_400);
 #[command(after_help = "\
 Examples:
   odradek balance                                             its state, and the reason for any wait
-  odradek config set brokers odradek.balance.mode=repair      acts on lost replicas, racks and full disks
-  odradek config set brokers odradek.balance.mode=full        also evens the brokers out
+  odradek config set brokers odradek.balance.mode=repair      fixes lost replicas, rack placement and full disks
+  odradek config set brokers odradek.balance.mode=full        also balances data across brokers
   odradek balance pause --for 2h
 
-By default the balancer only advises. `odradek reassign plan` lists the moves.")]
+By default the balancer only recommends moves. `odradek reassign plan` lists the moves.")]
 pub struct BalanceArgs {
     #[command(subcommand)]
     pub command: Option<BalanceCommand>,
@@ -28,13 +28,13 @@ pub enum BalanceCommand {
     /// Show the state of the balancer. The default.
     #[command(alias = "show")]
     Status,
-    /// Begin no further moves. Those under way go on.
+    /// Start no new moves. Moves in progress continue.
     Pause {
         /// The length of the pause, such as 2h. Default: until `resume`.
         #[arg(long = "for", value_name = "DURATION", value_parser = hold)]
         duration: Option<Duration>,
     },
-    /// End a pause, and the rest of partitions that were cancelled or reassigned by hand.
+    /// Resume the balancer, also for partitions that it skips after a manual reassignment or cancellation.
     Resume,
 }
 
@@ -46,7 +46,7 @@ Examples:
 
 The broker keeps its replicas meanwhile, and the balancer moves none to it. The command does not stop the broker.")]
 pub struct MaintenanceArgs {
-    /// The broker that will be away.
+    /// The broker that will be down.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     pub id: i32,
     /// The length of the maintenance, such as 4h.

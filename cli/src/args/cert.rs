@@ -17,52 +17,52 @@ const DAYS_MAX: i64 = 36_500;
 
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Create an authority in a directory: ca.pem, which all nodes and clients trust, and its key ca.key.
+    /// Create a certificate authority (CA) in a directory: ca.pem, which all nodes and clients trust, and its key ca.key.
     #[command(
         alias = "create-ca",
         after_help = "\
 Example:
   odradek cert init --dir certs
 
-Whoever reads ca.key can act as any node. Only the commands that issue or revoke certificates need it."
+Anyone who can read ca.key can impersonate any node. Only the commands that issue or revoke certificates need it."
     )]
     Init {
         /// The directory of the certificates.
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
-        /// The authority's name.
+        /// The CA's name.
         #[arg(long, value_name = "TEXT", default_value = "Odradek CA", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         name: String,
-        /// The validity of the authority. No certificate outlives it.
+        /// The validity period of the CA. No certificate is valid for longer.
         #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
         days: u32,
-        /// Succeed, and change nothing, if the directory has an authority.
+        /// Succeed, and change nothing, if the directory has a CA.
         #[arg(long)]
         if_not_exists: bool,
     },
-    /// Issue certificates for nodes and users. Each file has a key and its certificate, as a key store of the type PEM.
+    /// Issue certificates for nodes and users. Each file is a PEM key store with a key and its certificate.
     #[command(aliases = ["create", "add", "new"], after_help = "\
 Examples:
   odradek cert issue broker:1 --host kafka1.example.com --host 10.0.0.1 --dir certs
   odradek cert issue user:alice --dir certs                 for the principal User:CN=alice")]
     Issue(CertIssueArgs),
-    /// Add certificates to the revocation list of the authority, so that nodes refuse them and close their connections.
+    /// Add certificates to the revocation list of the CA, so that nodes refuse them and close their connections.
     Revoke(super::CertRevokeArgs),
     /// Show the expiry of the certificates in a directory, and of those that the running nodes present.
     #[command(
         visible_alias = "ls",
-        after_help = "\
-The exit code is 1 if a certificate has expired or ends within --warn, or if a node's certificate is not trusted."
+        after_help = "The exit code is 1 if a certificate has expired or expires within --warn, or if a node's \
+certificate is not trusted."
     )]
     List {
         /// The directory of the certificates. Default: certs, beside the client.properties.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
-        /// The time before its expiry from which a certificate needs renewal.
+        /// Report certificates that expire within this time as due for renewal.
         #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = units::duration)]
         warn: Duration,
     },
-    /// Replace keys and certificates while the cluster serves, and wait until each node presents its new one.
+    /// Rotate keys and certificates without downtime, and wait until each node presents its new certificate.
     #[command(
         alias = "rotate",
         after_help = "\
@@ -74,11 +74,11 @@ Examples:
 Nodes watch their files. For nodes on other machines, use --no-wait, copy the files there, and check with `odradek cert list`."
     )]
     Renew(CertRenewArgs),
-    /// Replace the authority while the cluster serves. Each of the three steps waits until all nodes have taken it.
+    /// Rotate the CA without downtime. Each of the three steps waits until all nodes have applied it.
     #[command(after_help = "\
 Examples:
   odradek cert rotate-authority                               shows the steps
-  odradek cert rotate-authority --execute                     then make all clients trust both authorities
+  odradek cert rotate-authority --execute                     then make all clients trust both CAs
   odradek cert rotate-authority --until reissue --execute     then give clients their new certificates
   odradek cert rotate-authority --until drop --execute
 
@@ -95,10 +95,10 @@ pub struct CertIssueArgs {
     /// A name or address at which clients and other nodes reach these nodes. Can be repeated.
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = host)]
     pub host: Vec<String>,
-    /// The directory of the authority. Default: certs, beside the client.properties.
+    /// The directory of the CA. Default: certs, beside the client.properties.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The validity of the certificates.
+    /// The validity period of the certificates.
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub days: u32,
     /// Replace existing certificates, for example to change their hosts.
@@ -114,7 +114,7 @@ pub struct CertRenewArgs {
     /// broker:ID, controller:ID or user:NAME. Default: all nodes.
     #[arg(value_name = "HOLDER")]
     pub holders: Vec<CertificateName>,
-    /// The directory of the authority. Default: certs, beside the client.properties.
+    /// The directory of the CA. Default: certs, beside the client.properties.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// The validity of the new certificates. Default: that of the old ones.
@@ -136,22 +136,22 @@ pub struct CertRotateArgs {
     /// The last step to take. A rotation begins with trust.
     #[arg(long, value_name = "STEP", value_enum, default_value_t = RotationStep::Trust)]
     pub until: RotationStep,
-    /// The directory of the authority. Default: certs, beside the client.properties.
+    /// The directory of the CA. Default: certs, beside the client.properties.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The name of the new authority, at the beginning of a rotation. Default: the old name with the next number.
+    /// The name of the new CA, at the beginning of a rotation. Default: the old name with the next number.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub name: Option<String>,
-    /// The validity of the new authority, at the beginning of a rotation. Default: that of the old one.
+    /// The validity of the new CA, at the beginning of a rotation. Default: that of the old one.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub days: Option<u32>,
-    /// Go on without evidence from this node, as broker:2. Can be repeated.
+    /// Continue without confirmation from this node, such as broker:2. Can be repeated.
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = node)]
     pub without: Vec<NodeName>,
     /// Write the files without contacting any node, as for a stopped cluster.
     #[arg(long, conflicts_with = "without")]
     pub no_wait: bool,
-    /// Take the steps.
+    /// Run the steps.
     #[arg(long)]
     pub execute: bool,
     /// Only show them, which is the default.
@@ -161,11 +161,11 @@ pub struct CertRotateArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub enum RotationStep {
-    /// All nodes trust a new authority beside the old one.
+    /// All nodes trust a new CA in addition to the old one.
     Trust,
-    /// The new authority replaces all certificates.
+    /// The new CA reissues all certificates.
     Reissue,
-    /// No node trusts the old authority.
+    /// No node trusts the old CA.
     Drop,
 }
 
@@ -221,7 +221,7 @@ impl FromStr for CertificateName {
                 Ok(Self::User(name.to_owned()))
             }
             ("user" | "User", _) => {
-                Err(ArgError::Rule("a user's name has 1 to 64 letters, digits and the signs . _ - @"))
+                Err(ArgError::Rule("a user name must have 1 to 64 letters, digits or the characters . _ - @"))
             }
             (kind, id) => format!("{kind}:{id}").parse().map(Self::Node).map_err(|_| wrong()),
         }
@@ -236,7 +236,7 @@ fn host(text: &str) -> Result<String, ArgError> {
     match text.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) => Ok(address.to_string()),
         Err(_) if name.split('.').all(is_label) => Ok(text.to_ascii_lowercase()),
-        Err(_) => Err(Expected("a host's name or address, without a port")),
+        Err(_) => Err(Expected("a host name or IP address, without a port")),
     }
 }
 

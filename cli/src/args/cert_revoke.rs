@@ -15,14 +15,14 @@ Examples:
   odradek cert revoke user:alice
   odradek cert revoke --file old.pem       a certificate that was renewed since
 
-The list is crl.pem, beside the authority. Nodes with this file in ssl.crl.location refuse the certificates, and close their
+The list is crl.pem, beside the CA. Nodes with this file in ssl.crl.location refuse the certificates, and close their
 connections within seconds. Copy it to nodes on other machines. A revocation is final: issue a new certificate instead."
 )]
 pub struct CertRevokeArgs {
     /// broker:ID, controller:ID or user:NAME, for the certificate that is in its file now.
     #[arg(value_name = "HOLDER")]
     pub holders: Vec<CertificateName>,
-    /// A PEM file with a certificate of this authority. Can be repeated.
+    /// A PEM file with a certificate of this CA. Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub file: Vec<PathBuf>,
     /// The serial number of a certificate, in hex. Can be repeated.
@@ -31,10 +31,10 @@ pub struct CertRevokeArgs {
     /// Sign the list again, or create it, even without a new entry.
     #[arg(long)]
     pub refresh: bool,
-    /// The directory of the authority. Default: certs, beside the client.properties.
+    /// The directory of the CA. Default: certs, beside the client.properties.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The validity of the list. After it, nodes refuse all certificates. Default: that of the authority.
+    /// The validity period of the list. Once it expires, nodes reject all certificates. Default: that of the CA.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=36_500))]
     pub days: Option<u32>,
     /// Show the list without writing it.

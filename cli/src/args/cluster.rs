@@ -13,7 +13,7 @@ use super::ArgError::{self, Expected};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Write topics, configs, users, ACLs, quotas and committed offsets into a file. A backup has no records.
+    /// Back up topics, configs, users, ACLs, quotas and committed offsets to a file. The backup contains no records.
     #[command(after_help = "\
 Examples:
   odradek cluster backup shop.backup
@@ -28,7 +28,7 @@ Examples:
   odradek cluster restore shop.backup --reduce-replicas --without users,acls      into a small cluster for tests
   odradek cluster restore --from-bucket s3://logs/shop --config broker.properties --dry-run
 
-The same command continues a restore that was interrupted. Start the clients after its end.")]
+The same command resumes an interrupted restore. Start the clients after it has finished.")]
     Restore(RestoreArgs),
     /// Compare a backup with the cluster. Fails if they differ.
     #[command(
@@ -39,7 +39,7 @@ Examples:
   odradek cluster diff shop.backup --output json"
     )]
     Diff(BackupSource),
-    /// Restart node after node while the cluster serves, as for an upgrade.
+    /// Run a rolling restart, one node at a time, for example for an upgrade.
     #[command(
         alias = "restart",
         after_help = "\
@@ -47,8 +47,8 @@ The command runs through `sh -c`, once for each node, and must return. It finds 
 (controller, broker, or combined for a node with both roles), ODRADEK_NODE_HOST and ODRADEK_NODE_PORT. Put it in single quotes, so
 that your own shell leaves these variables alone.
 
-Controllers come first, the active one last of them, and then the brokers. A node stops only when the others can do without it. After
-a failure or Ctrl-C, the same command line resumes the roll.
+The standby controllers restart first, then the active controller, then the brokers. A node is stopped only when the cluster stays
+available without it. After a failure or Ctrl-C, the same command line resumes the rolling restart.
 
 Examples:
   odradek cluster roll --dry-run
@@ -65,10 +65,10 @@ pub struct BackupArgs {
     /// Leave these parts out.
     #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
     pub without: Vec<BackupPart>,
-    /// Accept the metadata of any controller, which may be old. For a cluster without a majority.
+    /// Accept metadata from any controller, even if it is stale. Use this when the quorum has no majority.
     #[arg(long)]
     pub allow_stale: bool,
-    /// Replace the file even if it is no earlier backup of this cluster.
+    /// Overwrite the file even if it is not an earlier backup of this cluster.
     #[arg(long)]
     pub force: bool,
 }
@@ -80,7 +80,7 @@ pub struct BackupSource {
     /// Leave these parts out.
     #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
     pub without: Vec<BackupPart>,
-    /// Accept a wrong checksum, after you have changed the file.
+    /// Ignore a checksum mismatch, for a file that you have edited.
     #[arg(long)]
     pub edited: bool,
 }
@@ -106,7 +106,7 @@ pub struct RestoreArgs {
     /// Leave these parts out.
     #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
     pub without: Vec<BackupPart>,
-    /// Accept a wrong checksum, after you have changed the file.
+    /// Ignore a checksum mismatch, for a file that you have edited.
     #[arg(long)]
     pub edited: bool,
     /// Check the restore, and change nothing.
@@ -115,10 +115,10 @@ pub struct RestoreArgs {
     /// Commit 0 in place of each offset, so that the groups read the new logs from their start.
     #[arg(long)]
     pub zero_offsets: bool,
-    /// Give these groups their safe offsets, so that jobs skip no input whose outputs are lost. Names, or patterns with * and ?.
+    /// Rewind these groups to safe offsets, so that jobs reprocess input whose output was lost. Names, or patterns with * and ?.
     #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with = "file")]
     pub rewind: Vec<String>,
-    /// Give a topic fewer replicas if the cluster has too few brokers.
+    /// Reduce a topic's replication factor if the cluster has too few brokers.
     #[arg(long)]
     pub reduce_replicas: bool,
     /// Add the missing items to a cluster that is not empty. Its own items stay as they are.
@@ -140,31 +140,31 @@ pub struct RollArgs {
     /// Leave these nodes out.
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub skip: Vec<i32>,
-    /// Show the order and the preflight, and restart nothing. Fails if the roll would be refused.
+    /// Show the restart order and the preflight checks without restarting anything. Fails if the checks fail.
     #[arg(long)]
     pub dry_run: bool,
-    /// Add replicas to the partitions that have too few to spare one. The new replicas stay.
+    /// Add replicas to partitions that would be unavailable with one replica down. The new replicas are permanent.
     #[arg(long)]
     pub add_replicas: bool,
     /// Accept that partitions with too few replicas, or a quorum of two controllers, are unavailable during a restart.
     #[arg(long)]
     pub allow_unavailable: bool,
-    /// The wait between two nodes, in which clients and caches settle.
+    /// The pause between two nodes, so that clients can reconnect and caches can warm up.
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     pub pause: Option<Duration>,
-    /// The longest wait for a node to stop, after the command has returned.
+    /// How long to wait for a node to stop after the command has returned.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = seconds)]
     pub stop_timeout: Duration,
-    /// The longest wait for the command, for a node to catch up, and for the cluster to become ready for a step.
+    /// How long to wait for the command, for a node to catch up, and for the cluster to be ready for the next step.
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = seconds)]
     pub step_timeout: Duration,
-    /// Resume the unfinished roll although it had another command, or is more than a day old.
+    /// Resume the unfinished rolling restart even if it used a different command or is more than a day old.
     #[arg(long, conflicts_with = "start_over")]
     pub resume: bool,
-    /// Forget the unfinished roll, and restart its finished nodes again.
+    /// Discard the progress of the unfinished rolling restart, and restart all nodes again.
     #[arg(long)]
     pub start_over: bool,
-    /// The directory for the progress of rolls. Default: $XDG_STATE_HOME/odradek, or ~/.local/state/odradek.
+    /// The directory that stores the progress of rolling restarts. Default: $XDG_STATE_HOME/odradek, or ~/.local/state/odradek.
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
 }
@@ -177,7 +177,7 @@ pub enum RollRole {
     Controller,
     #[value(alias = "brokers")]
     Broker,
-    /// A controller and a broker with one id.
+    /// A controller and a broker that share a node id.
     #[value(skip)]
     Combined,
 }

@@ -28,7 +28,7 @@ pub enum ConfigCommand {
     /// List all configs that have been set.
     #[command(visible_alias = "ls")]
     List {
-        /// Only configs of this kind of owner.
+        /// Only configs of this resource type.
         #[arg(long = "type", value_enum, value_name = "KIND")]
         kind: Option<ConfigOwnerKind>,
     },
@@ -51,7 +51,7 @@ Examples:
         #[arg(long, short)]
         all: bool,
     },
-    /// Set configs. Either all of them are set, or none.
+    /// Set configs atomically: either all of them are set, or none.
     #[command(after_help = "\
 Examples:
   odradek config set topic/orders retention.ms=7d segment.bytes=1GiB
@@ -67,7 +67,7 @@ Examples:
         #[command(flatten)]
         flags: ConfigChangeFlags,
     },
-    /// Return configs to their defaults.
+    /// Reset configs to their defaults.
     Unset {
         /// topic/NAME, broker/ID, brokers, group/NAME or client-metrics/NAME.
         #[arg(value_name = "WHAT", value_parser = configured)]
@@ -81,13 +81,13 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct ConfigChangeFlags {
-    /// Only check the request, and show the records that it would delete. Without this flag, the command acts.
+    /// Only check the request, and show the records that it would delete. Without this flag, the change is applied.
     #[arg(long, visible_alias = "dry-run")]
     pub validate_only: bool,
-    /// Do not ask at a terminal if the change deletes records.
+    /// Do not prompt for confirmation if the change deletes records.
     #[arg(long, short, visible_alias = "execute", conflicts_with = "validate_only")]
     pub yes: bool,
-    /// Change even the cleanup.policy of an internal topic, which can lose groups or transactions.
+    /// Allow changing the cleanup.policy of an internal topic, which can lose committed offsets or transaction state.
     #[arg(long)]
     pub force: bool,
 }

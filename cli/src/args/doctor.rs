@@ -11,11 +11,11 @@ Examples:
   odradek doctor --config controller.properties --config broker.properties
   odradek doctor client -b kafka1:9092                on a client's machine
 
-It checks file systems, kernel, clock, limits, ports, memory, names, certificates and settings, and changes nothing. In a broker's
-object store, it writes, reads and deletes two small objects. It also works beside a running node. Run it as the node's user, because
-permissions and limits are the caller's.
+It checks file systems, kernel, clock, limits, ports, memory, host names, certificates and settings, and changes nothing. In a
+broker's object store, it writes, reads and deletes two small objects. It also works beside a running node. Run it as the node's
+user, because it checks the permissions and limits of the calling user.
 
-Exit codes: 0 no error; 1 an error, or with --strict a warning; 2 wrong usage.")]
+Exit codes: 0 no error; 1 an error, or with --strict a warning; 2 usage error.")]
 pub struct DoctorArgs {
     #[command(subcommand)]
     pub command: Option<DoctorCommand>,
@@ -25,13 +25,13 @@ pub struct DoctorArgs {
     /// A config that overrides the files.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// The replicas that each broker is to hold. Default: those in its directories.
+    /// The expected number of replicas on each broker. Default: the number in its log directories.
     #[arg(long, value_name = "N")]
     pub partitions: Option<u64>,
-    /// The connections that each broker is to serve. Default: max.connections, or 1000.
+    /// The expected number of connections to each broker. Default: max.connections, or 1000.
     #[arg(long, value_name = "N")]
     pub connections: Option<u64>,
-    /// Fail for warnings too.
+    /// Treat warnings as errors.
     #[arg(long, global = true)]
     pub strict: bool,
     /// Also show the checks that passed.
@@ -41,17 +41,17 @@ pub struct DoctorArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum DoctorCommand {
-    /// Follow the steps of a client from this machine to a cluster, and name the one that fails.
+    /// Connect to a cluster from this machine as a client does, and report the step that fails.
     #[command(after_help = "\
 Examples:
   odradek doctor client -b kafka1:9092
   odradek doctor client --command-config client.properties --topic orders --group billing
 
-The steps are name lookup, connection, TLS, login, ApiVersions and Metadata, first for the bootstrap addresses and then for the
+The steps are DNS lookup, connection, TLS, authentication, ApiVersions and Metadata, first for the bootstrap addresses and then for the
 advertised address of each broker; then leaders, coordinator and permissions. The command writes no record, creates no topic, ends
 within --timeout, and works with Apache Kafka too.
 
-Exit codes: 0 no error; 1 an error, or with --strict a warning; 2 wrong usage; 3 no bootstrap address accepts a connection.")]
+Exit codes: 0 no error; 1 an error, or with --strict a warning; 2 usage error; 3 no bootstrap address accepts a connection.")]
     Client(DoctorClientArgs),
 }
 

@@ -24,13 +24,13 @@ pub struct FeaturesArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum FeaturesCommand {
-    /// Complete an upgrade of all nodes: enable what older versions cannot read. This cannot be undone.
+    /// Finalize an upgrade of all nodes by enabling features that older versions cannot read. This cannot be undone.
     #[command(after_help = "\
 Examples:
   odradek quorum features upgrade
   odradek quorum features upgrade --execute
 
-Without --execute, the command checks all nodes and shows what each level brings.")]
+Without --execute, the command checks all nodes and shows what each level enables.")]
     Upgrade(FeaturesUpgradeArgs),
 }
 

@@ -24,18 +24,18 @@ Examples:
   odradek group list --state stable,empty --type classic --output json")]
     #[command(visible_alias = "ls")]
     List(GroupListArgs),
-    /// Show how far the groups are behind and why, the worst first.
+    /// Show the consumer lag of groups and its cause, worst first.
     #[command(after_help = "\
 Examples:
   odradek group lag
-  odradek group lag 'billing-*' --sample 10s        with the rates of late members
+  odradek group lag 'billing-*' --sample 10s        with the rates of lagging members
 
 BEHIND is the age of the oldest unread record. With --output json or tsv, all groups are listed, in seconds and exact numbers.")]
     Lag(GroupLagArgs),
     /// Explain the lag of one group, with the rates of its members.
     Why {
         group: String,
-        /// The time to measure rates, if members are late. It should span some of their commits.
+        /// How long to sample the rates of lagging members. It should span several offset commits.
         #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = odradek_client::text::units::seconds)]
         sample: Duration,
     },
@@ -58,7 +58,7 @@ ones that are not due yet. `odradek config get group/NAME --all` shows a group's
 The history begins when the group's current coordinator took over.")]
     #[command(aliases = ["show", "info", "desc"])]
     Describe(GroupDescribeArgs),
-    /// List the records of a share group that are not due yet, the next one first.
+    /// List a share group's delayed records, in the order in which they become due.
     #[command(after_help = "\
 Example:
   odradek group delayed workers -n 20
@@ -91,7 +91,7 @@ A consumer that still runs joins again. `odradek group members` shows the names.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Change the offsets at which a group continues reading. Without --execute, only show the change.
+    /// Reset a group's committed offsets. Without --execute, only show the change.
     #[command(after_help = "\
 Examples:
   odradek group reset-offsets readers --all-topics --to-earliest                 shows the change
@@ -105,7 +105,7 @@ Examples:
   odradek group reset-offsets workers --share --topic jobs --to-earliest         before a share group's first member
 
 Stop the group's consumers first; a group with active members is not changed. An offset outside a partition's range is replaced by
-the nearest one inside, with a warning. If one partition of a group cannot be reset, none is; other groups are reset all the same.
+the nearest one inside, with a warning. If one partition of a group cannot be reset, none is; other groups are still reset.
 Files have the format of Kafka's tool: TOPIC,PARTITION,OFFSET on each line, or GROUP,TOPIC,PARTITION,OFFSET for several groups.")]
     #[command(aliases = ["reset", "seek"])]
     ResetOffsets(ResetOffsetsArgs),
@@ -121,7 +121,7 @@ Stop the group's consumers first; a group with active members is not deleted.")]
         /// Names, or patterns with * and ?.
         #[arg(value_name = "GROUP", required = true)]
         groups: Vec<String>,
-        /// Only show the groups and what they lose; the default with a pattern.
+        /// Only show the groups and the offsets that would be deleted; the default with a pattern.
         #[arg(long, conflicts_with = "execute")]
         dry_run: bool,
         /// Delete the groups that a pattern matches, and do not ask at a terminal.
@@ -153,7 +153,7 @@ pub struct GroupLagArgs {
     /// Include groups that are less than a second behind.
     #[arg(long, short, alias = "all-groups")]
     pub all: bool,
-    /// Measure the rates of late members for this time. It should span some of their commits.
+    /// How long to sample the rates of lagging members. It should span several offset commits.
     #[arg(long, value_name = "DURATION", value_parser = odradek_client::text::units::seconds)]
     pub sample: Option<Duration>,
 }
@@ -188,7 +188,7 @@ pub struct GroupSelection {
 pub struct GroupDescribeArgs {
     #[command(flatten)]
     pub groups: GroupSelection,
-    /// Show the rebalances that the coordinator remembers instead of offsets.
+    /// Show the group's recent rebalances instead of offsets.
     #[arg(long)]
     pub history: bool,
     /// Show the topology of a streams group instead of offsets.

@@ -18,7 +18,7 @@ Examples:
 
 With --output json, each line is an object that names its file and kind.")]
     Dump(LogDumpArgs),
-    /// Check log directories that no broker uses: batches, indexes, snapshots, epochs and checkpoints.
+    /// Check offline log directories for corruption: batches, indexes, snapshots, epochs and checkpoints.
     #[command(after_help = "\
 Examples:
   odradek log verify /var/lib/odradek/data
@@ -80,7 +80,7 @@ pub struct LogVerifyArgs {
     /// Decompress every batch and check its records.
     #[arg(long, short)]
     pub records: bool,
-    /// Check the directory even if a broker uses it. Unfinished writes may then be reported as damage.
+    /// Check the directory even if a broker uses it. Unfinished writes may then be reported as corruption.
     #[arg(long)]
     pub in_use: bool,
 }

@@ -4,20 +4,20 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum LossCommand {
-    /// List the losses that nobody has acknowledged, the newest first.
+    /// List unacknowledged data loss events, newest first.
     #[command(visible_alias = "ls")]
     List {
-        /// Also the acknowledged ones.
+        /// Include acknowledged events.
         #[arg(long)]
         all: bool,
     },
-    /// Show one loss, and where its records may still be.
+    /// Show one data loss event, and where copies of its records may remain.
     #[command(aliases = ["describe", "info"])]
     Show {
         #[arg(value_parser = clap::value_parser!(i64).range(1..))]
         id: i64,
     },
-    /// Acknowledge losses, so that they no longer make the cluster unhealthy. They stay in the ledger.
+    /// Acknowledge data loss events, so that they no longer make the cluster unhealthy. They stay in the ledger.
     #[command(
         alias = "acknowledge",
         after_help = "\
@@ -30,7 +30,7 @@ Records that a broker has kept stay on its disk until `odradek broker strays rem
     Ack {
         #[arg(value_name = "ID", value_parser = clap::value_parser!(i64).range(1..), required_unless_present = "all", conflicts_with = "all")]
         ids: Vec<i64>,
-        /// All that `odradek loss list` shows.
+        /// Acknowledge all events that `odradek loss list` shows.
         #[arg(long)]
         all: bool,
     },

@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 
 #[derive(Debug, ClapArgs)]
 #[command(after_help = "\
-Each command has a page in section 1, such as odradek-topic-create.1. The programs odradek-broker and odradek-controller have
+Each command has a page in section 1, such as odradek-topic-create.1. The binaries odradek-broker and odradek-controller have
 theirs in section 8. Earlier pages of the same names are replaced. The packages contain these pages already.
 
 Examples:

@@ -12,7 +12,7 @@ use super::partitions::throttle;
 
 #[derive(Debug, Subcommand)]
 pub enum MirrorCommand {
-    /// Start to copy topics from another cluster, with their offsets, groups, configs, ACLs and quotas.
+    /// Start replicating topics from another cluster, with their offsets, groups, configs, ACLs and quotas.
     #[command(
         alias = "add",
         after_help = "\
@@ -33,7 +33,7 @@ written to the source. Clients can read mirrored topics, and can write them afte
     /// List the mirrors with their lag.
     #[command(visible_alias = "ls")]
     List,
-    /// Show the lag of a mirror's topics, and its problems. Fails while it has one.
+    /// Show the lag and the problems of a mirror's topics. Fails if there is a problem.
     #[command(aliases = ["describe", "show"])]
     Status {
         #[command(flatten)]
@@ -42,12 +42,12 @@ written to the source. Clients can read mirrored topics, and can write them afte
         #[arg(long)]
         partitions: bool,
     },
-    /// Stop copying until `resume`. The source's retention goes on.
+    /// Pause replication until `resume`. Retention continues to delete records at the source.
     Pause {
         #[arg(value_name = "MIRROR")]
         name: String,
     },
-    /// Continue a paused mirror, and try its stopped topics again.
+    /// Resume a paused mirror, and retry its stopped topics.
     #[command(after_help = "\
 Examples:
   odradek mirror resume old
@@ -58,11 +58,11 @@ Examples:
     Throttle {
         #[arg(value_name = "MIRROR")]
         name: String,
-        /// The bytes per second of all brokers together, such as 50MiB/s, or off.
+        /// The total bytes per second across all brokers, such as 50MiB/s, or off.
         #[arg(value_name = "RATE", value_parser = throttle)]
         rate: ThrottleRate,
     },
-    /// Change what a mirror selects, or its way to the source.
+    /// Change the topics and groups that a mirror selects, or its connection settings for the source.
     #[command(after_help = "\
 Examples:
   odradek mirror alter old --topics 'orders,billing.*,audit'
@@ -78,7 +78,7 @@ A list replaces the former one. A topic that is mirrored already stays so until 
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
         last: Option<u64>,
     },
-    /// Make mirrored topics writable, once the source is quiet and everything has arrived.
+    /// Cut over: make mirrored topics writable once the source is idle and all records are replicated.
     #[command(after_help = "\
 Examples:
   odradek mirror promote old                             shows what it would wait for, and who still writes to the source
@@ -86,14 +86,14 @@ Examples:
 
 Stop the topics' producers and consumers at the source first. A promoted topic receives nothing from the source any more.")]
     Promote(MirrorPromoteArgs),
-    /// Make mirrored topics writable while the source is gone. Aborts open transactions; records may be missing.
+    /// Fail over: make mirrored topics writable when the source is down. Aborts open transactions, and may lose data.
     Failover {
         #[command(flatten)]
         selection: MirrorSelection,
         #[command(flatten)]
         mode: ExecuteFlags,
     },
-    /// Make a former source follow the promoted cluster, without copying everything again.
+    /// Fail back: make the former source mirror the promoted cluster, without copying everything again.
     #[command(after_help = "\
 Example, after a failover from east to west:
   odradek -b east1:9092 mirror reverse back --source west1:9092 --topics '*'
@@ -111,7 +111,7 @@ does not have. The preview lists those.")]
     Delete {
         #[arg(value_name = "MIRROR")]
         name: String,
-        /// Even if topics are not promoted. They become writable as by a failover.
+        /// Delete the mirror even if topics are not promoted. They become writable, as in a failover.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -144,22 +144,22 @@ pub struct NewMirrorArgs {
     /// Names, or patterns with * and ?. Topics that appear later are copied too.
     #[arg(long, alias = "topic", value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern, required = true)]
     pub topics: Vec<String>,
-    /// Leave these topics out.
+    /// Exclude these topics.
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern)]
     pub exclude_topics: Vec<String>,
     /// The groups whose committed offsets are copied.
     #[arg(long, alias = "group", value_name = "PATTERN,...", value_delimiter = ',', value_parser = pattern, default_value = "*")]
     pub groups: Vec<String>,
-    /// Copy no committed offsets.
+    /// Do not copy committed offsets.
     #[arg(long, conflicts_with = "groups")]
     pub no_groups: bool,
-    /// Copy no ACLs.
+    /// Do not copy ACLs.
     #[arg(long)]
     pub no_acls: bool,
-    /// Copy no quotas.
+    /// Do not copy quotas.
     #[arg(long)]
     pub no_quotas: bool,
-    /// The bytes per second of all brokers together, such as 50MiB/s.
+    /// The total bytes per second across all brokers, such as 50MiB/s.
     #[arg(long, value_name = "RATE", value_parser = throttle, default_value = "off")]
     pub throttle: ThrottleRate,
 }
@@ -174,25 +174,25 @@ pub struct MirrorAlterArgs {
     /// Names, or patterns with * and ?.
     #[arg(long, group = "change", value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern)]
     pub topics: Option<Vec<String>>,
-    /// Leave these topics out. '' leaves none out.
+    /// Exclude these topics. '' excludes none.
     #[arg(long, group = "change", value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern_or_none)]
     pub exclude_topics: Option<Vec<String>>,
     /// The groups whose committed offsets are copied.
     #[arg(long, group = "change", value_name = "PATTERN,...", value_delimiter = ',', value_parser = pattern)]
     pub groups: Option<Vec<String>>,
-    /// Copy no committed offsets any more.
+    /// Stop copying committed offsets.
     #[arg(long, group = "change", conflicts_with = "groups")]
     pub no_groups: bool,
     /// Copy ACLs.
     #[arg(long, group = "change")]
     pub acls: bool,
-    /// Copy no ACLs any more.
+    /// Stop copying ACLs.
     #[arg(long, group = "change", conflicts_with = "acls")]
     pub no_acls: bool,
     /// Copy quotas.
     #[arg(long, group = "change")]
     pub quotas: bool,
-    /// Copy no quotas any more.
+    /// Stop copying quotas.
     #[arg(long, group = "change", conflicts_with = "quotas")]
     pub no_quotas: bool,
 }
@@ -221,7 +221,8 @@ pub struct ExecuteFlags {
 pub struct MirrorResumeArgs {
     #[command(flatten)]
     pub selection: MirrorSelection,
-    /// In stopped topics, discard the records that the source has lost, or copy a compacted one again. The other flags need this one.
+    /// Truncate records that the source has lost from stopped topics, or copy a compacted topic again. The other flags require
+    /// this one.
     #[arg(long)]
     pub truncate: bool,
     #[command(flatten)]
@@ -232,13 +233,14 @@ pub struct MirrorResumeArgs {
 pub struct MirrorPromoteArgs {
     #[command(flatten)]
     pub selection: MirrorSelection,
-    /// The time for which the source must receive no record and no commit. Raise it for producers that pause for longer.
+    /// How long the source must be idle, with no new records or offset commits. Raise it for producers that pause for longer.
     #[arg(long, value_name = "DURATION", value_parser = time_or_zero, default_value = "1s")]
     pub quiet_for: Duration,
     /// Give up after this time, and change nothing. 0 makes one attempt.
     #[arg(long, value_name = "DURATION", value_parser = time_or_zero, default_value = "5m")]
     pub wait: Duration,
-    /// Go on although this cluster has deleted records that the source keeps, or a group is behind its offsets at the source.
+    /// Promote even if this cluster has deleted records that the source still has, or a group is behind its offsets at the
+    /// source.
     #[arg(long)]
     pub accept_differences: bool,
     #[command(flatten)]
@@ -256,7 +258,7 @@ fn time_or_zero(text: &str) -> Result<Duration, ArgError> {
 fn pattern(text: &str) -> Result<String, ArgError> {
     match text.trim() {
         "" => Err(Expected("names, or patterns with * and ?")),
-        ".*" | ".+" => Err(Rule("patterns are no regular expressions; '*' selects all")),
+        ".*" | ".+" => Err(Rule("patterns are not regular expressions; '*' selects all")),
         text => Ok(text.to_owned()),
     }
 }
@@ -264,7 +266,9 @@ fn pattern(text: &str) -> Result<String, ArgError> {
 fn topic_pattern(text: &str) -> Result<String, ArgError> {
     let text = pattern(text)?;
     let is_valid = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-*?".contains(letter));
-    is_valid.then_some(text).ok_or(Expected("names of topics with commas, in which * is any text and ? one character"))
+    is_valid
+        .then_some(text)
+        .ok_or(Expected("comma-separated topic names, in which * matches any text and ? one character"))
 }
 
 fn topic_pattern_or_none(text: &str) -> Result<String, ArgError> {

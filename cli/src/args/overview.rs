@@ -8,35 +8,35 @@ pub(super) const HELP: &str = "\
 
 {usage-heading} {usage}
 
-Every day:
+Common commands:
   status    health, and what to do        topic     create, list, describe
   produce   write records                 group     lag, members, offsets
   consume   print and search records      config    show and set configs
   top       live rates                    console   the web console
   dev       a cluster in one process      profile   switch between clusters
   schema    register, check, import
-Find and mend:
+Troubleshooting:
   doctor    check a machine or client     changes   who changed what
-  loss      records that were lost        undo      take a change back
-  dlq       dead letters of queues        txn       hanging transactions
+  loss      data loss events              undo      revert a change
+  dlq       dead-letter queues            txn       hanging transactions
   records   delete records                log       read a broker's files
   report    an archive for a bug report   log-level logging of running nodes
 Brokers and controllers:
   broker    list, fence, decommission     quorum    controllers and features
-  reassign  move partitions               elect     choose leaders
-  balance   moves that run by themselves  remote    tiered storage
+  reassign  move partitions               elect     leader election
+  balance   automatic rebalancing         remote    tiered storage
   cluster   back up, restore, roll
-Access:
-  user      passwords                     acl       permissions
-  quota     limits of rates               token     delegation tokens
-  cert      certificates
-Moving in, and setting up:
+Security:
+  user      SCRAM users                   acl       authorization (ACLs)
+  quota     client quotas                 token     delegation tokens
+  cert      TLS certificates
+Migration and setup:
   mirror    copy from a running Kafka     adopt     take over a stopped Kafka
   storage   format directories            container the image's entry point
-  wait      wait until a cluster serves   perf      measure throughput
+  wait      wait until a cluster is up    perf      measure throughput
   manual    write the man pages           completions  for a shell
 
-`odradek COMMAND --help` explains one.
+`odradek COMMAND --help` shows the help for a command.
 
 Options:
 {options}{after-help}";
@@ -44,10 +44,10 @@ Options:
 // The flags of a command that destroys something at once. A doc comment would replace the help of that command.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct LossFlags {
-    /// Only show what would be lost. Without this flag, the command acts.
+    /// Only show what would be lost. Without this flag, the change is applied.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask at a terminal.
+    /// Do not prompt for confirmation.
     #[arg(long, short, visible_alias = "execute", conflicts_with = "dry_run")]
     pub yes: bool,
 }

@@ -24,19 +24,19 @@ pub struct PartitionReplicas {
 
 #[derive(Debug, Subcommand)]
 pub enum ElectCommand {
-    /// Make the preferred replica, the first in its partition's list, the leader.
+    /// Run a preferred leader election: the first replica in each partition's list becomes its leader.
     #[command(after_help = "\
 Examples:
   odradek elect preferred --all
   odradek elect preferred orders:0 orders:3 payments")]
     Preferred(ElectArgs),
-    /// Elect a leader for partitions without one. Acknowledged records may be lost.
+    /// Run an unclean leader election for offline partitions. Acknowledged records may be lost.
     #[command(after_help = "\
 Example, for a partition whose in-sync replicas will not return:
   odradek elect unclean orders:3 --dry-run
   odradek elect unclean orders:3
 
-At a terminal, the command shows the new leaders and asks.")]
+At a terminal, the command shows the new leaders and asks for confirmation.")]
     Unclean(ElectUncleanArgs),
 }
 
@@ -47,7 +47,7 @@ pub struct ElectUncleanArgs {
     /// Show the new leaders, and the offsets from which records would be lost.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask at a terminal.
+    /// Do not prompt for confirmation.
     #[arg(long, short, visible_alias = "execute", alias = "force", conflicts_with = "dry_run")]
     pub yes: bool,
 }
@@ -64,15 +64,15 @@ pub struct ElectArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum ReassignCommand {
-    /// Show which replicas should move, and their size. Changes nothing.
+    /// Generate a reassignment plan, and show how much data it moves. Changes nothing.
     #[command(after_help = "\
 Examples:
-  odradek reassign plan                                     repairs, and evens out all brokers
+  odradek reassign plan                                     repairs and rebalances all brokers
   odradek reassign plan --topic orders --brokers 2,3,4
   odradek reassign plan --topic orders --replication-factor 3
   odradek reassign plan --brokers 2,3,4 --output json > plan.json && odradek reassign run --plan plan.json --watch")]
     Plan(ReassignPlanArgs),
-    /// Start moving partitions.
+    /// Start a partition reassignment.
     #[command(after_help = "\
 Examples:
   odradek reassign run --plan plan.json --watch
@@ -91,20 +91,20 @@ Examples:
 `odradek broker log-dirs` shows the directories. A replica serves from its old directory until the copy is complete.")]
     #[command(aliases = ["disks", "log-dir", "log-dirs"])]
     Disk(ReassignDiskArgs),
-    /// Show the progress of moves until all are complete.
+    /// Show the progress of reassignments until all are complete.
     Watch {
         /// Only partitions of these topics.
         #[arg(value_name = "TOPIC")]
         topics: Vec<String>,
     },
-    /// Cancel moves that have not completed.
+    /// Cancel reassignments in progress.
     #[command(after_help = "\
 Examples:
   odradek reassign cancel orders:0
   odradek reassign cancel --plan plan.json
   odradek reassign cancel --all")]
     Cancel(ReassignCancelArgs),
-    /// Change the rate of the running moves, or remove the throttle.
+    /// Change or remove the replication throttle of running reassignments.
     #[command(after_help = "\
 Examples:
   odradek reassign throttle 50MiB/s
@@ -114,7 +114,7 @@ Examples:
         #[arg(value_name = "RATE", value_parser = throttle)]
         rate: ThrottleRate,
     },
-    /// List moves that have not completed.
+    /// List reassignments in progress.
     #[command(visible_alias = "ls")]
     List {
         /// Only partitions of these topics.
@@ -131,20 +131,20 @@ pub struct ReassignPlanArgs {
     /// The brokers that may have replicas. Default: all that are serving.
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub brokers: Vec<i32>,
-    /// The new number of replicas of each partition. Default: the current number.
+    /// The new replication factor. Default: the current one.
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..=32767))]
     pub replication_factor: Option<i32>,
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct ReassignRunArgs {
-    /// Single moves, the preferred leader first.
+    /// Individual assignments, with the preferred leader first.
     #[arg(value_name = "TOPIC:PARTITION=ID,...", value_parser = assign, required_unless_present = "plan")]
     pub moves: Vec<PartitionReplicas>,
     /// A file with a plan; - reads standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "moves")]
     pub plan: Option<PathBuf>,
-    /// Refuse moves that change the number of replicas.
+    /// Reject assignments that change the replication factor.
     #[arg(long)]
     pub keep_replication_factor: bool,
     /// The bytes per second that each broker may send and fetch for moves. With --watch, it is removed after the last move.
@@ -193,7 +193,7 @@ Examples:
   odradek records delete orders --before latest                 all current records
   odradek records delete orders --partition 3 --before 1200     offsets 0 to 1199 of partition 3
 
-Nothing takes a deletion back. At a terminal, the command shows the counts and asks.")]
+A deletion cannot be undone. At a terminal, the command shows the counts and asks for confirmation.")]
     #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete(RecordsDeleteArgs),
 }
@@ -210,14 +210,14 @@ pub struct RecordsDeleteArgs {
     /// Show how many records would be deleted and kept.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask at a terminal.
+    /// Do not prompt for confirmation.
     #[arg(long, short, visible_alias = "execute", alias = "force", conflicts_with = "dry_run")]
     pub yes: bool,
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct DecommissionArgs {
-    /// The broker to retire.
+    /// The broker to decommission.
     #[arg(value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     pub id: i32,
     /// Only show what would move, and whether other brokers can take it.

@@ -26,14 +26,14 @@ Profiles are files in ~/.config/odradek, or in $XDG_CONFIG_HOME/odradek."
     Use {
         #[arg(value_name = "PROFILE", required_unless_present = "none")]
         name: Option<String>,
-        /// Use no profile.
+        /// Stop using a profile.
         #[arg(long, conflicts_with = "name")]
         none: bool,
     },
     /// List the profiles.
     #[command(visible_alias = "ls")]
     List,
-    /// Show the cluster that commands go to, and the source of its addresses.
+    /// Show the cluster that commands connect to, and where its addresses come from.
     #[command(alias = "show")]
     Current,
     /// Delete a profile. Its cluster is not changed.

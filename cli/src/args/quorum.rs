@@ -25,7 +25,7 @@ pub struct QuorumAddArgs {
 Example:
   odradek quorum remove 101
 
-An active controller hands over first. A removed controller follows the metadata as an observer until you stop it.")]
+An active controller transfers its leadership first. A removed controller follows the metadata as an observer until you stop it.")]
 pub struct QuorumRemoveArgs {
     /// The controller's node.id.
     #[arg(value_parser = value_parser!(i32).range(0..))]
@@ -61,8 +61,8 @@ Examples:
   odradek quorum recover --config controller.properties --execute          replaces the quorum
   odradek quorum recover --config controller.properties -b broker-1:9092   after the loss of all controllers' disks
 
-Run it on the controller with the newest log, while that controller is stopped. Its directory may also be empty, or put back
-from a copy. Leave the brokers running: their metadata fills in the decisions that this controller lacks.")]
+Run it on the controller with the newest log, while that controller is stopped. Its directory may also be empty, or restored from
+a backup. Leave the brokers running: their metadata fills in the changes that this controller lacks.")]
 pub struct QuorumRecoverArgs {
     /// The .properties file of the surviving controller.
     #[arg(long, short, value_name = "FILE")]
@@ -70,14 +70,14 @@ pub struct QuorumRecoverArgs {
     /// A config that overrides the file.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// The .properties file of a stopped broker whose log directories are on this machine. Their metadata counts, and topics
-    /// that only these directories know return. Can be repeated; give all brokers.
+    /// The .properties file of a stopped broker whose log directories are on this machine. Its metadata is used, and topics found
+    /// only in these directories are recovered. Can be repeated; give all brokers.
     #[arg(long, value_name = "FILE")]
     pub broker_config: Vec<PathBuf>,
     /// A copy of metadata.image from the log directory of a stopped broker on another machine. Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub broker_metadata: Vec<PathBuf>,
-    /// Replace the quorum. This cannot be taken back.
+    /// Replace the quorum. This cannot be undone.
     #[arg(long)]
     pub execute: bool,
     /// Only show the recovery. This is the default.

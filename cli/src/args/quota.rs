@@ -14,7 +14,7 @@ pub enum QuotaCommand {
     /// List all quotas.
     #[command(visible_alias = "ls", aliases = ["describe", "show"])]
     List,
-    /// Set quotas of a user, a client id, both together, or an address. Each broker applies them by itself.
+    /// Set quotas of a user, a client id, both together, or an address. Quotas apply per broker.
     #[command(aliases = ["add", "alter"], after_help = "\
 Examples:
   odradek quota set --user alice producer_byte_rate=10MiB/s
@@ -56,7 +56,7 @@ Examples:
 Example:
   odradek quota check --user alice --client-id import")]
     Check {
-        /// The client's user. Without a login it is ANONYMOUS.
+        /// The client's user. An unauthenticated client is ANONYMOUS.
         #[arg(long, value_name = "USER", default_value = "ANONYMOUS", value_parser = name)]
         user: String,
         /// The client's client.id. Default: one without quotas of its own.

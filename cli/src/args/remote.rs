@@ -6,16 +6,16 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum RemoteCommand {
-    /// Compare the object store with the metadata: find missing, damaged and orphaned objects.
+    /// Compare the object store with the metadata: find missing, corrupt and orphaned objects.
     #[command(after_help = "\
 Examples:
   odradek remote verify --config broker.properties                     manifests and footers of all topics
   odradek remote verify orders --config broker.properties --records    also downloads all records of one topic
 
-Nothing is written or deleted. The exit code is 1 if an object is missing or damaged. Orphans alone are no failure, because brokers
-delete them by themselves.")]
+Nothing is written or deleted. The exit code is 1 if an object is missing or corrupt. Orphans alone do not fail the check, because
+brokers delete them automatically.")]
     Verify(RemoteVerifyArgs),
-    /// After `cluster restore --from-bucket`: make the objects of all other clusters in the store those of this one.
+    /// After `cluster restore --from-bucket`, take ownership of all other clusters' objects in the object store.
     #[command(after_help = "\
 Examples:
   odradek remote take-over --config broker.properties              shows the clusters, and what would be deleted
@@ -25,7 +25,7 @@ Until then, a restored cluster reads the objects of the former one and deletes n
 use the store nor be restored from it. A cluster that still writes backups is not taken over. Records that this cluster may lack
 are listed, and need --delete-records.")]
     TakeOver(RemoteTakeOverArgs),
-    /// After the cluster was put back to an earlier state: delete the backups of its later one, so that it uses its store again.
+    /// After the cluster was rolled back to an earlier state, delete its newer backups so that it can use its object store again.
     #[command(after_help = "\
 Examples:
   odradek remote discard-newer --config broker.properties              shows the backups
@@ -55,7 +55,7 @@ pub struct RemoteTakeOverArgs {
     /// Take the objects over. Without it, nothing changes.
     #[arg(long)]
     pub execute: bool,
-    /// Confirm the loss of the records that this cluster may lack.
+    /// Confirm the deletion of records that this cluster may not have.
     #[arg(long)]
     pub delete_records: bool,
 }

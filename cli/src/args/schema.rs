@@ -20,7 +20,7 @@ Examples:
 
 A subject holds the versions of one schema. Serializers use TOPIC-value and TOPIC-key.")]
 pub struct SchemaCommandArgs {
-    /// A registry with Confluent's API; several URLs with commas. USER:PASSWORD@ in a URL logs in. Default:
+    /// A registry with Confluent's API; several URLs with commas. USER:PASSWORD@ in a URL is used for authentication. Default:
     /// ODRADEK_SCHEMA_REGISTRY, SCHEMA_REGISTRY, or the cluster's own.
     #[arg(long, global = true, value_name = "URL,...")]
     pub schema_registry: Option<String>,
@@ -42,10 +42,10 @@ pub enum SchemaCommand {
     /// Show a version of a subject, or the schema with an id.
     #[command(aliases = ["describe", "get"])]
     Show(SchemaShowArgs),
-    /// Add a file to a subject as its next version, unless the subject has it.
+    /// Register a file as the next version of a subject, unless the subject already has that schema.
     #[command(aliases = ["create", "add"])]
     Register(SchemaFileArgs),
-    /// Check whether a file is compatible with a subject, and name each field that is in the way. Changes nothing.
+    /// Check whether a file is compatible with a subject, and list each incompatible field. Changes nothing.
     #[command(
         aliases = ["validate", "check-compatibility"],
         after_help = "Exit codes: 0 compatible; 1 incompatible or invalid; 2 the file cannot be read; 3 no registry responds."
@@ -62,7 +62,7 @@ Examples:
     /// Delete a subject or one version. Records stay readable unless the deletion is permanent.
     #[command(visible_alias = "rm")]
     Delete(SchemaDeleteArgs),
-    /// Show or set the level of compatibility and the mode, of one subject or of all.
+    /// Show or set the compatibility level and the mode, for one subject or globally.
     #[command(aliases = ["compatibility", "level", "mode"], after_help = "\
 Examples:
   odradek schema config orders-value --level full
@@ -72,15 +72,15 @@ Examples:
 Levels: with backward, a new schema must read the data of the latest one; with forward, the latest one must read its data; full
 is both. A level with -transitive compares with all versions.")]
     Config(SchemaConfigArgs),
-    /// Copy another registry with its ids, versions, levels and modes. Can be repeated.
+    /// Import another registry with its ids, versions, compatibility levels and modes. Safe to run again.
     #[command(after_help = "\
 Examples:
   odradek schema import http://old-registry:8081 --dry-run
-  odradek schema import - <url.txt                 keeps a password out of the list of processes
+  odradek schema import - <url.txt                 keeps a password out of the process list
 
 The other registry is only read. Nothing is written if one of its ids or versions means something else here.")]
     Import {
-        /// The other registry. USER:PASSWORD@ in the URL logs in. `-` reads the URL from standard input.
+        /// The other registry. USER:PASSWORD@ in the URL is used for authentication. `-` reads the URL from standard input.
         #[arg(value_parser = |text: &str| Ok::<_, Infallible>(Secret::new(text)))]
         url: Secret,
         /// Only show what would be copied.
@@ -91,7 +91,7 @@ The other registry is only read. Nothing is written if one of its ids or version
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaShowArgs {
-    /// As orders-value.
+    /// The subject, such as orders-value.
     #[arg(value_parser = subject, required_unless_present = "id")]
     pub subject: Option<String>,
     /// A number, or latest. A soft-deleted version is shown too.
@@ -107,7 +107,7 @@ pub struct SchemaShowArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaFileArgs {
-    /// As orders-value.
+    /// The subject, such as orders-value.
     #[arg(value_parser = subject)]
     pub subject: String,
     /// An .avsc, .proto or .json file, or - for standard input. Each file that a .proto imports gets a subject with the import's
@@ -133,10 +133,10 @@ pub struct SchemaFileFlags {
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaDiffArgs {
-    /// As orders-value.
+    /// The subject, such as orders-value.
     #[arg(value_parser = subject)]
     pub subject: String,
-    /// The earlier side and the new one: each a version's number, latest, or a file.
+    /// The old and the new schema, each as a version number, latest, or a file.
     #[arg(value_name = "VERSION|FILE", num_args = 0..=2, value_parser = side)]
     pub sides: Vec<DiffSide>,
     #[command(flatten)]
@@ -145,7 +145,7 @@ pub struct SchemaDiffArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaDeleteArgs {
-    /// As orders-value.
+    /// The subject, such as orders-value.
     #[arg(value_parser = subject)]
     pub subject: String,
     /// Only this version: a number, or latest.
@@ -169,7 +169,7 @@ pub struct SchemaConfigArgs {
     /// Whether schemas can be registered and deleted.
     #[arg(long, value_enum, ignore_case = true)]
     pub mode: Option<ModeChoice>,
-    /// Allow the mode import although schemas exist.
+    /// Allow import mode even if schemas exist.
     #[arg(long, requires = "mode")]
     pub force: bool,
 }

@@ -6,17 +6,17 @@ use clap::Args as ClapArgs;
 
 #[derive(Debug, ClapArgs)]
 #[command(after_help = "\
-Checks the controllers' majority, the brokers, leaders and replicas, the disks, the lag of groups, and security settings that a node
-cannot honour. Each problem is printed with the command to type next, or with its remedy.
+Checks the controller quorum, the brokers, leaders and replicas, the disks, consumer lag, and security settings that a node
+cannot apply. Each problem is printed with the command to type next, or with its remedy.
 
 Data is safe only if an active controller confirms the metadata, and every broker with a replica responds to this command.
 
-A disk is a problem when it is offline or nearly full, or fills up at its present pace, or that of the last hour or day. A group without
-members counts only for about an hour after they left; `odradek group lag` shows every group.
+A disk is a problem when it is offline or nearly full, or is about to fill up at its current growth rate or that of the last hour
+or day. A group without members counts only for about an hour after they left; `odradek group lag` shows every group.
 
-Exit codes: 0 healthy; 1 something needs you; 3 no node responds.")]
+Exit codes: 0 healthy; 1 something needs attention; 3 no node responds.")]
 pub struct StatusArgs {
-    /// The lag from which a group is a problem.
+    /// Report groups whose consumer lag is at least this long.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = odradek_client::text::units::duration)]
     pub late: Duration,
 }
@@ -37,7 +37,7 @@ pub struct ChangesArgs {
     /// The end. Default: now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = odradek_client::text::time::since)]
     pub until: Option<i64>,
-    /// Include the changes of leaders and ISRs that the cluster made by itself.
+    /// Include automatic leader and ISR changes.
     #[arg(long, short)]
     pub all: bool,
 }

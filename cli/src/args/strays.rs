@@ -12,8 +12,8 @@ Examples:
   odradek broker strays adopt orders --execute
   odradek broker strays remove orders --execute
 
-A broker erases a log only for a deletion or a move that it has seen. It sets any other unknown log aside, and never removes that
-by itself.")]
+A broker deletes a log only after a topic deletion or a reassignment that it has seen. It sets any other unknown log aside as a
+stray log, and never deletes it automatically.")]
 pub struct StraysArgs {
     #[command(subcommand)]
     pub command: Option<StraysCommand>,
@@ -21,7 +21,7 @@ pub struct StraysArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum StraysCommand {
-    /// Make topics of stray logs again, with their ids and records.
+    /// Recreate topics from stray logs, with their original ids and records.
     #[command(after_help = "\
 Examples:
   odradek broker strays adopt '*'                                      a preview for all topics that the cluster does not know
@@ -66,7 +66,7 @@ pub struct StrayAdoptArgs {
     /// Give the topic this name.
     #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub new_name: Option<String>,
-    /// Even if a broker or a disk that may have a longer log is out of reach.
+    /// Adopt even if a broker or a disk that may have a longer log is unreachable.
     #[arg(long)]
     pub force: bool,
 }

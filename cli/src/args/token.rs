@@ -10,13 +10,14 @@ use super::ClientFileFlags;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create a login that expires, with the permissions of its owner.
+    /// Create a delegation token: an expiring credential with the permissions of its owner.
     #[command(aliases = ["add", "new"], after_help = "\
 Examples:
   odradek token create --lifetime 12h --write-config job.properties
   odradek token create --owner alice --renewer scheduler
 
-Without --write-config, the token's password is printed. A client logs in by SCRAM, with the id as its name and tokenauth=true.")]
+Without --write-config, the token's password is printed. A client authenticates with SCRAM, with the token id as its user name and
+tokenauth=true.")]
     Create(TokenCreateArgs),
     /// List the tokens that this user owns, may renew or may describe.
     #[command(visible_alias = "ls", alias = "describe")]
@@ -25,7 +26,7 @@ Without --write-config, the token's password is printed. A client logs in by SCR
         #[arg(long, alias = "owner-principal", value_name = "USER", value_parser = principal)]
         owner: Option<String>,
     },
-    /// Extend a token, at most to the end of its lifetime.
+    /// Renew a token, up to its maximum lifetime.
     Renew {
         #[arg(value_name = "TOKEN", allow_hyphen_values = true)]
         id: String,
@@ -33,12 +34,12 @@ Without --write-config, the token's password is printed. A client logs in by SCR
         #[arg(long = "for", value_name = "DURATION", value_parser = units::seconds)]
         period: Option<Duration>,
     },
-    /// End a token. Open connections continue until they must log in again.
+    /// Expire a token. Open connections continue until they must re-authenticate.
     #[command(aliases = ["revoke", "delete", "rm"])]
     Expire {
         #[arg(value_name = "TOKEN", allow_hyphen_values = true)]
         id: String,
-        /// End it after this time instead of now.
+        /// Expire it after this time instead of now.
         #[arg(long = "in", value_name = "DURATION", value_parser = units::seconds)]
         period: Option<Duration>,
     },
@@ -52,7 +53,8 @@ pub struct TokenCreateArgs {
     /// Another user who may renew and expire the token. Can be repeated.
     #[arg(long, alias = "renewer-principal", value_name = "USER", value_parser = principal)]
     pub renewer: Vec<String>,
-    /// The time after which no renewal helps. Default and limit: the brokers' delegation.token.max.lifetime.ms.
+    /// The maximum lifetime, beyond which the token cannot be renewed. Default and limit: the brokers'
+    /// delegation.token.max.lifetime.ms.
     #[arg(long, value_name = "DURATION", value_parser = units::seconds)]
     pub lifetime: Option<Duration>,
     #[command(flatten)]

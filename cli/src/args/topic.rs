@@ -31,7 +31,7 @@ Examples:
         #[arg(value_name = "TOPIC", required = true)]
         topics: Vec<String>,
     },
-    /// Add partitions to a topic, or change its number of replicas.
+    /// Add partitions to a topic, or change its replication factor.
     #[command(after_help = "\
 Examples:
   odradek topic alter orders --partitions 12
@@ -62,7 +62,7 @@ Examples:
         #[arg(long, short, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
         partition: Vec<i32>,
     },
-    /// Copy records to another topic, with their keys, headers and times.
+    /// Copy records to another topic, with their keys, headers and timestamps.
     #[command(visible_alias = "cp")]
     Copy(records::TopicCopyArgs),
     /// Delete topics. `odradek topic undelete` can restore them, by default for a day.
@@ -94,7 +94,7 @@ pub struct TopicListArgs {
     /// The deleted topics that can be restored, the most recent first. `--sort size` adds their sizes.
     #[arg(long, conflicts_with_all = ["internal", "unhealthy"])]
     pub deleted: bool,
-    /// The order. Numbers descend.
+    /// The sort order. Numbers are sorted in descending order.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t)]
     pub sort: TopicOrder,
 }
@@ -104,9 +104,9 @@ pub enum TopicOrder {
     #[default]
     Name,
     Partitions,
-    /// The bytes of all replicas.
+    /// The total size of all replicas.
     Size,
-    /// The bytes that the next day adds at the rate of the last one, within the topic's retention.
+    /// The expected growth in the next day, based on the last day and limited by the topic's retention.
     Growth,
 }
 
@@ -127,7 +127,7 @@ pub struct TopicDeleteArgs {
     /// Delete even an internal topic, and with it all groups or transactions.
     #[arg(long)]
     pub force: bool,
-    /// Keep nothing, so that the topics cannot be restored.
+    /// Delete permanently, so that the topics cannot be restored.
     #[arg(long)]
     pub purge: bool,
     /// Remove the records of topics that were deleted before. Existing topics stay.
@@ -144,7 +144,7 @@ pub struct TopicCreateArgs {
     /// The number of partitions. Default: num.partitions of the controllers.
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..), conflicts_with = "assignment")]
     pub partitions: Option<i32>,
-    /// The number of replicas of each partition. Default: default.replication.factor of the controllers.
+    /// The replication factor. Default: default.replication.factor of the controllers.
     #[arg(long, short, alias = "replicas", value_name = "N", value_parser = clap::value_parser!(i32).range(1..=32767), conflicts_with = "assignment")]
     pub replication_factor: Option<i32>,
     /// The brokers of each partition, the preferred leader first, as 1:2:3,2:3:1.
@@ -169,7 +169,7 @@ pub struct TopicAlterArgs {
     /// The new total number of partitions.
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub partitions: Option<i32>,
-    /// The new number of replicas of each partition. New replicas copy their records in the background.
+    /// The new replication factor. New replicas copy their records in the background.
     #[arg(long, short, alias = "replicas", value_name = "N", value_parser = clap::value_parser!(i32).range(1..=32767))]
     pub replication_factor: Option<i32>,
     /// The brokers of each new partition, the preferred leader first.

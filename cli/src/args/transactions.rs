@@ -36,7 +36,7 @@ Example:
         #[arg(value_name = "TRANSACTIONAL-ID", required = true)]
         ids: Vec<String>,
     },
-    /// Find transactions that are open in a partition and unknown to their coordinator, so that nothing will end them.
+    /// Find hanging transactions: those that are open in a partition but unknown to their coordinator.
     #[command(after_help = "\
 Examples:
   odradek txn find-hanging                                  in all topics
@@ -93,7 +93,7 @@ pub struct TxnFindHangingArgs {
     /// Only transactions in this partition of the topic.
     #[arg(long, value_name = "N", requires = "topic", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
-    /// The silence after which a producer is checked; at least transaction.max.timeout.ms.
+    /// Check only producers that have been idle for this long; at least transaction.max.timeout.ms.
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = odradek_client::text::units::duration)]
     pub longer_than: Duration,
 }

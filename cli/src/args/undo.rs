@@ -7,12 +7,12 @@ use super::ArgError::{self, Expected};
 #[derive(Debug, ClapArgs)]
 #[command(after_help = "\
 Examples:
-  odradek undo                     lists the changes that can be taken back
-  odradek undo 1204                shows the effect of taking back change 1204
-  odradek undo 1204 --execute      takes it back
+  odradek undo                     lists the changes that can be undone
+  odradek undo 1204                shows the effect of undoing change 1204
+  odradek undo 1204 --execute      undoes it
 
-Settings can be taken back whichever tool changed them. Resets can be if odradek, the console or the admin API made them. An undo is
-a change too, and can be taken back. Secrets and deleted records do not return. Works only on Odradek.
+Config changes can be undone whichever tool made them. Offset resets can be undone if odradek, the console or the admin API made
+them. An undo is a change too, and can be undone. Secrets and deleted records cannot be restored. Works only on Odradek.
 
 Exit codes: 1 refused; 4 there is no such change, or its topic was deleted.")]
 pub struct UndoArgs {
@@ -28,7 +28,7 @@ pub struct UndoArgs {
     /// Overwrite later changes and commits, and leave out secrets and deleted topics.
     #[arg(long, requires = "change")]
     pub force: bool,
-    /// Also list the changes that cannot be taken back, with the reason.
+    /// Also list the changes that cannot be undone, with the reason.
     #[arg(long, short, conflicts_with = "change")]
     pub all: bool,
 }

@@ -32,7 +32,7 @@ Examples:
         #[arg(long)]
         if_not_exists: bool,
     },
-    /// Replace a user's password. Open connections continue until they must log in again.
+    /// Replace a user's password. Open connections continue until they must re-authenticate.
     #[command(aliases = ["passwd", "set-password", "alter", "update"], after_help = "\
 Examples:
   odradek user password alice
@@ -46,7 +46,7 @@ Examples:
         /// Succeed if there is no such user.
         #[arg(long)]
         if_exists: bool,
-        /// Even if this command logs in as that user.
+        /// Delete the user even if this command authenticates as that user.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -70,7 +70,7 @@ pub struct UserPasswordArgs {
     /// SCRAM-SHA-256 or SCRAM-SHA-512. Default: both for a new user. A new password also replaces those of all other mechanisms.
     #[arg(long, value_name = "MECHANISM,...", value_delimiter = ',', value_parser = mechanism)]
     pub mechanism: Vec<ScramMechanism>,
-    /// The rounds of the password's hash. Default: 4096, or the user's current number.
+    /// The number of SCRAM iterations. Default: 4096, or the user's current number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(i64::from(ITERATIONS_MIN)..=i64::from(ITERATIONS_MAX)))]
     pub iterations: Option<u32>,
     #[command(flatten)]
@@ -79,10 +79,10 @@ pub struct UserPasswordArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct ClientFileFlags {
-    /// Write a client.properties with the login, and with the addresses and trusted certificates of this command.
+    /// Write a client.properties with the user's credentials, and with the addresses and trusted certificates of this command.
     #[arg(long, value_name = "FILE")]
     pub write_config: Option<PathBuf>,
-    /// The names in that file.
+    /// The client library whose config names the file uses.
     #[arg(long, value_enum, value_name = "CLIENT", default_value_t, requires = "write_config")]
     pub config_format: ClientFileFormat,
 }
@@ -92,7 +92,7 @@ pub enum ClientFileFormat {
     /// For Kafka's clients and tools.
     #[default]
     Java,
-    /// For kcat and other programs with librdkafka.
+    /// For kcat and other librdkafka-based clients.
     Librdkafka,
 }
 

@@ -177,7 +177,9 @@ async fn create(
     let outcome = alter(context, &acls, &BTreeSet::new(), command.force, command.dry_run).await?;
     if !rights::can_match(&command.principal) {
         let principal = &command.principal;
-        output::note(&format!("warning: every login is a User, so {principal} applies to nobody; name each user"));
+        output::note(&format!(
+            "warning: every authenticated principal has the type User, so {principal} applies to nobody; name each user"
+        ));
     }
     if let Some(near) = users::near(brokers, &command.principal).await {
         let name = command.principal.trim_start_matches("User:");

@@ -251,20 +251,20 @@ fn refuse_obstacles(command: &AdoptArgs, inspection: &Inspection) -> Result<(), 
             1 => String::new(),
             count => format!(" (and {} more)", count - 1),
         };
-        return Err(ClientError::failed(format!("{first}{more}; --force goes on nevertheless")));
+        return Err(ClientError::failed(format!("{first}{more}; --force continues anyway")));
     }
     Ok(())
 }
 
 /// Adds ACLs, credentials, tokens and quotas to the image, and returns notes on them. Fails if the ACLs would not be enforced.
 fn take_security(copy: &MetadataCopy, brokers: &[BrokerConfig], image: &mut Image) -> Result<Vec<String>, ClientError> {
-    const ALTERNATIVE: &str = "--without-security leaves all ACLs, users, delegation tokens and quotas behind";
+    const ALTERNATIVE: &str = "--without-security skips all ACLs, users, delegation tokens and quotas";
     let added = copy.metadata.security.add_to(image);
     added.map_err(|problem| ClientError::failed(format!("{}: {problem}; {ALTERNATIVE}", copy.dir.display())))?;
     if let Some(open) = brokers.iter().find(|broker| broker.security.authorizer.is_none() && image.acl_count() > 0) {
         return Err(ClientError::failed(format!(
-            "the cluster has {} ACLs, but broker {} has no authorizer.class.name and would let everybody in: copy that config and \
-             super.users from Kafka's file; {ALTERNATIVE}",
+            "the cluster has {} ACLs, but broker {} has no authorizer.class.name and would allow all access: copy that \
+             config and super.users from Kafka's file; {ALTERNATIVE}",
             image.acl_count(),
             open.node_id
         )));

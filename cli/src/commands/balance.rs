@@ -80,7 +80,9 @@ pub async fn execute(context: &Context, args: BalanceArgs) -> Result<(), ClientE
             return "the balancer is not paused".to_owned();
         }
         let end = until_timestamp_ms.map_or("`odradek balance resume`".to_owned(), |until_ms| time(context, until_ms));
-        format!("the balancer is paused until {end}; moves under way go on, and `odradek reassign cancel` ends them")
+        format!(
+            "the balancer is paused until {end}; moves in progress continue, and `odradek reassign cancel` ends them"
+        )
     })
 }
 

@@ -136,7 +136,7 @@ async fn unfence(context: &Context, id: i32) -> Result<(), ClientError> {
     let ask = UnfenceBrokerRequest { broker_id: Some(id), ..Default::default() };
     context.controllers("broker unfence").await?.call(&format!("broker {id}"), ask).await?;
     output::print(context.output, &FencingReport { broker_id: id, fenced_by_operator: false }, |_| {
-        format!("broker {id} may serve again, and does as soon as it runs and has caught up")
+        format!("broker {id} is unfenced, and serves clients as soon as it is running and has caught up")
     })
 }
 

@@ -42,7 +42,7 @@ pub async fn decommission(context: &Context, command: DecommissionArgs) -> Resul
         let progress = progress(state, &status, before);
         if command.dry_run && !progress.offline.is_empty() {
             return Err(ClientError::failed(format!(
-                "the decommission of broker {id} would not end: {}",
+                "the decommission of broker {id} could not complete: {}",
                 obstacle(&progress)
             )));
         }
@@ -105,8 +105,8 @@ fn progress(state: &'static str, status: &DecommissionStatus, bytes_left: Option
 
 fn obstacle(DecommissionProgress { offline, .. }: &DecommissionProgress) -> String {
     format!(
-        "no leader can be copied for {}. Start a broker that has the records, or give them up with `odradek elect unclean` during \
-         the decommission",
+        "there is no leader to copy from for {}. Start a broker that has the records, or accept their loss with \
+         `odradek elect unclean` during the decommission",
         odradek_client::text::some_of(offline)
     )
 }
@@ -116,8 +116,8 @@ fn text(progress: &DecommissionProgress) -> String {
     let size = progress.bytes_left.map_or_else(|| "of unknown size".to_owned(), output::bytes);
     match progress.state {
         "decommissioned" => format!(
-            "broker {id} is decommissioned: it holds nothing, is unregistered, and its process ends; started again, it is \
-             a broker of this cluster again"
+            "broker {id} is decommissioned: it has no replicas, is unregistered, and its process exits; if restarted, \
+             it rejoins the cluster"
         ),
         "could be decommissioned" => {
             format!(
@@ -148,7 +148,8 @@ pub async fn recommission(context: &Context, id: i32) -> Result<(), ClientError>
     let undone = brokers::recommission(context, id).await?;
     output::print(context.output, &RecommissionReport { broker_id: id, undone }, |kept| {
         format!(
-            "broker {} stays; {} moves were undone. What has moved away stays away: `odradek reassign plan` evens it out",
+            "broker {} stays; {} moves were undone. Replicas that have already moved do not return: `odradek reassign \
+             plan` rebalances them",
             kept.broker_id, kept.undone
         )
     })

@@ -31,7 +31,7 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     }
     if asks {
         if !preview.candidates.is_empty() {
-            question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
+            question::confirm(unclean_page(&preview), "This cannot be undone. Elect them?")?;
         }
         // A partition that has lost its leader since the preview is not confirmed.
         chosen = Some(preview.partitions());
@@ -73,7 +73,7 @@ fn unclean_page(preview: &UncleanPreview) -> Page {
     };
     let table =
         Table::new(&["TOPIC", "PARTITION", "NEW LEADER", "LOSES FROM OFFSET"], preview.candidates.iter().map(row));
-    let mut page = Page::from(table.if_empty("no partition needs and can have an unclean election"));
+    let mut page = Page::from(table.if_empty("no partition needs and is eligible for an unclean election"));
     let absent = preview.absent();
     if !absent.is_empty() {
         page = page.line(format!("Nothing is lost if the missing brokers return first: {}.", output::ids(&absent)));

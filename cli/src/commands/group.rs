@@ -480,7 +480,7 @@ async fn confirm_deletion(context: &Context, names: &[String]) -> Result<(), Cli
         return Ok(());
     }
     let lost = names.iter().map(|name| question::lost_offsets(name, losses.get(name)));
-    question::confirm(Page::default().lines(lost), "Nothing takes this back. Delete?")
+    question::confirm(Page::default().lines(lost), "This cannot be undone. Delete?")
 }
 
 /// With a `preview`, deletes nothing and ends the output with that line.

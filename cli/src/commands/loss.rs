@@ -57,7 +57,7 @@ pub async fn execute(context: &Context, command: LossCommand) -> Result<(), Clie
         LossCommand::List { all } => {
             let losses = losses::list(admin, all).await?.into_iter().map(LossEntry::from).collect();
             output::print(context.output, &LossesReport { losses }, |report| {
-                let empty = if all { "the ledger has no loss" } else { "no loss waits for an acknowledgement" };
+                let empty = if all { "no data loss has been recorded" } else { "there is no unacknowledged data loss" };
                 table(&report.losses, time).if_empty(empty)
             })
         }

@@ -96,7 +96,7 @@ async fn delete(context: &Context, name: &str, force: bool, flags: LossFlags) ->
                 preview.line(question::NOT_DONE),
             );
         }
-        question::confirm(preview, "Nothing takes this back. Delete it?")?;
+        question::confirm(preview, "This cannot be undone. Delete it?")?;
     }
     let response = call(context, name, request).await?;
     let topics = &response.failed_over_topics;

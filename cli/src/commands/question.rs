@@ -41,7 +41,7 @@ pub fn lost_records(loss: &RecordLoss, verb: &str) -> Vec<String> {
     if loss.records > 0 {
         lines.push(format!("This {verb} {}{size}.", counted(loss.records as usize, "record")));
     } else if loss.is_nothing() {
-        lines.push("This deletes no present record.".to_owned());
+        lines.push("This deletes no existing records.".to_owned());
     }
     if loss.unknown_partitions > 0 {
         lines
@@ -81,5 +81,5 @@ pub fn lost_offsets(group: &str, loss: Option<&OffsetLoss>) -> String {
     let unread = loss.unread.filter(|records| *records > 0).map(|records| counted(records as usize, "unread record"));
     let skipped =
         unread.map(|records| format!(", and skips {records} if it then starts at the end")).unwrap_or_default();
-    format!("Group {group} forgets its position in {}{skipped}.", counted(loss.partitions, "partition"))
+    format!("Group {group} loses its committed offsets in {}{skipped}.", counted(loss.partitions, "partition"))
 }

@@ -106,7 +106,7 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
         })?;
     } else {
         if asks {
-            question::confirm(preview(&report), "Nothing takes this back. Delete them?")?;
+            question::confirm(preview(&report), "This cannot be undone. Delete them?")?;
         }
         report = RecordDeletionReport::new(&command, &logs::delete_records(&mut brokers, plan).await?, &ends);
         output::print(context.output, &report, text)?;

@@ -24,7 +24,7 @@ use crate::args::GlobalArgs;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ReportCommand {
-    /// Write one archive for a bug report: versions, configs, logs, the cluster's state, disks, limits and stacks.
+    /// Write one archive for a bug report: versions, configs, logs, the cluster's state, disks, limits and stack samples.
     #[command(after_help = "\
 Examples:
   odradek report                                   takes a minute, because it samples stacks
@@ -46,13 +46,13 @@ Examples:
 
 A level holds until the node stops. Without --node, a change applies to every node that has the logger.")]
     LogLevel(LogLevelArgs),
-    /// Wait until clients can write and read: all given brokers serve, and every partition accepts records.
+    /// Wait until clients can write and read: all given brokers are up, and every partition accepts writes.
     #[command(after_help = "\
 Examples:
   odradek wait --bootstrap kafka1:9092,kafka2:9092,kafka3:9092 --timeout 60
   odradek wait --in-sync                           before the next broker of a rolling restart
 
-The command writes no record. It prints the last obstacle if the time runs out.")]
+The command writes no record. It prints what it was waiting for if it times out.")]
     Wait {
         /// Also wait until all replicas are in sync.
         #[arg(long)]
@@ -84,7 +84,7 @@ pub struct LogLevelArgs {
     /// Only the broker or controller with this node.id. Can be repeated.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     node: Vec<i32>,
-    /// Also show the loggers that have the level of the logger above them.
+    /// Also show the loggers that inherit their level from a parent.
     #[arg(long)]
     all: bool,
 }

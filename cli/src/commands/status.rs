@@ -124,7 +124,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     };
     let omitted = is_partial.then(|| {
         format!(
-            "Only the permitted topics, groups and checks count; `{}` allows all.",
+            "Only the topics, groups and checks that this user is authorized for are included; `{}` allows all.",
             denials::command(context, denials::OBSERVER)
         )
     });

@@ -32,7 +32,7 @@ pub async fn execute(context: &Context, command: Option<StraysCommand>) -> Resul
     let format = context.output;
     match command {
         None => output::print(format, &StraysReport { strays: survey.strays }, |report| {
-            table(&report.strays, format).if_empty("no serving broker has set a log aside")
+            table(&report.strays, format).if_empty("no running broker has stray logs")
         }),
         Some(StraysCommand::Adopt(args)) => adopt(context, args, survey).await,
         Some(StraysCommand::Remove(args)) => remove(context, args, survey).await,
@@ -154,7 +154,7 @@ fn adoption_page(report: &AdoptionReport, format: OutputFormat) -> Page {
     let table = Table::new(&["TOPIC", "PARTITIONS", "BROKERS", "SIZE", "ID"], report.topics.iter().map(row));
     Page::from(table).lines(empty).line(if report.executed {
         let topics = counted(report.topics.len(), "topic");
-        format!("Adopted {topics}. A new topic keeps its records for ever, until you set its configs again.")
+        format!("Adopted {topics}. A new topic keeps its records forever, until you set its configs again.")
     } else {
         "Nothing is adopted yet. Repeat with --execute.".to_owned()
     })

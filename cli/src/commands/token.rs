@@ -91,7 +91,7 @@ async fn find(brokers: &mut BrokerClient, id: &str) -> Result<HeldToken, ClientE
 
 async fn create(context: &Context, brokers: &mut BrokerClient, command: &TokenCreateArgs) -> Result<(), ClientError> {
     if command.file.config_format == ClientFileFormat::Librdkafka {
-        return Err(ClientError::usage("librdkafka cannot log in with a delegation token; create a user for it"));
+        return Err(ClientError::usage("librdkafka cannot authenticate with a delegation token; create a user for it"));
     }
     let file = ClientFile::plan(context, &command.file, None)?;
     let format = context.output;

@@ -187,7 +187,7 @@ async fn find_hanging(context: &Context, command: TxnFindHangingArgs) -> Result<
         };
         let rows: Vec<Vec<String>> = found.hanging.iter().map(row).collect();
         Table::new(&["TOPIC", "PARTITION", "PRODUCER", "EPOCH", "COORDINATOR EPOCH", "FROM", "LAST WRITE"], &rows)
-            .if_empty("no transaction hangs")
+            .if_empty("no hanging transactions")
     })?;
     survey.gaps.pop().map_or(Ok(()), Err)
 }
@@ -208,7 +208,7 @@ async fn fence(context: &Context, transactional_ids: Vec<String>, flags: LossFla
         let planned = FenceProducersRequest { validate_only: true, ..request.clone() }.through_brokers(brokers).await?;
         let aborted = Vec::from_iter(planned.transactions.iter().filter_map(aborted_by_fence));
         if !aborted.is_empty() {
-            question::confirm(Page::default().lines(aborted), "Nothing takes this back. Fence?")?;
+            question::confirm(Page::default().lines(aborted), "This cannot be undone. Fence?")?;
         }
     }
     let mut failures = Vec::new();
@@ -292,7 +292,7 @@ async fn abort(context: &Context, command: TxnAbortArgs) -> Result<(), ClientErr
             let report = AbortReport { topic, partition, producer_id, producer_epoch, transactional_id };
             return output::print(context.output, &report, |_| preview.line(question::NOT_DONE));
         }
-        question::confirm(preview, "Nothing takes this back. Abort?")?;
+        question::confirm(preview, "This cannot be undone. Abort?")?;
     }
     let (ActiveProducer { producer_id, producer_epoch, .. }, transactional_id) =
         transactions::abort(&mut client.brokers, &at, target, force, false).await?;

@@ -128,8 +128,8 @@ fn list_page(report: &UndoListReport, all: bool, format: OutputFormat) -> Page {
     let newest = report.changes.iter().rfind(|entry| entry.refusal.is_none());
     Page::default()
         .lines(gap)
-        .table(Table::new(head, rows).if_empty("no change of the last seven days can be taken back"))
-        .lines(left_out.map(|changes| format!("{changes} cannot be taken back (--all)")))
+        .table(Table::new(head, rows).if_empty("no change of the last seven days can be undone"))
+        .lines(left_out.map(|changes| format!("{changes} cannot be undone (--all)")))
         .lines(newest.map(|entry| format!("`odradek undo {}` shows the effect for the newest", entry.change.offset)))
 }
 
@@ -210,8 +210,8 @@ fn effect_page(report: &UndoReport<'_>, is_dry_run: bool, format: OutputFormat) 
     let more = report.obstacles.len().checked_sub(OBSTACLES_MAX).filter(|more| *more > 0);
     page.lines(passed).lines(more.map(|more| format!("And {more} more (--output json)."))).line(
         match (report.executed, report.change_offset) {
-            (true, Some(undo)) => format!("Change {offset} is taken back. `odradek undo {undo}` makes it again."),
-            (true, None) => format!("Change {offset} is taken back."),
+            (true, Some(undo)) => format!("Change {offset} is undone. `odradek undo {undo}` reapplies it."),
+            (true, None) => format!("Change {offset} is undone."),
             (false, _) if is_dry_run => {
                 "Nothing is changed yet. Repeat with --execute instead of --dry-run.".to_owned()
             }
@@ -234,8 +234,9 @@ fn reset_effects(reset: &ResetPreview) -> impl Iterator<Item = String> {
     let effects = [
         records(reset.skipped).map(|(records, since)| format!("The group skips {records}{since}.")),
         records(reset.repeated).map(|(records, since)| format!("The group goes back by {records}{since}.")),
-        partitions(|one| one.asked_offset.is_some_and(|asked| Some(asked) < one.new_offset))
-            .map(|partitions| format!("In {partitions}, records at the former offset are deleted and do not return.")),
+        partitions(|one| one.asked_offset.is_some_and(|asked| Some(asked) < one.new_offset)).map(|partitions| {
+            format!("In {partitions}, records at the former offset are deleted and cannot be restored.")
+        }),
         partitions(|one| one.new_offset.is_none()).map(|partitions| {
             format!("In {partitions} without an offset, {prefix}auto.offset.reset chooses the start.")
         }),

@@ -20,10 +20,10 @@ pub use self::table::Table;
 /// `--output`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum OutputFormat {
-    /// For people; the format may change.
+    /// Human-readable; the format may change.
     #[default]
     Text,
-    /// For programs; fields may be added, and are never changed or removed.
+    /// Machine-readable; fields may be added, but are never changed or removed.
     Json,
     /// For cut and awk: the rows of a table, separated by tabs, without a header.
     Tsv,

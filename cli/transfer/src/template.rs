@@ -65,7 +65,7 @@ pub enum TemplateError {
     UnknownDirective(char),
     #[error("a \\ must be followed by n, t, r, 0, \\ or xNN")]
     UnknownEscape,
-    #[error("\\x{digits} is no byte; it takes two hexadecimal digits")]
+    #[error("\\x{digits} is not a byte; it takes two hexadecimal digits")]
     NoByte { digits: String },
     #[error(transparent)]
     FieldPath(Box<dyn std::error::Error + Send + Sync>),

@@ -384,7 +384,7 @@ impl Admin {
 
 fn decode<M: AdminMessage>(subject: &str, response: &[u8]) -> Result<M, ClientError> {
     M::decoded(response)
-        .map_err(|status| ClientError::failed(format!("{subject}: the response is damaged: {}", status.message())))
+        .map_err(|status| ClientError::failed(format!("{subject}: the response is corrupt: {}", status.message())))
 }
 
 /// The command's error for a refusal.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BackupPart {
-    /// The brokers of each partition. The controller chooses new ones.
+    /// The replica assignment of each partition. The controller chooses a new one.
     Placement,
     /// The configs of brokers, groups and client metrics. Those of a topic stay with it.
     Configs,

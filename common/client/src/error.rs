@@ -218,11 +218,11 @@ fn remedy(code: ErrorCode) -> Option<&'static str> {
              write smaller records"
         }
         ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
-            "fewer replicas are in sync than min.insync.replicas asks for; `odradek topic describe` shows the ISR, `odradek \
-             broker list` who is missing"
+            "fewer replicas are in sync than min.insync.replicas requires; `odradek topic describe` shows the ISR, \
+             `odradek broker list` the missing brokers"
         }
         ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower => {
-            "no broker leads it at present; `odradek topic describe` shows its replicas, `odradek broker list` who is missing"
+            "it has no leader; `odradek topic describe` shows its replicas, `odradek broker list` the missing brokers"
         }
         ErrorCode::InvalidTopicException => {
             "a topic's name has 1 to 249 of the characters a-z, A-Z, 0-9, dot, underscore and hyphen, and is not . or .."

@@ -97,7 +97,7 @@ impl SourceSettings {
     pub fn decode(packed: &[u8]) -> Result<Self, ClientError> {
         if packed.len() > SOURCE_SETTINGS_BYTES_MAX {
             return Err(ClientError::usage(format!(
-                "{PACK} exceed {} KiB with their files; keep only the source's authorities in the trust store",
+                "{PACK} exceed {} KiB with their files; keep only the source's CAs in the trust store",
                 SOURCE_SETTINGS_BYTES_MAX >> 10
             )));
         }
@@ -108,7 +108,7 @@ impl SourceSettings {
             login.cache = None;
             if login.keytab.is_none() {
                 return Err(ClientError::usage(
-                    "a mirror cannot log in with a ticket cache, which the nodes do not have; name a keytab and its principal",
+                    "a mirror cannot authenticate with a ticket cache, which the nodes do not have; name a keytab and its principal",
                 ));
             }
         }

@@ -48,7 +48,7 @@ pub struct ClusterOptions {
     /// A client.properties with the settings for TLS and SASL, in Java's or librdkafka's names.
     #[arg(long, global = true, aliases = ["producer.config", "consumer.config"], value_name = "FILE")]
     pub command_config: Option<PathBuf>,
-    /// The wait for a cluster that does not respond: seconds, or a duration such as 2m.
+    /// How long to wait for the cluster to respond: seconds, or a duration such as 2m.
     #[arg(long, global = true, value_name = "SECONDS", default_value = "15", value_parser = crate::text::units::seconds)]
     pub timeout: Duration,
 }

@@ -381,7 +381,7 @@ impl AvroParser {
         // Connectors make namespaces of the names of hosts and topics, and most libraries accept them.
         let is_part = |part: &str| is_name(&format!("_{}", part.replace('-', "_")));
         if !is_name(name) || primitive(name).is_some() || !namespace.split('.').all(is_part) {
-            self.flaw.note(full_name, format_args!("this is no valid name of a type; {NAME_RULE}"));
+            self.flaw.note(full_name, format_args!("this is not a valid type name; {NAME_RULE}"));
         }
         if !self.begun.insert(full_name.to_owned()) {
             self.flaw.note(full_name, format_args!("the type is defined twice; write only its name the second time"));
@@ -422,7 +422,7 @@ impl AvroParser {
         let mut seen = BTreeSet::new();
         for name in names {
             if !is_name(name) {
-                self.flaw.note(owner, format_args!("\"{name:.60}\" is no valid name of a {what}; {NAME_RULE}"));
+                self.flaw.note(owner, format_args!("\"{name:.60}\" is not a valid name for a {what}; {NAME_RULE}"));
             }
             if !seen.insert(name) {
                 self.flaw.note(owner, format_args!("it has the {what} {name:.60} twice; remove or rename one"));

@@ -16,7 +16,7 @@ pub const RECORDS_FIELD: u32 = 2;
 /// The bytes are not a batch that this version can read.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BatchError {
-    #[error("the batch is damaged: {0}")]
+    #[error("the batch is corrupt: {0}")]
     Damaged(String),
     #[error("metadata batch format {found} is unknown; this version reads {FORMAT_VERSION}: upgrade this node first")]
     UnknownFormat { found: u32 },

@@ -46,9 +46,9 @@ pub enum SnapshotError {
     NotASnapshot,
     #[error("snapshot format {found} is unknown; this version reads {FORMAT_VERSION}: upgrade this node first")]
     UnknownFormat { found: u32 },
-    #[error("the snapshot is damaged at byte {position}: {what}")]
+    #[error("the snapshot is corrupt at byte {position}: {what}")]
     Damaged { position: u64, what: &'static str },
-    #[error("the snapshot is damaged before byte {position}: {source}")]
+    #[error("the snapshot is corrupt before byte {position}: {source}")]
     Batch { position: u64, source: BatchError },
     #[error("the snapshot's records do not fit together before byte {position}: {source}")]
     Replay { position: u64, source: ReplayError },

@@ -276,7 +276,7 @@ fn system_trust(world: &World) -> Result<Arc<ClientConfig>, HttpError> {
         return Ok(trust.clone());
     }
     let connector = tls::TlsConnector::load(world, "https", &TlsSettings::default())
-        .map_err(|_| Tls.because("this machine trusts no authority: install ca-certificates, or set SSL_CERT_FILE"))?;
+        .map_err(|_| Tls.because("this machine trusts no CA: install ca-certificates, or set SSL_CERT_FILE"))?;
     Ok(TRUST.get_or_init(|| connector.rustls_config()).clone())
 }
 

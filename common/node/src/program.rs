@@ -186,7 +186,7 @@ impl NodeProgram {
         let started = audit::start(Path::new(path), limits);
         anyhow::ensure!(
             !started.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock),
-            "another running node writes its audit trail to {path}; give each node an odradek.audit.file of its own"
+            "another running node writes its audit log to {path}; give each node an odradek.audit.file of its own"
         );
         started.map(Some).with_context(|| {
             format!("cannot open {path} (odradek.audit.file); its directory must exist and be writable")

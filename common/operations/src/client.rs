@@ -82,7 +82,7 @@ impl Client {
     /// The same cluster and trust for another user, without this client's certificate or login. Contacts no node.
     pub fn as_user(&self, user: &str, password: &Secret) -> Result<Self, ClientError> {
         if self.login_mechanism().is_none() {
-            return Err(ClientError::usage("a login needs a --command-config with SASL_SSL or SASL_PLAINTEXT"));
+            return Err(ClientError::usage("authentication needs a --command-config with SASL_SSL or SASL_PLAINTEXT"));
         }
         let dialer = self.world.dialers.brokers.for_user(user, password.clone());
         Ok(Self { world: self.world.dialing(dialer.clone(), dialer), user: Some(user.to_owned()), ..self.clone() })

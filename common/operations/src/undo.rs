@@ -115,7 +115,7 @@ impl UndoPlan {
         match refusals.first() {
             None => Ok(Some(offset)),
             Some(first) => Err(ClientError::failed(format!(
-                "not all is taken back: {first}; `odradek undo {}` shows the rest",
+                "not everything was undone: {first}; `odradek undo {}` shows the rest",
                 self.change.offset
             ))),
         }
@@ -127,10 +127,10 @@ impl UndoPlan {
             if matches!(obstacle, UndoObstacle::TopicGone { .. }) { ErrorKind::NotFound } else { ErrorKind::Failed };
         let remedy = match obstacle {
             _ if self.assessment.refusal(true).is_some() => "",
-            UndoObstacle::Secret { .. } | UndoObstacle::TopicGone { .. } => "; --force takes back the rest",
-            _ => "; --force takes it back all the same",
+            UndoObstacle::Secret { .. } | UndoObstacle::TopicGone { .. } => "; --force undoes the rest",
+            _ => "; --force undoes it anyway",
         };
-        ClientError::new(kind, format!("change {} cannot be taken back: {obstacle}{remedy}", self.change.offset))
+        ClientError::new(kind, format!("change {} cannot be undone: {obstacle}{remedy}", self.change.offset))
     }
 }
 
@@ -139,7 +139,7 @@ async fn absence(admin: &mut Admin, history: &UndoHistory, offset: i64) -> Resul
     admin.renew();
     let request = ListChangesRequest { after_offset: offset.saturating_sub(1).max(0), ..Default::default() };
     let found = admin.call("changes", request).await?.changes.into_iter().next().filter(|one| one.offset == offset);
-    let refused = |reason: String| ClientError::failed(format!("change {offset} cannot be taken back: {reason}"));
+    let refused = |reason: String| ClientError::failed(format!("change {offset} cannot be undone: {reason}"));
     Ok(match found {
         Some(one) if history.now_ms - one.timestamp_ms > UNDO_WINDOW_MS => refused(UndoObstacle::TooOld.to_string()),
         Some(one) if one.timestamp_ms <= history.complete_since_ms => refused(format!(
@@ -147,10 +147,10 @@ async fn absence(admin: &mut Admin, history: &UndoHistory, offset: i64) -> Resul
             time::both(history.complete_since_ms),
             one.summary
         )),
-        Some(one) => refused(format!("it is no changed setting and no reset ({})", one.summary)),
+        Some(one) => refused(format!("it is not a config change or an offset reset ({})", one.summary)),
         None => ClientError::new(
             ErrorKind::NotFound,
-            format!("the controllers keep no change {offset}; `odradek undo` lists those that can be taken back"),
+            format!("the controllers keep no change {offset}; `odradek undo` lists those that can be undone"),
         ),
     })
 }

@@ -73,7 +73,7 @@ impl From<Codec> for Compression {
 pub enum CompressionError {
     #[error("the record batch names the unknown compression codec {0}")]
     UnknownCodec(u8),
-    #[error("the {codec} data of the record batch are damaged: {message}")]
+    #[error("the {codec} data of the record batch are corrupt: {message}")]
     Damaged { codec: &'static str, message: String },
     #[error("the record batch decompresses to more than {bytes_max} bytes")]
     TooLarge { bytes_max: usize },

@@ -266,7 +266,7 @@ fn cordoned_dirs(reader: &mut ConfigReader<'_>, log_dirs: &[PathBuf]) -> Vec<Pat
         match log_dirs.iter().find(|dir| **dir == path || std::path::absolute(dir).is_ok_and(|dir| dir == path)) {
             Some(dir) => cordoned.push(dir.clone()),
             None => {
-                reader.refuse(name, format!("{} is none of log.dirs; name some of those, or only *", path.display()))
+                reader.refuse(name, format!("{} is not in log.dirs; name some of those, or only *", path.display()))
             }
         }
     }
@@ -320,7 +320,7 @@ fn check_together(reader: &mut ConfigReader<'_>, config: &BrokerConfig) {
         reader.refuse("offsets.topic.compression.codec", "must be 0 (none), 1 (gzip), 2 (snappy), 3 (lz4) or 4 (zstd)");
     }
     if network.queued_request_bytes_max.is_some_and(|bytes| bytes < network.request_bytes_max as u64) {
-        let problem = "must not be less than socket.request.max.bytes, or the largest request would wait for ever";
+        let problem = "must not be less than socket.request.max.bytes, or the largest request would wait forever";
         reader.refuse("queued.max.request.bytes", problem);
     }
     if (1..1 << 20).contains(&network.request_memory_bytes) {
@@ -512,7 +512,13 @@ mod tests {
     #[test]
     fn the_error_for_combined_roles_explains_how_to_split_them() {
         let error = load("process.roles=broker,controller").unwrap_err();
-        assert!(error.starts_with("f:3: process.roles: one process has one role. Make two files"), "{error}");
+        assert!(
+            error.starts_with(
+                "f:3: process.roles: this binary runs only one role. To run a broker and a \
+            controller from this file, use `odradek container --config FILE`"
+            ),
+            "{error}"
+        );
         assert!(load("process.roles=controller").unwrap_err().contains("odradek-controller --config"));
         assert!(load("process.roles=broker").is_ok());
         assert!(load("process.roles=zebra").is_err());
@@ -544,7 +550,7 @@ mod tests {
             ("controller.quorum.voters=1@localhost:9093", "must not have the id of a controller"),
             ("controller.quorum.voters=2@a:1,2@b:1", "shares its id"),
             ("controller.quorum.voters=", "names no controller"),
-            ("log.dirs=/a,/a/", "stands there twice"),
+            ("log.dirs=/a,/a/", "appears twice"),
             ("log.cleaner.threads=0", "log.cleaner.enable=false"),
             ("log.cleaner.dedupe.buffer.size=1048576", "more than 1048576 bytes"),
             ("log.cleaner.threads=128", "for each of log.cleaner.threads"),
@@ -563,7 +569,7 @@ mod tests {
                 "advertised.listeners=PLAINTEXT://${HOSTNAME}:9092",
                 "f:3: advertised.listeners: ${HOSTNAME} is a placeholder",
             ),
-            ("advertised.listeners=PLAINTEXT://$HOSTNAME:9092", "`$HOSTNAME` is no name of a host"),
+            ("advertised.listeners=PLAINTEXT://$HOSTNAME:9092", "`$HOSTNAME` is not a valid host"),
         ] {
             let error = load(text).expect_err(text);
             assert!(error.contains(expected), "{text}: {error}");

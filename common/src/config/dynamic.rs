@@ -70,8 +70,8 @@ pub fn check_dynamic<'a>(
         PER_LISTENER.contains(&name)
     })?;
     refuse(
-        "Of the configs of a single listener this version serves ssl.*, sasl.*, connections.max.reauth.ms, max.connections and \
-         max.connection.creation.rate only; leave the prefix listener.name.* away where the config exists without it",
+        "As per-listener configs, this version supports ssl.*, sasl.*, connections.max.reauth.ms, max.connections and \
+         max.connection.creation.rate only; omit the prefix listener.name.* where the config exists without it",
         &|name| name.starts_with("listener.name.") && dynamic_definition(name).is_none(),
     )?;
     for (name, value) in &configs {
@@ -355,7 +355,7 @@ mod tests {
             ("listeners", "PLAINTEXT://:1", false, "Cannot update these configs dynamically: [listeners]"),
             ("sasl.enabled.mechanisms", "PLAIN", true, "broker id must be specified: [sasl.enabled.mechanisms]"),
             ("ssl.keystore.location", "/x", false, "only per-listener using the listener prefix"),
-            ("listener.name.x.num.network.threads", "1", false, "Of the configs of a single listener"),
+            ("listener.name.x.num.network.threads", "1", false, "As per-listener configs,"),
             ("listener.name.x.max.connections", "-1", false, "Value must be at least 0"),
             ("listener.name.x.max.connections", "0", false, "Invalid max.connections 0"),
             ("max.connections", "0", true, "Invalid max.connections 0"),

@@ -41,8 +41,8 @@ impl fmt::Display for IgnoredConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is left out: {}", self.name, self.problem)?;
         match self.in_force.as_deref() {
-            Some("") => f.write_str("; an empty value counts instead"),
-            Some(value) => write!(f, "; {value} counts instead"),
+            Some("") => f.write_str("; an empty value is used instead"),
+            Some(value) => write!(f, "; {value} is used instead"),
             None => Ok(()),
         }
     }

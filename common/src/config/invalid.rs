@@ -43,7 +43,7 @@ pub enum ValueProblem {
     NotReplicas { name: &'static str },
     #[error("{0} is not of the form host:connections, as in 10.0.0.7:200")]
     NotIpOverride(String),
-    #[error("{class} is not served, as no Java class is loaded; there is {known}")]
+    #[error("{class} is not supported, because Java classes cannot be loaded; there is {known}")]
     UnknownClass { class: String, known: &'static str },
     #[error("has no unit of time in its name")]
     NoUnit,

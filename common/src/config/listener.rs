@@ -11,9 +11,9 @@ pub enum AddressError {
     Malformed { text: String, form: &'static str },
     #[error("`{0}` has no port from 0 to 65535")]
     NoPort(String),
-    #[error("`{host}` is no name of a host: {unfit:?} cannot stand in one")]
+    #[error("`{host}` is not a valid host name: {unfit:?} is not allowed")]
     InvalidHost { host: String, unfit: char },
-    #[error("each listener must have a different name, and {0} stands there twice")]
+    #[error("each listener must have a different name, and {0} appears twice")]
     SameName(String),
     #[error("each listener must have a different port, and {0} has that of {1}")]
     SamePort(Box<Listener>, Box<Listener>),

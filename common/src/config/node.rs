@@ -24,15 +24,17 @@ pub(super) fn check_role(reader: &mut ConfigReader<'_>, role: &str, program: &st
     let roles: Vec<&str> = items(text).collect();
     let problem = match roles.as_slice() {
         [only] if *only == role => return Ok(()),
-        ["broker", "controller"] | ["controller", "broker"] => "one process has one role. Make two files of this one: \
-            in the first process.roles=controller, a node.id of its own, `listeners` with the controller's listener \
-            only, and start it with `odradek-controller --config FILE`; in the second process.roles=broker, another \
-            node.id, another log.dirs, `listeners` without the controller's, and start it with `odradek-broker \
-            --config FILE`. Both keep the same controller.quorum.voters. `deploy/cluster up` shows such files."
+        ["broker", "controller"] | ["controller", "broker"] => "this binary runs only one role. To run a broker and a \
+            controller from this file, use `odradek container --config FILE`. To run them as separate processes, split \
+            the file in two: in the first process.roles=controller, a node.id of its own, `listeners` with the \
+            controller's listener only, and start it with `odradek-controller --config FILE`; in the second \
+            process.roles=broker, another node.id, another log.dirs, `listeners` without the controller's, and start \
+            it with `odradek-broker --config FILE`. Both keep the same controller.quorum.voters. `deploy/cluster up` \
+            shows such files."
             .to_owned(),
-        ["broker"] => format!("this is {program}; a file of a broker is for `odradek-broker --config FILE`"),
+        ["broker"] => format!("this is {program}; start a broker's config file with `odradek-broker --config FILE`"),
         ["controller"] => {
-            format!("this is {program}; a file of a controller is for `odradek-controller --config FILE`")
+            format!("this is {program}; start a controller's config file with `odradek-controller --config FILE`")
         }
         _ => format!("Invalid value {text} for configuration process.roles: it takes {role} here"),
     };
@@ -123,7 +125,7 @@ pub(super) fn log_dirs(reader: &mut ConfigReader<'_>) -> Vec<PathBuf> {
     let mut dirs: Vec<PathBuf> = Vec::new();
     for dir in items(reader.text(name).unwrap_or_default()).map(PathBuf::from) {
         if dirs.contains(&dir) {
-            reader.refuse(name, format!("{} stands there twice", dir.display()));
+            reader.refuse(name, format!("{} appears twice", dir.display()));
         }
         dirs.push(dir);
     }

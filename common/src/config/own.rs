@@ -11,8 +11,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::String,
         "",
         "",
-        "The file for the node's audit trail: logins, denials and changes as JSON lines. The node rotates it, and reopens \
-         it on SIGHUP. Empty stands for no trail.",
+        "The node's audit log file, which records authentications, authorization denials and changes as JSON lines. \
+         The node rotates it, and reopens it on SIGHUP. If empty, there is no audit log.",
     ),
     own(
         "odradek.audit.file.bytes.max",
@@ -26,74 +26,75 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "10",
         "[2,...,1000]",
-        "How many files of the audit trail are kept, the current one included. The oldest is deleted first.",
+        "The number of audit log files to keep, including the current one. The oldest is deleted first.",
     ),
     own(
         "odradek.balance.absence.ms",
         ConfigType::Long,
         "1800000",
         "[1000,...]",
-        "The silence of a broker after which the balancer replaces its replicas.",
+        "How long a broker must be unreachable before the balancer replaces its replicas.",
     ),
     own(
         "odradek.balance.bytes.per.second",
         ConfigType::Long,
         "52428800",
         "[1024,...]",
-        "The rate at which each broker sends and fetches for the balancer's moves, on top of what their partitions receive. \
-         The brokers read it.",
+        "The per-broker replication throttle for the balancer's moves, in addition to the partitions' incoming \
+         traffic. It is read by the brokers.",
     ),
     own(
         "odradek.balance.disk.percent",
         ConfigType::Int,
         "80",
         "[1,...,100]",
-        "The used share of a disk above which plans and the balancer move replicas away, and add none.",
+        "The disk usage percentage above which reassignment plans and the balancer move replicas off a disk and add none to it.",
     ),
     own(
         "odradek.balance.floor.bytes",
         ConfigType::Long,
         "1073741824",
         "[0,...]",
-        "Brokers whose replicas differ by fewer bytes count as equally full.",
+        "Brokers whose total replica sizes differ by less than this are considered balanced.",
     ),
     own(
         "odradek.balance.mode",
         ConfigType::String,
         "advise",
         "[off, advise, repair, full]",
-        "What the balancer does: advise only shows moves, repair acts on lost replicas, racks and full disks, and full also \
-         evens the brokers out. The controllers read it from their file, or from the dynamic configs of all brokers.",
+        "The balancer's mode: advise only recommends moves, repair fixes lost replicas, rack placement and full disks, \
+         and full also balances data across brokers. The controllers read it from their file, or from the dynamic \
+         configs of all brokers.",
     ),
     own(
         "odradek.balance.settle.ms",
         ConfigType::Long,
         "600000",
         "[0,...]",
-        "How long all brokers must have served before the balancer moves replicas for racks or for evenness.",
+        "How long all brokers must have been up before the balancer moves replicas for rack awareness or for balance.",
     ),
     own(
         "odradek.clock.doubt.ms",
         ConfigType::Long,
         "86400000",
         "[0,...]",
-        "How long a broker's retention and expiry ignore a jump of its clock: by more than a day ahead while it runs, or by \
-         more than 30 days since its last run. 0 follows the clock at once.",
+        "How long retention and expiry ignore a forward jump of the broker's clock: more than a day while it is \
+         running, or more than 30 days since it last ran. With 0, the clock is trusted immediately.",
     ),
     own(
         "odradek.controlled.shutdown.timeout.ms",
         ConfigType::Long,
         "30000",
         "[0,...]",
-        "How long a broker that stops may take to hand its leaderships to others. It then stops in any case.",
+        "How long a graceful shutdown may take to move partition leadership to other brokers. The broker then stops regardless.",
     ),
     own(
         "odradek.controller.plaintext.enable",
         ConfigType::Boolean,
         "false",
         "",
-        "Whether a controller's secured listener still accepts plaintext, while the nodes of a running cluster change \
-         their protocol one by one.",
+        "Whether a controller's secured listener still accepts plaintext during a rolling change of the security \
+         protocol.",
     ),
     own(
         "odradek.disk.free.hard.bytes",
@@ -108,15 +109,16 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "1",
         "[0,...,100]",
-        "odradek.disk.free.hard.bytes as a share of the file system.",
+        "odradek.disk.free.hard.bytes as a percentage of the file system's size.",
     ),
     own(
         "odradek.disk.free.kept.percent",
         ConfigType::Int,
         "25",
         "[0,...,100]",
-        "With a smaller share of its bytes or inodes free, a log directory removes the logs of deleted topics early, until they \
-         take less than 1% of it. Below twice the soft limit, or 10% of the inodes, it removes all of them.",
+        "With less than this percentage of its bytes or inodes free, a log directory removes the logs of deleted \
+         topics early, until they take less than 1% of it. Below twice the soft limit, or 10% of the inodes, it \
+         removes all of them.",
     ),
     own(
         "odradek.disk.free.soft.bytes",
@@ -132,7 +134,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "5",
         "[0,...,100]",
-        "odradek.disk.free.soft.bytes as a share of the file system.",
+        "odradek.disk.free.soft.bytes as a percentage of the file system's size.",
     ),
     own(
         "odradek.fence.disconnected.ms",
@@ -147,23 +149,23 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "3000",
         "[100,...]",
-        "The shortest silence on an open connection after which a broker may be fenced without a witness. \
-         broker.session.timeout.ms is the longest.",
+        "The minimum time without a heartbeat on an open connection before a broker may be fenced without confirmation \
+         from another broker. broker.session.timeout.ms is the maximum.",
     ),
     own(
         "odradek.fence.witnessed.ms",
         ConfigType::Long,
         "500",
         "[300,...]",
-        "A broker whose heartbeat is this late is fenced if another broker waits in vain for its replication, too. If \
-         only odradek.fence.silent.min.ms is set, a longer value there applies here.",
+        "A broker whose heartbeat is this late is fenced if another broker also reports that replication with it has \
+         stalled. If only odradek.fence.silent.min.ms is set, a longer value there applies here.",
     ),
     own(
         "odradek.group.journal.bytes.max",
         ConfigType::Int,
         "16384",
         "[1024,...]",
-        "The memory that one group's history of rebalances may take. The oldest rebalances are dropped first.",
+        "The memory limit for each group's rebalance history. The oldest rebalances are dropped first.",
     ),
     own(
         "odradek.group.journal.entries.max",
@@ -177,41 +179,41 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "30000",
         "[0,...]",
-        "How often a broker measures the lag of the groups that it coordinates, for its metrics and for the \
-         ledger of losses. 0: never.",
+        "How often a broker measures the consumer lag of the groups that it coordinates, for its metrics and for the \
+         data loss ledger. 0 disables the measurement.",
     ),
     own(
         "odradek.group.lag.metrics.max",
         ConfigType::Int,
         "1000",
         "[0,...]",
-        "How many partitions of groups have metrics of their own, those with the greatest lag first. The others are \
-         reported as a sum.",
+        "The maximum number of group partitions with their own lag metrics, largest lag first. The others are reported \
+         as a sum.",
     ),
     own(
         "odradek.log.open.files.max",
         ConfigType::Int,
         "0",
         "[0,...]",
-        "How many files all logs of a broker may keep open. 0 stands for half of what the process may open; it \
-         raises its soft limit to the hard one.",
+        "The maximum number of files that a broker's logs keep open. 0 means half of the process's open file limit; \
+         the broker raises its soft limit to the hard limit.",
     ),
     own(
         "odradek.log.producer.ids.max",
         ConfigType::Int,
         "100000",
         "[100,...]",
-        "How many producers a log remembers to detect duplicates. Above that, the eighth that has been silent for \
-         longest is forgotten, but no producer with an open transaction. Clients that take a new id for each record \
-         cannot fill the memory.",
+        "The maximum number of producer ids that a partition tracks for deduplication. Above it, the longest-idle \
+         eighth is evicted, except producers with an open transaction. This keeps clients that use a new id for each \
+         record from exhausting memory.",
     ),
     own(
         "odradek.logging.file",
         ConfigType::String,
         "",
         "",
-        "The file for the node's log output. The node rotates it, and reopens it on SIGHUP. Empty stands for standard \
-         error.",
+        "The file for the node's log output. The node rotates it, and reopens it on SIGHUP. If empty, the node logs to \
+         standard error.",
     ),
     own(
         "odradek.logging.file.bytes.max",
@@ -225,7 +227,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "5",
         "[2,...,1000]",
-        "How many files of log output are kept, the current one included. The oldest is deleted first.",
+        "The number of log output files to keep, including the current one. The oldest is deleted first.",
     ),
     own(
         "odradek.logging.format",
@@ -239,23 +241,23 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "0",
         "[0,...]",
-        "The memory that the bodies of all requests may take together; at least 1 MiB. Responses that clients do not read \
-         may take as much again. 0 stands for a sixteenth of the machine's or container's memory, from 16 MiB to 1 GiB.",
+        "The total memory for request bodies; at least 1 MiB. Responses that clients do not read may take as much \
+         again. 0 means a sixteenth of the machine's or container's memory, from 16 MiB to 1 GiB.",
     ),
     own(
         "odradek.metrics.client.series.max",
         ConfigType::Int,
         "10000",
         "[0,...]",
-        "How many series a broker exports of the metrics that clients push (KIP-714). Further ones are dropped. 0 \
-         disables clients' telemetry, and so does a broker that neither serves nor pushes metrics.",
+        "The maximum number of series that a broker exports from client metrics (KIP-714). Further series are dropped. \
+         0 disables client telemetry, and so does a broker that neither serves nor pushes metrics.",
     ),
     own(
         "odradek.metrics.listener",
         ConfigType::String,
         "",
         "",
-        "HOST:PORT at which /metrics and the probes /live and /ready are served over HTTP. Empty serves none.",
+        "HOST:PORT at which /metrics and the probes /live and /ready are served over HTTP. If empty, the listener is disabled.",
     ),
     own(
         "odradek.metrics.otlp.compression",
@@ -270,7 +272,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "",
         "",
         "The URL to which metrics are pushed by OTLP over HTTP, as http://HOST:4318. A URL without a path gets \
-         /v1/metrics. Empty pushes none.",
+         /v1/metrics. If empty, no metrics are pushed.",
     ),
     own(
         "odradek.metrics.otlp.headers",
@@ -300,14 +302,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "10000",
         "[100,...]",
-        "The time limit of one request to the OTLP collector.",
+        "The timeout of each request to the OTLP collector.",
     ),
     own(
         "odradek.metrics.partitions.max",
         ConfigType::Int,
         "200",
         "[0,...]",
-        "How many replicas have metrics of their own: those in trouble first, then the largest. The others are \
+        "The maximum number of replicas with their own metrics: unhealthy ones first, then the largest. The others are \
          reported as a sum.",
     ),
     own(
@@ -315,7 +317,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Password,
         "",
         "",
-        "The password that /metrics requires by HTTP's Basic authentication. The probes /live and /ready need none.",
+        "The password that /metrics requires with HTTP Basic authentication. The probes /live and /ready need none.",
     ),
     own(
         "odradek.metrics.ssl.enable",
@@ -330,24 +332,24 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "100",
         "[0,...]",
-        "How many topics have metrics of their own, the busiest first. The others are reported as a sum.",
+        "The maximum number of topics with their own metrics, the busiest first. The others are reported as a sum.",
     ),
-    own("odradek.metrics.user", ConfigType::String, "metrics", "", "The user of odradek.metrics.password."),
+    own("odradek.metrics.user", ConfigType::String, "metrics", "", "The user name for odradek.metrics.password."),
     own(
         "odradek.network.threads",
         ConfigType::Int,
         "0",
         "[0,...,256]",
-        "The threads of a broker that serve connections and handle their requests. 0 follows the cores that the process may \
-         use, and num.network.threads.",
+        "The number of broker threads that serve connections and handle requests. With 0, it is derived from the \
+         available CPU cores and num.network.threads.",
     ),
     own(
         "odradek.node.certificates",
         ConfigType::Boolean,
         "false",
         "",
-        "Whether nodes prove their role and id by a name such as urn:odradek:broker:1 in their certificates. A node can \
-         then speak only for itself. Otherwise any principal with CLUSTER_ACTION may act as any node, as in Kafka.",
+        "Whether nodes prove their role and id by a name such as urn:odradek:broker:1 in their certificates. A node \
+         then cannot impersonate another. Otherwise any principal with CLUSTER_ACTION may act as any node, as in Kafka.",
     ),
     own(
         "odradek.quorum.heartbeat.interval.ms",
@@ -361,15 +363,15 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "4194304",
         "[1048576,...]",
-        "The memory that the store of the controllers' Raft log may use as a cache.",
+        "The cache size of the storage engine for the controllers' Raft log.",
     ),
     own(
         "odradek.quorum.log.store",
         ConfigType::String,
         "sled",
         "[sled, segments]",
-        "The store of the controllers' Raft log: sled, or segments, which are files of Odradek's own format. It \
-         cannot change while a log exists.",
+        "The storage engine for the controllers' Raft log: sled, or segments, which are files of Odradek's own format. \
+         It cannot change while a log exists.",
     ),
     own(
         "odradek.registry.generation",
@@ -377,32 +379,33 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "0",
         "[0,...]",
         "After a change of this dynamic config of all brokers, the schema registry skips far ahead with its ids. The \
-         controllers raise it when _schemas is deleted, or goes on after a crash of its last replica. Raise it if that topic has \
-         lost records in a way that they cannot see.",
+         controllers raise it when _schemas is deleted, or resumes after a crash of its last replica. Raise it if that \
+         topic has lost records in a way that they cannot detect.",
     ),
     own(
         "odradek.registry.listener",
         ConfigType::String,
         "",
         "",
-        "HOST:PORT at which a broker serves the schema registry. It has the TLS and the logins of the most protected listener \
-         for clients; NAME://HOST:PORT chooses the listener. Empty serves none.",
+        "HOST:PORT at which a broker serves the schema registry. It uses the TLS and authentication settings of the \
+         most secure client listener; NAME://HOST:PORT chooses the listener. If empty, the registry is disabled.",
     ),
-    own("odradek.remote.access.key.id", ConfigType::Password, "", "", "The id of the access key for an s3:// store."),
+    own("odradek.remote.access.key.id", ConfigType::Password, "", "", "The access key id for an s3:// store."),
     own(
         "odradek.remote.addressing.style",
         ConfigType::String,
         "auto",
         "[auto, path, virtual]",
-        "Where requests to an s3:// store name the bucket: in the path, or in the host's name (virtual). auto is path \
-         with odradek.remote.endpoint or for a bucket whose name is no label of a host, and virtual otherwise.",
+        "Whether requests to an s3:// store use path-style or virtual-hosted-style addressing. auto means path with \
+         odradek.remote.endpoint or if the bucket name is not a valid DNS label, and virtual otherwise.",
     ),
     own(
         "odradek.remote.authority.file",
         ConfigType::String,
         "",
         "",
-        "A PEM file with the authorities that may sign the store's certificate. Empty stands for those of the system.",
+        "A PEM file with the CA certificates that are trusted for the object store. If empty, the system's CA \
+         certificates are used.",
     ),
     own("odradek.remote.azure.account", ConfigType::String, "", "", "The storage account of an az:// store."),
     own(
@@ -410,15 +413,15 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "1073741824",
         "[67108864,...]",
-        "The disk space that a broker may fill with records that it has downloaded from the store.",
+        "The disk space for a broker's cache of records downloaded from the object store.",
     ),
     own(
         "odradek.remote.credentials",
         ConfigType::String,
         "",
         "",
-        "The one source of the store's credentials: keys, environment, web-identity or instance-role. No other is tried. \
-         It may be empty for a file:// store, and where odradek.remote.secret.key is set.",
+        "The only source of the object store's credentials: keys, environment, web-identity or instance-role. No other \
+         is tried. It may be empty for a file:// store, and where odradek.remote.secret.key is set.",
     ),
     own(
         "odradek.remote.credentials.endpoint",
@@ -432,7 +435,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "5000",
         "[0,...]",
-        "How long objects that were replaced or have expired stay in the store, for reads that have begun.",
+        "How long replaced or expired objects stay in the object store, so that reads in progress can finish.",
     ),
     own(
         "odradek.remote.encryption",
@@ -447,22 +450,23 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::String,
         "",
         "",
-        "The key for sse-kms. Empty stands for the account's default key.",
+        "The key for sse-kms. If empty, the account's default key is used.",
     ),
     own(
         "odradek.remote.endpoint",
         ConfigType::String,
         "",
         "",
-        "The URL of the store's server, as https://HOST:PORT. Empty stands for the cloud's own.",
+        "The object store's endpoint, as https://HOST:PORT. If empty, the cloud provider's default endpoint is used.",
     ),
     own(
         "odradek.remote.max.loss.ms",
         ConfigType::Long,
         "3600000",
         "[-1,...]",
-        "The age from which a restore from the store has every record of tiered and compacted topics. Segments are closed and \
-         the cluster's backup is written four times in this time. -1 stands for no backups.",
+        "The recovery point objective (RPO): a restore from the object store has every record of tiered and compacted \
+         topics that is older than this. Segments are closed and the cluster's backup is written four times in this \
+         time. -1 disables backups.",
     ),
     own("odradek.remote.region", ConfigType::String, "", "", "The region of an s3:// store."),
     own(
@@ -470,7 +474,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "30000",
         "[1,...]",
-        "The longest time without progress in a request to the store.",
+        "How long a request to the object store may go without progress before it times out.",
     ),
     own(
         "odradek.remote.secret.key",
@@ -492,7 +496,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "33554432",
         "[8388608,...]",
-        "The memory that all of a broker's uploads to the store may take together.",
+        "The total memory for a broker's uploads to the object store.",
     ),
     own(
         "odradek.remote.url",
@@ -513,27 +517,35 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
     of_dialing(
         "ssl.client.key.password",
         ConfigType::Password,
-        "The password of the private key for dialing other nodes.",
+        "The password of the private key for outgoing connections to other nodes.",
     ),
     of_dialing(
         "ssl.client.keystore.certificate.chain",
         ConfigType::Password,
-        "The certificate for dialing other nodes and its intermediates, as PEM.",
+        "The certificate chain for outgoing connections to other nodes, as PEM.",
     ),
-    of_dialing("ssl.client.keystore.key", ConfigType::Password, "The private key for dialing other nodes, as PEM."),
+    of_dialing(
+        "ssl.client.keystore.key",
+        ConfigType::Password,
+        "The private key for outgoing connections to other nodes, as PEM.",
+    ),
     of_dialing(
         "ssl.client.keystore.location",
         ConfigType::String,
-        "The file with the key and the certificates with which this node dials other nodes (KIP-1354). Without it or \
-         ssl.client.keystore.key, the node dials with the key store of its listener.",
+        "The key store for this node's outgoing connections to other nodes (KIP-1354). Without it or \
+         ssl.client.keystore.key, the node uses its listener's key store.",
     ),
-    of_dialing("ssl.client.keystore.password", ConfigType::Password, "The password of the key store for dialing."),
+    of_dialing(
+        "ssl.client.keystore.password",
+        ConfigType::Password,
+        "The password of the key store for outgoing connections.",
+    ),
     ConfigDefinition {
         default: Some("JKS"),
         ..of_dialing(
             "ssl.client.keystore.type",
             ConfigType::String,
-            "The format of the key store for dialing: JKS, PKCS12 or PEM.",
+            "The format of the key store for outgoing connections: JKS, PKCS12 or PEM.",
         )
     },
     // librdkafka's name, which takes the prefixes of the other configs of TLS.
@@ -542,8 +554,9 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::List,
         "",
         "",
-        "The files with revocation lists, in PEM or DER. With them, a peer's certificate needs a current list of each of its \
-         issuers. Changed files apply within seconds, and end the connections of revoked certificates.",
+        "The certificate revocation list (CRL) files, in PEM or DER. With them, a peer's certificate needs a current \
+         list of each of its issuers. Changed files apply within seconds, and close connections that use revoked \
+         certificates.",
     ),
 ];
 
@@ -554,28 +567,30 @@ pub(super) const TOPIC_CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Boolean,
         "false",
         "",
-        "Whether brokers refuse records whose key names no schema of its subject in the registry. A null key passes.",
+        "Whether brokers reject records whose key does not carry the id of a schema registered under its subject. Null \
+         keys are accepted.",
     ),
     own(
         "confluent.key.subject.name.strategy",
         ConfigType::String,
         TOPIC_NAME_STRATEGY,
         SUBJECT_STRATEGIES,
-        "The subject of a validated key: TOPIC-key, the name of its record type, or TOPIC- with that name.",
+        "The subject name strategy for key validation: TOPIC-key, the name of its record type, or TOPIC- with that name.",
     ),
     own(
         "confluent.value.schema.validation",
         ConfigType::Boolean,
         "false",
         "",
-        "Whether brokers refuse records whose value names no schema of its subject in the registry. A null value passes.",
+        "Whether brokers reject records whose value does not carry the id of a schema registered under its subject. \
+         Null values are accepted.",
     ),
     own(
         "confluent.value.subject.name.strategy",
         ConfigType::String,
         TOPIC_NAME_STRATEGY,
         SUBJECT_STRATEGIES,
-        "The subject of a validated value: TOPIC-value, the name of its record type, or TOPIC- with that name.",
+        "The subject name strategy for value validation: TOPIC-value, the name of its record type, or TOPIC- with that name.",
     ),
     own(
         "odradek.balance.enable",
@@ -598,21 +613,22 @@ pub(super) const GROUP_CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Boolean,
         "false",
         "",
-        "Whether a share group holds a record back as its header odradek.deliver.at or odradek.deliver.after.ms asks.",
+        "Whether a share group delays the delivery of records with the header odradek.deliver.at or odradek.deliver.after.ms.",
     ),
     own(
         "odradek.share.retry.backoff.max.ms",
         ConfigType::Int,
         "300000",
         "[0,...]",
-        "The pause at which a share group's backoff stops growing.",
+        "The maximum retry backoff of a share group.",
     ),
     own(
         "odradek.share.retry.backoff.ms",
         ConfigType::Int,
         "0",
         "[0,...]",
-        "How long a share group holds a record back that was released after its first delivery. 0 turns the backoff off.",
+        "How long a share group waits before it redelivers a record that was released after its first delivery. 0 \
+         disables the backoff.",
     ),
     own(
         "odradek.share.retry.backoff.multiplier",

@@ -164,7 +164,7 @@ impl ConfigProvider {
             _ => {
                 let problem = match class {
                     "" => format!("is missing: set it to {classes}"),
-                    class => format!("{class} is not served, as no Java class is loaded; use {classes}"),
+                    class => format!("{class} is not supported, because Java classes cannot be loaded; use {classes}"),
                 };
                 reader.refuse(&class_config, problem);
                 return None;

@@ -243,7 +243,7 @@ impl<'a> ConfigReader<'a> {
     fn overwritten(&self, entry: &Property) -> Option<ConfigWarning> {
         let last = self.get(&entry.name)?;
         (last.position.source == entry.position.source)
-            .then(|| ConfigWarning::of(entry, format!("is set again at {}, and the last value counts", last.position)))
+            .then(|| ConfigWarning::of(entry, format!("is set again at {}, and the last value is used", last.position)))
     }
 
     /// `warnings` are those of `check_all`.
@@ -480,7 +480,7 @@ mod tests {
     fn a_name_set_twice_in_one_file_causes_a_warning() {
         assert_eq!(
             warnings("num.partitions=1\nnum.partitions=2"),
-            ["f:1: num.partitions: is set again at f:2, and the last value counts"]
+            ["f:1: num.partitions: is set again at f:2, and the last value is used"]
         );
     }
 

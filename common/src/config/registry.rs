@@ -37,8 +37,8 @@ impl RegistryListener {
         if named.is_none() && !name.is_empty() && name != scheme {
             let names = Vec::from_iter(listeners.iter().map(|listener| listener.name.as_str())).join(", ");
             let problem = format!(
-                "the registry takes the TLS and the logins of one of `listeners`: write NAME://{address} with one of \
-                 {names}, or only {address} for {} ({scheme})",
+                "the registry takes the TLS and authentication settings of one of `listeners`: write NAME://{address} \
+                 with one of {names}, or only {address} for {} ({scheme})",
                 chosen.name
             );
             reader.refuse(LISTENER, problem);

@@ -24,21 +24,21 @@ pub enum Support {
 
 use Support::{Honoured, Refused, WithoutEffect};
 
-const BUFFERS: &str = "the system sizes the buffers of sockets by need";
+const BUFFERS: &str = "the operating system sizes socket buffers automatically";
 const REMOTE_PLUGIN: &str = "no plugin is loaded; odradek.remote.url names the store";
 const REMOTE_METADATA: &str = "the controllers and the store hold the metadata of remote segments, without a plugin";
-const REMOTE_POOLS: &str = "requests to the store are asynchronous, and occupy no thread of a pool";
-const REMOTE_QUOTA: &str = "requests to the store are paced evenly, without windows";
+const REMOTE_POOLS: &str = "requests to the object store are asynchronous, and use no thread pool";
+const REMOTE_QUOTA: &str = "requests to the object store are paced evenly, without sample windows";
 const STICKY: &str = "the only assignor of streams groups is sticky";
-const COORDINATOR: &str = "requests of groups are handled, and appended, where they are read";
-const ADD_PARTITIONS: &str = "the coordinator answers by itself when the transaction before is complete";
+const COORDINATOR: &str = "group requests are handled and appended on the thread that reads them";
+const ADD_PARTITIONS: &str = "the coordinator responds as soon as the previous transaction is complete";
 const JAVA: &str = "it names a Java class, and none is loaded";
 const JVM: &str = "it belongs to the JVM's metrics";
 const PURGATORY: &str = "completed waits leave the purgatory at once";
-const RAFT: &str = "it belongs to Kafka's own Raft; here followers are sent the log and do not fetch it";
-const METADATA_LOG: &str = "the metadata log has no segments; it is cut when a snapshot is made";
-const MOVES: &str = "one task for each directory makes all moves to it, a piece of each in turn";
-const MOVES_QUOTA: &str = "the rate is kept by a bucket of one second";
+const RAFT: &str = "it applies to Kafka's own Raft implementation; here the leader pushes the log to followers";
+const METADATA_LOG: &str = "the metadata log has no segments; it is truncated when a snapshot is taken";
+const MOVES: &str = "one task per directory performs all moves into it, interleaved";
+const MOVES_QUOTA: &str = "the rate is enforced by a one-second token bucket";
 
 /// A config's name, its support and its purpose. The purpose is empty where the name says enough, and where a broker's config is
 /// the default of a topic's.
@@ -66,7 +66,7 @@ const BROKER: &[SupportRow] = &[
     ("log.dir", Honoured, ""),
     ("log.dirs", Honoured, "The directories that hold the logs."),
     ("metadata.log.dir", Honoured, ""),
-    ("cordoned.log.dirs", Honoured, "Those of log.dirs that take no new replicas; * stands for all."),
+    ("cordoned.log.dirs", Honoured, "The directories of log.dirs that accept no new replicas; * means all."),
     // The quorum.
     ("controller.quorum.voters", Honoured, "The controllers, as ID@HOST:PORT. They form a new quorum."),
     ("controller.quorum.bootstrap.servers", Honoured, ""),
@@ -74,26 +74,35 @@ const BROKER: &[SupportRow] = &[
     (
         "controller.quorum.fetch.timeout.ms",
         Honoured,
-        "The silence after which controllers replace their leader. Unless it is set to more, the election timeout applies.",
+        "How long controllers wait without hearing from their leader before they elect a new one. Unless it is set \
+         higher, the election timeout applies.",
     ),
-    ("controller.quorum.request.timeout.ms", Honoured, "The least time for a response to a heartbeat or an append."),
+    (
+        "controller.quorum.request.timeout.ms",
+        Honoured,
+        "The minimum timeout for a response to a heartbeat or an append.",
+    ),
     ("controller.quorum.auto.join.enable", Honoured, "A new controller becomes a voter when it has caught up."),
     (
         "controller.quorum.election.backoff.max.ms",
-        WithoutEffect("a vote is asked for after a random part of the election timeout"),
+        WithoutEffect("an election starts after a random fraction of the election timeout"),
         "",
     ),
     ("controller.quorum.*", WithoutEffect(RAFT), ""),
-    ("controller.socket.timeout.ms", WithoutEffect("controllers are spoken to over gRPC"), ""),
+    ("controller.socket.timeout.ms", WithoutEffect("communication with controllers uses gRPC"), ""),
     ("metadata.log.max.record.bytes.between.snapshots", Honoured, ""),
     ("metadata.log.max.snapshot.interval.ms", Honoured, ""),
-    ("metadata.max.idle.interval.ms", WithoutEffect("the Raft leader's heartbeats show that it lives"), ""),
+    ("metadata.max.idle.interval.ms", WithoutEffect("the Raft leader's heartbeats show that it is alive"), ""),
     ("metadata.*", WithoutEffect(METADATA_LOG), ""),
     // Registration, leaders and topics.
     ("broker.heartbeat.interval.ms", Honoured, "The time between two heartbeats to the active controller."),
     ("broker.session.timeout.ms", Honoured, "The time without a heartbeat after which a broker is fenced."),
     ("initial.broker.registration.timeout.ms", Honoured, ""),
-    ("controlled.shutdown.enable", Honoured, "Whether a broker moves its leaderships away before it stops."),
+    (
+        "controlled.shutdown.enable",
+        Honoured,
+        "Whether a broker moves partition leadership to other brokers before it shuts down.",
+    ),
     ("auto.leader.rebalance.enable", Honoured, "Whether leadership returns to the preferred replicas automatically."),
     ("leader.imbalance.check.interval.seconds", Honoured, ""),
     ("unclean.leader.election.enable", Honoured, ""),
@@ -107,49 +116,52 @@ const BROKER: &[SupportRow] = &[
     (
         "num.network.threads",
         Honoured,
-        "The fewest threads that serve connections, unless odradek.network.threads is set. The cores may allow more.",
+        "The minimum number of threads that serve connections, unless odradek.network.threads is set. More are used if \
+         there are enough CPU cores.",
     ),
     (
         "num.io.threads",
         Honoured,
-        "The least number of threads of each log directory for disk work that requests wait for; one for each core otherwise.",
+        "The minimum number of threads per log directory for disk I/O that requests wait for; otherwise one per CPU core.",
     ),
-    ("background.threads", WithoutEffect("each kind of disk work has threads of its own on each log directory"), ""),
-    ("socket.request.max.bytes", Honoured, "The largest request; a larger one closes its connection."),
+    ("background.threads", WithoutEffect("each kind of disk I/O has its own threads for each log directory"), ""),
+    ("socket.request.max.bytes", Honoured, "The maximum request size; a larger request closes its connection."),
     ("socket.send.buffer.bytes", WithoutEffect(BUFFERS), ""),
     ("socket.receive.buffer.bytes", WithoutEffect(BUFFERS), ""),
     ("socket.listen.backlog.size", Honoured, ""),
     (
         "socket.connection.setup.timeout.*",
-        WithoutEffect("a connection to another broker has replica.socket.timeout.ms"),
+        WithoutEffect("connections to other brokers use replica.socket.timeout.ms"),
         "",
     ),
     (
         "queued.max.requests",
         WithoutEffect(
-            "a request is handled where it is read, so none is queued; odradek.memory.request.bytes bounds what is in hand",
+            "requests are handled on the thread that reads them, so none is queued; odradek.memory.request.bytes \
+             limits the requests in flight",
         ),
         "",
     ),
     ("queued.max.request.bytes", Honoured, ""),
-    ("connections.max.idle.ms", Honoured, "The time without a request after which a connection is closed."),
-    ("max.connections", Honoured, "The number of open connections above which further ones wait."),
-    ("max.connections.per.ip", Honoured, "The number of open connections from one address."),
+    ("connections.max.idle.ms", Honoured, "The idle time after which a connection is closed."),
+    ("max.connections", Honoured, "The maximum number of open connections; further connections wait."),
+    ("max.connections.per.ip", Honoured, "The maximum number of open connections from one IP address."),
     ("max.connections.per.ip.overrides", Honoured, ""),
     ("max.connection.creation.rate", Honoured, ""),
     ("max.incremental.fetch.session.cache.slots", Honoured, ""),
-    ("fetch.max.bytes", Honoured, "The largest response to a fetch."),
+    ("fetch.max.bytes", Honoured, "The maximum size of a fetch response."),
     ("request.timeout.ms", Honoured, "How long the broker waits for responses of other nodes."),
     ("*.purgatory.purge.interval.requests", WithoutEffect(PURGATORY), ""),
     // Replication.
-    ("num.replica.fetchers", Honoured, "The least number of connections to each leader for replication."),
+    ("num.replica.fetchers", Honoured, "The minimum number of connections to each leader for replication."),
     ("num.replica.alter.log.dirs.threads", WithoutEffect(MOVES), ""),
     ("alter.log.dirs.replication.*", WithoutEffect(MOVES_QUOTA), ""),
     ("replica.socket.receive.buffer.bytes", WithoutEffect(BUFFERS), ""),
     (
         "replica.fetch.max.bytes",
         Honoured,
-        "The bytes that a follower requests of a partition in one fetch. Unless it is set, a far follower requests more.",
+        "The bytes that a follower requests of a partition in one fetch. Unless it is set, a follower with high \
+         network latency requests more.",
     ),
     (
         "replica.fetch.wait.max.ms",
@@ -165,28 +177,28 @@ const BROKER: &[SupportRow] = &[
     (
         "follower.replication.throttled.rate",
         Honoured,
-        "Bytes a second for the throttled replicas that this broker follows.",
+        "The replication throttle, in bytes per second, for throttled replicas that this broker follows.",
     ),
     (
         "leader.replication.throttled.rate",
         Honoured,
-        "Bytes a second for the throttled replicas that this broker leads.",
+        "The replication throttle, in bytes per second, for throttled replicas that this broker leads.",
     ),
     ("replica.*", Honoured, ""),
     // Logs.
     (
         "num.recovery.threads.per.data.dir",
         Honoured,
-        "The number of threads that open the logs of a directory at the start. If unset, it follows the cores.",
+        "The number of threads that open the logs of a directory at startup. If unset, it depends on the number of CPU cores.",
     ),
     ("message.max.bytes", Honoured, ""),
     ("max.decompressed.message.bytes", Honoured, ""),
     ("compression.*", Honoured, ""),
     ("log.preallocate", Honoured, ""),
     ("log.dir.failure.timeout.ms", WithoutEffect("every heartbeat names the failed directories"), ""),
-    ("log.retention.check.interval.ms", Honoured, "The time between two checks for segments to delete."),
+    ("log.retention.check.interval.ms", Honoured, "How often retention checks for segments to delete."),
     ("log.*", Honoured, ""),
-    ("producer.id.expiration.ms", Honoured, "The time without a record after which a log forgets a producer."),
+    ("producer.id.expiration.ms", Honoured, "The idle time after which a producer id expires."),
     // Groups and transactions.
     ("group.share.assignors", WithoutEffect("the only assignor of share groups is simple"), ""),
     ("group.share.*", Honoured, ""),
@@ -213,12 +225,16 @@ const BROKER: &[SupportRow] = &[
     ("add.partitions.to.txn.retry.backoff.max.ms", Honoured, ""),
     // Security.
     ("ssl.protocol", WithoutEffect("ssl.enabled.protocols selects the versions"), ""),
-    ("ssl.secure.random.implementation", WithoutEffect("the generator of the operating system is used"), ""),
+    ("ssl.secure.random.implementation", WithoutEffect("the operating system's random number generator is used"), ""),
     ("ssl.*", Honoured, ""),
     ("sasl.kerberos.kinit.cmd", WithoutEffect("tickets are renewed within the process, and no command is run"), ""),
     ("sasl.*", Honoured, ""),
-    ("connections.max.reauth.ms", Honoured, "The time after which a client has to log in again; 0: no limit."),
-    ("connection.failed.authentication.delay.ms", Honoured, "The delay of the response to a failed login."),
+    ("connections.max.reauth.ms", Honoured, "The time after which a client must re-authenticate; 0: no limit."),
+    (
+        "connection.failed.authentication.delay.ms",
+        Honoured,
+        "The delay before the response to a failed authentication.",
+    ),
     ("authorizer.class.name", Honoured, "Kafka's StandardAuthorizer, or empty to allow every request."),
     ("super.users", Honoured, "The principals that may do everything, separated by semicolons."),
     ("allow.everyone.if.no.acl.found", Honoured, "Whether a resource without ACLs is open to everybody."),
@@ -237,11 +253,11 @@ const BROKER: &[SupportRow] = &[
     ("controller.quota.*", Honoured, ""),
     (
         "principal.builder.class",
-        Refused("no Java class is loaded; use ssl.principal.mapping.rules, or sasl.oauthbearer.sub.claim.name"),
+        Refused("Java classes cannot be loaded; use ssl.principal.mapping.rules, or sasl.oauthbearer.sub.claim.name"),
         "",
     ),
-    ("client.quota.callback.class", Refused("no Java class is loaded; set quotas by user and client id"), ""),
-    ("security.providers", Refused("no Java class is loaded; TLS and SASL are built in"), ""),
+    ("client.quota.callback.class", Refused("Java classes cannot be loaded; set quotas by user and client id"), ""),
+    ("security.providers", Refused("Java classes cannot be loaded; TLS and SASL are built in"), ""),
     // Without these, a cluster would be less protected than its configuration says.
     ("create.topic.policy.class.name", Refused(JAVA), ""),
     ("alter.config.policy.class.name", Refused(JAVA), ""),
@@ -253,10 +269,18 @@ const BROKER: &[SupportRow] = &[
     ),
     ("remote.fetch.max.wait.ms", Honoured, "How long a fetch waits for records from remote storage."),
     ("remote.list.offsets.request.timeout.ms", Honoured, "How long ListOffsets waits for a search in remote storage."),
-    ("remote.log.manager.task.interval.ms", Honoured, "The time between two checks for segments to copy or to expire."),
+    ("remote.log.manager.task.interval.ms", Honoured, "How often segments are checked for upload or expiry."),
     ("remote.log.manager.copier.thread.pool.size", Honoured, "The number of partitions that a broker uploads at once."),
-    ("remote.log.manager.copy.max.bytes.per.second", Honoured, "Bytes a second for a broker's uploads."),
-    ("remote.log.manager.fetch.max.bytes.per.second", Honoured, "Bytes a second for a broker's remote reads."),
+    (
+        "remote.log.manager.copy.max.bytes.per.second",
+        Honoured,
+        "The limit for a broker's uploads, in bytes per second.",
+    ),
+    (
+        "remote.log.manager.fetch.max.bytes.per.second",
+        Honoured,
+        "The limit for a broker's remote reads, in bytes per second.",
+    ),
     ("remote.log.manager.copy.quota.*", WithoutEffect(REMOTE_QUOTA), ""),
     ("remote.log.manager.fetch.quota.*", WithoutEffect(REMOTE_QUOTA), ""),
     ("remote.log.manager.*", WithoutEffect(REMOTE_POOLS), ""),
@@ -278,13 +302,13 @@ const BROKER: &[SupportRow] = &[
     ("kafka.metrics.*", WithoutEffect(JVM), ""),
     ("metric.reporters", WithoutEffect(JVM), ""),
     ("metrics.*", WithoutEffect(JVM), ""),
-    ("telemetry.max.bytes", Honoured, "The largest push of a client's metrics, before and after decompression."),
+    ("telemetry.max.bytes", Honoured, "The maximum size of a client's metrics push, before and after decompression."),
 ];
 
 const TOPIC: &[SupportRow] = &[
     ("confluent.*", Honoured, ""),
     ("odradek.*", Honoured, ""),
-    ("preallocate", Honoured, "Whether a new segment gets its whole size on disk."),
+    ("preallocate", Honoured, "Whether new segment files are preallocated on disk."),
     (
         "local.retention.bytes",
         Honoured,
@@ -322,7 +346,7 @@ const TOPIC: &[SupportRow] = &[
     (
         "cleanup.policy",
         Honoured,
-        "How old records are removed: by age and size, or by keeping only the last record of each key.",
+        "The cleanup policy: delete old records by age and size, or compact by keeping only the last record of each key.",
     ),
     ("compression.gzip.level", Honoured, "The compression level where compression.type is gzip."),
     ("compression.lz4.level", Honoured, "The compression level where compression.type is lz4."),
@@ -333,15 +357,15 @@ const TOPIC: &[SupportRow] = &[
     ("flush.messages", Honoured, "The number of records after which a log is flushed to disk."),
     ("flush.ms", Honoured, "The time after which written records are flushed to disk."),
     ("index.interval.bytes", Honoured, "The bytes of log between two entries of an offset index."),
-    ("max.compaction.lag.ms", Honoured, "The longest time before a record is compacted."),
+    ("max.compaction.lag.ms", Honoured, "The maximum time before a record becomes eligible for compaction."),
     ("max.decompressed.message.bytes", Honoured, "The largest uncompressed size of a record in a compressed batch."),
-    ("max.message.bytes", Honoured, "The largest batch that is accepted, in its compressed size."),
+    ("max.message.bytes", Honoured, "The maximum size of a record batch, after compression."),
     ("message.timestamp.after.max.ms", Honoured, "How far a record's timestamp may lie in the future."),
     ("message.timestamp.before.max.ms", Honoured, "How far a record's timestamp may lie in the past."),
     ("message.timestamp.type", Honoured, "The source of timestamps: the producer, or the broker at the append."),
-    ("min.cleanable.dirty.ratio", Honoured, "The part of a log that has to be uncompacted before a compaction starts."),
-    ("min.compaction.lag.ms", Honoured, "The time in which a record is not compacted."),
-    ("min.insync.replicas", Honoured, "The least number of in-sync replicas for writes with acks=all."),
+    ("min.cleanable.dirty.ratio", Honoured, "The fraction of a log that must be uncompacted before compaction starts."),
+    ("min.compaction.lag.ms", Honoured, "The minimum time for which a record stays uncompacted."),
+    ("min.insync.replicas", Honoured, "The minimum number of in-sync replicas for writes with acks=all."),
     ("retention.bytes", Honoured, "The size of a partition above which its oldest segments are deleted; -1: no limit."),
     ("retention.ms", Honoured, "The age at which segments are deleted; -1: no limit."),
     ("segment.bytes", Honoured, "The size at which a new segment starts."),
@@ -349,7 +373,7 @@ const TOPIC: &[SupportRow] = &[
     (
         "segment.jitter.ms",
         Honoured,
-        "The most by which segment.ms is shortened at random, so that segments do not end together.",
+        "The maximum random jitter subtracted from segment.ms, so that segments do not all roll at once.",
     ),
     ("segment.ms", Honoured, "The age at which a new segment starts."),
     (
@@ -365,7 +389,7 @@ const GROUP: &[SupportRow] = &[
     (
         "consumer.assignment.interval.ms",
         Honoured,
-        "The least time between two computations of a consumer group's assignment.",
+        "The minimum time between two computations of a consumer group's assignment.",
     ),
     ("consumer.heartbeat.interval.ms", Honoured, "The time between two heartbeats of a consumer."),
     (
@@ -378,17 +402,17 @@ const GROUP: &[SupportRow] = &[
         Honoured,
         "Whether a rejected record is copied with its key and value.",
     ),
-    ("errors.deadletterqueue.topic.name", Honoured, "The topic for records that a share group rejects."),
+    ("errors.deadletterqueue.topic.name", Honoured, "The dead-letter topic for records that a share group rejects."),
     (
         "share.assignment.interval.ms",
         Honoured,
-        "The least time between two computations of a share group's assignment.",
+        "The minimum time between two computations of a share group's assignment.",
     ),
     ("share.auto.offset.reset", Honoured, "The position at which a share group starts to read a partition."),
     ("share.delivery.count.limit", Honoured, "The number of deliveries after which a record is rejected."),
     ("share.heartbeat.interval.ms", Honoured, "The time between two heartbeats of a share group's member."),
     ("share.isolation.level", Honoured, "Whether a share group reads records of open transactions."),
-    ("share.partition.max.record.locks", Honoured, "The number of records of a partition that may be in delivery."),
+    ("share.partition.max.record.locks", Honoured, "The maximum number of in-flight records per partition."),
     ("share.record.lock.duration.ms", Honoured, "How long a delivered record is locked for its consumer."),
     ("share.renew.acknowledge.enable", Honoured, "Whether a consumer may extend the lock of a record."),
     (
@@ -399,7 +423,7 @@ const GROUP: &[SupportRow] = &[
     (
         "streams.assignment.interval.ms",
         Honoured,
-        "The least time between two computations of a streams group's assignment.",
+        "The minimum time between two computations of a streams group's assignment.",
     ),
     ("streams.assignor.name", WithoutEffect(STICKY), "The assignor that distributes the tasks of a streams group."),
     ("streams.heartbeat.interval.ms", Honoured, "The time between two heartbeats of a streams group's member."),
@@ -528,7 +552,7 @@ mod tests {
             assert!(!documentation(ConfigOwner::Broker, definition.name).is_empty(), "{}", definition.name);
         }
         for (name, expected) in [
-            ("odradek.log.producer.ids.max", "How many producers"),
+            ("odradek.log.producer.ids.max", "The maximum number of producer ids that"),
             ("log.retention.ms", "For topics that leave retention.ms unset. The age at which segments are deleted"),
             ("num.partitions", "The number of partitions of topics that are created without one. Takes INT, [1,...]."),
             ("background.threads", "Takes INT, [1,...]. Accepted without effect: each kind"),

@@ -42,8 +42,8 @@ pub(super) fn unknown(name: &str) -> String {
             .to_owned();
     }
     if name.starts_with("listener.name.") {
-        return "has no effect: of the configs of a single listener only ssl.*, sasl.*, connections.max.reauth.ms, \
-                max.connections and max.connection.creation.rate are read"
+        return "has no effect: as per-listener configs, only ssl.*, sasl.*, connections.max.reauth.ms, max.connections \
+                and max.connection.creation.rate are read"
             .to_owned();
     }
     match nearest(name) {

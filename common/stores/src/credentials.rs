@@ -65,7 +65,7 @@ pub struct GoogleRoleProvider {
 impl GoogleRoleProvider {
     pub fn new(transport: StoreTransport, endpoint: &str) -> Result<Self, StoreError> {
         let url = format!("{endpoint}/computeMetadata/v1/instance/service-accounts/default/token").parse();
-        let url = url.map_err(|_| failure::misconfigured("odradek.remote.credentials.endpoint is no URL"))?;
+        let url = url.map_err(|_| failure::misconfigured("odradek.remote.credentials.endpoint is not a URL"))?;
         Ok(Self { transport, url, token: Mutex::new(None) })
     }
 

@@ -120,10 +120,12 @@ fn meaning(status: u16, code: &str) -> (StoreErrorKind, &'static str) {
             (Misconfigured, "the bucket is elsewhere; check odradek.remote.region and odradek.remote.endpoint")
         }
         (_, "AccessDenied") | (403, _) => (Denied, "access is denied"),
-        (_, "SlowDown" | "ServerBusy" | "Throttling") | (429, _) => (Throttled, "the store asks for fewer requests"),
+        (_, "SlowDown" | "ServerBusy" | "Throttling") | (429, _) => {
+            (Throttled, "the object store is throttling requests")
+        }
         (404, _) => (NotFound, "not found"),
         (_, "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch") | (408 | 409, _) => {
-            (Unavailable, "the request has not arrived intact, or has met another")
+            (Unavailable, "the request was corrupted in transit, or conflicted with another")
         }
         (400..=499 | 501, _) => (Misconfigured, "the request is refused"),
         _ => (Unavailable, "the server has failed"),

@@ -80,7 +80,7 @@ impl HttpService for StoreTransport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = host_of(request.uri());
         if self.is_loopback_only && !is_loopback(host) {
-            let refusal = misconfigured(format!("{host} is no loopback address"));
+            let refusal = misconfigured(format!("{host} is not a loopback address"));
             return Err(HttpError::new(HttpErrorKind::InvalidRequest, refusal));
         }
         let peer = format!("{host}{}", request.uri().port().map(|port| format!(":{port}")).unwrap_or_default());

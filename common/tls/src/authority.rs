@@ -74,20 +74,17 @@ impl Authority {
 
     /// Uses the certificate in `certificate_pem` that belongs to the key.
     pub fn load(certificate_pem: &str, key_pem: &Secret) -> Result<Self, TlsError> {
-        let unusable = |_| {
-            TlsError::new("the authority's key is not RSA, ECDSA or Ed25519 in PKCS#8; convert it with `openssl pkey`")
-        };
+        let unusable =
+            |_| TlsError::new("the CA's key is not RSA, ECDSA or Ed25519 in PKCS#8; convert it with `openssl pkey`");
         let key = KeyPair::try_from(private_key_in_pem(key_pem.expose(), None)?).map_err(unusable)?;
         let is_own = |certificate: &Certificate| certificate.public_key_der == key.subject_public_key_info();
         let certificate = match Certificate::all_in_pem(certificate_pem)?.into_iter().find(is_own) {
             Some(certificate) if certificate.is_authority => certificate,
             Some(other) => {
-                return Err(TlsError::new(format!("{} is not an authority: it lacks CA:TRUE", other.subject)));
+                return Err(TlsError::new(format!("{} is not a CA: it lacks CA:TRUE", other.subject)));
             }
             None => {
-                return Err(TlsError::new(
-                    "the authority's key does not belong to its certificate; restore both files",
-                ));
+                return Err(TlsError::new("the CA's key does not belong to its certificate; restore both files"));
             }
         };
         let issuer = Issuer::from_ca_cert_der(&certificate.der, key).map_err(failed)?;
@@ -236,7 +233,9 @@ fn host_name(host: &str) -> Result<SanType, TlsError> {
         return Ok(SanType::IpAddress(address));
     }
     if DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
-        return Err(TlsError::new(format!("`{host}` is no DNS name and no address; name a host without a port")));
+        return Err(TlsError::new(format!(
+            "`{host}` is neither a DNS name nor an IP address; name a host without a port"
+        )));
     }
     Ok(SanType::DnsName(host.trim_end_matches('.').try_into().map_err(failed)?))
 }

@@ -102,7 +102,7 @@ impl Certificate {
     pub fn parse(der: &[u8]) -> Result<Self, TlsError> {
         match x509_parser::parse_x509_certificate(der) {
             Ok(([], parsed)) => Ok(Self::of(der, &parsed)),
-            _ => Err(TlsError::new("a certificate is damaged or is not X.509; export it again")),
+            _ => Err(TlsError::new("a certificate is corrupt or is not X.509; export it again")),
         }
     }
 

@@ -18,8 +18,8 @@ use crate::{
 };
 
 const SEPARATE_STORE: &str =
-    "issue one with clientAuth, or name a second key store for dialing in ssl.client.keystore.location";
-const ORDER_OF_CHANGES: &str = "add a new authority to the trust stores of all nodes before any key store uses it, and remove \
+    "issue one with clientAuth, or name a second key store for outgoing connections in ssl.client.keystore.location";
+const ORDER_OF_CHANGES: &str = "add a new CA to the trust stores of all nodes before any key store uses it, and remove \
                                 an old one after no key store uses it";
 
 /// See the module. Its methods may block.
@@ -140,7 +140,7 @@ impl DutyJudge<'_> {
                 "serverAuth, so other nodes would refuse this listener; issue one with it".to_owned()
             }
             HandshakeRole::Client => {
-                format!("clientAuth, so the nodes that this node dials would refuse it; {SEPARATE_STORE}")
+                format!("clientAuth, so the nodes that this node connects to would refuse it; {SEPARATE_STORE}")
             }
         };
         Err(TlsError::new(format!("the certificate of {} lacks the extended key usage {problem}", own.subject)))

@@ -128,7 +128,8 @@ impl ClientTls {
             // No name is sent for an address.
             Err(_) if !self.verifies_host => Ipv4Addr::UNSPECIFIED.into(),
             Err(_) => {
-                let text = format!("no certificate can name the host {host}, which is no DNS name and no address");
+                let text =
+                    format!("no certificate can name the host {host}, which is neither a DNS name nor an IP address");
                 return Err(HandshakeError::new(HandshakeFailure::Certificate, text));
             }
         };
@@ -153,8 +154,8 @@ pub fn check_handshake(
     let client = ClientTls::new(client, &settings, environment)?;
     exchange_in_memory(&server, &client, "localhost").map_err(|error| {
         TlsError::new(format!(
-            "nodes with these stores cannot connect to each other: {error}; add a new authority to all trust stores \
-             before any key store uses it"
+            "nodes with these stores cannot connect to each other: {error}; add a new CA to all trust stores before \
+             any key store uses it"
         ))
     })
 }

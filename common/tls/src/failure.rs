@@ -90,11 +90,9 @@ impl HandshakeError {
             HandshakeFailure::Broken => "read the peer's log: it may not trust this side's certificate",
             HandshakeFailure::TimedOut | HandshakeFailure::Garbled => "check the peer, and the proxies in between",
             HandshakeFailure::Certificate if self.cause == crate::path::NO_LIST => {
-                "put a current list of each authority into a file of ssl.crl.location"
+                "put a current revocation list of each CA into a file of ssl.crl.location"
             }
-            HandshakeFailure::Certificate => {
-                "give the peer a valid certificate from an authority in this side's trust store"
-            }
+            HandshakeFailure::Certificate => "give the peer a valid certificate from a CA in this side's trust store",
             HandshakeFailure::Refused => {
                 "check this side's certificate and the peer's trust store; the peer's log has the reason"
             }
@@ -140,7 +138,7 @@ impl From<Error> for HandshakeError {
             Error::InvalidCertificate(_) => Self::of_certificate("invalid", error.to_string()),
             Error::NoCertificatesPresented => Self::of_certificate(
                 "no_certificate",
-                "the peer sent no certificate: it has none from an authority in this side's trust store",
+                "the peer sent no certificate: it has none from a CA in this side's trust store",
             ),
             Error::PeerIncompatible(P::NoCipherSuitesInCommon) => incompatible("offers no enabled cipher suite"),
             Error::PeerIncompatible(

@@ -23,7 +23,7 @@ const SHA1_BYTES: usize = 20;
 
 /// Without a password, the store's checksum is not verified, as in Java.
 pub fn read(bytes: &[u8], passwords: StorePasswords<'_>) -> Result<StoreContent, TlsError> {
-    let damaged = || TlsError::new("the JKS store is incomplete or damaged; copy it again");
+    let damaged = || TlsError::new("the JKS store is incomplete or corrupt; copy it again");
     let mut reader = JksReader { rest: bytes, has_certificate_types: false };
     let mut content = reader.entries().ok_or_else(damaged)?;
     let (signed, checksum) = bytes.split_at(bytes.len() - reader.rest.len());

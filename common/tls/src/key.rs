@@ -40,7 +40,9 @@ pub fn signing_key(key: &[u8], certificate: &Certificate) -> Option<Arc<dyn Sign
 pub fn mismatch(certificate: &Certificate) -> TlsError {
     let Certificate { subject, key_kind, .. } = certificate;
     TlsError::new(if signature::is_key_supported(certificate) {
-        format!("the private key does not belong to the certificate of {subject}; install both from the same issue")
+        format!(
+            "the private key does not belong to the certificate of {subject}; install a matching key and certificate"
+        )
     } else {
         format!(
             "the key of {subject} is {key_kind}, which is not supported; create one of RSA with 2048 to 8192 bits, ECDSA \

@@ -33,12 +33,12 @@ impl Stores {
             ),
             (
                 of_trusted(&|one| one.is_anchor() && signature::is_key_supported(one) && has_weak_signature(one)),
-                "a trusted authority has a signature that is not supported, such as SHA-1; it stays trusted, but the \
+                "a trusted CA has a signature that is not supported, such as SHA-1; it stays trusted, but the \
                  certificates that it has signed in the same way are refused",
             ),
             (
                 of_trusted(&|one| one.is_anchor() && one.name_constraints.is_some()),
-                "a trusted authority has name constraints, which Java ignores there; names outside them are refused",
+                "a trusted CA has name constraints, which Java ignores there; names outside them are refused",
             ),
             (
                 of_trusted(&|one| one.limits.is_before_v3 && !one.is_anchor()),

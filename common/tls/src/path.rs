@@ -75,7 +75,7 @@ impl PathVerifier {
         };
         if trusted.is_empty() {
             return Err(TlsError::new(
-                "this machine trusts no authority; set ssl.truststore.location, or install ca-certificates",
+                "this machine trusts no CA; set ssl.truststore.location, or install ca-certificates",
             ));
         }
         let lists = (!settings.revocation_lists.is_empty()).then(|| stores.lists.clone());
@@ -323,7 +323,7 @@ impl<'a> PathSearch<'a> {
 }
 
 fn no_authority(issuer: &Certificate) -> Result<(), PathFault> {
-    fault("invalid", format!("has an issuer that is no authority: {} lacks CA:TRUE or keyCertSign", issuer.subject))
+    fault("invalid", format!("has an issuer that is not a CA: {} lacks CA:TRUE or keyCertSign", issuer.subject))
 }
 
 fn check_dates(certificate: &Certificate, now: Timestamp) -> Result<(), PathFault> {

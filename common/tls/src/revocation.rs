@@ -89,8 +89,8 @@ impl RevocationLists {
             |name: &ComparableName| lists.iter().any(|list| list.issuer_name == *name && list.signer.get().is_some());
         if let Some(list) = forged.iter().find(|list| !has_genuine(&list.issuer_name)) {
             return Err(TlsError::new(format!(
-                "ssl.crl.location: the list of {} is not signed by the trusted authority of that name, or that authority lacks \
-                 cRLSign; get the list from the authority again",
+                "ssl.crl.location: the list of {} is not signed by the trusted CA of that name, or that CA lacks \
+                 cRLSign; get the list from the CA again",
                 list.issuer
             )));
         }
@@ -138,7 +138,7 @@ impl RevocationLists {
             let successors = next.lists.iter().filter(|new| new.has_subject_of(old) && new.is_signed_by(key));
             if successors.map(RevocationList::age).max().is_some_and(|newest| newest < old.age()) {
                 return Err(TlsError::new(format!(
-                    "ssl.crl.location: the list of {} is older than the one in use; install the authority's latest list",
+                    "ssl.crl.location: the list of {} is older than the one in use; install the CA's latest list",
                     old.issuer
                 )));
             }
@@ -160,10 +160,9 @@ impl RevocationLists {
                 texts.extend(list.problem(now));
             }
         }
-        let lacking =
-            |name: &String| format!("no list is signed by the authority {name}, so its certificates are refused");
+        let lacking = |name: &String| format!("no list is signed by the CA {name}, so its certificates are refused");
         texts.extend(unlisted.iter().map(|name| (true, lacking(name))));
-        let ignored = |name: &String| format!("a list of {name} is not signed by a trusted authority, and is ignored");
+        let ignored = |name: &String| format!("a list of {name} is not signed by a trusted CA, and is ignored");
         texts.extend(self.unsigned.iter().map(|name| (false, ignored(name))));
         texts.sort_by_key(|(is_refusing, _)| !is_refusing);
         texts.into_iter().map(|(is_refusing, text)| ListProblem { is_refusing, text }).collect()
@@ -183,15 +182,12 @@ impl RevocationList {
 
     fn parse(bytes: &[u8]) -> Result<Self, TlsError> {
         let Ok(([], parsed)) = x509_parser::parse_x509_crl(bytes) else {
-            return Err(TlsError::new(
-                "it is damaged, or is no revocation list; get the list from its authority again",
-            ));
+            return Err(TlsError::new("it is corrupt, or is not a revocation list; get the list from its CA again"));
         };
         let issuer = name::rfc_2253(parsed.issuer());
         let refused = |what: &str| TlsError::new(format!("the list of {issuer} {what}"));
-        let partial = || {
-            refused("is a delta, is indirect, or has an unknown critical extension; use the authority's complete list")
-        };
+        let partial =
+            || refused("is a delta, is indirect, or has an unknown critical extension; use the CA's complete list");
         let time = |at: ASN1Time| Timestamp(at.timestamp().saturating_mul(1000));
         if !signature::is_supported(bytes) {
             return Err(refused(
@@ -277,7 +273,7 @@ impl RevocationList {
             let start = utc_text(self.this_update);
             Some((true, format!("the list of {issuer} is not valid before {start}, so its certificates are refused")))
         } else if self.next_update.0.saturating_sub(now.0) < life_ms / WARNING_DIVISOR {
-            Some((false, format!("the list of {issuer} ends on {end}; its certificates are refused from then on")))
+            Some((false, format!("the list of {issuer} expires on {end}; its certificates are refused from then on")))
         } else {
             None
         }

@@ -174,8 +174,8 @@ impl Stores {
         self.lists.check_successor(&next.lists)?;
         if self.chain != next.chain && self.has_own_list() == Some(true) && next.has_own_list() == Some(false) {
             return refuse(
-                "ssl.crl.location has no list of the new certificate's authority, so nodes would refuse it; add that list, \
-                 as with `odradek cert revoke --refresh`",
+                "ssl.crl.location has no list of the new certificate's CA, so nodes would refuse it; add that list, as \
+                 with `odradek cert revoke --refresh`",
             );
         }
         let old = self.own_by_subject();
@@ -222,7 +222,7 @@ impl StorePasswords<'_> {
     pub fn wrong_for_store(&self) -> TlsError {
         let config = if self.are_keys_needed { "ssl.keystore.password" } else { "ssl.truststore.password" };
         TlsError::new(match self.store {
-            Some(_) => format!("{config} is wrong, or the file is damaged; correct the password"),
+            Some(_) => format!("{config} is wrong, or the file is corrupt; correct the password"),
             None => format!("the store is encrypted; set {config}"),
         })
     }
@@ -312,7 +312,7 @@ fn trusted_in_file(bytes: &[u8], password: Option<&Secret>) -> Result<Vec<Certif
     let of_keys = content.keys.iter().filter_map(|entry| entry.chain.first());
     let trusted: Vec<_> = content.trusted.iter().chain(of_keys).map(|der| Certificate::parse(der)).collect();
     if trusted.is_empty() {
-        return Err(TlsError::new("no certificate is in it; add the authority's with `keytool -importcert`"));
+        return Err(TlsError::new("no certificate is in it; add the CA's with `keytool -importcert`"));
     }
     trusted.into_iter().collect()
 }

@@ -10,7 +10,7 @@ use crate::liveness::Liveness;
 /// The metadata names another cluster than this controller's directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the metadata log is of cluster {found}, but this controller was formatted for {expected}: it is in the wrong quorum"
+    "the metadata log belongs to cluster {found}, but this controller was formatted for {expected}: it is in the wrong quorum"
 )]
 pub struct WrongCluster {
     pub expected: String,

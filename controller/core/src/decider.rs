@@ -164,14 +164,16 @@ impl fmt::Display for Event {
                 write!(f, "broker {broker} registered with epoch {epoch}")
             }
             Self::BrokerRegistered { broker, epoch, unclean: true } => {
-                write!(f, "broker {broker} registered with epoch {epoch} after an unclean stop")
+                write!(f, "broker {broker} registered with epoch {epoch} after an unclean shutdown")
             }
             Self::BrokerUnfenced { broker } => write!(f, "broker {broker} has caught up and is unfenced"),
             Self::BrokerFenced { broker, reason } => write!(f, "broker {broker} is fenced: {reason}"),
             Self::FencingLifted { broker } => {
                 write!(f, "broker {broker} is no longer fenced by an operator; it is unfenced once it has caught up")
             }
-            Self::ControlledShutdown { broker } => write!(f, "broker {broker} shuts down; its leaders are moved away"),
+            Self::ControlledShutdown { broker } => {
+                write!(f, "broker {broker} is shutting down; partition leadership moves to other brokers")
+            }
             Self::UncleanElection { topic, partition, leader } => write!(
                 f,
                 "unclean election: broker {leader} leads {topic}-{partition} though it was not in sync; acknowledged \
@@ -181,10 +183,10 @@ impl fmt::Display for Event {
                 write!(f, "the last known leader {leader} leads {topic}-{partition} again")
             }
             Self::PartitionOffline { topic, partition } => {
-                write!(f, "{topic}-{partition} has no leader: no replica that is in sync is there")
+                write!(f, "{topic}-{partition} has no leader: no in-sync replica is available")
             }
             Self::LeadersLeaveFullDirectories { partitions } => {
-                write!(f, "{partitions} partition(s) get another leader, as the log directory of theirs has no room")
+                write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
             }
             Self::RecordsLost { topic, partition, broker } => write!(
                 f,
@@ -193,7 +195,10 @@ impl fmt::Display for Event {
             ),
             Self::LossRecorded { topic, partition } => write!(f, "records of {topic}-{partition} are lost, or may be"),
             Self::TwinRefused { broker, address } => {
-                write!(f, "broker {broker} has a twin: a second process with its id, at {address}, is refused")
+                write!(
+                    f,
+                    "broker {broker} has a twin: a second process with the same broker id, at {address}, is refused"
+                )
             }
             Self::BrokerDecommissioned { broker } => {
                 write!(f, "broker {broker} is decommissioned: it holds no replica any more and is unregistered")
@@ -203,11 +208,11 @@ impl fmt::Display for Event {
             }
             Self::MovesWithdrawn { partitions } => write!(
                 f,
-                "the balancer takes {partitions} move(s) back: their targets are gone, in maintenance or full, or the lost \
-                 replicas have returned"
+                "the balancer cancels {partitions} move(s): their targets are gone, in maintenance or full, or the \
+                 lost replicas have returned"
             ),
             Self::ControllerStalled { millis } => {
-                write!(f, "this controller did not run for {millis} ms; no broker is fenced for that time")
+                write!(f, "this controller was paused for {millis} ms; no broker is fenced for that time")
             }
         }
     }

@@ -111,8 +111,8 @@ fn elect(
         Some(_) => Ok(()),
         None if is_full => {
             let message = format!(
-                "Broker {preferred}, the preferred leader of {partition}, has no room for records, or has had room for less \
-                 than {} s; free or add space there.",
+                "Broker {preferred}, the preferred leader of {partition}, is out of disk space, or has had free space \
+                 for less than {} s; free or add space there.",
                 ROOM_HOLD.as_secs()
             );
             Err(ApiError::new(unavailable, message))

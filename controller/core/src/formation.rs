@@ -89,11 +89,11 @@ pub enum FormationStep {
 /// The reason why an empty controller waits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitReason {
-    #[error("a quorum is there; its leader sends its log to this controller")]
+    #[error("a quorum exists; its leader is sending its log to this controller")]
     QuorumExists,
     #[error(
-        "a new quorum needs all controllers of `controller.quorum.voters` once, as one that is away may have the cluster's \
-         metadata; no answer yet from {}", Ids(.0)
+        "a new quorum can form only when all controllers in `controller.quorum.voters` are reachable, because a \
+         missing one may have the cluster's metadata; no answer yet from {}", Ids(.0)
     )]
     Silent(Members),
     #[error("`controller.quorum.voters` lists {} here and {} at controller {id}: write the same into all files", Ids(.own), Ids(.theirs))]

@@ -27,8 +27,8 @@ pub fn check_deletion(topic: &Topic) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = format!(
-        "{} is an internal topic, and its deletion loses all groups or transactions in it; --force (`force` in the API) \
-         deletes it all the same",
+        "{} is an internal topic, and deleting it loses all groups or transactions in it; --force (`force` in the API) \
+         deletes it anyway",
         topic.name
     );
     Err(ApiError::new(ErrorCode::InvalidRequest, message))

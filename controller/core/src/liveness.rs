@@ -65,14 +65,14 @@ pub enum FenceReason {
 impl fmt::Display for FenceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ConnectionLost => write!(f, "its connection broke and it did not come back"),
+            Self::ConnectionLost => write!(f, "its connection broke and it did not reconnect"),
             Self::ProcessGone => write!(f, "its connection broke and its port refuses new ones"),
-            Self::Silent { millis } => write!(f, "nothing was heard of it for {millis} ms"),
+            Self::Silent { millis } => write!(f, "no heartbeat for {millis} ms"),
             Self::Witnessed { millis, witness } => {
-                write!(f, "nothing was heard of it for {millis} ms, and broker {witness} waits for it in vain")
+                write!(f, "no heartbeat for {millis} ms, and its replication with broker {witness} has stalled")
             }
-            Self::Asked => write!(f, "it asked for it"),
-            Self::Operator => write!(f, "an operator asked for it, and it stays so until `odradek broker unfence`"),
+            Self::Asked => write!(f, "the broker requested it"),
+            Self::Operator => write!(f, "an operator requested it, and it stays fenced until `odradek broker unfence`"),
             Self::ShutDown => write!(f, "it has shut down"),
             Self::NoLogDirs => write!(f, "none of its log directories is online"),
         }

@@ -373,8 +373,8 @@ impl QuorumSurvey {
             return step(change);
         }
         MembershipStep::Wait(invalid(format!(
-            "The change would cost the majority: the voters would be {}, {} of them must answer, and {} do not. Start \
-             or remove those first.",
+            "The change would lose the quorum's majority: the voters would be {}, {} of them must answer, and {} do \
+             not. Start or remove those first.",
             Ids(&voters),
             voters.len() / 2 + 1,
             Ids(&silent)

@@ -25,8 +25,8 @@ pub(crate) fn check_deletion(image: &Image, topic: &Topic) -> Result<(), ApiErro
         return Ok(());
     }
     let message = format!(
-        "{SCHEMAS_TOPIC} holds the schemas of the registry, and records that name them could no longer be read. To delete it \
-         all the same, first restart all brokers without odradek.registry.listener."
+        "{SCHEMAS_TOPIC} holds the schemas of the registry, and records that name them could no longer be read. To \
+         delete it anyway, first restart all brokers without odradek.registry.listener."
     );
     Err(ApiError::new(ErrorCode::TopicDeletionDisabled, message))
 }

@@ -88,8 +88,9 @@ impl Decider {
         if existing.past.twins.contains(&request.files_id) {
             draft.note_twin(request);
             return taken(format!(
-                "These directories of broker {id} have run beside those that are registered. If these are a copy, give this broker new \
-                 ones and another node.id. If these are the right ones, stop the other process and run `odradek broker unregister {id}`."
+                "These log directories of broker {id} were in use at the same time as the registered ones. If these \
+                 are a copy, give this broker new ones and another node.id. If these are the right ones, stop the \
+                 other process and run `odradek broker unregister {id}`."
             ));
         }
         if self.liveness.is_connected(id, now) {
@@ -114,8 +115,9 @@ impl Decider {
         {
             draft.note_twin(request);
             return taken(format!(
-                "This is a copy of the directories of broker {id} at another address, and may be outdated: it lacks the mark of that \
-                 broker's last stop. Start the original. If it is gone for good, run `odradek broker unregister {id}`."
+                "This is a copy of the directories of broker {id} at another address, and may be outdated: it lacks \
+                 the marker of that broker's last shutdown. Start the original. If it is permanently lost, run \
+                 `odradek broker unregister {id}`."
             ));
         }
         if request.is_old_address_served {

@@ -34,7 +34,7 @@ pub enum FatalError {
     #[error(transparent)]
     WrongCluster(#[from] odradek_controller_core::bootstrap::WrongCluster),
     #[error(
-        "the entry that was decided as metadata offset {expected} got {found}; this controller's decisions are void"
+        "the entry that was decided as metadata offset {expected} got {found}; this controller's pending changes are discarded"
     )]
     OffsetMismatch { expected: i64, found: i64 },
     #[error("Raft has stopped: {0}")]

@@ -192,7 +192,7 @@ impl CallGrant {
         tracing::warn!(
             event = "node.wrong_certificate", recurring = method, peer = %address, principal = %identity.principal, %reason,
             remedy = "give each node its own certificate; if it has one, somebody else holds this key",
-            "a caller speaks for a node whose certificate it lacks"
+            "a caller claims to be a node but does not have its certificate"
         );
         audit::denied(identity, *address, method, &[("rule", &reason)]);
         status(&ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason))
@@ -238,13 +238,13 @@ impl Gate {
             None if permission == Permission::Anybody => return Ok(()),
             None => {
                 let reason = if self.security.demands.needs_login {
-                    "this controller requires a login: SASL, or `authorization: Basic` over TLS"
+                    "this controller requires authentication: SASL, or `authorization: Basic` over TLS"
                 } else {
-                    "this controller requires a client certificate or a login: SASL, or `authorization: Basic`"
+                    "this controller requires a client certificate or authentication: SASL, or `authorization: Basic`"
                 };
                 tracing::warn!(
                     event = "listener.unauthenticated", recurring = "call", %peer, method, reason,
-                    "the controller refused a call without an identity"
+                    "the controller refused a call that was not authenticated"
                 );
                 AuditedLogin { listener: &self.security.listener, peer, mechanism: "" }.refused("", reason);
                 return Err(unauthenticated(reason));
@@ -327,7 +327,7 @@ impl Service<Request<Body>> for Gate {
             && let Some(connection) = request.extensions().get::<PortCaller>().map(|one| one.connection.clone())
         {
             if connection.probation.as_ref().is_some_and(|probation| !probation.admits_call()) {
-                return refuse(Status::unavailable("this connection has made too many calls before its first login"));
+                return refuse(Status::unavailable("this connection has made too many calls before authenticating"));
             }
             if let Some(header) = request.headers_mut().remove(AUTHORIZATION) {
                 return Either::Right(Box::pin(self.clone().call_with_password(request, connection, header)));

@@ -63,7 +63,8 @@ impl HistoryGuard {
         tracing::error!(
             event = "broker.other_history", recurring = %broker, grace_ms = 2_000, offset = position.offset, applied,
             remedy = odradek_metadata::OTHER_HISTORY_REMEDY,
-            "broker {broker} has metadata that this log lacks: the controllers' directories were put back or formatted"
+            "broker {broker} has metadata that this log lacks: the controllers' directories were restored from an old \
+             snapshot or reformatted"
         );
         Err(other_history(position, applied))
     }
@@ -80,8 +81,8 @@ pub(super) fn named_position(headers: &MetadataMap) -> Result<Option<LogPosition
 /// The refusal of a broker at this position, by a controller that has applied its log up to `applied`.
 pub(super) fn other_history(position: LogPosition, applied: i64) -> Status {
     let mut status = Status::failed_precondition(format!(
-        "the controller's log (up to offset {applied}) is another history than the broker's metadata (up to offset {}); \
-         stop all controllers, and run `odradek quorum recover`",
+        "the controller's log (up to offset {applied}) has diverged from the broker's metadata (up to offset {}); stop \
+         all controllers, and run `odradek quorum recover`",
         position.offset
     ));
     status.metadata_mut().insert(OTHER_HISTORY_TRAILER, MetadataValue::from_static("true"));

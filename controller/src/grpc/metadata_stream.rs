@@ -123,7 +123,7 @@ impl MetadataStream {
                 reached.map_err(|_| stopping())?;
             }
             () = node.is_cut_off(world) => {
-                return Err(Status::unavailable("this controller does not hear a majority of the controllers"));
+                return Err(Status::unavailable("this controller cannot reach a majority of the controllers"));
             }
         }
         if let Some(position) = self.unchecked.take()

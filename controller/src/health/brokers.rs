@@ -20,7 +20,7 @@ impl BrokerHealth {
     pub fn check(&mut self, image: &Image, missing_replicas: &BTreeMap<BrokerId, usize>) {
         let is_fenced = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.fenced);
         for id in self.fenced.extract_if(.., |id| !is_fenced(id)) {
-            let state = if image.broker(id).is_some() { "serves again" } else { "is unregistered" };
+            let state = if image.broker(id).is_some() { "is back online" } else { "is unregistered" };
             log::ended("broker.down", id, format_args!("broker {id} {state}"));
         }
         self.planned.retain(|id| is_fenced(id) || missing_replicas.contains_key(id));
@@ -40,9 +40,9 @@ impl BrokerHealth {
         let (state, remedy) = if broker.fenced_by_operator {
             ("is fenced by an operator", format!("run `odradek broker unfence {id}`"))
         } else if broker.in_controlled_shutdown {
-            ("was stopped", format!("start it, or retire it with `odradek broker decommission {id}`"))
+            ("was stopped", format!("start it, or remove it with `odradek broker decommission {id}`"))
         } else {
-            ("is fenced and serves no client", "read its log; start it, or repair its disk or network".to_owned())
+            ("is fenced and not serving clients", "read its log; start it, or repair its disk or network".to_owned())
         };
         tracing::warn!(
             event = "broker.down", ongoing = %id, grace_ms = grace_ms(self.planned.contains(&id)), partitions,

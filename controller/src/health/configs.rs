@@ -22,6 +22,6 @@ pub(super) fn check(image: &Image, own_id: i32) {
     );
     tracing::error!(
         event = "security.not_applied", ongoing = "controller", cause = %names.join(", "), %remedy,
-        "dynamic security configs are not in force: a controller reads only its file"
+        "dynamic security configs are not applied: a controller reads only its file"
     );
 }

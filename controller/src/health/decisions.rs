@@ -36,7 +36,7 @@ pub fn log_decision(events: &[Event]) {
             Event::LossRecorded { topic, partition } => add(PartitionOutcome::Loss, topic, *partition),
             Event::TwinRefused { broker, .. } => tracing::error!(
                 event = "broker.twin", recurring = %broker,
-                remedy = "stop the process on the copy, and give it new log directories and another node.id; keep the old ones while `odradek loss list` names a loss",
+                remedy = "stop the process on the copy, and give it new log directories and another node.id; keep the old ones while `odradek loss list` shows data loss",
                 "{event}"
             ),
             Event::BrokerRegistered { .. } => tracing::info!(event = "broker.registered", "{event}"),
@@ -73,7 +73,7 @@ fn log_partitions(outcome: &PartitionOutcome, list: &PartitionList<'_>) {
             event = "election.no_leader",
             partitions,
             topics,
-            "no replica in sync is left to lead {list}"
+            "no in-sync replica is left to lead {list}"
         ),
         PartitionOutcome::LastKnownLeader(leader) => tracing::info!(
             event = "election.last_known_leader",
@@ -85,7 +85,7 @@ fn log_partitions(outcome: &PartitionOutcome, list: &PartitionList<'_>) {
             event = "election.unclean",
             partitions,
             topics,
-            remedy = "a former leader keeps the records that it cuts; `odradek loss list` names them",
+            remedy = "a former leader keeps a copy of the records that it truncates; `odradek loss list` shows them",
             "unclean election: broker {leader} leads though it was not in sync; acknowledged records may be lost in \
              {list}"
         ),

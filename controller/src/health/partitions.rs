@@ -79,20 +79,20 @@ impl<'a> PartitionHealth<'a> {
     pub fn log(&self, planned: &BTreeSet<BrokerId>) {
         condition! {
             error, event = "partitions.offline", self.offline, planned,
-            "partitions have no leader: they cannot be read or written",
+            "partitions are offline: they have no leader, and cannot be read or written",
             "bring the missing brokers back; `odradek elect unclean` loses records and is the last resort",
             "every partition has a leader again"
         }
         condition! {
             error, event = "partitions.under_min_isr", self.under_min_isr, planned,
-            "partitions have fewer replicas in sync than min.insync.replicas: writes with acks=all are refused",
+            "partitions have fewer in-sync replicas than min.insync.replicas: writes with acks=all are refused",
             "bring the missing brokers back",
             "every partition has min.insync.replicas in sync again"
         }
         condition! {
             warn, event = "partitions.under_replicated", self.under_replicated, planned,
             "partitions are under-replicated",
-            "read the logs of the missing brokers, and stop no other broker until this has ended",
+            "read the logs of the missing brokers, and stop no other broker until the replicas have caught up",
             "all replicas are in sync again"
         }
         condition! {

@@ -22,7 +22,11 @@ pub(super) fn check(node: &RaftNode, has_majority: bool, watched: &mut Vec<NodeI
         log::ended("quorum.lost", "", "this controller is part of a majority again");
     } else if node.witness.is_copy() {
         // The remedy for a lost majority would replace a sound quorum by this copy.
-        log::ended("quorum.lost", "", "this controller runs on a copy, and cannot judge its quorum");
+        log::ended(
+            "quorum.lost",
+            "",
+            "this controller runs on a copy of its directory, and cannot determine the quorum's state",
+        );
     } else {
         tracing::error!(
             event = "quorum.lost",
@@ -30,15 +34,15 @@ pub(super) fn check(node: &RaftNode, has_majority: bool, watched: &mut Vec<NodeI
             grace_ms = GRACE_MS,
             needed = membership.voter_ids().count() / 2 + 1,
             others = joined(others().map(|(id, peer)| format!("{id}@{peer}"))),
-            remedy = "start the other controllers or repair the network to them; do not format a controller; if they are lost for good, run `odradek quorum recover`",
-            "this controller reaches no majority of the controllers: without one, no leader is elected and no \
-             metadata changes"
+            remedy = "start the other controllers or repair the network to them; do not format a controller; if they are permanently lost, run `odradek quorum recover`",
+            "this controller cannot reach a majority of the controllers: leader elections and metadata changes are \
+             blocked"
         );
     }
     for (id, peer) in others() {
         // Only the leader exchanges messages with every controller.
         let Some(acknowledged) = &metrics.heartbeat else {
-            log::ended("controller.down", id, format_args!("the next leader watches controller {id}"));
+            log::ended("controller.down", id, format_args!("the next active controller monitors controller {id}"));
             continue;
         };
         if acknowledged.get(id).copied().flatten().is_some_and(|at| at.elapsed() <= node.silence_max) {

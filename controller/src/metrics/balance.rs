@@ -35,7 +35,8 @@ pub(super) fn metrics(activity: &ControllerActivity) -> Vec<Metric> {
         running,
         planned,
         bytes,
-        Metric::gauge("odradek_balance_problems", "Findings of the balancer that need a person.").of(problems as f64),
+        Metric::gauge("odradek_balance_problems", "Findings of the balancer that need operator action.")
+            .of(problems as f64),
         Metric::counter("odradek_balance_round_seconds_total", "The time of the balancer's rounds.").of(seconds),
     ]
 }

@@ -54,7 +54,7 @@ pub(super) fn of_image(image: &Image) -> Vec<Metric> {
     let version = Metric::gauge("kafka_server_metadataloader_currentmetadataversion", "The level of metadata.version.");
     let counts = counts.map(|(name, help, count)| Metric::gauge(controller_name(name), help).of(count as f64));
     let losses =
-        Metric::gauge("odradek_losses_unacknowledged", "Entries in the ledger of losses that nobody has acknowledged.");
+        Metric::gauge("odradek_losses_unacknowledged", "Entries in the data loss ledger that nobody has acknowledged.");
     let losses = losses.of(image.losses().open_count() as f64);
     counts
         .into_iter()

@@ -21,8 +21,8 @@ use super::source::{SourceReader, SourceState};
 use super::{MirrorSteward, uncommitted};
 
 const LOST_IN_EPOCH: &str =
-    "the source has lost records without a new leader epoch; delete the topic here, and mirror it anew";
-const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it anew";
+    "the source has lost records without a new leader epoch; delete the topic here, and mirror it again";
+const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it again";
 const COMPACTION_HIDES: &str =
     "in a compacted topic, the source's cleaner may hide further records that only this cluster has";
 /// A partition whose leader has changed is searched again, with the source's present leaders.
@@ -57,7 +57,7 @@ pub async fn plan_reversal(steward: &MirrorSteward, mirror: &Mirror) -> Result<(
     topics.retain(|topic| !sides.unknown_topics.contains_key(&topic.name));
     if topics.is_empty() {
         return Err(refusal(
-            "the two clusters share none of these topics; `odradek mirror create` copies them anew".to_owned(),
+            "the two clusters share none of these topics; `odradek mirror create` copies them again".to_owned(),
         ));
     }
     let source = sides.source.image();

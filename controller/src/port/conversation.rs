@@ -179,9 +179,9 @@ impl<'a> PortConversation<'a> {
                 tracing::warn!(
                     event = "listener.unauthenticated", recurring = "request", %peer,
                     reason = "the peer sent a request without a login or a sufficient certificate",
-                    "the controller closed a connection without an identity"
+                    "the controller closed a connection that was not authenticated"
                 );
-                audited(port, peer, "").refused("", "the peer sent a request without a login");
+                audited(port, peer, "").refused("", "the peer sent a request without authenticating");
                 return None;
             }
             self.take_permit()?;

@@ -87,7 +87,7 @@ pub trait LogStore: Send + Sync + 'static {
 }
 
 pub(super) fn damaged(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is damaged: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is corrupt: {what}"))
 }
 
 /// The notification that a change is durable.

@@ -48,12 +48,12 @@ impl RaftNode {
             }
         };
         match world.timeout(HANDOVER_TIMEOUT, handed_over).await {
-            Ok(()) => tracing::info!(event = "controller.handed_over", successor, "handed the leadership over"),
+            Ok(()) => tracing::info!(event = "controller.handed_over", successor, "transferred leadership"),
             Err(_) => {
                 tracing::warn!(
                     event = "controller.handover_failed",
                     successor,
-                    "nobody took the leadership over in time; the others will elect a leader"
+                    "no controller took over leadership in time; the others will elect a leader"
                 )
             }
         }

@@ -232,7 +232,7 @@ pub(super) fn client(world: &World, address: &HostPort) -> RaftServiceClient<Cha
 pub(super) fn log_refusal(peer: &HostPort, reason: &str) {
     tracing::error!(
         event = "quorum.not_trusted", recurring = %peer, %peer, reason,
-        remedy = "compare the certificates, the logins and super.users of both controllers",
+        remedy = "compare the certificates, the credentials and super.users of both controllers",
         "the authentication or authorisation between two controllers failed"
     );
 }

@@ -287,7 +287,7 @@ impl SegmentState {
                 }
                 tracing::warn!(
                     event = "raft.truncated", file = %path.display(), position,
-                    "cut off a group that was never completed"
+                    "truncated an incomplete write"
                 );
                 file.set_len(position as u64)?;
                 file.sync_data()?;

@@ -155,13 +155,13 @@ impl SledStore {
             if let Err(error) = written {
                 tracing::warn!(
                     event = "raft.not_compacted", %error,
-                    "the file of the Raft log could not be written anew, and keeps its {length} bytes"
+                    "the file of the Raft log could not be rewritten, and keeps its {length} bytes"
                 );
                 return remove_if_there(&*self.fs, &beside(&self.dir));
             }
             tracing::info!(
                 event = "raft.compacted",
-                "the file of the Raft log holds little of its {length} bytes, and is written anew"
+                "the file of the Raft log uses little of its {length} bytes, and is being rewritten"
             );
         }
         let mut opened = self.database.write();
@@ -227,7 +227,7 @@ fn remove_if_there(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
 }
 
 fn closed() -> io::Error {
-    io::Error::other("the Raft log could not be opened after its file was written anew")
+    io::Error::other("the Raft log could not be opened after its file was rewritten")
 }
 
 impl Database {

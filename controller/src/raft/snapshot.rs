@@ -150,7 +150,7 @@ pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotContent)> 
     let mut magic = [0; 8];
     input.read_exact(&mut magic).map_err(|error| damaged(path, error))?;
     if magic != *MAGIC {
-        return Err(damaged(path, "it is no snapshot"));
+        return Err(damaged(path, "it is not a snapshot"));
     }
     let mut number = || -> io::Result<u32> {
         let mut bytes = [0; 4];

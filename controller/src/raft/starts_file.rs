@@ -44,7 +44,7 @@ impl StartsFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => error.to_string(),
             Ok(None) => {
-                "it is damaged or of a later version; without it, the controller rejoins as with a new disk".into()
+                "it is corrupt or of a later version; without it, the controller rejoins as with a new disk".into()
             }
         };
         Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}: {problem}", path.display())))

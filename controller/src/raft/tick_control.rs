@@ -74,10 +74,10 @@ impl StandstillWatcher {
             tracing::error!(
                 event = "controller.stalled", ongoing = "", dir = %self.dir.display(),
                 remedy = "check the disk of this directory, and the load of the machine",
-                "{part} of this controller stood still for {STANDSTILL:?}: it neither leads nor stands for election"
+                "{part} of this controller stalled for {STANDSTILL:?}: it neither leads nor stands for election"
             );
         } else if before && !self.stands_still {
-            log::ended("controller.stalled", "", "this controller goes on");
+            log::ended("controller.stalled", "", "this controller is no longer stalled");
         }
         (self.stands_still, self.stands_still != before)
     }

@@ -141,7 +141,7 @@ impl Probation {
         };
         tracing::warn!(
             event = "listener.unauthenticated", recurring = subject, peer = %self.peer, reason,
-            "the controller closed a connection without an identity"
+            "the controller closed a connection that was not authenticated"
         );
         false
     }

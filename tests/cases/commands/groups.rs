@@ -367,7 +367,7 @@ fn a_broker_fenced_by_hand_leads_nothing_until_it_is_let_back_in() {
         })?;
         ensure!(state()? == "fenced by hand", "{}", state()?);
         let said = text(cluster, "broker unfence 1")?;
-        ensure!(said.contains("may serve again"), "{said}");
+        ensure!(said.contains("is unfenced, and serves clients as soon as"), "{said}");
         wait_for("it serves", LIMIT, || Ok((state()? == "serving").then_some(())))?;
         // It has what was written meanwhile, and leads again when asked to.
         client.wait_isr("shared", 0, &[1, 2])?;

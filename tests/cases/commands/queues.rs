@@ -133,7 +133,7 @@ fn a_replay_restores_each_record_from_its_copy_or_its_topic_and_never_another() 
         );
         cli.says("dlq list dlq.jobs", 4, "name its group, copying")?;
         cli.says("dlq show copying 0:99", 4, "found no letter 0:99")?;
-        cli.says("dlq replay copying --to-topic dlq.jobs --execute", 2, "has the letters themselves")
+        cli.says("dlq replay copying --to-topic dlq.jobs --execute", 2, "is the dead-letter topic itself")
     });
 }
 

@@ -138,7 +138,7 @@ fn a_permanent_deletion_warns_of_records(operator: &Operator) -> Result<()> {
     operator.mentions(&format!("{delete} --dry-run"), 0, "The subject loses its level FORWARD")?;
     if operator.has("script") {
         let mut asking = operator.start_at_terminal(200, delete)?;
-        asking.shows("Nothing takes this back. Delete? [y/N]")?;
+        asking.shows("This cannot be undone. Delete? [y/N]")?;
         asking.type_in("n\n")?;
         asking.ends_with(1)?;
     }

@@ -123,7 +123,7 @@ fn settings_and_resets_are_taken_back() {
         cli(cluster).says(
             &format!("undo {created}"),
             FAILED,
-            "no changed setting and no reset (created topic orders",
+            "not a config change or an offset reset (created topic orders",
         )?;
         cli(cluster).says("undo 999999", NOT_FOUND, "no change 999999")?;
 
@@ -133,7 +133,7 @@ fn settings_and_resets_are_taken_back() {
         real::delete_topic(cluster.bootstrap(), "orders")?;
         cluster.client().create_topic(&NewTopic::new("orders", 2, 1).config("retention.ms", 7_200_000))?;
         for change in [setting, reset] {
-            cli(cluster).says(&format!("undo {change} --force --execute"), NOT_FOUND, "deleted or made again")?;
+            cli(cluster).says(&format!("undo {change} --force --execute"), NOT_FOUND, "deleted or recreated")?;
         }
         wait_for_configs(cluster.bootstrap(), "orders", &[("retention.ms", "7200000")])
     });
@@ -145,12 +145,12 @@ fn settings(cluster: &Cluster) -> anyhow::Result<()> {
     replace_configs(bootstrap, "orders", &[("retention.ms", "3600000")])?;
     let first = newest(cluster)?;
     cli(cluster).says("undo", 0, "changed retention.ms, segment.ms of topic/orders")?;
-    cli(cluster).says(&format!("undo {first}"), 0, "has deleted do not return.\nNothing is changed yet")?;
+    cli(cluster).says(&format!("undo {first}"), 0, "has deleted cannot be restored.\nNothing is changed yet")?;
     wait_for_configs(bootstrap, "orders", &[("retention.ms", "3600000")])?;
 
     let undo = change(cluster, &format!("undo {first}"))?;
     wait_for_configs(bootstrap, "orders", &original)?;
-    cli(cluster).says(&format!("undo {first} --execute"), FAILED, "already in force again")?;
+    cli(cluster).says(&format!("undo {first} --execute"), FAILED, "already in effect again")?;
     cli(cluster).says(&format!("undo {undo} --execute"), 0, "The former retention is shorter")?;
     wait_for_configs(bootstrap, "orders", &[("retention.ms", "3600000")])?;
 
@@ -183,7 +183,7 @@ fn resets(cluster: &Cluster) -> anyhow::Result<()> {
     commit(&reader, "orders", &[19])?;
     cli(cluster).says(&format!("undo {reset} --execute"), FAILED, "later commits")?;
     cli(cluster).ok("records delete orders --partition 0 --before 8")?;
-    cli(cluster).says(&format!("undo {reset} --force --execute"), 0, "are deleted and do not return")?;
+    cli(cluster).says(&format!("undo {reset} --force --execute"), 0, "are deleted and cannot be restored")?;
     assert_eq!(committed(&reader, "orders")?, [8, -1]);
     Ok(())
 }

@@ -116,7 +116,7 @@ fn throttles_and_cancels_a_move(console: &Console, client: &mut Client, bootstra
 
 fn elects_the_preferred_leader(console: &Console, client: &mut Client) -> Result<()> {
     let form = console.follow(&console.get("/topics/topic?name=moved")?, "Move…")?;
-    console.submit(&form, "Preview", &[("replicas", "9")])?.expect("Enter brokers that serve")?;
+    console.submit(&form, "Preview", &[("replicas", "9")])?.expect("Enter running brokers")?;
     console.confirm(&previewed(console, &form, &[("replicas", "1, 2")], "1 new replica")?, "")?;
     ensure_eq!(client.wait_isr("moved", 0, &[1, 2])?.leader, 2, "a move keeps the leader");
     let preview = console.wait_for("/cluster/elect?name=moved", "broker 1: +1, broker 2: -1")?;

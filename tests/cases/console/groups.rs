@@ -53,8 +53,8 @@ fn groups_are_explained_and_changed() {
         assert_eq!(console.get(&page_of("nobody"))?.status, 404);
         fill(bootstrap, NewTopic::new("orders", 2, 2))?;
         let done = resets(&console, bootstrap)?;
-        let undo = console.follow(&done, "Take back")?;
-        console.confirm(undo.expect("rereads 15 records of the 2 hours since")?, "")?.expect("is taken back")?;
+        let undo = console.follow(&done, "Undo")?;
+        console.confirm(undo.expect("rereads 15 records of the 2 hours since")?, "")?.expect("is undone")?;
         assert_eq!(committed(&consumer(bootstrap, HOSTILE, "test")?, "orders")?, [5, 20]);
         deletions(&console, bootstrap)?;
         slow_member(&console, bootstrap)?;
@@ -84,7 +84,7 @@ fn resets(console: &Console, bootstrap: &str) -> anyhow::Result<WebPage> {
     by_time.expect("never reads 5 records of the")?;
     console.run(&by_time.expect("rereads 10 records of the last")?.command()?)?;
     assert_eq!(committed(&reader, "orders")?, [10, 10]);
-    console.confirm(&by_time, HOSTILE)?.expect("the facts have changed")?;
+    console.confirm(&by_time, HOSTILE)?.expect("the cluster's state has changed")?;
     console.confirm(&preview(&[("to", "shift"), ("value", "-99")])?, HOSTILE)?.expect("are reset in 2 partitions")?;
     assert_eq!(committed(&reader, "orders")?, [0, 0]);
 
@@ -171,7 +171,7 @@ fn loop_and_transaction(console: &Console, bootstrap: &str) -> anyhow::Result<()
     commit(&consumer(bootstrap, "mailer", "test")?, "orders", &[0, 0])?;
     (0..3).try_for_each(|_| member(bootstrap, "mailer", "flaky", "orders").map(drop))?;
     let returned = member(bootstrap, "mailer", "flaky", "orders")?;
-    explains(console, "mailer", ["rebalances again and again", "mostly because of flaky"], "反复再均衡")?;
+    explains(console, "mailer", ["rebalances repeatedly", "mostly because of flaky"], "反复再均衡")?;
     console.get(&page_of("mailer"))?.expect("flaky left; no member remained")?;
     drop(returned);
 
@@ -217,7 +217,7 @@ fn groups_of_apache_kafka_are_reset_without_journal_and_undo() -> anyhow::Result
     let kafka = KafkaNode::start(&tools, &[])?;
     let console = Console::start_at(&kafka.bootstrap, &FLAGS)?;
     fill(&kafka.bootstrap, NewTopic::new("orders", 2, 1))?;
-    resets(&console, &kafka.bootstrap)?.expect("No controller has kept")?.expect("Only the brokers of Odradek keep")?;
+    resets(&console, &kafka.bootstrap)?.expect("No controller has kept")?.expect("Only Odradek brokers keep")?;
     deletions(&console, &kafka.bootstrap)?;
     slow_member(&console, &kafka.bootstrap)?;
     console.wait_for("/timeline", "Apache Kafka keeps no history")?;

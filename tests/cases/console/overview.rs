@@ -14,7 +14,7 @@ use odradek_tests::{Client, Cluster, Spec, wait_for};
 const LIMIT: Duration = Duration::from_secs(60);
 const FAST: [&str; 2] = ["--interval", "200ms"];
 const HEALTHY: &str = "All data is safe. Nothing needs you.";
-const COPIES: &str = "Partitions with too few copies";
+const COPIES: &str = "Under-replicated partitions";
 /// More than one request to a coordinator holds.
 const GROUPS: usize = 260;
 
@@ -112,7 +112,7 @@ fn groups_are_late_by_their_own_offsets(cluster: &Cluster, console: &Console) ->
         commit(&mut client, coordinator, &format!("current-{number}"), 1 + number as i64 % 2)?;
     }
     commit(&mut client, coordinator, "late <script>", 0)?;
-    let page = console.wait_for("/", "All data is safe. One group falls behind.")?;
+    let page = console.wait_for("/", "All data is safe. One group is falling behind.")?;
     page.expect(&format!("{GROUPS} groups"))?.expect("late <script> is 2")?.expect(" minutes behind on orders")?;
     ensure!(!page.body.contains("late <script>"));
     let lags = console.run(&format!("odradek group lag -o tsv -b {coordinator}"))?;
@@ -153,7 +153,7 @@ fn every_page_shows_the_facts_of_apache_kafka() -> Result<()> {
     commit(&mut client, &kafka.bootstrap, "billing", 0)?;
     let console = Console::start_at(&kafka.bootstrap, &FAST)?;
 
-    let overview = console.wait_for("/", "All data is safe. One group falls behind.")?;
+    let overview = console.wait_for("/", "All data is safe. One group is falling behind.")?;
     overview.expect("Apache Kafka: 1 topic with 2 partitions on 1 broker")?.expect("billing is 2")?;
     assert_eq!(row(&overview, "active").first().map(|name| name.starts_with("1 ")), Some(true), "the controller");
     await_traffic(&console, &mut client, "Written (estimate)")?;

@@ -59,11 +59,11 @@ fn another_site_cannot_confirm(cluster: &Cluster, console: &Console) -> Result<(
 
 fn a_confirmation_is_bound_to_its_preview(cluster: &Cluster, console: &Console) -> Result<()> {
     let old = preview_deletion(cluster, console, "orders")?;
-    console.confirm(&old, "order")?.expect("The name differs")?;
+    console.confirm(&old, "order")?.expect("The name does not match")?;
     odradek_tests::real::delete_topic(cluster.bootstrap(), "orders")?;
     cluster.client().create_topic(&NewTopic::new("orders", 1, 1))?;
     let new = console.confirm(&old, "orders")?;
-    new.expect("the facts have changed")?;
+    new.expect("the cluster's state has changed")?;
     assert!(exists(cluster, "orders")? && console.audit()?.is_empty());
 
     // A double click, with a query that names another topic.

@@ -13,7 +13,7 @@ fn changes_are_listed_filtered_and_taken_back() {
         let bootstrap = cluster.bootstrap();
         cluster.client().create_topic(&NewTopic::new("orders", 2, 1).config("retention.ms", 86_400_000))?;
         console.wait_for("/timeline", "Topic orders was created with 2 partitions")?;
-        ensure!(!console.get("/timeline")?.text().contains("Take back"), "a new topic's configs are no change");
+        ensure!(!console.get("/timeline")?.text().contains("Undo…"), "a new topic's configs are no change");
         taking_back(&console, bootstrap)?;
 
         console.run(&format!("odradek -b {bootstrap} config set 'group/<b>=cmd|' consumer.session.timeout.ms=50s"))?;
@@ -48,19 +48,19 @@ fn taking_back(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
     let retention = |value| wait_for_configs(bootstrap, "orders", &[("retention.ms", value)]);
     replace_configs(bootstrap, "orders", &[("retention.ms", "3600000")])?;
     let page = console.wait_for("/timeline", "retention.ms of topic orders changed from 1d to 1h")?;
-    let first = page.expect("rdkafka · 127.0.0.1 · librdkafka/")?.link("Take back")?;
+    let first = page.expect("rdkafka · 127.0.0.1 · librdkafka/")?.link("Undo")?;
     let preview = console.get(&first)?;
-    preview.expect("returns from 1h to 1d")?.expect("has deleted do not return")?;
+    preview.expect("returns from 1h to 1d")?.expect("has deleted cannot be restored")?;
     retention("3600000")?;
     let done = console.confirm(&preview, "")?;
-    done.expect("is taken back")?.expect("changed from 1h to 1d")?.expect("odradek-console/")?;
+    done.expect("is undone")?.expect("changed from 1h to 1d")?.expect("odradek-console/")?;
     retention("86400000")?;
     ensure!(console.audit()?.iter().any(|line| line.contains("action=change.undo outcome=done")));
-    console.get(&first)?.expect("already in force again")?;
+    console.get(&first)?.expect("already in effect again")?;
 
     // Taking the undo back shortens the retention, and so asks for the name.
-    let again = console.follow(&done, "Take back")?;
-    console.confirm(again.expect("deletes the records that exceed it")?, "")?.expect("The name differs")?;
+    let again = console.follow(&done, "Undo")?;
+    console.confirm(again.expect("deletes the records that exceed it")?, "")?.expect("The name does not match")?;
     console.run(&again.command()?)?;
     retention("3600000")?;
 
@@ -74,6 +74,6 @@ fn taking_back(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
 
     let refused = console.get(&first)?;
     ensure!(console.confirm(refused.expect("has replaced retention.ms of topic/orders")?, "orders").is_err());
-    console.confirm(&console.follow(&refused, "all the same")?, "orders")?.expect("is taken back")?;
+    console.confirm(&console.follow(&refused, "anyway")?, "orders")?.expect("is undone")?;
     retention("86400000")
 }

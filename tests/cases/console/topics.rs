@@ -104,7 +104,7 @@ fn changes_configs(console: &Console, bootstrap: &str) -> Result<()> {
     let form = console.get("/topics/settings?name=orders&config=retention.ms")?;
     let preview = previewed(console, &form, &[("value", "90m")], "2 hours that billing has not read are deleted")?;
     preview.expect("6 records")?.expect("Up to 10 records are deleted")?;
-    console.confirm(&preview, "order")?.expect("The name differs")?;
+    console.confirm(&preview, "order")?.expect("The name does not match")?;
     console.submit(&form, "Preview", &[("value", "soon")])?.expect("INVALID_CONFIG")?;
     ensure_eq!(console.submit(&form, "Preview", &[("value", &"9".repeat(5_000_000))])?.status, 413, "5 MB are refused");
     let orders = ResourceSpecifier::Topic("orders");
@@ -197,7 +197,7 @@ fn guards_internal_topics(console: &Console) -> Result<()> {
     ] {
         ensure!(!refused.expect("internal topic")?.body.contains("_ticket"), "{refused}");
     }
-    let forced = console.follow(&deletion, "Delete it all the same")?;
+    let forced = console.follow(&deletion, "Delete it anyway")?;
     ensure!(forced.body.contains("_ticket") && forced.command()?.contains("--force"), "{forced}");
     Ok(())
 }

@@ -108,7 +108,7 @@ fn an_open_transaction_is_fenced(bootstrap: &str, console: &Console, consumer: &
     page.expect("holds up 1 group")?;
     let producers = console.get(&url("/transactions/producers", &[("topic", "orders")]))?;
     producers.expect("=cmd|")?.expect("open in 2 partitions")?;
-    console.get(&url("/transactions/hanging", &[("silent", "0s")]))?.expect("No transaction hangs")?;
+    console.get(&url("/transactions/hanging", &[("silent", "0s")]))?.expect("No hanging transactions")?;
     let partial = console.get("/transactions/abort?topic=orders&partition=0&offset=0")?;
     partial.expect("does not hang")?;
 
@@ -162,7 +162,7 @@ fn a_hanging_transaction_is_aborted(bootstrap: &str, console: &Console, consumer
         }
         expect_next(consumer, "behind the hanging one")?;
     }
-    console.wait_for("/transactions/hanging", "No transaction hangs").map(drop)
+    console.wait_for("/transactions/hanging", "No hanging transactions").map(drop)
 }
 
 /// Writes an hour-old record of a transaction that no coordinator knows.

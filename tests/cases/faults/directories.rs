@@ -62,7 +62,7 @@ fn rows() -> Vec<DirectoryCase> {
         DirectoryCase {
             topic: "copied",
             running: |place| copy(&place.own, &renamed(place)),
-            said: "no topic of this broker has the log",
+            said: "belongs to no topic of this broker",
             aside: Some("backup-0."),
             ..ROW
         },
@@ -80,13 +80,13 @@ fn rows() -> Vec<DirectoryCase> {
                 fs::remove_dir_all(&place.own)?;
                 copy(&place.away.join("restored-0"), &place.home)
             },
-            said: "records of it are missing",
+            said: "records are missing from it",
             ..ROW
         },
         DirectoryCase {
             topic: "removed",
             stopped: |place| Ok(fs::remove_dir_all(&place.own)?),
-            said: "records of it are missing",
+            said: "records are missing from it",
             ..ROW
         },
         DirectoryCase {
@@ -107,7 +107,7 @@ fn rows() -> Vec<DirectoryCase> {
                 let segment = fs::OpenOptions::new().write(true).open(place.own.join(format!("{:020}.log", 0)))?;
                 Ok(segment.set_len(segment.metadata()?.len() / 3)?)
             },
-            said: "records of it are missing",
+            said: "records are missing from it",
             ..ROW
         },
         DirectoryCase {
@@ -116,7 +116,7 @@ fn rows() -> Vec<DirectoryCase> {
                 fs::remove_dir_all(&place.own)?;
                 Ok(fs::create_dir(&place.own)?)
             },
-            said: "records of it are missing",
+            said: "records are missing from it",
             ..ROW
         },
         DirectoryCase {
@@ -144,7 +144,7 @@ fn rows() -> Vec<DirectoryCase> {
                 fs::remove_dir_all(&place.own)?;
                 Ok(fs::write(&place.own, "no directory")?)
             },
-            said: "is a file and no partition's directory: it is kept as",
+            said: "is a file and not a partition directory: it is kept as",
             aside: Some("file-0."),
             ..ROW
         },
@@ -339,7 +339,7 @@ fn one_directory_is_omitted(cluster: &Cluster, client: &mut Client, first: &Path
             check(client, "single", partition, &[1], HALF)?;
         }
     }
-    let said = "which is none of log.dirs: add that directory again";
+    let said = "which is not in log.dirs: add that directory again";
     ensure!(cluster.broker(1).log_text().contains(said), "nothing says `{said}`");
     stop_all(cluster)?;
     set_dirs(cluster, &[first, second])?;

@@ -114,7 +114,7 @@ fn a_stopped_active_controller_hands_over() {
             let active = cluster.active_controller()?;
             ensure!(active.stop()?.success(), "{} stops cleanly", active.name);
             let said = active.log_text();
-            ensure!(said.contains("handed the leadership over"), "{}: {said}", active.name);
+            ensure!(said.contains("transferred leadership"), "{}: {said}", active.name);
             // The new active controller decides at once.
             cluster.client().create_topic(&NewTopic::new(&format!("after-{round}"), 1, 1))?;
             active.start()?;
@@ -154,7 +154,8 @@ fn a_silent_leader_is_replaced_and_what_it_holds_alone_is_cut() {
             Ok(())
         })?;
         ensure!(gap < Duration::from_secs(20), "the gap was {gap:?}");
-        let is_witnessed = |line: &str| line.contains("broker 1 is fenced") && line.contains("waits for it in vain");
+        let is_witnessed =
+            |line: &str| line.contains("broker 1 is fenced") && line.contains("its replication with broker");
         wait_for("the log names a witness", Duration::from_secs(10), || {
             Ok(cluster.controllers().any(|controller| controller.log_text().lines().any(is_witnessed)).then_some(()))
         })?;
@@ -172,7 +173,8 @@ fn a_leader_that_dies_with_the_active_controller_is_reported_by_its_followers() 
         client.produce("together", 0, &values("before", 10, 100))?;
         cluster.active_controller()?.kill()?;
         cluster.broker(1).kill()?;
-        let is_witnessed = |line: &str| line.contains("broker 1 is fenced") && line.contains("waits for it in vain");
+        let is_witnessed =
+            |line: &str| line.contains("broker 1 is fenced") && line.contains("its replication with broker");
         wait_for("the log names a witness", Duration::from_secs(30), || {
             Ok(cluster.controllers().any(|controller| controller.log_text().lines().any(is_witnessed)).then_some(()))
         })?;

@@ -118,7 +118,7 @@ fn the_decommission_of_a_lost_broker_names_its_only_replica_and_ends_after_an_el
         write(cluster, "lost", 10)?;
         cluster.broker(3).kill()?;
         await_status(cluster, 1, "some data cannot be read")?;
-        cli.says("broker decommission 3 --dry-run", 1, "would not end: no leader can be copied for t:0")?;
+        cli.says("broker decommission 3 --dry-run", 1, "could not complete: there is no leader to copy from for t:0")?;
         cli.says("broker decommission 3 --no-wait", 0, "odradek elect unclean")?;
         wait_for("the new replica leads", LIMIT, || {
             cli.ok("elect unclean --all")?;
@@ -162,7 +162,7 @@ fn a_cut_keeps_its_records_and_the_loss_shows_until_it_is_acknowledged() {
         cluster.kill_all()?;
         cluster.start_all()?;
         cluster.client().wait_isr("t", 0, &[1, 2])?;
-        let status = await_status(cluster, 1, "t:0 lost at least offsets 100 to 149: an unclean election")?;
+        let status = await_status(cluster, 1, "t:0 lost at least offsets 100 to 149: an unclean leader election")?;
         ensure!(!status.contains(SAFE), "{status}");
         let overview = console.wait_for("/", "has lost offsets 100-149")?;
         wait_for("the alarm fires", LIMIT, || {
@@ -172,7 +172,7 @@ fn a_cut_keeps_its_records_and_the_loss_shows_until_it_is_acknowledged() {
         let preview = console.follow(&console.follow(&overview, "Losses")?, "Acknowledge…")?;
         console.confirm(&preview, "")?.expect("Acknowledged 1 loss.")?;
         await_ledger(cluster, &json!([["unclean_election", 100, 150, true]]))?;
-        await_status(cluster, 0, "logs that brokers have set aside").map(drop)
+        await_status(cluster, 0, "stray logs use").map(drop)
     });
 }
 

@@ -216,7 +216,7 @@ fn a_cluster_of_apache_kafka_goes_on_as_one_of_ours() {
         ensure!(!cluster.node("controller-1").data().exists(), "a dry run writes nothing");
         let marker = data[1].join(".kafka_cleanshutdown");
         std::fs::rename(&marker, data[1].join("marker"))?;
-        refused(cluster, &[], "was not shut down in order")?;
+        refused(cluster, &[], "was not shut down cleanly")?;
         std::fs::rename(data[1].join("marker"), &marker)?;
         let said = run_ok(adopt(cluster, &["--output", "json"]), LIMIT)?;
         // Warnings on standard error come first.

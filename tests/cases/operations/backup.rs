@@ -168,8 +168,8 @@ fn the_golden_file_is_restored_whole_in_any_encoding_and_never_damaged() {
         }
         shell.says("cluster restore cut", 1, &["cut is incomplete"])?;
         shell.says("cluster restore flipped", 1, &["checksum", "--edited"])?;
-        shell.says("cluster restore other", 1, &["is no backup"])?;
-        shell.says("cluster backup other", 1, &["is no backup", "--force"])?;
+        shell.says("cluster restore other", 1, &["is not a cluster backup"])?;
+        shell.says("cluster backup other", 1, &["is not a backup", "--force"])?;
         shell.says("cluster backup utf16", 1, &["another cluster"])?;
 
         // As after an interruption: one topic exists, with one of its partitions.

@@ -39,7 +39,7 @@ fn replicas_reach_the_directories_that_were_named() {
         };
 
         run(json!([entry("new", 0, &[2, 1], json!(["any"]))]), 1, "for each replica")?;
-        run(json!([entry("new", 0, &[2, 1], json!(["any", "/nowhere"]))]), 1, "no log directory of broker 1")?;
+        run(json!([entry("new", 0, &[2, 1], json!(["any", "/nowhere"]))]), 1, "not a log directory of broker 1")?;
         cli.says(&format!("reassign disk new --broker 1 --to {}", to.display()), 4, "has no replica of new")?;
         run(
             json!([{"topic": "moved", "partition": 0, "replicas": [1, 2], "logdirs": []}]),

@@ -178,7 +178,7 @@ fn a_roll_under_load_keeps_every_partition_writable_and_resumes_after_a_failure(
         check(&bench.roll("", |_| Ok(false))?.0, 1, &[&format!("controller {} is down", down.id)])?;
         let (ran, ids) = bench.roll(&format!("--skip {}", down.id), |_| Ok(false))?;
         ensure!(ids.is_empty());
-        check(&ran, 1, &["would cost the majority"])
+        check(&ran, 1, &["would lose the quorum's majority"])
     });
 }
 

@@ -97,7 +97,7 @@ fn unknown_logs_are_listed_and_adopted_or_removed() {
         ok(cluster, "topic create logs")?;
         cluster.broker_cli().says("broker strays adopt logs --execute", 5, "--as")?;
         cluster.broker(2).stop()?;
-        cluster.broker_cli().says("broker strays adopt logs --as former --execute", 1, "broker 2 does not serve")?;
+        cluster.broker_cli().says("broker strays adopt logs --as former --execute", 1, "broker 2 is not serving")?;
         cluster.broker(2).start()?;
         cluster.wait_served()?;
         ok(cluster, "broker strays adopt logs --as former --execute")?;

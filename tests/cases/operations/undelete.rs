@@ -117,7 +117,7 @@ fn deleted_topics_of_one_name_return_under_other_names_or_are_removed() {
         }
         cluster.broker_cli().says("topic undelete t", 5, "--as")?;
         cluster.broker_cli().says("topic undelete u", 4, "no deleted topic u is kept")?;
-        cluster.broker_cli().says("topic undelete t --id 7", 2, "no topic id")?;
+        cluster.broker_cli().says("topic undelete t --id 7", 2, "not a topic id")?;
         cluster.broker_cli().says("topic undelete t --as a/b", 1, "Topic name is invalid")?;
         ok(cluster, "topic undelete t --as last --dry-run")?;
         ok(cluster, "topic undelete t --as last")?;

@@ -76,8 +76,8 @@ impl Service {
 fn a_config_and_its_logins_come_through_pipes() -> anyhow::Result<()> {
     let _permit = Permit::take();
     let service = Service::new()?;
-    service.says("odradek container --config <(false)", 1, "no config has arrived")?;
-    service.says("odradek container --config /dev/stdin", 1, "no config has arrived")?;
+    service.says("odradek container --config <(false)", 1, "the config is empty")?;
+    service.says("odradek container --config /dev/stdin", 1, "the config is empty")?;
     let config = "printf '%s\\n' listeners=$LISTENERS sasl.enabled.mechanisms=PLAIN sasl.mechanism.inter.broker.protocol=PLAIN \
         listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT inter.broker.listener.name=PLAINTEXT";
     service.says(&format!("{config} | odradek container config --config /dev/stdin"), 1, "JAAS")?;

@@ -67,7 +67,7 @@ fn adopt(cluster: &Cluster) -> anyhow::Result<()> {
     };
     let open = ["--set", "authorizer.class.name="];
     let said = run(command(&open), LIMIT)?;
-    ensure!(!said.status.success() && said.output.contains("would let everybody in"), "{}", said.output);
+    ensure!(!said.status.success() && said.output.contains("would allow all access"), "{}", said.output);
     let said = run_ok(command(&[open[0], open[1], "--without-security", "--dry-run"]), LIMIT)?;
     ensure!(said.lines().filter(|line| line.starts_with("left behind: ")).count() == 4, "{said}");
     let said = run_ok(command(&[]), LIMIT)?;

@@ -49,7 +49,7 @@ async function deleteTopic(session) {
     await session.press(page.locator("button.danger"));
   };
   await confirm("domed");
-  assert.match(await page.getByRole("alert").innerText(), /The name differs/);
+  assert.match(await page.getByRole("alert").innerText(), /The name does not match/);
   await session.check("delete-mistyped");
   await confirm("doomed");
   assert.match(await page.locator(".flash").innerText(), /Deleted/);

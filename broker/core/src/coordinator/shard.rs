@@ -30,9 +30,9 @@ pub enum SkipReason {
     UnknownType(i16),
     #[error("records of the unknown transaction state {0}")]
     UnknownTransactionState(i8),
-    #[error("damaged records of type {kind}: {error}")]
+    #[error("corrupt records of type {kind}: {error}")]
     DamagedGroup { kind: i16, error: DecodeError },
-    #[error("damaged records: {0}")]
+    #[error("corrupt records: {0}")]
     Damaged(#[from] DecodeError),
 }
 

@@ -56,7 +56,7 @@ pub struct IsrOutcome {
 
 /// Too few replicas are in sync for an append with acks=all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{in_sync} replicas are in sync, min.insync.replicas asks for {required}: the record was not appended")]
+#[error("{in_sync} replicas are in sync, min.insync.replicas requires {required}: the record was not appended")]
 pub struct NotEnoughReplicas {
     pub in_sync: usize,
     pub required: usize,
@@ -64,9 +64,7 @@ pub struct NotEnoughReplicas {
 
 /// The ISR shrank below the minimum after the append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "{in_sync} replicas are in sync, min.insync.replicas asks for {required}: the record was appended nevertheless"
-)]
+#[error("{in_sync} replicas are in sync, min.insync.replicas requires {required}: the record was appended anyway")]
 pub struct NotEnoughReplicasAfterAppend {
     pub in_sync: usize,
     pub required: usize,

@@ -20,9 +20,9 @@ impl PartitionLoss {
 
     fn advise_new_restore(&mut self) {
         self.problem = Some(format!(
-            "the store has offsets {} to {}, and the partition lacks some of them; to restore it anew, stop its clients, run \
-             `odradek topic delete --purge` for it, and repeat this command with --merge; the purge takes up to half of \
-             odradek.remote.max.loss.ms and a minute",
+            "the store has offsets {} to {}, and the partition lacks some of them; to restore it again, stop its \
+             clients, run `odradek topic delete --purge` for it, and repeat this command with --merge; the purge takes \
+             up to half of odradek.remote.max.loss.ms and a minute",
             self.start_offset,
             self.end_offset - 1
         ));

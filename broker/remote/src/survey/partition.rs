@@ -114,7 +114,7 @@ impl StoreClient {
             return Ok(choice.listed().to_vec());
         }
         let mut problem = match absent.as_slice() {
-            [] if objects.sizes.contains_key(&root) => format!("the object {root} or one of its pages is damaged"),
+            [] if objects.sizes.contains_key(&root) => format!("the object {root} or one of its pages is corrupt"),
             [] => format!("the object {root} is missing"),
             [one] => format!("the object {one} is missing"),
             all => format!("the objects {} are missing", some_of(all)),
@@ -144,7 +144,7 @@ impl StoreClient {
                 format!("; keys that were written at offsets {gaps} may be missing or outdated")
             } else {
                 format!(
-                    "; readers wait at offsets {gaps} until the objects are back, or `odradek records delete` gives them up"
+                    "; readers wait at offsets {gaps} until the objects are back, or `odradek records delete` deletes them"
                 )
             };
         }

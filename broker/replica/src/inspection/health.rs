@@ -65,11 +65,11 @@ impl ReplicaHealth {
         if progress.hangs_since(earlier) || dir.is_still() {
             tracing::error!(
                 event = "disk.stalled", ongoing = %path, grace_ms = 3_000, partitions = replicas.dirs.log_count(dir),
-                remedy = "check the device and its mount; stop this broker to move its leaderships",
-                "the log directory {path} does not answer: its partitions wait"
+                remedy = "check the device and its mount; stop this broker to move its partition leadership",
+                "the log directory {path} is not responding: its partitions are stalled"
             );
         } else {
-            log::ended("disk.stalled", &path, format_args!("the log directory {path} answers again"));
+            log::ended("disk.stalled", &path, format_args!("the log directory {path} is responding again"));
         }
     }
 

@@ -99,7 +99,7 @@ impl ReplicaDirectories {
             tracing::warn!(
                 event = "isr.left_full_disk", partition = %partition.name,
                 dir = partition.saved_dir().map(|dir| dir.path.display().to_string()),
-                "the disk has no room for the log: leaving the ISR"
+                "the disk is full: leaving the ISR"
             );
             self.report(partition.id, directory::LOST);
         }

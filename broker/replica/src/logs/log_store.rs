@@ -26,7 +26,7 @@ pub enum OpenError {
     Kept,
     #[error("no log directory is usable")]
     NoDirectory,
-    #[error("records of it are missing: it is opened when the controller knows")]
+    #[error("records are missing from it: it is opened once the controller has been notified")]
     Lost,
     #[error(transparent)]
     Offline(OfflineReason),

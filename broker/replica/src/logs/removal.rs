@@ -431,7 +431,7 @@ impl LogDeletion {
             Err((log, error)) if log.log_dir().failure().is_some() => {
                 tracing::error!(
                     event = "log.not_deleted", partition = %name, %error,
-                    "a log cannot be deleted: the next start finds it"
+                    "a log cannot be deleted: it is handled at the next start"
                 );
                 Ok(Vec::new())
             }

@@ -108,7 +108,7 @@ impl LogStore {
             tracing::info!(
                 event = "log.restored",
                 logs = restored.len(),
-                "logs that were kept or set aside are back in place"
+                "logs of deleted topics or stray logs were restored"
             );
         }
     }
@@ -126,7 +126,7 @@ impl LogStore {
     fn put_back(&self, log: ReturningLog, error: &StorageError) {
         tracing::error!(
             event = "log.not_opened", recurring = "kept", %error,
-            "a log that was kept or set aside cannot be put back in place"
+            "a deleted topic's log or a stray log cannot be restored"
         );
         match log.stray {
             None => self.kept.add([log.place]),

@@ -63,8 +63,8 @@ impl LogOpener {
         if is_gone && !self.registry.is_led_elsewhere(partition.id) {
             // An empty log in its place would make the loss final while somebody may be moving the files.
             let cause = format!(
-                "{} was {}, and no other broker leads the partition: put the directory back, or restart the broker to begin \
-                 without its records",
+                "{} was {}, and no other broker leads the partition: restore the directory, or restart the broker to \
+                 begin without its records",
                 path.display(),
                 if is_replaced { "replaced by the log of another topic" } else { "removed" }
             );

@@ -295,7 +295,7 @@ impl PartitionState {
 /// The disk is too full for these records.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log directory {} has too little room; records are taken again when there is more (odradek.disk.free.*)",
+    "the log directory {} is low on disk space; writes are accepted again when space is freed (odradek.disk.free.*)",
     dir.display()
 )]
 pub(crate) struct NoRoom {

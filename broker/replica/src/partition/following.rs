@@ -273,7 +273,7 @@ impl Partition {
                 tracing::info!(
                     event = "log.truncated", partition = %self.name, %from, %to, leader_epoch = %leader.epoch,
                     leader_end = %leader.end,
-                    "truncating to where the leader's history parts"
+                    "truncating to the offset where the log diverges from the leader"
                 );
                 truncate(log, to)?;
             }

@@ -114,7 +114,7 @@ impl Partition {
                 } else {
                     tracing::error!(
                         event = "log.upkeep_failed", partition = %self.name, %error,
-                        "upkeep of a log failed"
+                        "log maintenance failed"
                     );
                 }
                 None

@@ -71,7 +71,7 @@ impl Partition {
     pub(super) fn recover_mirrored(&self, log: &mut Log, now: Timestamp) {
         let Some(epoch) = self.inner.lock().mirror.as_ref().map(|mirror| mirror.first_own_epoch()) else { return };
         if let Err(error) = log.recover_first_own_epoch(epoch, now) {
-            tracing::error!(event = "log.upkeep_failed", partition = %self.name, %error, "upkeep of a log failed");
+            tracing::error!(event = "log.upkeep_failed", partition = %self.name, %error, "log maintenance failed");
         }
     }
 

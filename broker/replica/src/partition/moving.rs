@@ -26,7 +26,7 @@ const WARMED_MAX: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
     /// There is no copy any more, or another one.
-    #[error("the move was given up")]
+    #[error("the move was cancelled")]
     Superseded,
     /// For now, or until the next start.
     #[error("the log is not open")]
@@ -160,7 +160,7 @@ impl Partition {
             if copy.log.log_end() > Offset::ZERO {
                 tracing::info!(
                     event = "move.restarted", partition = %self.name,
-                    "the log was compacted since its copy was begun: copying it anew"
+                    "the log was compacted since its copy was begun: copying it again"
                 );
                 copy.log.truncate_fully_and_start_at(Offset::ZERO, now)?;
             }

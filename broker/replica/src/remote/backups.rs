@@ -71,7 +71,7 @@ impl RemoteTier {
                 report(&error, interval);
                 pause = backoff.next_pause();
             } else {
-                log::ended("remote.no_backup", "", "the store gets backups of the cluster again");
+                log::ended("remote.no_backup", "", "cluster backups reach the object store again");
                 backoff.reset();
                 pause = (began + interval).saturating_since(world.instant()).max(interval / 2);
             }
@@ -180,16 +180,16 @@ fn report(error: &BackupError, interval: Duration) {
     let remedy = match error {
         BackupError::RecordLevel => "run `odradek quorum features upgrade --execute`",
         BackupError::Cluster(_) => {
-            "all coordinators of groups must serve; with ACLs, brokers need node certificates or a place in super.users"
+            "all group coordinators must be available; with ACLs, brokers need node certificates or an entry in super.users"
         }
         BackupError::Unreserved => "see `odradek quorum status`",
         BackupError::Store(_) | BackupError::Claim(_) | BackupError::Encoding(_) => {
-            "`odradek doctor --config FILE` tries the store"
+            "`odradek doctor --config FILE` tests the object store"
         }
     };
     let grace_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(5_000);
     tracing::error!(
         event = "remote.no_backup", ongoing = "", grace_ms, %error, remedy,
-        "the store gets no backup of the cluster: a restore would lose more, and expired objects stay"
+        "cluster backups do not reach the object store: a restore would lose more data, and expired objects are not deleted"
     );
 }

@@ -33,7 +33,7 @@ pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(crate) enum RemoteError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the object {key} is missing or damaged: {reason}")]
+    #[error("the object {key} is missing or corrupt: {reason}")]
     Object { key: Box<ObjectKey>, reason: String },
     /// The claim has an alarm of its own.
     #[error("the store is not known to be this cluster's")]
@@ -128,7 +128,7 @@ impl StoreAccess {
 
     fn effect(self) -> &'static str {
         match self {
-            Self::Read => "readers of remote records wait",
+            Self::Read => "reads of remote records are blocked",
             Self::Claim | Self::Write => "segments stay on the local disks, which fill up",
             Self::List | Self::Delete => "expired objects stay in the store",
         }
@@ -225,7 +225,7 @@ impl Bucket {
             // Reads of other objects succeed meanwhile.
             Err(error @ StoreError { kind: StoreErrorKind::Archived, .. }) => tracing::error!(
                 event = "remote.object_archived", recurring = "", %error, remedy = ARCHIVE_REMEDY,
-                "an object in the store is archived: its readers wait"
+                "an object in the object store is archived: reads of it are blocked"
             ),
             Err(error) => self.fail(access, error),
             Ok(_) => {
@@ -315,15 +315,15 @@ fn alarm(access: StoreAccess, error: &StoreError) {
         StoreErrorKind::Archived => ARCHIVE_REMEDY,
         StoreErrorKind::Throttled => "raise the store's limits, or set remote.log.manager.*.max.bytes.per.second",
         StoreErrorKind::NotFound | StoreErrorKind::Misconfigured => {
-            "correct odradek.remote.*; `odradek doctor --config FILE` tries them"
+            "correct odradek.remote.*; `odradek doctor --config FILE` tests them"
         }
         StoreErrorKind::Unavailable => {
-            "check the store and the network to it; `odradek doctor --config FILE` tries them"
+            "check the object store and the network to it; `odradek doctor --config FILE` tests them"
         }
     };
     tracing::error!(
         event = "remote.unavailable", ongoing = access.name(), grace_ms = 5_000, %error, remedy,
-        "requests to {} fail at the store: {}", access.name(), access.effect()
+        "requests to {} fail at the object store: {}", access.name(), access.effect()
     );
 }
 
@@ -333,15 +333,15 @@ pub(super) fn report(error: &RemoteError) {
         // An object that expires while it is read is missing once. One that is lost stays missing.
         RemoteError::Object { key, reason } => tracing::error!(
             event = "remote.object_lost", recurring = "", grace_ms = 3_000, %key, reason,
-            remedy = "put the object back from a version or a backup of the bucket; `odradek remote verify` names its topic and offsets",
-            "an object in the store is missing or damaged: its readers wait"
+            remedy = "restore the object from bucket versioning or a backup; `odradek remote verify` names its topic and offsets",
+            "an object in the object store is missing or corrupt: reads of it are blocked"
         ),
         RemoteError::Local(reason) => tracing::error!(
             event = "remote.local_failure",
             recurring = "",
             grace_ms = 3_000,
             reason,
-            remedy = "check the log directories; if the log is damaged, move its leadership to another replica",
+            remedy = "check the log directories; if the log is corrupt, move its leadership to another replica",
             "an upload or a remote read fails on this broker's disk"
         ),
         RemoteError::Store(_) | RemoteError::Unclaimed | RemoteError::Superseded => {}

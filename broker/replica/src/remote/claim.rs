@@ -226,16 +226,16 @@ fn report(error: &ClaimError) {
     if let ClaimError::Outdated(_) = error {
         return tracing::error!(
             event = "remote.newer_backup", ongoing = "", grace_ms = 5_000, %error,
-            remedy = "none if this broker is cut off from the controllers: it ends when the broker has caught up; \
-                      if the cluster was put back from snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
-                      empty one; `odradek remote discard-newer` gives the newer records up instead",
-            "the store has a later state of this cluster: this broker uploads and deletes nothing"
+            remedy = "if this broker is disconnected from the controllers, wait until it has caught up; if the cluster \
+                      was restored from old snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
+                      empty one; `odradek remote discard-newer` deletes the newer records instead",
+            "the object store has a newer state of this cluster: this broker uploads and deletes nothing"
         );
     }
     tracing::error!(
         event = "remote.wrong_store", ongoing = "", %error,
         remedy = "mount the store, or give all brokers the same odradek.remote.url, with a prefix that no other cluster uses; \
                   `odradek cluster restore --from-bucket` continues that other cluster; a cluster that was taken over must stop",
-        "this broker does not use its store: segments stay on the local disks"
+        "this broker does not use its object store: segments stay on the local disks"
     );
 }

@@ -72,8 +72,8 @@ impl RemoteTier {
         tracing::error!(
             event = "remote.only_copy", recurring = "", grace_ms = 20_000,
             reason = %format_args!("{} from offset {stored_end} on", partition.name),
-            remedy = "make this broker the leader of the partition, so that it uploads them again; or put the objects back",
-            "the store lacks uploaded records, and this broker keeps them beyond the local retention"
+            remedy = "make this broker the leader of the partition, so that it uploads them again; or restore the objects",
+            "the object store lacks uploaded records, and this broker keeps them beyond the local retention"
         );
         Err(id)
     }

@@ -37,7 +37,7 @@ impl LeaderTurn<'_> {
         for Range { mut start, end } in plan.uploads {
             tracing::warn!(
                 event = "remote.uploaded_again", partition = %self.partition.name, from = %start, to = %end,
-                "the store lacks records that were uploaded: uploading them again"
+                "the object store lacks records that were uploaded: uploading them again"
             );
             while start < end {
                 let segment = self.upload_again(head, start..end).await?;

@@ -67,18 +67,18 @@ impl WaitSurvey {
                 event = "remote.uploads_stalled",
                 ongoing = "",
                 cause,
-                remedy = "`odradek doctor --config FILE` tries the store; also check the link to it, and \
+                remedy = "`odradek doctor --config FILE` tests the object store; also check the link to it, and \
                           remote.log.manager.copy.max.bytes.per.second",
-                "segments do not reach the store: the local disks fill up, and a restore would lose more"
+                "segments do not reach the object store: the local disks fill up, and a restore would lose more data"
             ),
-            None => log::ended("remote.uploads_stalled", "", "segments reach the store again"),
+            None => log::ended("remote.uploads_stalled", "", "segments reach the object store again"),
         }
         match &self.unfinished {
             Some(name) => tracing::warn!(
                 event = "remote.still_needed", ongoing = "", grace_ms = 60_000, cause = %name,
-                remedy = "start the replicas that are down, and move away the one that lacks the records, or wait for the \
-                          retention; `odradek records delete` gives them up",
-                "tiering is switched off, and the store keeps records that a replica lacks"
+                remedy = "start the replicas that are down, and move away the one that lacks the records, or wait for \
+                          the retention; `odradek records delete` deletes them",
+                "tiering is switched off, and the object store keeps records that a replica lacks"
             ),
             None => log::ended("remote.still_needed", "", "no partition without tiering needs the store any more"),
         }

@@ -38,7 +38,7 @@ impl IsrSender {
                 Err(error) => {
                     tracing::info!(
                         event = "isr.change_failed", recurring = "", %error, partitions = changes.len(),
-                        "the controller did not take the ISR changes; again soon"
+                        "the controller did not accept the ISR changes; retrying"
                     );
                     let mut retry = false;
                     for change in changes {

@@ -149,7 +149,7 @@ async fn below_the_soft_mark_clients_are_refused_and_below_the_hard_one_everybod
     leave(40_000);
     let refused = cluster.produced(1, shared, batch(&["b"]), -1).await;
     assert_eq!(refused.error, ErrorCode::KafkaStorageError);
-    assert!(refused.message.as_deref().is_some_and(|message| message.contains("too little room")), "{refused:?}");
+    assert!(refused.message.as_deref().is_some_and(|message| message.contains("low on disk space")), "{refused:?}");
     // The broker's own records and replication go on.
     assert_eq!(coordinated(shared).await, ErrorCode::None);
     cluster.until_equal(&[1, 2], shared, 2).await;

@@ -293,10 +293,9 @@ fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, has_kept_logs: boo
     let path = dir.path.display();
     let free_bytes = space.available;
     let needed_bytes = marks.soft.max(marks.hard).saturating_mul(RETURN_PERCENT) / 100;
-    let remedy =
-        "enlarge the disk, lower a topic's retention, or use `odradek records delete`; remove no segment by hand";
+    let remedy = "enlarge the disk, lower a topic's retention, or use `odradek records delete`; do not delete segment files manually";
     match room {
-        Room::Enough => log::ended("disk.full", &path, format_args!("the log directory {path} has room again")),
+        Room::Enough => log::ended("disk.full", &path, format_args!("the log directory {path} has free space again")),
         Room::Little => {
             tracing::warn!(
                 event = "disk.full", ongoing = %path, partitions, free_bytes, needed_bytes, remedy,

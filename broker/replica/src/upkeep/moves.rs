@@ -217,7 +217,7 @@ impl LogMoves {
         if self.dirs.failures().iter().any(|failure| is_it(&failure.dir)) {
             return Err(offline());
         }
-        let message = format!("{} is none of log.dirs", path.display());
+        let message = format!("{} is not in log.dirs", path.display());
         Err(PartitionError::new(ErrorCode::LogDirNotFound, message))
     }
 
@@ -261,7 +261,7 @@ impl LogMoves {
         if let Some(log) = partition.take_future() {
             tracing::info!(
                 event = "move.cancelled", partition = %partition.name, to = %log.log_dir().path.display(),
-                "the move is given up"
+                "the move is cancelled"
             );
             self.remove_copy(log);
         }
@@ -276,7 +276,7 @@ impl LogMoves {
             moves.dirs.on_deleted(&dir);
             let removed = log.delete(unique).map_err(|(_, error)| error).and_then(|deferred| Ok(deferred.run()?));
             if let Err(error) = removed {
-                tracing::error!(event = "log.not_deleted", %error, "the copy of a move that was given up stays behind");
+                tracing::error!(event = "log.not_deleted", %error, "the copy of a move that was cancelled could not be removed");
             }
         };
         self.world.disk.execute(lane, Box::new(remove));
@@ -288,7 +288,7 @@ impl LogMoves {
             self.end(partition, Some(dir));
             tracing::error!(
                 event = "move.failed", partition = %partition.name,
-                "the move is given up: the directory it goes to is offline"
+                "the move is cancelled: the target directory is offline"
             );
         }
     }
@@ -338,13 +338,13 @@ impl LogMoves {
             Some(Err(error)) if is_wanted => {
                 tracing::error!(
                     event = "move.restarted", partition = %partition.name, %error,
-                    "an unfinished copy cannot be read: copying anew"
+                    "an unfinished copy cannot be read: copying again"
                 );
                 let dir = copy.dir.clone();
                 self.remove_found(vec![copy]);
                 let path = future_dir_name(&partition.name, self.world.random_uuid()).map(|name| dir.path.join(name));
                 if let Some(Err(error)) = path.map(|path| self.begin_move(partition, dir, path)) {
-                    tracing::error!(event = "move.failed", partition = %partition.name, %error, "a move is given up");
+                    tracing::error!(event = "move.failed", partition = %partition.name, %error, "a move is cancelled");
                 }
             }
             _ => self.remove_found(vec![copy]),

@@ -299,7 +299,7 @@ impl MarkerSender {
                     let producer = task.markers.producer;
                     tracing::warn!(
                         event = "transaction.marker_refused", id, ?producer, ?partition, %error,
-                        "a partition takes no marker"
+                        "a partition rejects a transaction marker"
                     );
                     done.push(partition.clone());
                 }

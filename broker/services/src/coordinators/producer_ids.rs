@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub enum AllocationError {
     #[error(transparent)]
     Controller(#[from] ControllerError),
-    #[error("the controller gave none: {0}")]
+    #[error("the controller allocated none: {0}")]
     Refused(ErrorCode),
 }
 

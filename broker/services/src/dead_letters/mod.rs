@@ -170,14 +170,14 @@ impl DeadLetters {
             tracing::warn!(
                 event = "share.letter_given_up", recurring = "", group = %format.key.group, topic = format.source,
                 remedy = "check that the group is meant to read this topic; the letters stay there",
-                "a share group has given up on dead letters, which get no letters of their own"
+                "a share group has failed to process dead letters, which are not dead-lettered again"
             );
         }
         if batch.without_copy > 0 {
             tracing::warn!(
                 event = "share.letter_without_copy", group = %format.key.group, topic, letters = batch.without_copy,
                 remedy = "for large records, raise max.message.bytes of the topic, and replay them before retention deletes them",
-                "dead letters have no copy, because their records are too large, deleted or damaged"
+                "dead letters have no copy, because their records are too large, deleted or corrupt"
             );
         }
         self.written.add(count);

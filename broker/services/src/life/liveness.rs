@@ -396,10 +396,10 @@ impl LivenessStream {
                     event = "broker.stalled",
                     ongoing = "",
                     remedy = "look for disk.stalled in this log, and check the load of the machine",
-                    "this broker's workers have stood still for {STANDSTILL:?}: no heartbeat until they go on"
+                    "this broker's workers have been stalled for {STANDSTILL:?}: no heartbeats are sent until they resume"
                 );
             } else {
-                log::ended("broker.stalled", "", "this broker's workers go on, and so do its heartbeats");
+                log::ended("broker.stalled", "", "this broker's workers and heartbeats have resumed");
             }
         }
         !are_stalled
@@ -431,12 +431,12 @@ impl LivenessStream {
     fn log_fencing(&self, response: &LivenessResponse) {
         let id = self.incarnation.broker_id;
         if !response.is_fenced {
-            log::ended("broker.down", id, "this broker serves again");
+            log::ended("broker.down", id, "this broker is serving again");
         } else if !self.report.borrow().wants_shutdown {
             tracing::warn!(
                 event = "broker.down", ongoing = %id, grace_ms = 5_000, is_caught_up = response.is_caught_up,
                 remedy = "the active controller logs the reason as broker.fenced",
-                "this broker is fenced and serves no client"
+                "this broker is fenced and not serving clients"
             );
         }
     }

@@ -25,19 +25,19 @@ pub enum RegistrationError {
          other ({message})"
     )]
     Duplicate { id: BrokerId, message: String },
-    #[error("the controllers are of another cluster than this broker's log directories ({message})")]
+    #[error("the controllers belong to a different cluster than this broker's log directories ({message})")]
     OtherCluster { message: String },
     #[error(
-        "broker {id} cannot join: {cause} with --broker-config or --broker-metadata. To give up this broker's metadata \
-         instead, remove {FILE_NAME} from its log directories before the recovery; the logs of topics that it does \
-         not find are then set aside"
+        "broker {id} cannot join: {cause} with --broker-config or --broker-metadata. To discard this broker's metadata \
+         instead, remove {FILE_NAME} from its log directories before the recovery; the logs of topics that it does not \
+         find are then set aside"
     )]
     OtherHistory { id: BrokerId, cause: ControllerError },
     #[error("the controller refuses broker {id}: {code}: {message}")]
     Refused { id: BrokerId, code: ErrorCode, message: String },
     #[error(
-        "broker {id} could not register within initial.broker.registration.timeout.ms: {cause}; look at \
-         controller.quorum.voters and whether a majority of the controllers runs"
+        "broker {id} could not register within initial.broker.registration.timeout.ms: {cause}; check \
+         controller.quorum.voters, and that a majority of the controllers is running"
     )]
     Controller { id: BrokerId, cause: ControllerError },
 }
@@ -78,7 +78,7 @@ pub async fn register(
             {
                 tracing::info!(
                     event = "broker.id_taken", recurring = "", broker = %id, cause = message,
-                    "this id is still taken; waiting for its last holder to go"
+                    "this id is still registered; waiting for the previous process to stop"
                 );
                 world.back_off(&mut backoff).await;
             }

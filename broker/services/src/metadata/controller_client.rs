@@ -413,7 +413,7 @@ pub fn log_unreachable(last_attempt: impl std::fmt::Display) {
     tracing::error!(
         event = "quorum.unreachable", ongoing = "", grace_ms = 4_000, %last_attempt,
         remedy = "start a majority of the controllers; check controller.quorum.voters and the network",
-        "this broker reaches no active controller: its leaders, ISRs and topics cannot change"
+        "this broker cannot reach an active controller: its leaders, ISRs and topics cannot change"
     );
 }
 
@@ -422,8 +422,8 @@ pub fn log_if_refused(controller: &HostPort, status: &Status) -> bool {
     let Some(cause) = grpc::refusal(status) else { return false };
     tracing::error!(
         event = "controller.refused", recurring = %controller, cause,
-        remedy = "check this broker's certificate, login and CLUSTER_ACTION for controller.listener.names",
-        "this broker and the controller {controller} do not accept each other"
+        remedy = "check this broker's certificate, credentials and CLUSTER_ACTION for controller.listener.names",
+        "this broker and the controller {controller} fail to authenticate or authorize each other"
     );
     true
 }

@@ -79,7 +79,7 @@ enum MetadataStreamEnd {
     Gap { expected: i64, got: i64 },
     #[error("another process has registered with this broker's id")]
     Replaced,
-    #[error("the active controller fell silent")]
+    #[error("the active controller stopped responding")]
     ActiveSilent,
     #[error("it is behind the active controller while another broker is silent")]
     Urged,
@@ -131,13 +131,13 @@ impl Follower {
             if let MetadataStreamEnd::Replay(_) = end {
                 tracing::error!(
                     event = "metadata.stream_unusable", recurring = "", %controller, %end,
-                    "the metadata stream is unusable; starting over from nothing"
+                    "the metadata stream is unusable; reloading all metadata"
                 );
                 self.start_over(MetadataCopy::default());
                 self.client.stream_counters.replay_errors.increment();
             } else if matches!(&end, MetadataStreamEnd::Status(status) if is_other_history(status)) {
                 // The liveness stream reports it if this holds for the active controller.
-                tracing::debug!(%controller, %end, "a controller has another history");
+                tracing::debug!(%controller, %end, "a controller's metadata log has diverged");
             } else if let MetadataStreamEnd::Status(status) = &end
                 && status.code() == Code::FailedPrecondition
             {

@@ -75,12 +75,13 @@ pub fn log_if_other_history(controller: &HostPort, status: &Status) -> bool {
     tracing::error!(
         event = "metadata.other_history", ongoing = "", grace_ms = 1_000, %controller, refusal = status.message(),
         remedy = odradek_metadata::OTHER_HISTORY_REMEDY,
-        "the controllers have another history than this broker, which does not follow them: its leaders and topics cannot change"
+        "the controllers' metadata log has diverged from this broker's, so the broker does not follow them: its \
+         leaders and topics cannot change"
     );
     true
 }
 
 /// Ends the condition of [`log_if_other_history`].
 pub fn log_same_history() {
-    log::ended("metadata.other_history", "", "the controllers have this broker's history");
+    log::ended("metadata.other_history", "", "the controllers' metadata log matches this broker's again");
 }

@@ -282,7 +282,7 @@ fn log_outdated_texts(is_lasting: bool) {
         tracing::warn!(
             event = "security.secret_unreadable",
             ongoing = "",
-            remedy = "repair the file that config.not_provided names in the broker's log; the broker reads it again by itself",
+            remedy = "repair the file that config.not_provided names in the broker's log; the broker reads it again automatically",
             "the secret of a dynamic config cannot be read again: the text that was read before stays in use"
         );
     } else {

@@ -269,7 +269,7 @@ impl SchemaRegistry {
             let progress = LogProgress { last_epoch: LeaderEpoch::NONE, ..state.progress };
             let (extent, batches) = self.read(leader, progress, std::mem::take(&mut confirms)).await?;
             let LogExtent::Records { next, committed } = extent else {
-                return Err(unavailable(format_args!("{SCHEMAS_TOPIC} was cut while it was read")));
+                return Err(unavailable(format_args!("{SCHEMAS_TOPIC} was truncated while it was read")));
             };
             state = world.on_lane(DiskWork::Open, move || (state.replay(&batches, next), state).1).await;
             if next >= committed {

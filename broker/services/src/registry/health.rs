@@ -102,7 +102,7 @@ impl SchemaRegistry {
                 event = "registry.unreadable_records", ongoing = "", key = %String::from_utf8_lossy(key),
                 reason = format!("offset {}: {}", record.offset, record.reason),
                 remedy = "write a valid record or a tombstone to _schemas, with the key that this broker's log names",
-                "the registry leaves out {} of {SCHEMAS_TOPIC}", counted(followed.state.unreadable().len(), "record")
+                "the registry skips {} of {SCHEMAS_TOPIC}", counted(followed.state.unreadable().len(), "record")
             ),
             None => log::ended("registry.unreadable_records", "", "the registry reads all records of _schemas"),
         }

@@ -350,7 +350,7 @@ impl ShareTask<'_> {
                     event = "queue.records_unreachable", recurring = "",
                     reason = %format_args!("{} cannot read offset {offset}", self.partition.describe()),
                     remedy = "repair the object store; the records are then delivered",
-                    "a share group passes over records that only the object store has"
+                    "a share group skips records that only the object store has"
                 );
                 probed = offset;
             }
@@ -413,7 +413,7 @@ impl ShareTask<'_> {
             tracing::warn!(
                 event = "queue.too_many_delayed", recurring = "", reason = %self.partition.describe(),
                 remedy = "spread the delayed records over more partitions",
-                "a partition has the most delayed records that it can hold; later records wait until some are due"
+                "a partition has reached its limit of delayed records; later records wait until some are due"
             );
         }
     }

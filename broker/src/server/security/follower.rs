@@ -112,14 +112,18 @@ impl SecurityFollower {
 
         for (gate, applied) in gates.iter().zip(&mut self.of_gates) {
             let outcome = apply_to_gate(world, gate, wanted, applied).await;
-            note(&gate.name, format!("the listener {} refuses all logins", gate.name), outcome);
+            note(&gate.name, format!("the listener {} rejects all authentication", gate.name), outcome);
         }
 
         // The controllers' listener is none of this broker's own.
         if wanted.unusable.iter().all(|config| wanted.listeners.iter().any(|listener| config.is_of(listener))) {
             let dialer = &world.dialers.controllers;
             let outcome = apply_to_dialer(world, dialer, &wanted.to_controllers, &mut self.to_controllers).await;
-            note("to-controllers", "this broker dials the controllers with its former credentials".into(), outcome);
+            note(
+                "to-controllers",
+                "this broker connects to the controllers with its former credentials".into(),
+                outcome,
+            );
         }
         self.report(problems);
     }
@@ -128,22 +132,18 @@ impl SecurityFollower {
         let mut over = std::mem::take(&mut self.reported);
         for SecurityProblem { subject, effect, cause, owner } in problems {
             let remedy = format!(
-                "provide the secret or repair the file, and the broker recovers by itself; or replace the value with `odradek \
-                 config set {owner}`. Removing the config would bring back the value of the broker's file"
+                "provide the secret or repair the file, and the broker recovers automatically; or replace the value \
+                 with `odradek config set {owner}`. Removing the config would bring back the value of the broker's file"
             );
             tracing::error!(
                 event = "security.not_applied", ongoing = %subject, %cause, %remedy,
-                "a dynamic security config is not in force: {effect}"
+                "a dynamic security config is not applied: {effect}"
             );
             over.remove(&subject);
             self.reported.insert(subject);
         }
         for subject in over {
-            log::ended(
-                "security.not_applied",
-                &subject,
-                format_args!("the security configs of {subject} are in force"),
-            );
+            log::ended("security.not_applied", &subject, format_args!("the security configs of {subject} are applied"));
         }
     }
 }
@@ -156,7 +156,7 @@ fn of_unusable(config: &UnusableSecurityConfig, wanted: &SecurityConfig, own: &s
     let effects = wanted.listeners.iter().filter_map(|listener| match config.dependent_logins(listener) {
         DependentLogins::None => None,
         DependentLogins::Mechanism(one) => Some(format!("the listener {} refuses {}", listener.name, one.name())),
-        DependentLogins::All => Some(format!("the listener {} refuses all logins", listener.name)),
+        DependentLogins::All => Some(format!("the listener {} rejects all authentication", listener.name)),
     });
     let effect = effects.reduce(|first, second| format!("{first}, {second}"));
     SecurityProblem {

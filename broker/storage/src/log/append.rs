@@ -354,7 +354,11 @@ impl Log {
     /// Takes the log directory offline: the log has an unknown end and cannot be written.
     fn fail_to_cut(&self, reason: &str) -> StorageError {
         let path = self.active().path(&self.dir);
-        self.dir.log_dir.fail("cutting the torn end of", path, &std::io::Error::other(reason.to_owned()))
+        self.dir.log_dir.fail(
+            "truncating the torn write at the end of",
+            path,
+            &std::io::Error::other(reason.to_owned()),
+        )
     }
 
     /// Moves the log's end behind the written batches. On a full disk they are removed.

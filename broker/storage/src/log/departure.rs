@@ -80,7 +80,7 @@ pub(crate) fn set_aside(
     tracing::warn!(
         event = "log.stray",
         remedy = "`odradek broker strays` lists such logs, and adopts or removes them",
-        "no topic of this broker has the log {partition} in {dir}: it is kept as {}",
+        "the log {partition} in {dir} belongs to no topic of this broker: it is kept as {}",
         to.display()
     );
     Ok(to)

@@ -140,8 +140,8 @@ fn report_gap(dir: &PartitionDir, partition: &TopicPartition, segment: &Segment,
         dir.log_dir.findings.note_skipped(partition.clone(), from..to);
         tracing::error!(
             event = "log.records_skipped", %partition, %from, %to, file = %segment.path(dir).display(),
-            "records cannot be read, and readers skip them: let a replica that has them lead, then delete and copy \
-             this one again"
+            "records cannot be read, and consumers skip them: move leadership to a replica that has them, then delete \
+             this replica so that it is copied again"
         );
     }
 }

@@ -165,7 +165,7 @@ impl FileCheck for SummaryCheck {
         let failed = |kind, reason: &str| dir.log_dir.fail(OPENING, dir.path.clone(), &io::Error::new(kind, reason));
         let found = dir.log_dir.guard(OPENING, || dir.path.clone(), checkpoints::read_topic_id(&*dir.fs, &dir.path))?;
         if found != Some(self.topic_id) {
-            return Err(failed(io::ErrorKind::Other, "its topic id is not that of the last clean stop"));
+            return Err(failed(io::ErrorKind::Other, "its topic id is not that of the last clean shutdown"));
         }
         match self.open(dir) {
             Err(LogError::Storage(error)) => Err(error),
@@ -173,7 +173,7 @@ impl FileCheck for SummaryCheck {
             Ok(log) => match &log.recovery().damage {
                 Some(damage) => Err(failed(DAMAGED, &damage.reason)),
                 None if log.digest() == self.digest => Ok(()),
-                None => Err(failed(io::ErrorKind::Other, "its files have changed since the last clean stop")),
+                None => Err(failed(io::ErrorKind::Other, "its files have changed since the last clean shutdown")),
             },
         }
     }

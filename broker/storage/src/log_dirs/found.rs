@@ -32,7 +32,7 @@ impl DirCheckpoints {
     fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Self> {
         let read = |name: &str| match checkpoints::read_offsets(fs, &dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::error!(event = "disk.checkpoint_damaged", "{error}; going on without it");
+                tracing::error!(event = "disk.checkpoint_damaged", "{error}; continuing without it");
                 Ok(BTreeMap::new())
             }
             result => result,
@@ -256,7 +256,7 @@ impl LogDirs {
         self.fs.rename(&path, &aside)?;
         tracing::error!(
             event = "log.stray",
-            "{} is a file and no partition's directory: it is kept as {}",
+            "{} is a file and not a partition directory: it is kept as {}",
             path.display(),
             aside.display()
         );

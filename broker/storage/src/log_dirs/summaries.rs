@@ -75,7 +75,7 @@ pub(super) fn take(fs: &dyn Fs, dir: &Path) -> io::Result<LogSummaries> {
         if summaries.is_none() {
             tracing::warn!(
                 event = "disk.checkpoint_damaged",
-                "{} is damaged or of a later version; going on without it",
+                "{} is corrupt or of a later version; continuing without it",
                 path.display()
             );
         }

@@ -35,7 +35,7 @@ impl Loader {
                 if is_last {
                     tracing::warn!(
                         event = "log.truncated",
-                        "cut {} bytes from {} at byte {} (offset {}): {}",
+                        "truncated {} bytes from {} at byte {} (offset {}): {}",
                         damage.bytes_cut,
                         damage.file.display(),
                         damage.position,
@@ -45,7 +45,7 @@ impl Loader {
                 } else {
                     tracing::error!(
                         event = "log.damaged",
-                        "{} is damaged at byte {} (offset {}): {}; cut the log there and dropped {} later segments",
+                        "{} is corrupt at byte {} (offset {}): {}; truncated the log there and dropped {} later segments",
                         damage.file.display(),
                         damage.position,
                         damage.offset,
@@ -196,7 +196,7 @@ impl Loader {
             // This is preallocated space, padding, or a write that never reached the disk. No durable record is missing.
             let path = segment.path(dir);
             let cut = size - segment.size;
-            tracing::debug!("cutting {cut} bytes of zeros from the end of {}", path.display());
+            tracing::debug!("truncating {cut} bytes of zeros from the end of {}", path.display());
             dir.guard("truncating", || path, file.set_len(segment.size))?;
             if !is_last {
                 segment.close_indexes(dir)?;

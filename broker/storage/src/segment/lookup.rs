@@ -117,7 +117,7 @@ impl Segment {
             let path = self.offset_index.file.path(dir);
             tracing::warn!(
                 event = "index.damaged",
-                "the index {} is damaged: reading from the start of its segment, it will be rebuilt",
+                "the index {} is corrupt: reading from the start of its segment, it will be rebuilt",
                 path.display()
             );
         }

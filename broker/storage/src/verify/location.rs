@@ -25,25 +25,25 @@ impl SegmentLocation<'_> {
     pub fn fate_of_batch(&self, cut: u64, offset: i64) -> String {
         match (self.is_read, self.later) {
             (true, 0) => {
-                format!("the log is cut at offset {offset}: {cut} bytes are lost, if no other replica has them")
+                format!("the log is truncated at offset {offset}: {cut} bytes are lost, if no other replica has them")
             }
             (true, later) => format!(
-                "the log is cut at offset {offset}: {cut} bytes of this file and {later} later segments are lost, if no \
-                 other replica has them"
+                "the log is truncated at offset {offset}: {cut} bytes of this file and {later} later segments are \
+                 lost, if no other replica has them"
             ),
             (false, _) => format!(
-                "it is not looked at; consumers fail at offset {offset}. If another replica is intact, move this \
-                 directory away while the broker is stopped, and the log is copied from that one"
+                "the broker does not detect it; consumers fail at offset {offset}. If another replica is intact, move \
+                 this directory away while the broker is stopped, and the log is copied from that one"
             ),
         }
     }
 
     pub fn fate_of_index(&self) -> &'static str {
         if self.is_read {
-            "it is made anew"
+            "it is rebuilt"
         } else {
-            "it is used as it is, and lookups may be slow or wrong; remove the file while the broker is stopped, \
-                 and it is made anew"
+            "it is used as it is, and lookups may be slow or wrong; remove the file while the broker is stopped, and \
+                 it is rebuilt"
         }
     }
 }

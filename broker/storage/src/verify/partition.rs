@@ -67,7 +67,7 @@ impl Verifier<'_> {
             self.file_problem(&dir.join(LEADER_EPOCHS), what, "the entries after the end are dropped");
         }
         if chain.epochs.is_none() && chain.leader_epoch >= 0 && !self.fs.exists(&dir.join(LEADER_EPOCHS))? {
-            self.file_problem(&dir.join(LEADER_EPOCHS), "is missing", "it is made anew from the batches");
+            self.file_problem(&dir.join(LEADER_EPOCHS), "is missing", "it is rebuilt from the batches");
         }
         self.snapshots(&files, end)?;
         let log_dir = dir.parent().unwrap_or(dir);
@@ -87,7 +87,7 @@ impl Verifier<'_> {
             RECOVERY_POINTS,
             "the recovery point",
             recovery_point,
-            "the log goes on from its end; a replica fetches what it lacks from the leader",
+            "the log continues from its end; a replica fetches what it lacks from the leader",
         );
         outside(
             HIGH_WATERMARKS,
@@ -109,15 +109,15 @@ impl Verifier<'_> {
             let leftover = [DELETED_SUFFIX, ".cleaned", ".swap", ".tmp"].iter().find(|end| entry.name.ends_with(**end));
             if let Some(leftover) = leftover {
                 let what = match *leftover {
-                    ".swap" => "is of a cleaning that was interrupted; the next start completes it",
-                    _ => "was being written or deleted when the broker ended; the next start removes it",
+                    ".swap" => "is from an interrupted compaction; the next start completes it",
+                    _ => "was being written or deleted when the broker stopped; the next start removes it",
                 };
                 self.note(&path, what.to_owned());
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
             } else {
-                self.note(&path, "is no file of a log".to_owned());
+                self.note(&path, "is not a file of a log".to_owned());
             }
         }
         for (path, kind) in &out {
@@ -138,7 +138,7 @@ impl Verifier<'_> {
             Ok(epochs) => Ok(Some(epochs)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                self.file_problem(&path, error.to_string(), "it is made anew from the batches");
+                self.file_problem(&path, error.to_string(), "it is rebuilt from the batches");
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -163,11 +163,11 @@ impl Verifier<'_> {
             let is_read = !start.clean && *index > read_from;
             let at_next_start = if is_read {
                 format!(
-                    "the log is cut at offset {end}, and {} later segments are dropped, unless the topic is compacted",
+                    "the log is truncated at offset {end}, and {} later segments are dropped, unless the topic is compacted",
                     bases.len() - index
                 )
             } else {
-                "it is not noticed; consumers skip the gap".to_owned()
+                "the broker does not detect it; consumers skip the gap".to_owned()
             };
             self.problem(Problem {
                 file: dir.join(format!("{base:020}.log")),

@@ -212,7 +212,7 @@ impl Verifier<'_> {
             let at_next_start = if is_marker && walk.place.is_read {
                 walk.place.fate_of_batch(walk.bytes - found.position, header.base_offset.0)
             } else {
-                format!("it is not looked at; consumers fail at offset {}", header.base_offset)
+                format!("the broker does not detect it; consumers fail at offset {}", header.base_offset)
             };
             self.batch_problem(walk, found.position, header.base_offset, what, at_next_start);
         }
@@ -235,8 +235,8 @@ impl Verifier<'_> {
         let at_next_start = if walk.place.is_read {
             "the epochs of the checked segments are taken from the batches"
         } else {
-            "it is used as it is, and a follower may truncate at a wrong offset; remove the file while the broker \
-                 is stopped, and it is made anew"
+            "it is used as it is, and a follower may truncate at a wrong offset; remove the file while the broker is \
+                 stopped, and it is rebuilt"
         };
         self.problem(Problem {
             file: walk.place.dir.join(LEADER_EPOCHS),
@@ -274,7 +274,7 @@ impl Verifier<'_> {
         }
         let path = place.file(txn_index::SUFFIX);
         let fate = if place.is_read {
-            "it is made anew"
+            "it is rebuilt"
         } else {
             "read-committed consumers may get aborted records, or miss committed ones"
         };

@@ -168,15 +168,19 @@ fn a_flipped_bit_is_found_and_its_consequence_predicted() {
         );
         assert!(problem.what.contains("CRC"), "{}", problem.what);
         // The recovery point is the log's end, so earlier segments are not read, even after a crash.
-        assert!(problem.at_next_start.contains("not looked at"), "{}", problem.at_next_start);
+        assert!(problem.at_next_start.contains("does not detect it"), "{}", problem.at_next_start);
         std::fs::remove_file(dir.home.path.join("recovery-point-offset-checkpoint")).expect("removed");
         let problem = dir.only();
         let log = dir.opened(0);
         if clean {
-            assert!(problem.at_next_start.contains("not looked at"), "{}", problem.at_next_start);
+            assert!(problem.at_next_start.contains("does not detect it"), "{}", problem.at_next_start);
             assert_eq!(log.recovery().damage, None);
         } else {
-            assert!(problem.at_next_start.contains(&format!("cut at offset {offset}")), "{}", problem.at_next_start);
+            assert!(
+                problem.at_next_start.contains(&format!("truncated at offset {offset}")),
+                "{}",
+                problem.at_next_start
+            );
             let damage = log.recovery().damage.clone().expect("found by the start, too");
             assert_eq!((damage.offset, damage.position), (Offset(offset), at as u64));
             assert!(
@@ -196,7 +200,7 @@ fn a_tail_that_is_cut_off_is_found() {
     let (_, problems, _) = dir.check();
     let torn = problems.iter().find(|problem| problem.file == path).expect("the log file");
     let end = dir.opened(0).log_end();
-    assert!(torn.at_next_start.contains(&format!("cut at offset {end}")), "{torn:?}");
+    assert!(torn.at_next_start.contains(&format!("truncated at offset {end}")), "{torn:?}");
     // The checkpoints are behind the remaining log as well.
     let names: Vec<_> = problems.iter().filter_map(|problem| problem.file.file_name()?.to_str()).collect();
     for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
@@ -258,7 +262,7 @@ fn damage_to_an_index_is_found_with_its_position() {
         );
         std::fs::remove_file(&path).expect("removed");
         let problem = dir.only();
-        assert_eq!((problem.file, problem.at_next_start.as_str()), (path, "it is made anew"));
+        assert_eq!((problem.file, problem.at_next_start.as_str()), (path, "it is rebuilt"));
         assert!(dir.opened(0).recovery().indexes_rebuilt > 0);
     }
 }
@@ -267,7 +271,7 @@ fn damage_to_an_index_is_found_with_its_position() {
 fn the_other_files_of_a_log_directory_are_checked() {
     type Spoil = fn(&mut Vec<u8>);
     let spoil: [(&str, &str, Spoil); 6] = [
-        ("topic-0/leader-epoch-checkpoint", "made anew", |bytes| bytes.truncate(bytes.len() - 2)),
+        ("topic-0/leader-epoch-checkpoint", "rebuilt", |bytes| bytes.truncate(bytes.len() - 2)),
         ("topic-0/leader-epoch-checkpoint", "used as it is", |bytes| *bytes = b"0\n2\n0 0\n1 120\n".to_vec()),
         ("topic-0/partition.metadata", "leaves the directory alone", |bytes| bytes.clear()),
         ("recovery-point-offset-checkpoint", "ignored", |bytes| bytes[0] = b'9'),

@@ -84,7 +84,7 @@ pub enum MailSecurity {
     Starttls,
     /// TLS from the first byte, usually on port 465.
     Tls,
-    /// No encryption and no login.
+    /// No encryption and no authentication.
     None,
 }
 
@@ -136,7 +136,7 @@ pub struct ChannelDraft {
     /// Repeats an alarm at this interval while it fires, or `off`. Default: 4h. Alertmanager has its own repeat_interval.
     #[arg(long, value_name = "DURATION")]
     pub remind: Option<String>,
-    /// Sends a sign of life at this interval, so that its absence reveals a dead console. Default: off.
+    /// Sends a heartbeat at this interval, so that the receiver can detect that the console is down. Default: off.
     #[arg(long, value_name = "DURATION")]
     pub heartbeat: Option<String>,
     /// Mail: the SMTP server.
@@ -151,7 +151,7 @@ pub struct ChannelDraft {
     /// Mail: the recipients.
     #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',', allow_hyphen_values = true)]
     pub to: Vec<String>,
-    /// Mail: the user of the login.
+    /// Mail: the SMTP user name.
     #[arg(long, allow_hyphen_values = true)]
     pub user: Option<String>,
 }

@@ -39,7 +39,7 @@ Examples:
     /// Delete a rule.
     #[command(visible_alias = "rm")]
     Delete { name: String },
-    /// Withhold the notifications of alarms for some time.
+    /// Suppress alarm notifications for some time.
     #[command(after_help = "\
 Example:
   odradek console alarm silence --rule broker-down --match 2 --for 2h --reason 'new disk'")]

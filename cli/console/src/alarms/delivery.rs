@@ -128,7 +128,7 @@ impl DeliveryFailure {
                 "服务器是链路本地、组播或元数据地址，请使用其他服务器。",
             ),
             (UnknownHost, _) => {
-                ("The server's name has no address; check it and DNS.", "无法解析服务器名称，请检查名称和 DNS。")
+                ("The server's name does not resolve; check it and DNS.", "无法解析服务器名称，请检查名称和 DNS。")
             }
             (Connection, _) => {
                 ("The connection failed; check the server and its port.", "连接失败，请检查服务器和端口。")
@@ -145,11 +145,11 @@ impl DeliveryFailure {
                 "响应与该服务不符，请检查渠道类型和地址。",
             ),
             (Proxy, _) => (
-                "The proxy cannot be used; check it, its login, and that HTTPS_PROXY or HTTP_PROXY is http://HOST:PORT.",
+                "The proxy cannot be used; check it, its credentials, and that HTTPS_PROXY or HTTP_PROXY is http://HOST:PORT.",
                 "无法使用代理，请检查代理及其登录信息，并确认 HTTPS_PROXY 或 HTTP_PROXY 形如 http://HOST:PORT。",
             ),
             (ProxyStatus(_), _) => (
-                "The proxy refused the connection; check its login and its rules, or name the server in NO_PROXY.",
+                "The proxy refused the connection; check its credentials and its rules, or name the server in NO_PROXY.",
                 "代理拒绝了连接，请检查其登录信息和规则，或将该服务器加入 NO_PROXY。",
             ),
             (ServiceCode(430101..=430105), Dingtalk) => (
@@ -157,12 +157,13 @@ impl DeliveryFailure {
                 "钉钉拒绝了消息中的文字或链接，请检查其中的名称和控制台的 --url。",
             ),
             (SmtpFeature, _) => (
-                "The server lacks STARTTLS, a login by PLAIN or LOGIN, or support for these addresses.",
+                "The server lacks STARTTLS, PLAIN or LOGIN authentication, or support for these addresses.",
                 "服务器不支持 STARTTLS、PLAIN 或 LOGIN 登录，或不支持这些邮件地址。",
             ),
-            (SmtpStatus(530 | 534 | 535), _) => {
-                ("The server refused the login; check user and password.", "服务器拒绝登录，请检查用户名和密码。")
-            }
+            (SmtpStatus(530 | 534 | 535), _) => (
+                "Authentication with the server failed; check user and password.",
+                "服务器拒绝登录，请检查用户名和密码。",
+            ),
             (SmtpStatus(500..), _) => {
                 ("The server refused the mail; check sender and recipients.", "服务器拒收邮件，请检查发件人和收件人。")
             }
@@ -182,7 +183,9 @@ impl DeliveryFailure {
                 "The robot's security check failed; check secret, clock, keyword (Odradek) and allowed IPs.",
                 "机器人安全校验失败，请检查密钥、系统时间、关键词（Odradek）和 IP 白名单。",
             ),
-            (HttpStatus(500..) | SmtpStatus(_), _) => ("The server has a problem of its own.", "服务器自身出现故障。"),
+            (HttpStatus(500..) | SmtpStatus(_), _) => {
+                ("The server reported an internal error.", "服务器自身出现故障。")
+            }
             (HttpStatus(_) | ServiceCode(_), _) => {
                 ("The service refused the message; its manual explains the code.", "该服务拒绝了消息，错误码见其文档。")
             }

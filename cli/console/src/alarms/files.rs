@@ -53,7 +53,7 @@ pub enum AlarmFileError {
     #[error("{} has version {version}; use a newer console", path.display())]
     Version { path: PathBuf, version: u32 },
     /// The parser's own message may quote a secret.
-    #[error("{} is damaged at line {line}, column {column}", path.display())]
+    #[error("{} is corrupt at line {line}, column {column}", path.display())]
     Damaged { path: PathBuf, line: usize, column: usize },
     #[error("{0}; repair it, or remove it to return to the default rules")]
     DamagedWithoutCopy(Box<Self>),

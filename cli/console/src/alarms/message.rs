@@ -138,7 +138,7 @@ impl<'a> AlarmMessage<'a> {
 
     pub fn heartbeat(origin: &'a MessageOrigin, language: MessageLanguage, firing: usize, interval_ms: i64) -> Self {
         let title =
-            title(language.pick("heartbeat", "心跳"), origin, language.pick("the console runs", "控制台在运行"));
+            title(language.pick("heartbeat", "心跳"), origin, language.pick("the console is running", "控制台在运行"));
         let span = language.span(interval_ms);
         let line = language.pick(
             format!(
@@ -254,7 +254,7 @@ pub mod tests {
         };
         let english = "[WARNING] Odradek shop: lag, 5,000 groups\nGroup billing.eu_1 is 14 min behind\n\
             … and 4,999 groups besides\nCondition: a group is more than 5 min behind\nSince: TIME\n\
-            What to do: Check the consumers. The group's page explains why it is late.\nhttps://ops.example/kafka/alarms";
+            What to do: Check the consumers. The group's page explains why it is lagging.\nhttps://ops.example/kafka/alarms";
         assert_eq!(text(MessageLanguage::En), english);
         assert!(text(MessageLanguage::Zh).contains("消费组 billing.eu_1 落后 14 分钟\n…… 另有 4,999 个消费组\n"));
     }

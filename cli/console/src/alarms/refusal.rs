@@ -92,7 +92,7 @@ impl AlarmRefusal {
                 "邮件需要一个发件人和 1 到 20 个收件人，地址形如 ops@example.com。",
             ),
             Self::MailLogin => fixed(
-                "A login needs both a user of at most 255 bytes and a password.",
+                "Authentication needs both a user of at most 255 bytes and a password.",
                 "登录需要同时提供用户名（最长 255 字节）和密码。",
             ),
             Self::MailLoginInClear => fixed(

@@ -34,9 +34,9 @@ pub struct AlarmRule {
 pub enum RuleKind {
     /// No broker responds to the console.
     Unreachable,
-    /// A broker does not serve.
+    /// A broker is down or fenced.
     BrokerDown,
-    /// No active controller responds, or brokers refuse its history.
+    /// No active controller responds, or brokers reject its metadata log as diverged.
     Quorum,
     /// A controller does not respond.
     ControllerDown,
@@ -44,17 +44,17 @@ pub enum RuleKind {
     Offline,
     /// Partitions of a topic are below min.insync.replicas.
     BelowMinIsr,
-    /// Replicas of a topic are out of sync.
+    /// Partitions of a topic are under-replicated.
     UnderReplicated,
     /// A log directory has failed.
     DiskOffline,
-    /// The used share of a disk is above a threshold such as 85%.
+    /// Disk usage is above a threshold such as 85%.
     DiskUsed,
     /// A disk will be full within a threshold such as 3d.
     DiskFull,
-    /// A group is further behind than a threshold such as 5m.
+    /// A group's consumer lag is above a threshold such as 5m.
     Lag,
-    /// Records were deleted before a group had read them, or the ledger has a loss that nobody has acknowledged.
+    /// Records were deleted before a group had read them, or there is unacknowledged data loss.
     Lost,
     /// A topic receives more records a second than the threshold.
     RateAbove,
@@ -62,17 +62,17 @@ pub enum RuleKind {
     RateBelow,
     /// The replicas of a topic are larger than a threshold such as 100GiB.
     TopicSize,
-    /// A broker or controller cannot honour a security setting.
+    /// A broker or controller cannot apply a security setting.
     Security,
     /// A broker cannot use the object store, or writes no backups to it.
     Store,
-    /// A share group drops records or cannot write dead letters, or its delayed records are in trouble.
+    /// A share group drops records or cannot write dead letters, or has a problem with delayed records.
     Queue,
     /// A share group has written dead letters within the last 10 minutes.
     Letters,
     /// A mirror has stopped, cannot copy, or falls behind.
     Mirror,
-    /// The balancer cannot go on without a person, or a whole rack is down.
+    /// The balancer needs operator action, or a whole rack is down.
     Balance,
 }
 

@@ -55,7 +55,7 @@ impl MessageLanguage {
     /// `3 groups`.
     pub fn subjects<'a>(self, kind: RuleKind, count: usize, mut names: impl Iterator<Item = &'a String>) -> String {
         if kind == RuleKind::Lost && names.any(String::is_empty) {
-            let ledger = self.pick("the ledger of losses", "丢失记录");
+            let ledger = self.pick("the data loss ledger", "丢失记录");
             let groups = self.counted(kind, count.saturating_sub(1));
             return if count > 1 {
                 format!("{ledger}{}{groups}", self.pick(" and ", "和 "))
@@ -131,7 +131,7 @@ impl MessageLanguage {
             RuleKind::Security | RuleKind::Store | RuleKind::Queue | RuleKind::Mirror => {
                 (format!("has {amount}"), format!("有 {amount}"))
             }
-            RuleKind::Balance => ("has a balancer that needs a person".into(), "的自动均衡需要处理".into()),
+            RuleKind::Balance => ("has a balancer that needs operator action".into(), "的自动均衡需要处理".into()),
             RuleKind::TopicSize => (format!("holds {amount}"), format!("占用 {amount}")),
         };
         self.pick(english, chinese)
@@ -146,7 +146,7 @@ impl MessageLanguage {
         let (english, chinese) = match kind {
             RuleKind::Unreachable => ("no broker responds".into(), "没有 Broker 响应".into()),
             RuleKind::BrokerDown => ("a broker is down".into(), "Broker 宕机".into()),
-            RuleKind::Quorum => ("no active controller leads the brokers".into(), "没有活动控制器在管理 Broker".into()),
+            RuleKind::Quorum => ("there is no active controller".into(), "没有活动控制器在管理 Broker".into()),
             RuleKind::ControllerDown => ("a controller does not respond".into(), "控制器无响应".into()),
             RuleKind::Offline => ("a partition has no leader".into(), "分区没有 Leader".into()),
             RuleKind::BelowMinIsr => {
@@ -163,14 +163,14 @@ impl MessageLanguage {
             ),
             RuleKind::RateAbove => (format!("a topic receives more than {limit}"), format!("主题写入速率高于 {limit}")),
             RuleKind::RateBelow => (format!("a topic receives less than {limit}"), format!("主题写入速率低于 {limit}")),
-            RuleKind::Security => ("a node cannot honour a security setting".into(), "节点无法执行某项安全设置".into()),
+            RuleKind::Security => ("a node cannot apply a security setting".into(), "节点无法执行某项安全设置".into()),
             RuleKind::Store => {
                 ("a broker has a problem with the object store".into(), "Broker 的对象存储出现问题".into())
             }
             RuleKind::Queue => ("a broker has a problem with a queue".into(), "Broker 上的队列出现问题".into()),
             RuleKind::Letters => ("a share group has new dead letters".into(), "共享组产生了新的死信".into()),
             RuleKind::Mirror => ("a mirror has a problem".into(), "镜像出现问题".into()),
-            RuleKind::Balance => ("the balancer needs a person".into(), "自动均衡需要人工处理".into()),
+            RuleKind::Balance => ("the balancer needs operator action".into(), "自动均衡需要人工处理".into()),
             RuleKind::TopicSize => (format!("a topic is larger than {limit}"), format!("主题大小超过 {limit}")),
         };
         self.pick(english, chinese)
@@ -180,7 +180,7 @@ impl MessageLanguage {
     pub fn advice_for(self, kind: RuleKind, value: Option<f64>) -> &'static str {
         match kind {
             RuleKind::BrokerDown if value == Some(ESTRANGED) => self.pick(
-                "Read the broker's log. Check its network to the controllers, its certificate, and its permission CLUSTER_ACTION.",
+                "Read the broker's log. Check its connectivity to the controllers, its certificate, and its CLUSTER_ACTION permission.",
                 "请查看该 Broker 的日志，并检查它到控制器的网络、证书和 CLUSTER_ACTION 权限。",
             ),
             RuleKind::Quorum if value == Some(ESTRANGED) => self.pick(
@@ -199,7 +199,7 @@ impl MessageLanguage {
                 "请检查 Broker 是否在运行，以及控制台到它们的网络。在此期间其他规则无法判断。",
             ),
             RuleKind::BrokerDown => self.pick(
-                "Read the end of the broker's log, and start it again. If it is gone for good, decommission it.",
+                "Read the end of the broker's log, and start it again. If it is permanently lost, decommission it.",
                 "请查看该 Broker 日志的末尾并重新启动。如果不再使用，请将其下线。",
             ),
             RuleKind::Quorum => self.pick(
@@ -231,7 +231,7 @@ impl MessageLanguage {
                 "请缩短最大主题的保留时间、将副本迁移到其他 Broker，或扩容磁盘。",
             ),
             RuleKind::Lag => self.pick(
-                "Check the consumers. The group's page explains why it is late.",
+                "Check the consumers. The group's page explains why it is lagging.",
                 "请检查消费者。消费组页面会说明落后的原因。",
             ),
             RuleKind::Lost => self.pick(
@@ -247,7 +247,7 @@ impl MessageLanguage {
                 "请检查该主题的生产者是否在运行，并查看其日志中的错误。",
             ),
             RuleKind::Security => self.pick(
-                "Follow the remedy that the overview and odradek status show. The node may refuse logins until then.",
+                "Follow the remedy that the overview and odradek status show. The node may reject authentication until then.",
                 "请按照概览页或 odradek status 给出的方法处理。在此之前该节点可能拒绝登录。",
             ),
             RuleKind::Store => self.pick(
@@ -259,7 +259,7 @@ impl MessageLanguage {
                 "请在记录因保留策略被删除之前，按照概览页或 odradek status 给出的方法处理。",
             ),
             RuleKind::Letters => self.pick(
-                "Read the letters on the group's page or with odradek dlq list. Replay them when their cause is fixed.",
+                "Read the dead letters on the group's page or with odradek dlq list. Replay them when their cause is fixed.",
                 "请在消费组页面或用 odradek dlq list 查看死信，排除原因后再重放。",
             ),
             RuleKind::Mirror => self.pick(

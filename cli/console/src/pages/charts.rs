@@ -101,9 +101,9 @@ fn title_and_unit(v: &Reader, measure: SeriesMeasure, is_kafka: bool) -> (&'stat
         SeriesMeasure::RecordsIn => (v.t("Records written", "写入的记录"), ChartUnit::PerSecond),
         SeriesMeasure::Size => (v.t("Size of all replicas", "所有副本的大小"), ChartUnit::Bytes),
         SeriesMeasure::DiskUsed => (v.t("Fullest disk", "最满的磁盘"), ChartUnit::Fraction),
-        SeriesMeasure::UnderReplicated => (v.t("Partitions with too few copies", "副本不足的分区"), ChartUnit::Count),
-        SeriesMeasure::LagRecords => (v.t("Records behind", "积压记录"), ChartUnit::Count),
-        SeriesMeasure::LagSeconds => (v.t("Time behind", "落后时间"), ChartUnit::Seconds),
+        SeriesMeasure::UnderReplicated => (v.t("Under-replicated partitions", "副本不足的分区"), ChartUnit::Count),
+        SeriesMeasure::LagRecords => (v.t("Lag in records", "积压记录"), ChartUnit::Count),
+        SeriesMeasure::LagSeconds => (v.t("Lag in time", "落后时间"), ChartUnit::Seconds),
     }
 }
 

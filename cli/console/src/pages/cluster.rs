@@ -47,7 +47,7 @@ pub fn routes(routes: &mut Routes) {
 fn tabs(v: &Reader, current: &str) -> Markup {
     let tabs = [
         (NODES, v.t("Nodes and features", "节点与特性")),
-        (MOVES, v.t("Moves and leaders", "迁移与 Leader")),
+        (MOVES, v.t("Reassignments and leaders", "迁移与 Leader")),
         (BALANCE, v.t("Balancer", "自动均衡")),
         (ALL_CONFIGS, v.t("Configs of all brokers", "所有 Broker 的配置")),
         (LOSSES, v.t("Losses", "数据丢失")),

@@ -38,8 +38,8 @@ const STYLE_PATH: &str = "/assets/messages.css";
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Messages")]
 pub struct MessagesArgs {
-    /// A schema registry other than the cluster's own; several URLs with commas. USER:PASSWORD@ in a URL logs in;
-    /// ODRADEK_SCHEMA_REGISTRY or SCHEMA_REGISTRY keeps that out of the list of processes.
+    /// A schema registry other than the cluster's own; several URLs with commas. USER:PASSWORD@ in a URL is used for
+    /// authentication; ODRADEK_SCHEMA_REGISTRY or SCHEMA_REGISTRY keeps that out of the process list.
     #[arg(long, value_name = "URL,...")]
     schema_registry: Option<String>,
     /// Decode a topic's values with an .avsc or .proto file; FILE#NAME names the Protobuf message. Can be repeated.

@@ -43,8 +43,8 @@ pub async fn show(v: &Visit) -> PageResult {
 
 fn without_mirrors(v: &Visit, title: &str) -> Page {
     let lead = v.t(
-        "A mirror copies topics from another Kafka cluster with the same offsets, for a move or for a standby site. This command \
-         shows what one would copy:",
+        "A mirror copies topics from another Kafka cluster with the same offsets, for migration or disaster recovery. \
+         This command shows what one would copy:",
         "镜像以相同的位移从另一个 Kafka 集群复制主题，用于迁移或灾备。以下命令可预览将复制的内容：",
     );
     let command =

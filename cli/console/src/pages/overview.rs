@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(
             headlines(&snapshot),
             [
-                "All data is safe. One disk fills up and 2 groups fall behind.",
+                "All data is safe. One disk is filling up and 2 groups are falling behind.",
                 "所有数据都安全。1 块磁盘即将写满，2 个消费组落后。"
             ]
         );

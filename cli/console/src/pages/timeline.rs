@@ -72,7 +72,7 @@ pub fn link(subject: ChangeSubject<'_>) -> Url {
 /// The link to the preview of an undo. Absent in read-only mode.
 pub fn undo_link(v: &Visit, change: i64) -> Markup {
     let url = Url::new(undo::TakeBack::PATH).with("change", change);
-    html! { @if !v.console.is_read_only { a href=(url) { (v.t("Take back…", "撤销…")) } } }
+    html! { @if !v.console.is_read_only { a href=(url) { (v.t("Undo…", "撤销…")) } } }
 }
 
 /// Whether a controller responds that records changes.

@@ -61,7 +61,7 @@ async fn list(v: &Visit) -> PageResult {
         .prose(v.t("Topics", "主题"), |open| {
             ui::first_of(v, NAMES_SHOWN, open.topics.iter().map(|it| ui::topic(&it.topic)))
         })
-        .prose(v.t("Holds up", "阻塞的消费组"), |open| group_links(v, held_by(open).iter().copied()))
+        .prose(v.t("Blocks", "阻塞的消费组"), |open| group_links(v, held_by(open).iter().copied()))
         .sorted("age")
         .empty(v.t("Transactions appear here while they are open.", "事务在未结束期间会显示在这里。"));
     let long = snapshot.transactions.iter().filter(|open| age_ms(v, open) >= LONG_MS).take(NAMES_SHOWN);

@@ -49,7 +49,7 @@ impl PageError {
 
     /// The log has the panic's message.
     pub fn panicked(reader: &Reader) -> Self {
-        let english = "This is a fault of the console. Its log has the details.";
+        let english = "This is an internal error of the console. Its log has the details.";
         Self::new(500, reader.t(english, "这是控制台自身的错误，详情见其日志。"))
     }
 

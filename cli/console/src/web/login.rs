@@ -26,7 +26,7 @@ pub(super) fn page(v: &Visit) -> Page {
     let name = ui::text(&v.console.name);
     Page::new(v.t("Log in", "登录"), say!(v, { "Log in to "(name) }, { "登录 "(name) }))
         .lead(v.t(
-            "Use your user of the cluster. Pages and actions then have its permissions.",
+            "Use your cluster credentials. Pages and actions then have your permissions.",
             "请使用你在集群中的用户。页面和操作将具有该用户的权限。",
         ))
         .body(ui::form(v, &Url::new(PATH).with("back", back.local()), fields))

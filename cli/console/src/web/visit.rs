@@ -168,7 +168,7 @@ impl Visit {
             let text = ui::plain(self.param(name));
             PageError::field(
                 name,
-                tr!(self, "“{text}” is no valid value for `{name}`.", "“{text}”不是 `{name}` 的有效值。"),
+                tr!(self, "“{text}” is not a valid value for `{name}`.", "“{text}”不是 `{name}` 的有效值。"),
             )
         })
     }

@@ -72,18 +72,18 @@ fn judge_leaders(facts: &ClientFacts, topic: &TopicFacts, out: &mut Diagnosis) {
     for PartitionFacts { index, leader, error } in &topic.partitions {
         let fault = match (*leader, *error) {
             (_, ErrorCode::ListenerNotFound) => {
-                ("the leader lacks this listener".to_owned(), "give all brokers the same names of listeners".to_owned())
+                ("the leader lacks this listener".to_owned(), "give all brokers the same listener names".to_owned())
             }
             (None, _) => ("no broker leads".to_owned(), format!("start the missing brokers; {describe}")),
             (Some(leader), _) if !facts.reaches(leader) => (
                 format!("this client cannot reach the leader, broker {leader}"),
-                "repair the way to that broker".to_owned(),
+                "fix the network path to that broker".to_owned(),
             ),
             // Metadata reports a follower that is offline in this way.
             (_, ErrorCode::None | ErrorCode::ReplicaNotAvailable) => continue,
             (Some(leader), error) => (
                 format!("the address of the leader, broker {leader}, returns {}", error.name()),
-                format!("if that lasts, check that the address leads to this broker alone; {describe}"),
+                format!("if this persists, check that the address leads to this broker alone; {describe}"),
             ),
         };
         faults.entry(fault).or_default().push(*index);
@@ -137,7 +137,7 @@ pub fn judge_group(facts: &ClientFacts, group: &GroupFacts, out: &mut Diagnosis)
             "client.coordinator",
             "no broker that this client reaches coordinates the group",
             effect,
-            "repair the way to all brokers; `odradek topic describe __consumer_offsets` shows partitions without a leader",
+            "fix the network path to all brokers; `odradek topic describe __consumer_offsets` shows partitions without a leader",
         ),
     }
 }

@@ -7,7 +7,7 @@ use crate::diagnosis::{Diagnosis, Severity};
 use crate::judge::names::{self, is_loopback_everywhere};
 
 const BROKER_IS_LOST: &str =
-    "clients pass the bootstrap, and then time out on every partition and group of this broker";
+    "clients bootstrap successfully, and then time out on every partition and group of this broker";
 
 /// The step that failed.
 struct RouteFault {
@@ -34,14 +34,14 @@ pub fn judge_bootstrap(facts: &ClientFacts, route: &Route, out: &mut Diagnosis) 
                 id(responder.cluster_id.as_deref()),
                 id(facts.cluster_id())
             ),
-            "each client uses one of the two clusters, by chance",
+            "each client uses one of the two clusters, at random",
             "list only brokers of one cluster in bootstrap.servers",
         );
     } else if let Some((_, problem)) = facts.separate.iter().find(|(address, _)| *address == route.address) {
         out.error(
             "client.wrong_cluster",
             problem,
-            "each client uses one of the two clusters, by chance",
+            "each client uses one of the two clusters, at random",
             "nodes that are meant to be one cluster need the same controller.quorum.voters, and empty directories",
         );
     } else if facts.advertised.is_empty() {
@@ -49,7 +49,7 @@ pub fn judge_bootstrap(facts: &ClientFacts, route: &Route, out: &mut Diagnosis) 
             "client.metadata",
             "the broker lists no broker for this listener",
             "clients find no leader, and wait",
-            "`odradek status` shows whether the brokers are fenced or still start",
+            "`odradek status` shows whether the brokers are fenced or still starting",
         );
     }
     out.pass("client", steps(facts, route));
@@ -83,7 +83,7 @@ pub fn judge_advertised(facts: &ClientFacts, broker: i32, route: &Route, out: &m
                 id(responder.cluster_id.as_deref()),
                 id(facts.cluster_id())
             ),
-            "clients fail, or move to the other cluster and write there",
+            "clients fail, or switch to the other cluster and write there",
             &correct,
         );
     } else if let Some(other) = responder.node_id.filter(|id| *id != broker) {
@@ -99,7 +99,7 @@ pub fn judge_advertised(facts: &ClientFacts, broker: i32, route: &Route, out: &m
         out.warning(
             "client.loopback",
             &format!("{} works only because this client is on the broker's machine", route.address.host),
-            "clients on other machines pass the bootstrap, and then connect to themselves",
+            "clients on other machines bootstrap successfully, and then connect to themselves",
             &correct,
         );
     }
@@ -160,9 +160,9 @@ fn judge_delays(route: &Route, out: &mut Diagnosis) {
         let remedy = if failed.0.is_ipv6() && route.connected().is_some_and(|address| address.is_ipv4()) {
             "let the broker listen on IPv6 too, by a listener without a host, or use the IPv4 address"
         } else {
-            "repair this address, or remove it from the name"
+            "fix this address, or remove it from the DNS record"
         };
-        let problem = format!("the name leads first to an address that fails: {}", attempt(route, failed, out));
+        let problem = format!("the name resolves first to an address that fails: {}", attempt(route, failed, out));
         out.add(severity, "client.first_address", &problem, effect, remedy);
     }
 }

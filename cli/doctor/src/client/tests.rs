@@ -41,7 +41,7 @@ fn a_failure_at_the_bootstrap_names_its_step() {
         (SessionFailure::OtherService("an HTTP server"), "port", "ApiVersions"),
         (SessionFailure::Protocol(text.clone()), "protocol", "the security protocol"),
         (SessionFailure::Certificate(text.clone()), "certificate", "the certificate"),
-        (SessionFailure::Login(text.clone()), "login", "the login"),
+        (SessionFailure::Login(text.clone()), "login", "authentication"),
         (SessionFailure::ApiVersions(text.clone()), "api_versions", "ApiVersions"),
         (SessionFailure::Metadata(text), "metadata", "Metadata"),
     ] {

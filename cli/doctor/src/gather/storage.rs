@@ -92,7 +92,7 @@ fn access_fault(dir: &Path, present: &Path, exists: bool) -> Option<String> {
         return Some(format!("{} is not a directory", present.display()));
     }
     if let Some(link) = dir.ancestors().find(|path| !exists && path.is_symlink() && !path.exists()) {
-        return Some(format!("the link {} leads nowhere", link.display()));
+        return Some(format!("the symlink {} is broken", link.display()));
     }
     let access = Access::WRITE_OK | Access::EXEC_OK | if exists { Access::READ_OK } else { Access::empty() };
     let error = rustix::fs::access(present, access).err()?;
@@ -207,7 +207,7 @@ fn conflicting_lock(file: &File) -> Option<Option<libc::pid_t>> {
 enum ProbeError {
     #[error("a write fails: {0}")]
     Write(io::Error),
-    #[error("a sync fails: {0}")]
+    #[error("fsync fails: {0}")]
     Sync(io::Error),
     #[error("a lock fails: {0}")]
     Lock(io::Error),

@@ -11,7 +11,8 @@ use crate::node::Node;
 
 /// As in a node's log: 30 days, but only in the last fifth of a certificate's life.
 const WARNING_MS: i64 = 30 * 86_400_000;
-const RENEW: &str = "replace it, as with `odradek cert renew`; a running node loads the new file by itself";
+const RENEW: &str =
+    "replace it, for example with `odradek cert renew`; a running node loads the new file automatically";
 
 pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
     let certificates = || node.stores.iter().flat_map(|store| &store.certificates);
@@ -80,7 +81,7 @@ fn judge_store(node: &Node, store: &StoreFacts, out: &mut Diagnosis) {
     }
     if let Some(refusal) = &store.peer_refusal {
         let effect = format!("nodes with the same trust store cannot connect to {purpose}");
-        out.warning("certificate.untrusted", refusal, &effect, "add the certificate's authority to the trust stores");
+        out.warning("certificate.untrusted", refusal, &effect, "add the certificate's CA to the trust stores");
     }
     if store.named_node.is_some_and(|named| named != Some(node.identity())) {
         let role = node.role();
@@ -95,13 +96,13 @@ fn judge_store(node: &Node, store: &StoreFacts, out: &mut Diagnosis) {
 }
 
 fn judge_refusals(store: &StoreFacts, out: &mut Diagnosis) {
-    const REISSUE: &str = "issue such certificates again, with SHA-256 and a key of RSA 2048 or ECDSA P-256";
+    const REISSUE: &str = "reissue such certificates, with SHA-256 and a key of RSA 2048 or ECDSA P-256";
     for obstacle in &store.obstacles {
-        let remedy = "issue these certificates again, or remove them from the store if nobody uses them";
+        let remedy = "reissue these certificates, or remove them from the store if nobody uses them";
         out.warning("certificate.unsupported", obstacle, "peers that Kafka accepts are refused", remedy);
     }
     if store.has_foreign_clients {
-        let effect = "no file of a node shows whether a client has one; `openssl x509 -text` does";
+        let effect = "check the clients' certificates with `openssl x509 -text`; the node's files do not show them";
         out.note("certificate.client_kinds", &refused_client_certificates(), effect, REISSUE);
     }
     for problem in &store.list_problems {
@@ -110,8 +111,7 @@ fn judge_refusals(store: &StoreFacts, out: &mut Diagnosis) {
         } else {
             (Severity::Warning, "connections work for now")
         };
-        let remedy =
-            "put a current list of each trusted authority into ssl.crl.location, and renew revoked certificates";
+        let remedy = "put a current revocation list (CRL) of each trusted CA into ssl.crl.location, and renew revoked certificates";
         out.add(severity, "certificate.revocation", &problem.text, effect, remedy);
     }
 }

@@ -29,7 +29,7 @@ fn judge_defaults(facts: &Facts, config: &BrokerConfig, out: &mut Diagnosis) {
         out.warning(
             "config.differs",
             &format!("topics get {name}={own} here, and {other} on broker {}", first.node_id),
-            "a partition changes its behaviour with its leader; a shorter retention deletes records on all replicas",
+            "a partition's behaviour depends on which broker leads it; a shorter retention deletes records on all replicas",
             "give all brokers the same value",
         );
     }
@@ -49,7 +49,7 @@ fn judge_address(facts: &Facts, node: &Node, address: &HostPort, out: &mut Diagn
         return;
     }
     let (severity, effect) = if node.controllers().len() == 1 {
-        (Severity::Error, "the broker reaches no controller, and never serves")
+        (Severity::Error, "the broker cannot reach any controller, and never becomes ready")
     } else {
         (Severity::Warning, "the broker depends on the other addresses of controllers")
     };
@@ -59,14 +59,14 @@ fn judge_address(facts: &Facts, node: &Node, address: &HostPort, out: &mut Diagn
     let id = node.voters().iter().find(|voter| voter.address == *address).map(|voter| voter.id);
     let meant = given().filter_map(Node::controller).find(|config| Some(config.node_id.0) == id);
     if is_here && let Some(owner) = owner {
-        let problem = format!("{address} is no controller's listener, but another port of {}", owner.name());
+        let problem = format!("{address} is not a controller listener, but another port of {}", owner.name());
         out.add(severity, "config.controller_port", &problem, effect, remedy);
     } else if is_here
         && fault.is_some()
         && let Some(meant) = meant
     {
         let port = meant.listener.address.port;
-        let problem = format!("the broker dials {address}, and controller {} has the port {port}", meant.node_id);
+        let problem = format!("the broker connects to {address}, and controller {} has the port {port}", meant.node_id);
         out.add(severity, "config.controller_port", &problem, effect, remedy);
     } else if let Some(fault) = fault {
         out.warning(
@@ -97,7 +97,7 @@ fn judge_factors(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Di
         ("offsets.topic.replication.factor", config.offsets.topic_replication_factor, "consumer groups"),
         ("transaction.state.log.replication.factor", config.transactions.topic_replication_factor, "transactions"),
         (share, if node.sets(share) { config.share.topic_replication_factor } else { 1 }, "share groups"),
-        ("default.replication.factor", default, "topics without a factor of their own"),
+        ("default.replication.factor", default, "topics without their own replication factor"),
     ];
     let mut settings = Vec::new();
     let mut users = Vec::new();
@@ -113,7 +113,7 @@ fn judge_factors(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Di
             &format!("{}, and the files describe {brokers} broker(s)", settings.join(", ")),
             &format!("these fail until further brokers join: {}", users.join(", ")),
             &format!(
-                "start more brokers, and give the files of all on this machine; or lower each factor to {brokers}"
+                "start more brokers, and give the files of all on this machine; or lower each replication factor to {brokers}"
             ),
         );
     }

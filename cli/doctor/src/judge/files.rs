@@ -54,7 +54,7 @@ pub fn judge_node(facts: &NodeFacts, earlier: &[NodeFacts], out: &mut Diagnosis)
         out.warning(
             "config.exposed",
             &format!("{} contains a password or a private key, and every user can read it", file.display()),
-            "any user of this machine can act as this node",
+            "any user of this machine can impersonate this node",
             &format!("run `chmod o-rwx {}`, and keep the file readable for the node's user", out.path(file)),
         );
     }
@@ -109,13 +109,13 @@ fn judge_quorum(node: &Node, other: &Node, are_founders: bool, out: &mut Diagnos
             out.error(
                 "config.protocols_differ",
                 &format!(
-                    "{} dials with {}, and {} listens with {}",
+                    "{} connects with {}, and {} listens with {}",
                     broker.name(),
                     dialed.name(),
                     controller.name(),
                     served.name()
                 ),
-                "the broker cannot register, and ends",
+                "the broker cannot register, and exits",
                 &format!("give {} the same protocol in each listener.security.protocol.map", quorum.listener.name),
             );
         }
@@ -135,12 +135,7 @@ fn judge_pair(node: &Node, other: &Node, out: &mut Diagnosis) {
     let file = other.path.display();
     if node.identity().id == other.identity().id {
         let problem = format!("{} and {file} have the same node.id", node.path.display());
-        return out.error(
-            "config.same_id",
-            &problem,
-            "only one of the two can join",
-            "give each node an id of its own",
-        );
+        return out.error("config.same_id", &problem, "only one of the two can join", "give each node a unique id");
     }
     let Some((own, peer)) = node.broker().zip(other.broker()) else { return };
     let is_shared = |address| other.advertised().iter().any(|(_, theirs)| *theirs == address);

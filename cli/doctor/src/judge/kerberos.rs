@@ -8,7 +8,7 @@ use super::cannot_start;
 use crate::diagnosis::Diagnosis;
 use crate::facts::{Facts, KerberosFacts, NodeFacts};
 
-const NO_LOGIN: &str = "the node cannot log in at other nodes";
+const NO_LOGIN: &str = "the node cannot authenticate to other nodes";
 
 pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
     match &node.kerberos {

@@ -36,7 +36,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
         out.note(
             "kernel.version",
             &format!("syncfs of Linux {} does not report failed writes", kernel.release),
-            "a broker syncs each file by itself, so it stops more slowly with thousands of partitions",
+            "a broker fsyncs each file separately, so it shuts down more slowly with thousands of partitions",
             "use Linux 5.8 or newer",
         );
     }
@@ -53,7 +53,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
     if let Some((wanted, granted)) = backlog.zip(kernel.backlog_max).filter(|(wanted, granted)| wanted > granted) {
         out.warning(
             "kernel.backlog",
-            &format!("socket.listen.backlog.size is {wanted}, and net.core.somaxconn cuts it to {granted}"),
+            &format!("socket.listen.backlog.size is {wanted}, and net.core.somaxconn limits it to {granted}"),
             "when many clients connect at once, the kernel drops their attempts, and they retry after a second",
             &format!("run `sysctl -w net.core.somaxconn={wanted}`, and add the setting to /etc/sysctl.d"),
         );
@@ -63,7 +63,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
     if let Some(limit) = kernel.dirty_bytes_max.filter(|limit| *limit < needed) {
         out.warning(
             "kernel.dirty_limit",
-            &format!("the kernel allows only {} of written data that is not yet on disk", out.bytes(limit)),
+            &format!("the kernel allows only {} of dirty data in the page cache", out.bytes(limit)),
             "appends wait for the disk, and all clients of a broker wait with them",
             &format!("raise vm.dirty_bytes or vm.dirty_ratio to at least {}", out.bytes(needed)),
         );
@@ -71,8 +71,8 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
     if kernel.writeback_centiseconds == Some(0) {
         out.warning(
             "kernel.writeback",
-            "vm.dirty_writeback_centisecs is 0, so the kernel does not write old data to disk by itself",
-            "a loss of power takes this machine's copy of records that were written long ago",
+            "vm.dirty_writeback_centisecs is 0, so the kernel does not flush dirty pages periodically",
+            "a power failure can lose this machine's copy of records that were written long ago",
             "run `sysctl -w vm.dirty_writeback_centisecs=500`, and correct /etc/sysctl.d",
         );
     }
@@ -85,7 +85,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
 pub fn judge_clock(facts: &Facts, out: &mut Diagnosis) {
     let clock = &facts.machine.clock;
     let time = odradek_tls::utc_text(odradek_common::time::Timestamp(clock.now_ms));
-    let remedy = "enable a time service, as with `timedatectl set-ntp true`; in a container, do so on its host";
+    let remedy = "enable NTP, for example with `timedatectl set-ntp true`; in a container, do so on its host";
     if !PLAUSIBLE_MS.contains(&clock.now_ms) {
         let effect = if clock.now_ms < PLAUSIBLE_MS.start {
             "brokers refuse records as too far in the future, and certificates as not yet valid"
@@ -99,8 +99,8 @@ pub fn judge_clock(facts: &Facts, out: &mut Diagnosis) {
         out.add(
             if spans_machines { Severity::Warning } else { Severity::Note },
             "clock.unsynchronised",
-            "no time service adjusts this machine's clock",
-            "as it drifts from other machines, retention, tokens and certificates end at the wrong time",
+            "this machine's clock is not synchronized (NTP)",
+            "as it drifts from other machines, retention, tokens and certificates expire at the wrong time",
             remedy,
         );
     }
@@ -123,7 +123,7 @@ pub fn judge_file_times(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
         out.warning(
             "clock.behind_data",
             &format!("{} was written {} after the present time", file.display(), out.span(Duration::from_millis(lead_ms.unsigned_abs()))),
-            "the clock is behind, or was ahead: new records may be older than stored ones, which misleads retention and searches by time",
+            "the clock is behind, or was ahead: new records may be older than stored ones, which misleads retention and timestamp lookups",
             "compare `date` with a reliable clock, and correct it before the node starts",
         );
     }

@@ -25,7 +25,7 @@ pub fn judge_own_name(facts: &Facts, out: &mut Diagnosis) {
     match failure(name, lookup, out) {
         Some((problem, remedy)) => {
             let effect = "a broker without advertised.listeners sends its clients to this name";
-            out.note("name.own", &format!("this machine's name {problem}"), effect, remedy);
+            out.note("name.own", &format!("this machine's host name {problem}"), effect, remedy);
         }
         None => {
             judge_speed(name, lookup, out);
@@ -81,7 +81,7 @@ pub fn judge(facts: &Facts, node: &Node, out: &mut Diagnosis) {
         out.warning(
             "name.loopback_controller",
             &format!("the controller {address} is named beside controllers of other machines"),
-            "each machine takes that address for itself, so the others miss this controller",
+            "on each machine that address means the machine itself, so the others cannot reach this controller",
             "name every controller by an address that all machines reach",
         );
     }
@@ -136,7 +136,7 @@ fn judge_listener(
             if facts.machine.is_container { Severity::Note } else { Severity::Warning },
             "name.advertised_loopback",
             &format!("{listener} accepts other machines, and advertises {advertised}"),
-            "clients on other machines pass the bootstrap, and then connect to themselves",
+            "clients on other machines bootstrap successfully, and then connect to themselves",
             &format!("advertise a name that clients reach; for this machine alone, listen at localhost:{}", bound.port),
         );
     }
@@ -153,8 +153,13 @@ fn judge_listener(
     }
     let remedy = format!("unless a proxy or a published port leads here, correct {setting}");
     if facts.is_elsewhere(&advertised.host) && advertised.host != bound.host {
-        let problem = format!("{setting} has {advertised} for {listener}, which is no address of this machine");
-        out.note("name.advertised_elsewhere", &problem, "others reach this node only through a forwarding", &remedy);
+        let problem = format!("{setting} has {advertised} for {listener}, which is not an address of this machine");
+        out.note(
+            "name.advertised_elsewhere",
+            &problem,
+            "others reach this node only through NAT or port forwarding",
+            &remedy,
+        );
     } else if advertised.port != bound.port && !node.bound().iter().any(|(_, other)| other.port == advertised.port) {
         let problem = format!("{listener} listens at the port {}, and {setting} has {advertised}", bound.port);
         let severity = if facts.machine.is_container { Severity::Note } else { Severity::Warning };

@@ -20,7 +20,7 @@ pub fn judge(facts: &Facts, node: &NodeFacts, earlier: &[NodeFacts], out: &mut D
                     owner.node.name(),
                     port.port
                 ),
-                "the listener that starts later cannot bind it, and its node ends",
+                "the listener that starts later cannot bind it, and its node exits",
                 "give each listener a port of its own",
             ),
             None => judge_state(node, port, out),
@@ -58,7 +58,7 @@ fn judge_state(node: &NodeFacts, PortFacts { listener, host, port, state }: &Por
         PortState::Free if node.running.is_some() && *port != 0 => out.warning(
             "port.unbound",
             &format!("a node runs in the data directory, and does not listen at {which}"),
-            "nobody can connect there: the node still recovers, runs with another config, or has a network of its own",
+            "nobody can connect there: the node is still recovering, runs with another config, or has its own network namespace",
             "read the node's log; restart it after a change of the config",
         ),
         PortState::Free => {}
@@ -72,13 +72,13 @@ fn judge_state(node: &NodeFacts, PortFacts { listener, host, port, state }: &Por
         PortState::HeldByConnection => out.warning(
             "port.busy",
             &format!("a socket that does not listen holds {which}"),
-            "the node waits up to 70 s for the port, and then ends",
+            "the node waits up to 70 s for the port, and then exits",
             &format!("`ss -tanp sport = :{port}` shows the socket; choose a port outside net.ipv4.ip_local_port_range"),
         ),
         PortState::Privileged => out.error("port.privileged", &format!("this user may not bind {which}"), &effect, PRIVILEGE),
         PortState::NotOfThisMachine => out.error(
             "port.address",
-            &format!("{listener} listens at {host}, which is no address of this machine"),
+            &format!("{listener} listens at {host}, which is not an address of this machine"),
             &effect,
             &format!("write :{port} without a host, and put the public name into advertised.listeners or controller.quorum.voters"),
         ),
@@ -107,7 +107,7 @@ fn judge_number(facts: &Facts, node: &NodeFacts, found: &PortFacts, out: &mut Di
         out.warning(
             "port.ephemeral",
             &format!(
-                "the port {port} of {listener} is among those of outgoing connections, {} to {}",
+                "the port {port} of {listener} is in the ephemeral port range, {} to {}",
                 range.start(),
                 range.end()
             ),

@@ -63,7 +63,7 @@ pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
     if let Some((open, limit)) = open.zip(descriptors).filter(|(open, limit)| *open > limit / 10 * 9) {
         out.warning(
             "limit.descriptors_used",
-            &format!("the running node has {open} of {limit} descriptors open"),
+            &format!("the running node has {open} of {limit} file descriptors open"),
             "it will soon accept no further connection",
             &format!("look for a client that leaks connections, or raise the limit: {RAISE_DESCRIPTORS}"),
         );
@@ -78,7 +78,7 @@ pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
         out.error(
             "limit.file_size",
             &format!("files may have {}, and log.segment.bytes is {}", out.bytes(limit), out.bytes(segment)),
-            "the kernel ends the broker (SIGXFSZ) when a segment reaches the limit",
+            "the kernel kills the broker (SIGXFSZ) when a segment reaches the limit",
             "remove the limit: `ulimit -f unlimited`, or LimitFSIZE in the unit",
         );
     }
@@ -135,13 +135,13 @@ fn judge_threads(facts: &Facts, limits: &ProcessLimits, on_demand: usize, out: &
     let of_user = limits.processes.filter(|_| facts.machine.user.id != 0);
     for (limit, name) in [
         (of_user, "`ulimit -u`, or LimitNPROC in the unit"),
-        (limits.group_tasks, "TasksMax in the unit, or the container's limit of pids"),
+        (limits.group_tasks, "TasksMax in the unit, or the container's pids limit"),
     ] {
         if let Some(limit) = limit.filter(|limit| *limit < needed) {
             out.warning(
                 "limit.threads",
                 &format!("{limit} threads are allowed, and a busy node starts up to {needed}"),
-                "work on disks waits for a thread, or the node ends at its start",
+                "disk I/O waits for a thread, or the node fails to start",
                 &format!("raise the limit: {name}"),
             );
         }
@@ -149,9 +149,9 @@ fn judge_threads(facts: &Facts, limits: &ProcessLimits, on_demand: usize, out: &
     if let Some(cores) = limits.group_cores.filter(|cores| *cores < CORES_MIN) {
         out.warning(
             "limit.processor",
-            &format!("the control group allows {cores:.2} cores"),
-            "under load the kernel stops the node for most of each period, and every request waits",
-            "raise or remove the limit: CPUQuota in the unit, or the container's limit of CPU",
+            &format!("the cgroup allows {cores:.2} cores"),
+            "under load, CPU throttling pauses the node for most of each period, and every request waits",
+            "raise or remove the limit: CPUQuota in the unit, or the container's CPU limit",
         );
     }
 }
@@ -193,7 +193,7 @@ fn judge_memory(facts: &Facts, node: &NodeFacts, limits: &ProcessLimits, out: &m
                 out.bytes(cleaner),
                 out.bytes(limit - needed)
             ),
-            "the kernel kills the broker while it compacts a topic with millions of keys",
+            "the OOM killer stops the broker while it compacts a topic with millions of keys",
             "lower log.cleaner.dedupe.buffer.size, or provide more memory",
         );
     }
@@ -217,11 +217,11 @@ fn judge_group_memory(limits: &ProcessLimits, needed: u64, out: &mut Diagnosis) 
         out.warning(
             "memory.limit",
             &format!(
-                "the control group allows {}, and the node's budgets add up to {}",
+                "the cgroup allows {}, and the node's memory budgets add up to {}",
                 out.bytes(limit),
                 out.bytes(needed)
             ),
-            "the kernel kills the node under load",
+            "the OOM killer stops the node under load",
             "raise MemoryMax in the unit or the container's limit, or lower odradek.memory.request.bytes",
         );
     }
@@ -238,7 +238,7 @@ pub fn judge_total_memory(facts: &Facts, out: &mut Diagnosis) {
     if let Some((needed, present, state)) = shortage.into_iter().find(|(needed, present, _)| needed > present) {
         out.warning(
             "memory.short",
-            &format!("{} are {state}, and the nodes' budgets need {}", out.bytes(present), out.bytes(needed)),
+            &format!("{} are {state}, and the nodes' memory budgets need {}", out.bytes(present), out.bytes(needed)),
             "the kernel swaps or kills a process under load, and no page cache remains for records",
             "free or add memory, or lower odradek.memory.request.bytes",
         );

@@ -46,7 +46,7 @@ fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis)
             "config.even_quorum",
             &format!("controller.quorum.voters names {voters} controllers"),
             &format!(
-                "the quorum needs {} of them, and so survives no more failures than one of {}",
+                "the quorum needs {} of them, and so tolerates no more failures than one of {}",
                 voters / 2 + 1,
                 voters - 1
             ),
@@ -58,7 +58,7 @@ fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis)
         out.warning(
             "config.session_timeout",
             &format!("broker.session.timeout.ms is {}, less than two heartbeats", session.as_millis()),
-            "one late heartbeat fences a healthy broker, and its leaderships move",
+            "one late heartbeat fences a healthy broker, and its partitions change leaders",
             "remove the setting: a dead process is detected by its connections, without this timeout",
         );
     }
@@ -69,7 +69,7 @@ fn judge_minimum((name, minimum): (&str, i32), (factor_name, factor): (&str, i16
     let problem = format!("{name} is {minimum}, and {factor_name} is {factor}");
     if minimum > factor.into() {
         let effect =
-            format!("acks=all is acknowledged with {factor} in place of {minimum} copies, and needs every replica");
+            format!("acks=all is acknowledged with {factor} instead of {minimum} copies, and needs every replica");
         out.warning("config.min_insync", &problem, &effect, &format!("raise {factor_name}, or lower {name}"));
     } else if minimum == i32::from(factor) && factor > 1 {
         let effect = "writes with acks=all fail whenever one replica is down, also in a rolling restart";
@@ -166,7 +166,7 @@ fn judge_retention(node: &Node, out: &mut Diagnosis) {
             "config.retention_time",
             &format!("retention is {}, and a segment stays open for up to {}", out.span(kept), out.span(rolled)),
             &format!("a partition with few writes keeps records for up to {}", out.span(kept.saturating_add(rolled))),
-            "if records must be gone in time, lower log.roll.ms",
+            "if records must be deleted on time, lower log.roll.ms",
         );
     }
 }

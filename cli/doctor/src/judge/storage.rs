@@ -57,7 +57,7 @@ fn detail(path: &Path, dir: &DirFacts, out: &Diagnosis) -> String {
     let parts = [
         dir.mount.as_ref().map(|mount| mount.kind.clone()),
         dir.space.map(|room| format!("{} free", out.bytes(room.free_bytes))),
-        dir.sync_time.map(|time| format!("a sync takes {:.1} ms", time.as_secs_f64() * 1000.0)),
+        dir.sync_time.map(|time| format!("fsync takes {:.1} ms", time.as_secs_f64() * 1000.0)),
         dir.valid_meta().map(|meta| format!("cluster {}", meta.cluster_id)),
     ];
     format!("{}: {}", path.display(), parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
@@ -101,8 +101,8 @@ fn judge_access(facts: &Facts, node: &Node, path: &Path, dir: &DirFacts, out: &m
         out.add(
             if entry.ends_with(LOCK) { Severity::Error } else { Severity::Warning },
             "storage.owner",
-            &format!("{} belongs to {}, and is closed to {}", entry.display(), other.name, owner.name),
-            "the node fails where it needs this file; a start or a format as another user leaves such files",
+            &format!("{} belongs to {}, and is not accessible to {}", entry.display(), other.name, owner.name),
+            "the node fails where it needs this file; starting or formatting it as another user leaves such files",
             &format!("run `chown -R {} {word}` as root", out.word(&owner.name)),
         );
     } else if user.id == 0 && dir.exists && dir.owner.id == 0 && dir.parent_owner.id != 0 && dir.lock_holder.is_none() {
@@ -119,7 +119,7 @@ fn judge_access(facts: &Facts, node: &Node, path: &Path, dir: &DirFacts, out: &m
         out.note(
             "storage.relative",
             &problem,
-            "a node with another working directory misses its data",
+            "a node with another working directory does not find its data",
             "write the absolute path",
         );
     }
@@ -176,7 +176,7 @@ fn judge_pair((node, path, dir): PlacedDir<'_>, (owner, other_path, other): Plac
     let is_own = std::ptr::eq(node, owner);
     let of_owner = if is_own { String::new() } else { format!(" of {}", owner.node.name()) };
     let both = format!("{} and {}{of_owner}", path.display(), other_path.display());
-    let apart = "choose directories beside each other";
+    let apart = "choose directories that are not nested";
     if dir.real_path == other.real_path {
         return out.error(
             "storage.shared",
@@ -201,7 +201,7 @@ fn judge_pair((node, path, dir): PlacedDir<'_>, (owner, other_path, other): Plac
         out.error(
             "storage.other_cluster",
             &format!("{both} belong to two clusters, {} and {}", meta.cluster_id, other_meta.cluster_id),
-            "a node with a directory of another cluster ends at its start",
+            "a node with a directory of another cluster fails to start",
             "correct the paths; if one of them has never held data, empty it and format it with the other's cluster id",
         );
     } else if is_own && meta.directory_id.is_some() && meta.directory_id == other_meta.directory_id {
@@ -215,14 +215,14 @@ fn judge_mount(path: &Path, Mount { kind, options, .. }: &Mount, out: &mut Diagn
         "tmpfs" | "ramfs" | "devtmpfs" => Some(("the data takes memory, and is lost at a reboot", LOCAL_DISK)),
         "overlay" | "aufs" => Some(("the data is lost with the container", "mount a volume at this directory")),
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "ceph" | "virtiofs" | "vboxsf" => Some((
-            "the node stalls whenever the file server does, and its replicas may share that server's fate",
+            "the node stalls whenever the file server does, and an outage of that server may affect several replicas at once",
             LOCAL_DISK,
         )),
         "vfat" | "exfat" | "msdos" => {
-            Some(("topics that differ only in case share files, and a crash can damage directories", LOCAL_DISK))
+            Some(("topics that differ only in case share files, and a crash can corrupt directories", LOCAL_DISK))
         }
         kind if kind.starts_with("fuse") => {
-            Some(("syncs, renames and locks are only as safe as the program behind it", LOCAL_DISK))
+            Some(("fsync, renames and locks are only as reliable as the FUSE driver", LOCAL_DISK))
         }
         _ => None,
     };
@@ -230,14 +230,14 @@ fn judge_mount(path: &Path, Mount { kind, options, .. }: &Mount, out: &mut Diagn
         out.warning("storage.file_system", &format!("{} is on {kind}", path.display()), effect, remedy);
     }
     if kind == "zfs" {
-        let effect = "a broker takes all data for cached, so a consumer of old records delays its other clients";
+        let effect = "the broker treats all data as if it were in the page cache, so a consumer of old records delays its other clients";
         let remedy = "if consumers often read old records, use ext4 or XFS";
         out.note("storage.file_system", &format!("{} is on ZFS", path.display()), effect, remedy);
     }
     for option in options {
         let effect = match option.as_str() {
             "nobarrier" | "barrier=0" | "volatile" | "fsync=volatile" => {
-                "a sync does not make data durable, so a loss of power can damage it"
+                "fsync does not make data durable, so a power failure can corrupt it"
             }
             "sync" => "every append waits for the disk, and all clients wait with it",
             "soft" | "softerr" => "a slow file server causes failed writes, which take the directory offline",
@@ -288,17 +288,16 @@ fn judge_room(node: &Node, path: &Path, room: DiskRoom, new_partitions: u64, out
 fn judge_sync(node: &Node, path: &Path, dir: &DirFacts, out: &mut Diagnosis) {
     let (limit, effect) = match &node.config {
         // An election needs the syncs of a vote and of a first entry, on two machines.
-        NodeConfig::Controller(config) => (
-            config.quorum.election_timeout / 4,
-            "every change of the metadata waits for it, and elections may time out",
-        ),
+        NodeConfig::Controller(config) => {
+            (config.quorum.election_timeout / 4, "every metadata change waits for it, and elections may time out")
+        }
         NodeConfig::Broker(_) if node.topic_defaults().flush_messages < i64::MAX => {
             (FLUSHING_BROKER_SYNC_MAX, "with log.flush.interval.messages, acknowledgements wait for it")
         }
-        NodeConfig::Broker(_) => (BROKER_SYNC_MAX, "checkpoints, new partitions and clean stops are slow"),
+        NodeConfig::Broker(_) => (BROKER_SYNC_MAX, "checkpoints, new partitions and clean shutdowns are slow"),
     };
     if let Some(time) = dir.sync_time.filter(|time| *time > limit) {
-        let problem = format!("a sync in {} takes {}", path.display(), out.span(time));
+        let problem = format!("fsync in {} takes {}", path.display(), out.span(time));
         out.warning("storage.slow_sync", &problem, effect, "use a faster disk, or one that no busy program shares");
     }
 }

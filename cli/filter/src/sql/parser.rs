@@ -274,7 +274,7 @@ impl SqlParser<'_> {
                     let examples = "'2026-01-31', '2026-01-31 12:00', '2026-01-31T12:00:00Z', '-1h'";
                     error(
                         span,
-                        format!("This is no time. Examples: {examples}."),
+                        format!("This is not a valid time. Examples: {examples}."),
                         format!("无法识别此时间。示例：{examples}。"),
                     )
                 })

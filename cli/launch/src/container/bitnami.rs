@@ -147,7 +147,7 @@ fn add_logins(settings: &mut ContainerSettings, sources: &ContainerSources) -> R
     if listeners.is_empty() && !is_only_controller {
         let name = items(settings.get(LISTENERS)).map(listener_name).next().unwrap_or("PLAINTEXT");
         return Err(ClientError::failed(format!(
-            "{} is set, but no listener asks for a login: write {name}:SASL_PLAINTEXT into \
+            "{} is set, but no listener requires authentication: write {name}:SASL_PLAINTEXT into \
              KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP, or remove the users and passwords for an open node",
             given.variable
         )));

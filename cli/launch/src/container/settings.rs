@@ -162,8 +162,8 @@ impl ContainerSettings {
         if properties.entries().is_empty() && !path.is_file() && path != Path::new("/dev/null") {
             return Err(ClientError::of_path(
                 path,
-                "no config has arrived, and the node would start alone and open; check the command that writes it, and \
-                 `docker run -i`",
+                "the config is empty, so the node would start standalone without authentication; check the command \
+                 that writes it, and `docker run -i`",
             ));
         }
         for entry in properties.entries() {

@@ -184,7 +184,10 @@ fn errors_name_the_variable() {
             &[("KAFKA_CLIENT_USERS", "a,b"), ("KAFKA_CLIENT_PASSWORDS", "hunter2")],
             "KAFKA_CLIENT_PASSWORDS needs one password",
         ),
-        (&[("KAFKA_CLIENT_PASSWORDS", "hunter2")], "KAFKA_CLIENT_PASSWORDS is set, but no listener asks for a login"),
+        (
+            &[("KAFKA_CLIENT_PASSWORDS", "hunter2")],
+            "KAFKA_CLIENT_PASSWORDS is set, but no listener requires authentication",
+        ),
         (&[("KAFKA_CLIENT_PASSWORDS_FILE", "hunter2")], "KAFKA_CLIENT_PASSWORDS_FILE names no readable file"),
         (
             &[("KAFKA_CFG_LISTENERS", "PLAINTEXT://:1,SASL_PLAINTEXT://:2")],

@@ -17,12 +17,12 @@ Examples:
   odradek dev --brokers 3 -- mvn test           for one command, which reads the variable BOOTSTRAP
 
 COMMAND receives the signals that this process receives. Its exit status becomes that of `odradek dev`: 128 + N after signal N,
-126 if it cannot be run, and 127 if it is not found. Processes that it leaves behind are ended, except daemons.")]
+126 if it cannot be run, and 127 if it is not found. Processes that it leaves behind are terminated, except daemons.")]
 pub struct DevArgs {
     /// The port of the first broker; 0 for a free one. Default: 9092, or a free one if that is taken or with COMMAND.
     #[arg(long, short)]
     pub port: Option<u16>,
-    /// The name or address at which the brokers listen; 0.0.0.0 for all. Everybody who reaches it has all rights.
+    /// The name or address at which the brokers listen; 0.0.0.0 for all. Anyone who can connect has full access.
     #[arg(long, default_value = "127.0.0.1", value_parser = host)]
     pub host: String,
     /// The number of brokers. Default: 1, or as many as --dir has.
@@ -34,7 +34,7 @@ pub struct DevArgs {
     /// The port of the first broker's registry; 0 for a free one. Implies --registry.
     #[arg(long, value_name = "PORT")]
     pub registry_port: Option<u16>,
-    /// Keep the data in this directory instead of in memory. It must be new, empty, or of an earlier `odradek dev`.
+    /// Keep the data in this directory instead of in memory. It must be new, empty, or from an earlier `odradek dev`.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// A config of the brokers and the controller. Can be repeated.

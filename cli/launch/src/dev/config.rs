@@ -20,7 +20,7 @@ const FIXED: [(&[&str], &str); 7] = [
     (&["log.dir", "log.dirs", "metadata.log.dir"], "use --dir"),
     (&["node.id", "broker.id", "process.roles"], "use --brokers"),
     (&["odradek.logging.file"], "redirect the standard error of --verbose"),
-    (&["odradek.audit.file"], "only nodes with a process of their own write an audit trail"),
+    (&["odradek.audit.file"], "only nodes with a process of their own write an audit log"),
     (
         &[
             "controller.quorum.voters",

@@ -70,7 +70,9 @@ impl ReservingNet {
                     bail!("port {port} of {ip} is in use; choose another {flag}, or {flag} 0 for a free one")
                 }
                 Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
-                    bail!("--host: {ip} is no address of this machine; give one of its addresses, or 0.0.0.0 for all")
+                    bail!(
+                        "--host: {ip} is not an address of this machine; give one of its addresses, or 0.0.0.0 for all"
+                    )
                 }
                 Err(error) => bail!("cannot listen on port {port} of {ip}: {error}"),
             });

@@ -54,7 +54,9 @@ impl KubernetesClient {
         let path = Path::new(ACCOUNT_DIR).join("ca.crt");
         let trust_store = TrustStoreSettings::File { path, format: StoreFormat::Pem, password: None };
         let connector = TlsConnector::load(&world, "kubernetes", &TlsSettings { trust_store, ..Default::default() })
-            .map_err(|error| ClientError::failed(format!("the pod's service account has no authority: {error}")))?;
+            .map_err(|error| {
+                ClientError::failed(format!("the pod's service account has no CA certificate: {error}"))
+            })?;
         let http = HttpClient::new(&world).connecting_by(connector);
         Ok(Self {
             namespace: account_file(&world, "namespace")?,
@@ -119,7 +121,7 @@ impl KubernetesClient {
         let is_name =
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
         let url = self.server.join(&format!("{collection}/{name}{query}")).ok().filter(|_| is_name);
-        url.ok_or_else(|| ClientError::usage(format!("`{name}` is no name of an object in Kubernetes")))
+        url.ok_or_else(|| ClientError::usage(format!("`{name}` is not a valid Kubernetes object name")))
     }
 
     /// Repeats a request after a failure that may pass, for at most `--timeout`. All requests here are safe to repeat.

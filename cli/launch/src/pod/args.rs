@@ -15,7 +15,7 @@ pub struct PodArgs {
 pub enum PodCommand {
     /// Read a broker's rack and external address from Kubernetes, and record them for `pod run`.
     Locate(PodLocateArgs),
-    /// Run a broker like `odradek container`, at the place that `pod locate` has recorded.
+    /// Run a broker like `odradek container`, with the rack and address that `pod locate` has recorded.
     Run {
         /// The config that all brokers share.
         #[arg(long, value_name = "FILE")]
@@ -34,7 +34,7 @@ pub enum PodCommand {
         #[command(flatten)]
         state: PodStateFlags,
     },
-    /// Refuse a revision of the chart that would harm the cluster, or else prepare volumes and brokers for it.
+    /// Reject a chart revision that would harm the cluster; otherwise prepare volumes and brokers for it.
     Check {
         /// The revision, as the chart describes it.
         #[arg(long, value_name = "FILE")]

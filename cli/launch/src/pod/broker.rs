@@ -99,7 +99,9 @@ fn mark(state: &Path, name: &str) -> Result<Duration, ClientError> {
 
 fn broker_id() -> Result<i32, ClientError> {
     variable("KAFKA_NODE_ID")?.parse().map_err(|_| {
-        ClientError::usage("KAFKA_NODE_ID is no number; it comes from a label that pods have from Kubernetes 1.28 on")
+        ClientError::usage(
+            "KAFKA_NODE_ID is not a number; it comes from a label that pods have from Kubernetes 1.28 on",
+        )
     })
 }
 

@@ -97,7 +97,7 @@ fn bytes(quantity: &str) -> Result<u64, ClientError> {
         DECIMAL.iter().find_map(|(suffix, exponent)| Some(format!("{}e{exponent}", number.strip_suffix(suffix)?)));
     match decimal.as_deref().unwrap_or(number).parse::<f64>() {
         Ok(number) if number.is_finite() && number > 0.0 => Ok((number * 1024_f64.powi(power)).ceil() as u64),
-        _ => Err(ClientError::failed(format!("`{quantity}` is no size such as 10Gi"))),
+        _ => Err(ClientError::failed(format!("`{quantity}` is not a size such as 10Gi"))),
     }
 }
 

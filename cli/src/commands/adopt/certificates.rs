@@ -18,7 +18,7 @@ pub fn notes(fs: &dyn Fs, nodes: &[(String, SecurityConfig)], now: Timestamp) ->
                     let of_lists = stores.list_problems(now).into_iter().map(|problem| problem.text);
                     stores.obstacles(now).into_iter().chain(of_lists).collect()
                 }
-                Err(error) => vec![format!("the node does not start with the stores as they are here: {error}")],
+                Err(error) => vec![format!("the node does not start with these key stores and trust stores: {error}")],
             };
             texts.extend((settings.client_auth != ClientAuth::None).then(refused_client_certificates));
             for text in texts {

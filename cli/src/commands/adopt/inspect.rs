@@ -50,7 +50,9 @@ pub struct Inspection {
 pub fn refuse_in_use(fs: &dyn Fs, dir: &Path) -> Result<(), ClientError> {
     match verify::is_in_use(fs, dir) {
         Ok(false) => Ok(()),
-        Ok(true) => Err(ClientError::failed(format!("{}: a process uses it; stop all of Kafka first", dir.display()))),
+        Ok(true) => {
+            Err(ClientError::failed(format!("{}: it is in use by a process; stop all of Kafka first", dir.display())))
+        }
         Err(error) => Err(ClientError::of_path(dir, error)),
     }
 }
@@ -86,7 +88,7 @@ impl Inspection {
             let meta = MetaProperties::read(fs, dir).map_err(|error| ClientError::failed(error.to_string()))?;
             let Some(meta) = meta else {
                 let message =
-                    format!("{}: there is no {META_PROPERTIES}: it is no directory of a broker", dir.display());
+                    format!("{}: there is no {META_PROPERTIES}: it is not a broker's log directory", dir.display());
                 return Err(ClientError::failed(message));
             };
             let cluster = Some(self.cluster_id.as_str()).filter(|id| !id.is_empty());
@@ -95,8 +97,8 @@ impl Inspection {
             let directory_id = meta.directory_id;
             if checkpoints::read_clean_shutdown(fs, dir).map_err(|error| ClientError::of_path(dir, error))?.is_none() {
                 self.risks.push(format!(
-                    "{}: Kafka was not shut down in order there, and its last records may not be in agreement with the other \
-                     replicas; start it and stop it in order",
+                    "{}: Kafka was not shut down cleanly there, and its last records may differ from the other \
+                     replicas; start it and shut it down cleanly",
                     dir.display()
                 ));
             }
@@ -111,7 +113,7 @@ impl Inspection {
                 } else if entry.is_dir && entry.name.ends_with(FUTURE_SUFFIX) {
                     let path = dir.join(&entry.name);
                     self.notes
-                        .push(format!("{} was on its way into that directory, and is left alone", path.display()));
+                        .push(format!("{} was being moved into that directory, and is left untouched", path.display()));
                 }
             }
         }
@@ -137,7 +139,7 @@ impl Inspection {
                 partitions += 1;
             } else if is_in_sync {
                 let what = match path {
-                    Some(path) => format!("{} is of another topic of this name", path.display()),
+                    Some(path) => format!("{} belongs to a different topic with the same name", path.display()),
                     None => format!("there is no directory of {name}"),
                 };
                 self.risks.push(format!("broker {node_id} is an in-sync replica of {name}, but {what}"));
@@ -147,7 +149,8 @@ impl Inspection {
             self.notes.extend(locations.into_iter().map(|location| {
                 let path = location.path.display();
                 format!(
-                    "{path} is of no partition {name} that broker {node_id} has: the broker sets it aside as -stray, unless its topic was deleted"
+                    "{path} does not belong to a replica of {name} on broker {node_id}: the broker sets it aside as \
+                     -stray, unless its topic was deleted"
                 )
             }));
         }
@@ -201,8 +204,7 @@ impl Inspection {
             }
         }
         if fs.exists(&dir.join(bootstrap::FILE_NAME)).map_err(|error| ClientError::of_path(dir, error))? {
-            self.notes
-                .push(format!("{} was there already, and is made anew", dir.join(bootstrap::FILE_NAME).display()));
+            self.notes.push(format!("{} already existed, and is recreated", dir.join(bootstrap::FILE_NAME).display()));
         }
         match MetaProperties::read(fs, dir) {
             Ok(Some(meta)) if meta.cluster_id != self.cluster_id => self.impossible.push(format!(
@@ -256,8 +258,8 @@ impl Inspection {
             .any(|(id, dirs)| !copy.metadata.controllers.contains(id) && dirs.iter().any(|dir| dir == source));
         if is_from_broker {
             self.risks.push(format!(
-                "{} is a broker's copy of the metadata, and may lack what was decided after that broker had stopped; name the \
-                 directory of a controller of Kafka with --metadata",
+                "{} is a broker's copy of the metadata, and may lack changes made after that broker had stopped; name \
+                 the directory of a controller of Kafka with --metadata",
                 copy.dir.display()
             ));
         }

@@ -76,7 +76,7 @@ impl CertificateDirectory {
         let key = self.key_path();
         if let Some(old) = [self.authority_path(), key.clone()].into_iter().find(|path| path.exists()) {
             let message = format!(
-                "{} exists already; an authority is never replaced by this command, so use `odradek cert rotate-authority` or another --dir",
+                "{} exists already; a CA is never replaced by this command, so use `odradek cert rotate-authority` or another --dir",
                 old.display()
             );
             return Err(ClientError::new(ErrorKind::Exists, message));
@@ -122,7 +122,7 @@ impl CertificateDirectory {
         let end = authority.certificate().not_after;
         if end <= now {
             let message = format!(
-                "the authority in {} has expired; `odradek cert rotate-authority --no-wait` replaces it",
+                "the CA in {} has expired; `odradek cert rotate-authority --no-wait` replaces it",
                 self.path.display()
             );
             return Err(ClientError::failed(message));

@@ -49,8 +49,7 @@ pub fn execute(context: &Context, mut command: CertRevokeArgs) -> Result<(), Cli
     let now = context.world.timestamp();
     let end = authority.certificate().not_after;
     if end <= now {
-        let message =
-            format!("the authority in {} has expired, and so have its certificates", directory.path.display());
+        let message = format!("the CA in {} has expired, and so have its certificates", directory.path.display());
         return Err(ClientError::failed(message));
     }
     let mut draft = next_list(&directory, &authority)?;
@@ -73,7 +72,7 @@ pub fn execute(context: &Context, mut command: CertRevokeArgs) -> Result<(), Cli
     let mut lines = vec![verdict(&report, report.revoked.len() - before)];
     let nodes = command.holders.iter().filter(|name| matches!(name, CertificateName::Node(_)));
     lines.extend(
-        nodes.map(|name| format!("{name} is cut off until `odradek cert renew {name}` replaces its certificate.")),
+        nodes.map(|name| format!("{name} cannot connect until `odradek cert renew {name}` replaces its certificate.")),
     );
     output::print_verdict(context.output, &report, |report| {
         let row = |entry: &RevokedEntry| {
@@ -119,7 +118,7 @@ fn serials(
         let certificate = read_certificate(&path)?;
         if !draft.is_issuer_of(&certificate) {
             return Err(ClientError::failed(format!(
-                "{}: this authority has not issued the certificate of {}, so its list cannot revoke it",
+                "{}: this CA has not issued the certificate of {}, so its list cannot revoke it",
                 path.display(),
                 certificate.subject
             )));

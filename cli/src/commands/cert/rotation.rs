@@ -47,7 +47,7 @@ pub async fn execute(context: &Context, mut command: CertRotateArgs) -> Result<(
         None if command.until != RotationStep::Trust => {
             let present = RotationPlan::new(&directory, None)?.former.subject;
             return Err(ClientError::usage(format!(
-                "no rotation is under way, and the authority is {present}; {} begins one",
+                "no rotation is under way, and the CA is {present}; {} begins one",
                 hints.command(RotationStep::Trust)
             )));
         }
@@ -128,19 +128,19 @@ fn preview(
             _ => "later",
         };
         let change = match step {
-            RotationStep::Trust => "ca.pem gets the new authority beside the old one".to_owned(),
-            RotationStep::Reissue => format!("the new authority replaces {certificates}"),
-            RotationStep::Drop => "ca.pem loses the old authority".to_owned(),
+            RotationStep::Trust => "ca.pem gets the new CA beside the old one".to_owned(),
+            RotationStep::Reissue => format!("the new CA reissues {certificates}"),
+            RotationStep::Drop => "ca.pem loses the old CA".to_owned(),
         };
         [step.name().to_owned(), state.to_owned(), change]
     };
     let advice = vec![
-        "Before reissue, each client must trust both authorities.".to_owned(),
+        "Before reissue, each client must trust both CAs.".to_owned(),
         "Before drop, each client with a certificate needs its new one.".to_owned(),
         "Nothing is changed. Repeat with --execute.".to_owned(),
     ];
     let report = RotationReport { step: reached.map(RotationStep::name), advice, ..RotationReport::of(plan) };
-    let names = [("old authority", report.old_authority.clone()), ("new authority", report.new_authority.clone())];
+    let names = [("old CA", report.old_authority.clone()), ("new CA", report.new_authority.clone())];
     print(
         context,
         &report,
@@ -151,9 +151,9 @@ fn preview(
 fn print(context: &Context, report: &RotationReport, mut page: Page) -> Result<(), ClientError> {
     if !report.nodes.is_empty() {
         let confirmed = match report.step {
-            step if step == Some(RotationStep::Trust.name()) => "accepts the new authority",
+            step if step == Some(RotationStep::Trust.name()) => "accepts the new CA",
             step if step == Some(RotationStep::Reissue.name()) => "presents its new certificate",
-            _ => "refuses the old authority",
+            _ => "refuses the old CA",
         };
         let row = |node: &NodeEvidence| [node.node.clone(), node.obstacle.as_deref().unwrap_or(confirmed).to_owned()];
         let table = Table::new(&["NODE", "EVIDENCE"], report.nodes.iter().map(row));
@@ -188,8 +188,8 @@ impl RotationHints<'_> {
             _ => format!("{} in ssl.truststore.location", self.directory.authority_path().display()),
         };
         ClientError::failed(format!(
-            "the step {} is not confirmed: {lacking}. Each node needs {copy}; its log names a file that it refuses. Then repeat \
-             this command. --without NODE goes on without a node",
+            "the step {} is not confirmed: {lacking}. Each node needs {copy}; its log names a file that it refuses. \
+             Then repeat this command. --without NODE skips a node",
             step.name()
         ))
     }
@@ -209,7 +209,7 @@ impl RotationHints<'_> {
         let restart = admin_settings.map(|path| format!("Restart the programs that use {path}, such as the console."));
         match step {
             RotationStep::Trust => {
-                lines.push(format!("Now make each client trust both authorities of {trusted}."));
+                lines.push(format!("Now make each client trust both CAs of {trusted}."));
                 lines.extend(restart);
                 lines.push(format!("Then run {}.", self.command(RotationStep::Reissue)));
             }
@@ -218,10 +218,7 @@ impl RotationHints<'_> {
                 lines.push(format!("Then run {}.", self.command(RotationStep::Drop)));
             }
             RotationStep::Drop => {
-                lines.push(format!(
-                    "The authority is {}. Now make each client trust only {trusted}.",
-                    report.new_authority
-                ));
+                lines.push(format!("The CA is {}. Now make each client trust only {trusted}.", report.new_authority));
                 lines.extend(restart);
                 lines.push(
                     "Without revocation lists, connections with old certificates stay open until their nodes restart."

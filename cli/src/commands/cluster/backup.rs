@@ -70,7 +70,7 @@ fn loss(path: &Path, new: &BackupHeader) -> Option<String> {
     // The header is ASCII. This drops the marks and the zeros of other encodings.
     let ascii = start.into_iter().filter(|byte| (1..0x80).contains(byte)).map(char::from);
     match file::decode_header(&ascii.take_while(|letter| *letter != '\n').collect::<String>()) {
-        Err(_) => Some("exists and is no backup of this version".to_owned()),
+        Err(_) => Some("exists and is not a backup that this version can read".to_owned()),
         Ok(old) if old.cluster_id != new.cluster_id => {
             Some(format!("is a backup of another cluster, {}", old.cluster_id))
         }

@@ -151,7 +151,7 @@ fn page(report: &BucketRestoreReport, format: OutputFormat) -> Page {
     let producers = report.interrupted_producers.iter().map(|one| {
         let name = one.transactional_id.as_deref().map_or(format!("producer {}", one.producer_id), quote);
         format!(
-            "The last transactions of {name} may come back in part: they lack records in {}.",
+            "The last transactions of {name} may be restored only partially: they lack records in {}.",
             some_of(&one.partitions)
         )
     });
@@ -160,7 +160,7 @@ fn page(report: &BucketRestoreReport, format: OutputFormat) -> Page {
     });
     Page::from(table)
         .line(summary(&report.outcome, &format!("the backup of {}", report.backup_created)))
-        .line("LOST counts the offsets up to that time. All that was written later is lost too.".to_owned())
+        .line("LOST counts the offsets up to that time. Everything written later is lost too.".to_owned())
         .lines(
             problems
                 .chain(producers)

@@ -95,14 +95,14 @@ async fn explain(client: &Client, awaited: &[&PartitionLoss]) -> Result<String, 
     let names = some_of(awaited.iter().map(|one| one.name()));
     if status.remote_incarnation.is_empty() {
         return Err(ClientError::failed(format!(
-            "the topics exist, but the brokers do not find this backup in their store, so nobody serves {count} ({names}); \
-             correct their odradek.remote.url, restart them, and repeat this command"
+            "the topics exist, but the brokers do not find this backup in their store, so no broker serves {count} \
+             ({names}); correct their odradek.remote.url, restart them, and repeat this command"
         )));
     }
     if awaited.iter().all(|one| one.is_compacted) {
         return Ok(format!("The leaders still download {count}, whose rows show what to expect: {names}."));
     }
     Err(ClientError::failed(format!(
-        "the topics exist, but nobody serves {count} ({names}); see `odradek status`, and repeat this command"
+        "the topics exist, but no broker serves {count} ({names}); see `odradek status`, and repeat this command"
     )))
 }

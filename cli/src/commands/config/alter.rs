@@ -43,7 +43,10 @@ pub async fn alter(
     }
     if !validate_only {
         if let Some(loss) = loss.take().filter(|loss| !loss.is_nothing()) {
-            question::confirm(Page::default().lines(loss_lines(&loss)), "Deleted records do not return. Change it?")?;
+            question::confirm(
+                Page::default().lines(loss_lines(&loss)),
+                "Deleted records cannot be restored. Change it?",
+            )?;
         }
         alteration(false).send(&mut admin).await?;
     }

@@ -139,7 +139,7 @@ async fn no_config(context: &Context, group: &str) -> ClientError {
         None => {
             let otherwise = "`odradek dlq list` shows the groups with one, and --dlq-topic names a former one";
             let remedy = suggestion(group, topics.keys()).unwrap_or_else(|| otherwise.to_owned());
-            format!("group {group} has no topic for dead letters ({GROUP_TOPIC_CONFIG}); {remedy}")
+            format!("group {group} has no dead-letter topic ({GROUP_TOPIC_CONFIG}); {remedy}")
         }
     };
     ClientError::new(ErrorKind::NotFound, message)

@@ -25,7 +25,7 @@ pub async fn run(context: &Context, command: &DlqReplayArgs) -> Result<(), Clien
     let mut letters = SelectedLetters::open(context, &command.group, &command.selection).await?;
     if let Some(name) = command.to_topic.as_ref().filter(|name| *name == letters.topic()) {
         return Err(ClientError::usage(format!(
-            "{name} has the letters themselves; name another topic with --to-topic"
+            "{name} is the dead-letter topic itself; name another topic with --to-topic"
         )));
     }
     let options = ReplayOptions {
@@ -106,7 +106,9 @@ fn page(context: &Context, ReplaySummary { report, next_letters }: &ReplaySummar
             .line("Nothing is written yet. Repeat with --execute.")
     } else {
         let next = next_letters.join(" ");
-        page.line(format!("Replayed {records}. The letters stay, so the same command would repeat that."))
-            .lines((!next.is_empty()).then(|| format!("To continue after them, name these letters: {next}")))
+        page.line(format!(
+            "Replayed {records}. The dead letters are not removed, so the same command would replay them again."
+        ))
+        .lines((!next.is_empty()).then(|| format!("To continue after them, name these letters: {next}")))
     }
 }

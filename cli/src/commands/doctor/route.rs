@@ -106,7 +106,7 @@ fn failure(error: &io::Error, of_step: fn(String) -> SessionFailure) -> SessionF
         Some(DialRefusal { kind: RefusalKind::Login, message }) => SessionFailure::Login(message),
         None => of_step(match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => "the connection is closed".to_owned(),
-            io::ErrorKind::TimedOut => "the time is up".to_owned(),
+            io::ErrorKind::TimedOut => "timed out".to_owned(),
             _ => error.to_string(),
         }),
     }

@@ -59,7 +59,7 @@ fn page(context: &Context, report: &DelayedReport) -> Page {
         [context.output.time(one.due_ms), place, dlq::cell(context, &one.key), dlq::cell(context, &one.value)]
     });
     let more = report.delayed as usize - report.records.len();
-    let none = format!("Group {} has no record that waits for its time.", report.group);
+    let none = format!("Group {} has no delayed records.", report.group);
     let table = Table::new(&["DUE", "RECORD", "KEY", "VALUE"], rows);
     Page::from(if more == 0 { table.if_empty(none) } else { table })
         .lines((more > 0).then(|| format!("-n shows {} with a later time.", counted(more, "more record"))))

@@ -164,10 +164,8 @@ async fn reset_one(
     let has_moved = reset.executed && offsets.iter().any(|offset| offset.old_offset != Some(offset.new_offset));
     if has_moved && std::io::stderr().is_terminal() {
         output::note(&match change_offset {
-            Some(change) => format!("`odradek undo {change}` takes this reset back, within seven days"),
-            None => {
-                "`odradek undo` cannot take this reset back: no active controller of Odradek recorded it".to_owned()
-            }
+            Some(change) => format!("`odradek undo {change}` reverts this reset, within seven days"),
+            None => "`odradek undo` cannot revert this reset: no active controller of Odradek recorded it".to_owned(),
         });
     }
     let Some(first) = failed.first() else { return Ok(()) };
@@ -249,12 +247,12 @@ fn text(page: Page, reset: &ResetReport) -> Page {
     let rows: Vec<Vec<String>> = reset.offsets.iter().map(row).collect();
     let rows = Table::new(&["TOPIC", "PARTITION", "OLD OFFSET", "NEW OFFSET", "CHANGE"], &rows);
     let end = match reset.executed {
-        true => format!("group {} goes on from there", reset.group),
+        true => format!("group {} resumes from these offsets", reset.group),
         false if reset.is_new => {
             let kind = if reset.is_share { " as a share group" } else { "" };
-            format!("nothing is changed: there is no group {}, and --execute makes it so{kind}", reset.group)
+            format!("nothing is changed: there is no group {}, and --execute creates it{kind}", reset.group)
         }
-        false => "nothing is changed: this is what --execute does".to_owned(),
+        false => "nothing is changed: repeat with --execute to apply these offsets".to_owned(),
     };
     let forgets = (reset.is_share && !reset.is_new).then(|| SHARE_RESET_NOTE.to_owned());
     let skips =
@@ -307,7 +305,7 @@ pub async fn delete(
         if !flags.dry_run && loss.is_none_or(|loss| loss.partitions > 0) {
             question::confirm(
                 Page::of(question::lost_offsets(&group, loss.as_ref())),
-                "Nothing takes this back. Delete?",
+                "This cannot be undone. Delete?",
             )?;
         }
     }
@@ -407,12 +405,12 @@ mod tests {
             "TOPIC   PARTITION  OLD OFFSET  NEW OFFSET  CHANGE\n\
              orders          0          12           2     -10\n\
              orders          1           -           5       -\n\
-             nothing is changed: this is what --execute does"
+             nothing is changed: repeat with --execute to apply these offsets"
         );
         reset.is_new = true;
-        assert!(text(&reset).ends_with("there is no group g, and --execute makes it so"));
+        assert!(text(&reset).ends_with("there is no group g, and --execute creates it"));
         reset.executed = true;
-        assert!(text(&reset).ends_with("group g goes on from there"));
+        assert!(text(&reset).ends_with("group g resumes from these offsets"));
         reset.offsets.clear();
         assert_eq!(text(&reset), "group g has committed nothing: name topics by --topic");
     }

@@ -46,9 +46,9 @@ pub fn execute(context: &Context, command: &LogDumpArgs) -> Result<(), ClientErr
     printer.flush()?;
     match damaged {
         0 => Ok(()),
-        1 => Err(ClientError::failed("one place is damaged; `odradek log verify` shows what a broker does about it")),
+        1 => Err(ClientError::failed("one place is corrupt; `odradek log verify` shows what a broker does about it")),
         many => Err(ClientError::failed(format!(
-            "{many} places are damaged; `odradek log verify` shows what a broker does about them"
+            "{many} places are corrupt; `odradek log verify` shows what a broker does about them"
         ))),
     }
 }

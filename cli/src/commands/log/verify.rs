@@ -73,8 +73,8 @@ pub fn execute(context: &Context, command: &LogVerifyArgs) -> Result<(), ClientE
         let log_dir = if is_partition { dir.parent().unwrap_or(&dir) } else { &dir };
         if !command.in_use && verify::is_in_use(fs, log_dir).map_err(|error| ClientError::of_path(log_dir, error))? {
             return Err(ClientError::failed(format!(
-                "{}: a broker uses this directory, and its unfinished writes would be reported as damage; stop the broker, or \
-                 use --in-use",
+                "{}: a broker uses this directory, and its unfinished writes would be reported as corruption; stop the \
+                 broker, or use --in-use",
                 log_dir.display()
             )));
         }

@@ -10,8 +10,8 @@ pub const NAMES: [&str; 2] = ["odradek-broker", "odradek-controller"];
 
 const BROKER: [&str; 3] = [
     "Serve the Kafka protocol and store partition logs, as a broker of an Odradek cluster",
-    "SIGTERM and SIGINT move the broker's leaderships to other brokers, for at most odradek.controlled.shutdown.timeout.ms. \
-     The broker then flushes its logs and ends.",
+    "SIGTERM and SIGINT start a graceful shutdown: the broker moves partition leadership to other brokers, for at most \
+     odradek.controlled.shutdown.timeout.ms. The broker then flushes its logs and exits.",
     "The broker counts as started when it serves clients, or after 15 s of waiting for the controllers. A recovery of logs extends \
      the start's timeout. A broker that was decommissioned, unregistered or replaced is not restarted.",
 ];
@@ -41,7 +41,7 @@ With NOTIFY_SOCKET set, the node notifies its service manager, as {name}.service
 {start}
 `systemctl status` shows whether the node serves, and the reason if not.
 
-Exit codes: 0 after a clean stop; 1 after a failure; 2 for wrong usage. With NOTIFY_SOCKET set, 78 replaces 1 for failures that
+Exit codes: 0 after a clean stop; 1 after a failure; 2 for a usage error. With NOTIFY_SOCKET set, 78 replaces 1 for failures that
 need an operator, such as a wrong config or an unformatted directory.
 
 Examples:

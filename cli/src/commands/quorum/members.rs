@@ -34,9 +34,9 @@ impl QuorumChangeReport {
         let page =
             Page::of(format!("controller {} {outcome}; the voters {verb} {}", self.controller_id, ids(&self.voters)));
         page.lines(
-            count
-                .is_multiple_of(2)
-                .then(|| format!("{count} voters survive no more failures than {}: add or remove one more", count - 1)),
+            count.is_multiple_of(2).then(|| {
+                format!("{count} voters tolerate no more failures than {}: add or remove one more", count - 1)
+            }),
         )
     }
 }

@@ -91,8 +91,8 @@ pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<()
     let RecoveryEvidence { metadata, cluster_id } = brokers::gather(context, &command, dir, log.as_ref()).await?;
     let Some(cluster_id) = cluster_id.filter(|_| !metadata.is_empty()) else {
         return Err(ClientError::failed(format!(
-            "{} holds no metadata, and no broker has shown any. Name a running broker with -b HOST:PORT, or stopped ones with \
-             --broker-config or --broker-metadata",
+            "{} holds no metadata, and no broker has provided any. Name a running broker with -b HOST:PORT, or stopped \
+             ones with --broker-config or --broker-metadata",
             dir.display()
         )));
     };
@@ -138,7 +138,7 @@ async fn check_others(
     let answers: Vec<_> = answers.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
     if answers.iter().any(|(_, status)| !status.diverged_brokers.is_empty()) {
         return Err(ClientError::failed(
-            "other controllers run with the history that the brokers refuse: stop all of them first",
+            "other controllers are running with a metadata log that the brokers reject: stop all of them first",
         ));
     }
     if let Some(leader) = answers.iter().map(|(_, status)| status.leader_id).find(|leader| *leader >= 0) {

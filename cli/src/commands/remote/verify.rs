@@ -174,7 +174,7 @@ impl StoreSurvey<'_> {
             return Ok(PartitionCheck::default());
         }
         let key = ObjectKey::parse(&head.manifest_key).ok_or_else(|| {
-            ClientError::failed(format!("this program cannot read the manifest {}; use a newer one", head.manifest_key))
+            ClientError::failed(format!("this version cannot read the manifest {}; upgrade odradek", head.manifest_key))
         })?;
         self.store.check(key, head.start_offset..head.end_offset, self.reads_records).await
     }
@@ -211,10 +211,10 @@ fn page(report: &StoreReport, format: OutputFormat) -> Page {
     let rows = report.faults.iter().map(fault).chain(report.orphans.iter().map(orphan));
     let table = Table::new(&["TOPIC", "PARTITION", "OFFSETS", "OBJECT", "PROBLEM"], rows);
     let page = if faults + orphans == 0 { Page::default() } else { Page::from(table) };
-    let repair = "Put such an object back from a version or a backup of the bucket, or give up its records and all \
-                  earlier ones with `odradek records delete`.";
+    let repair = "Restore such an object from bucket versioning or a backup, or delete its records and all earlier \
+                  ones with `odradek records delete`.";
     page.line(format!(
-        "checked {} with {}, {}: {faults} missing or damaged, {orphans} orphaned",
+        "checked {} with {}, {}: {faults} missing or corrupt, {orphans} orphaned",
         counted(partitions, "partition"),
         counted(segments, "segment"),
         output::bytes(bytes)

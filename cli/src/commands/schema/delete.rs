@@ -87,13 +87,13 @@ pub async fn execute(
     if question::is_due(command.flags.yes) {
         question::confirm(
             preview(&report),
-            if command.permanent { "Nothing takes this back. Delete?" } else { "Delete?" },
+            if command.permanent { "This cannot be undone. Delete?" } else { "Delete?" },
         )?;
     } else {
         let warnings = warnings(&report);
         warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
         if !warnings.is_empty() && !command.flags.yes {
-            return Err(ClientError::failed("nothing is deleted; repeat with --yes to delete it all the same"));
+            return Err(ClientError::failed("nothing is deleted; repeat with --yes to delete it anyway"));
         }
     }
     let version = command.version.and(report.versions.first().copied());
@@ -131,7 +131,7 @@ async fn chosen_versions(
         let command = format!("odradek schema delete {}{flag} --permanent", quote(subject));
         return Err(ClientError::new(
             ErrorKind::NotFound,
-            format!("this is soft-deleted already; `{command}` removes it for good"),
+            format!("this is soft-deleted already; `{command}` removes it permanently"),
         ));
     }
     Ok(registry.each_version(subject, numbers).await?)

@@ -146,7 +146,7 @@ fn missing<'a>(plan: &ImportPlan<'a>) -> impl Iterator<Item = &'a SchemaVersion>
 fn left_out(plan: &ImportPlan<'_>) -> impl Iterator<Item = String> {
     let misdirected = plan.misdirected.iter().map(|one| {
         let remedy =
-            format!("register it anew, produce the records with id {} again, and delete it permanently there", one.id);
+            format!("register it again, produce the records with id {} again, and delete it permanently there", one.id);
         format!("{} refers to a version that is another schema here, or is left out; {remedy}", place(one))
     });
     let hidden = plan.hidden.iter().map(|one| {
@@ -175,10 +175,15 @@ fn page(report: &ImportReport) -> Page {
     let page = Page::of(format!("{source} has {}", contents.map(|(count, noun)| counted(count, noun)).join(", ")));
     if !conflicts.is_empty() {
         return page
-            .line(format!("Nothing is imported, because of {} with this registry:", counted(conflicts.len(), "conflict")))
+            .line(format!(
+                "Nothing is imported, because of {} with this registry:",
+                counted(conflicts.len(), "conflict")
+            ))
             .lines(first_of(conflicts))
-            .line("An id keeps its meaning here, also after a permanent deletion. Import into a cluster in which nobody has registered; \
-                 docs/guide/registry.md shows how to empty this one.");
+            .line(
+                "Schema IDs are never reused, even after a permanent deletion. Import into a cluster in which no \
+                 schema was registered; docs/guide/registry.md shows how to empty this one.",
+            );
     }
     let steps = [
         ("added", report.added_versions, "version"),

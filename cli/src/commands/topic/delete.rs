@@ -68,7 +68,7 @@ async fn confirm(context: &Context, command: &TopicDeleteArgs, topics: &[String]
         return Ok(());
     }
     let way_back = if command.purge || topics.iter().any(|topic| changes::internal_contents(topic).is_some()) {
-        "Nothing takes this back."
+        "This cannot be undone."
     } else {
         "Only Odradek keeps a deleted topic, by default for a day."
     };

@@ -157,7 +157,7 @@ pub async fn purge(context: &Context, command: TopicDeleteArgs) -> Result<(), Cl
                 OutputFormat::Text.time(one.deleted_at_ms)
             )
         });
-        question::confirm(Page::default().lines(lost), "Nothing takes this back. Remove the records?")?;
+        question::confirm(Page::default().lines(lost), "This cannot be undone. Remove the records?")?;
     }
     if executed {
         let request = |topic: &DeletedTopicEntry| DeleteTopicRequest {

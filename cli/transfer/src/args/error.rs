@@ -24,7 +24,7 @@ pub enum ArgError {
     NoPosition(&'static str),
     #[error("use --tail {0} for the last records, or a unit for a time, as in -{0}m")]
     NegativeOffset(u64),
-    #[error("this is no topic id; `odradek {lister}` shows the ids")]
+    #[error("this is not a topic id; `odradek {lister}` shows the ids")]
     NoTopicId { lister: &'static str },
     #[error("the quotas are {}", QuotaKey::ALL.map(QuotaKey::name).join(", "))]
     UnknownQuota,

@@ -31,7 +31,7 @@ Examples:
   odradek perf consume load                         all current records
   odradek perf consume load --records 1000000       a fixed number, waiting for new records")]
     Consume(PerfConsumeArgs),
-    /// Write single records, each after the previous one was consumed, and show their latency.
+    /// Measure end-to-end latency by producing and consuming one record at a time.
     #[command(after_help = "\
 Example:
   odradek perf e2e load --records 10000 --record-bytes 100 --acks all")]
@@ -44,7 +44,7 @@ pub struct PerfProduceArgs {
     /// The number of records to write.
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub records: u64,
-    /// The size of each value, of random letters.
+    /// The size of each value, which consists of random letters.
     #[arg(long, value_name = "BYTES", value_parser = |text: &str| size::<u32>(text, 1, RECORD_BYTES_MAX), conflicts_with = "payload_file", required_unless_present = "payload_file")]
     pub record_bytes: Option<u32>,
     /// Take the values from the lines of this file, repeatedly.
@@ -53,10 +53,10 @@ pub struct PerfProduceArgs {
     /// Records per second; -1 writes at full speed.
     #[arg(long, value_name = "N", default_value = "-1", allow_hyphen_values = true, value_parser = throughput)]
     pub throughput: ThroughputLimit,
-    /// The replicas that must have a record before it is acknowledged: all in sync, the leader (1), or none (0).
+    /// The replicas that must have a record before it is acknowledged: all in-sync replicas, the leader (1), or none (0).
     #[arg(long, value_enum, default_value = "all")]
     pub acks: Acks,
-    /// The codec of batches.
+    /// The compression codec.
     #[arg(long, short = 'z', value_enum, default_value = "none")]
     pub compression: CodecName,
     /// The largest batch, before compression.
@@ -65,13 +65,13 @@ pub struct PerfProduceArgs {
     /// Milliseconds that an incomplete batch waits for more records.
     #[arg(long, value_name = "MS", default_value_t = 5, value_parser = linger_ms)]
     pub linger_ms: u64,
-    /// Unanswered requests to each broker; with --acks all at most five.
+    /// The maximum number of in-flight requests per broker; at most five with --acks all.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub in_flight: u16,
     /// Write to this partition only. Default: batches go to all partitions in turn.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
-    /// Seconds between lines of progress.
+    /// Seconds between progress reports.
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
     pub report_interval: Duration,
 }
@@ -98,7 +98,7 @@ pub struct PerfConsumeArgs {
     /// The largest part of a fetch for one partition.
     #[arg(long, value_name = "BYTES", default_value_t = 1_048_576, value_parser = |text: &str| size::<i32>(text, 1, i32::MAX as u32))]
     pub partition_bytes: i32,
-    /// Seconds between lines of progress.
+    /// Seconds between progress reports.
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
     pub report_interval: Duration,
 }
@@ -120,7 +120,7 @@ pub struct PerfE2eArgs {
     /// Write to this partition. Default: the first one.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
-    /// Seconds between lines of progress.
+    /// Seconds between progress reports.
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
     pub report_interval: Duration,
 }

@@ -55,10 +55,10 @@ pub struct ProduceArgs {
     /// compacted topic.
     #[arg(long, value_name = "TEXT")]
     pub null_value: Option<String>,
-    /// The replicas that must have a record before it is acknowledged: all in sync, the leader (1), or none (0).
+    /// The replicas that must have a record before it is acknowledged: all in-sync replicas, the leader (1), or none (0).
     #[arg(long, value_enum, allow_negative_numbers = true, default_value = "all")]
     pub acks: Acks,
-    /// The codec of batches.
+    /// The compression codec.
     #[arg(long, short = 'z', alias = "compression-codec", value_enum, default_value = "none")]
     pub compression: CodecName,
     /// Write to this partition only.
@@ -94,7 +94,7 @@ pub enum ProduceFormat {
     Lines,
     /// A JSON object.
     Json,
-    /// A row of a spreadsheet with two cells, the key and the value. --key-separator replaces the comma.
+    /// A CSV row with two columns, the key and the value. --key-separator replaces the comma.
     Csv,
 }
 

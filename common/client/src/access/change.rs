@@ -73,7 +73,7 @@ impl AclChange {
         let locked_out = author.filter(|author| self.locks_out(author));
         if !force && let Some(author) = locked_out {
             let message = format!(
-                "{} would lose ALTER on the cluster, and could not take this change back; add --force (`force` in the API) \
+                "{} would lose ALTER on the cluster, and could not undo this change; add --force (`force` in the API) \
                  if you mean that",
                 author.identity.principal
             );

@@ -160,7 +160,7 @@ pub struct AclRights {
     /// WRITE on the transactional ids and the topics.
     #[arg(long)]
     pub transactional: bool,
-    /// DESCRIBE and DESCRIBE_CONFIGS on the resources: everything but records and changes.
+    /// DESCRIBE and DESCRIBE_CONFIGS on the resources: read-only access without access to records.
     #[arg(long)]
     pub observer: bool,
     /// Single operations, as read, describe-configs or all. Each applies to the resources that have it.

@@ -26,7 +26,7 @@ pub enum UserRefusal {
     Exists(String),
     #[error("there is no user {0}")]
     Missing(String),
-    #[error("this call logs in as {0}; --force (`force` in the API) deletes that user anyway")]
+    #[error("this call authenticates as {0}; --force (`force` in the API) deletes that user anyway")]
     OwnUser(String),
 }
 

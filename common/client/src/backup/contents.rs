@@ -211,8 +211,8 @@ impl ClusterContents {
         for proto::ExportedConfig { resource, name, value, sensitive: secret } in part.configs {
             let resource = resource.unwrap_or_default();
             let owner = ConfigEntryOwner::ALL.into_iter().find(|owner| owner.resource_type() == resource.r#type());
-            let owner = owner
-                .ok_or_else(|| ClientError::failed("the cluster has configs of a newer kind; upgrade this program"))?;
+            let owner =
+                owner.ok_or_else(|| ClientError::failed("the cluster has configs of a newer kind; upgrade odradek"))?;
             self.configs.push(ConfigEntry { owner, owner_name: resource.name().to_owned(), name, value, secret });
         }
         self.users.extend(part.credentials.into_iter().map(|one| {

@@ -37,23 +37,23 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 pub enum BackupFileError {
     #[error("is larger than 1 GiB, the limit of a backup")]
     TooLarge,
-    #[error("is no backup of a cluster; `odradek cluster backup FILE` writes one")]
+    #[error("is not a cluster backup; `odradek cluster backup FILE` writes one")]
     OtherFormat,
     #[error("has version {0} of the format, and this program reads up to version {VERSION}; use a newer one")]
     OtherVersion(u32),
-    #[error("has a damaged header")]
+    #[error("has a corrupt header")]
     DamagedHeader,
     #[error("is incomplete: its last line is missing; use another backup")]
     Incomplete,
-    #[error("is damaged: its checksum is wrong; use another backup, or add --edited if you have changed it")]
+    #[error("is corrupt: its checksum is wrong; use another backup, or add --edited if you have changed it")]
     WrongChecksum,
-    #[error("is damaged: line {number} {problem}")]
+    #[error("is corrupt: line {number} {problem}")]
     DamagedLine { number: usize, problem: &'static str },
-    #[error("is damaged: topic {0} shares its name or its id with another one")]
+    #[error("is corrupt: topic {0} shares its name or its id with another one")]
     RepeatedTopic(String),
-    #[error("is damaged: the offsets of group {group} in topic {topic} fit no topic of the file")]
+    #[error("is corrupt: the offsets of group {group} in topic {topic} fit no topic of the file")]
     OffsetsWithoutTopic { group: String, topic: String },
-    #[error("is damaged: only some lines call {0} a share group")]
+    #[error("is corrupt: only some lines call {0} a share group")]
     MixedGroup(String),
 }
 
@@ -162,7 +162,7 @@ fn add(contents: &mut ClusterContents, line: &str) -> Result<(), &'static str> {
         if error.is_data() {
             "lacks a field, or has a type or a value that this version does not know"
         } else {
-            "is no JSON"
+            "is not JSON"
         }
     });
     match line? {
@@ -177,7 +177,7 @@ fn add(contents: &mut ClusterContents, line: &str) -> Result<(), &'static str> {
             return Err("has an unknown mechanism");
         }
         BackupLine::User(user) if user.keys.is_some() && user.credential().is_none() => {
-            return Err("has a key that is no base64");
+            return Err("has a key that is not base64");
         }
         BackupLine::Acl(acl) if acl.binding().is_none() => {
             return Err("has an unknown permission, operation, type or pattern");

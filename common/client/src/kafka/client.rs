@@ -311,7 +311,7 @@ pub(super) fn metadata_request(topics: Option<&[&str]>, allow_auto_topic_creatio
 
 pub(crate) fn no_decision(subject: &str) -> ClientError {
     ClientError::unreachable(format!(
-        "{subject}: the broker returned no answer of a controller in time, and a change may still take effect; `odradek quorum \
-         status` shows the controllers"
+        "{subject}: the broker got no response from a controller in time, and a change may still take effect; `odradek \
+         quorum status` shows the controllers"
     ))
 }

@@ -320,7 +320,7 @@ impl Consumer {
             return Err(no_offset(&self.cluster.topic, partition, position, earliest..latest));
         }
         eprintln!(
-            "odradek: {}-{partition}: offsets {position} to {} are deleted; going on at {earliest}",
+            "odradek: {}-{partition}: offsets {position} to {} are deleted; continuing at {earliest}",
             self.cluster.topic,
             earliest - 1
         );

@@ -93,9 +93,10 @@ impl GroupClient {
     }
 
     pub(super) fn error(&self, code: ErrorCode) -> ClientError {
-        let remedy = (code == ErrorCode::InconsistentGroupProtocol)
-            .then_some("it is no consumer group, or its members do not offer the range assignor; --peek reads from its offsets without \
-             joining, and --share joins a share group");
+        let remedy = (code == ErrorCode::InconsistentGroupProtocol).then_some(
+            "it is not a consumer group, or its members do not offer the range assignor; --peek reads from \
+             its offsets without joining, and --share joins a share group",
+        );
         ClientError::kafka(code, &format!("group {}", self.group), remedy)
     }
 }

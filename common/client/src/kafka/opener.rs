@@ -123,7 +123,7 @@ async fn name_operator(connection: &mut Connection, operator: &CallRights) -> Re
 }
 
 fn no_super_user() -> AttemptFailure {
-    refusal("this node is no super user there; add its principal to the broker's super.users".to_owned())
+    refusal("this node is not a super user there; add its principal to the broker's super.users".to_owned())
 }
 
 fn refusal(reason: String) -> AttemptFailure {

@@ -36,11 +36,11 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// The numbers are those of Kafka's protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Acknowledgement {
-    /// The record is done.
+    /// Accept: the record was processed successfully.
     Accept = 1,
-    /// The group receives it again, up to its limit of deliveries.
+    /// Release: the record is delivered again, up to the group's delivery limit.
     Release = 2,
-    /// The group gives up on it, and writes a dead letter if it has a topic for them.
+    /// Reject: the record is not delivered again, and goes to the dead-letter queue if the group has one.
     Reject = 3,
 }
 

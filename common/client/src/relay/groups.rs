@@ -368,11 +368,11 @@ fn group_error(group: &str, code: ErrorCode) -> ApiError {
     let message = match code {
         ErrorCode::GroupIdNotFound => format!("there is no group {group}; `odradek group list` shows all"),
         ErrorCode::NonEmptyGroup => format!(
-            "group {group} has active members: stop its consumers, or wait until their sessions are over, then try again"
+            "group {group} has active members: stop its consumers, or wait until their sessions expire, then try again"
         ),
-        ErrorCode::InvalidGroupId => format!("`{group}` is no name of a group"),
-        ErrorCode::GroupAuthorizationFailed => format!("this client may not work on group {group}"),
-        code => format!("the coordinator of group {group} says {code}"),
+        ErrorCode::InvalidGroupId => format!("`{group}` is not a valid group id"),
+        ErrorCode::GroupAuthorizationFailed => format!("this client is not authorized for group {group}"),
+        code => format!("the coordinator of group {group} returned {code}"),
     };
     ApiError::new(code, message)
 }

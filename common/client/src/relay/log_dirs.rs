@@ -88,7 +88,7 @@ impl RelayedChange for proto::AlterReplicaLogDirsRequest {
         let target = dirs.iter().find(|dir| dir.log_dir == *self.path).ok_or_else(|| {
             let paths: Vec<&str> = dirs.iter().map(|dir| dir.log_dir.as_str()).collect();
             let message = format!(
-                "{} is no log directory of broker {}; choose one of {}",
+                "{} is not a log directory of broker {}; choose one of {}",
                 self.path,
                 broker.id,
                 paths.join(", ")

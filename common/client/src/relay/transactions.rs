@@ -92,7 +92,7 @@ pub async fn list_transactions(
         if let Some(state) = response.unknown_state_filters.first() {
             return Err(ApiError::new(
                 ErrorCode::InvalidRequest,
-                format!("`{state}` is no state of a transaction, such as `Ongoing`"),
+                format!("`{state}` is not a transaction state, such as `Ongoing`"),
             ));
         }
         transactions.extend(response.transaction_states.into_iter().map(|one| proto::TransactionListing {

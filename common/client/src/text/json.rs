@@ -32,7 +32,7 @@ pub enum JsonRecordError {
     NoValue,
     #[error("the timestamp {0} is before 1970")]
     BeforeEpoch(i64),
-    #[error("{0} is no time; it takes seconds or milliseconds since 1970, or \"2026-01-31T12:00:00Z\"")]
+    #[error("{0} is not a valid time; it takes seconds or milliseconds since 1970, or \"2026-01-31T12:00:00Z\"")]
     NoTime(Box<RawValue>),
     #[error("{field} and {field}_hex are both given")]
     BothForms { field: &'static str },
@@ -372,7 +372,7 @@ mod tests {
             (r#"{"value": "v", "headers": ["h"]}"#, "h has no value"),
             (r#"{"payload": null, "payload_error": "no schema"}"#, "payload_error"),
             (r#"{"value_hex": "0"}"#, "hexadecimal"),
-            (r#"{"value": "v", "timestamp": "soon"}"#, "no time"),
+            (r#"{"value": "v", "timestamp": "soon"}"#, "not a valid time"),
             (r#"{"value": "v", "timestamp_ms": -5}"#, "before 1970"),
         ] {
             let problem = read(wrong.as_bytes()).expect_err(wrong).to_string();

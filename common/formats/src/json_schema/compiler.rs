@@ -94,7 +94,7 @@ impl<'a> RuleCompiler<'a> {
             }
             (other, _) => {
                 if self.document == 0 {
-                    self.flaw.note(&place, format_args!("{other:.60} is no schema; write an object, true or false"));
+                    self.flaw.note(&place, format_args!("{other:.60} is not a schema; write an object, true or false"));
                 }
                 ANY
             }

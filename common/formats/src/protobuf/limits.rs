@@ -199,7 +199,7 @@ fn child_name(scope: &str, name: &str) -> Result<String, SchemaError> {
     if !name.starts_with(is_letter) || !name.chars().all(|letter| is_letter(letter) || letter.is_ascii_digit()) {
         return Err(SchemaError::invalid(
             &format!("{full_name:?}"),
-            "this is no valid name; use letters, digits and _",
+            "this is not a valid name; use letters, digits and _",
         ));
     }
     Ok(full_name)

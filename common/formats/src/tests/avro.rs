@@ -57,7 +57,7 @@ fn docs_and_defaults_make_another_schema_and_spellings_do_not() {
 fn an_invalid_schema_loads_and_is_not_registered() {
     let kind = r#"{"type": "enum", "name": "E", "symbols": ["A"]}"#;
     for (fields, problem) in [
-        (r#"{"name": "a-b", "type": "int"}"#, r#"R: "a-b" is no valid name of a field"#),
+        (r#"{"name": "a-b", "type": "int"}"#, r#"R: "a-b" is not a valid name for a field"#),
         (r#"{"name": "a", "type": "int"}, {"name": "a", "type": "int"}"#, "R: it has the field a twice"),
         (r#"{"name": "a", "type": "string", "default": null}"#, "R.a: the default null is no string; to allow null"),
         (r#"{"name": "a", "type": "int", "default": 3000000000}"#, "R.a: the default 3000000000 is no int"),

@@ -24,7 +24,7 @@ fn an_invalid_schema_loads_and_is_not_registered() {
     for (text, problem) in [
         (r#"{"type": "record"}"#, r#"#: "type" must be null, boolean"#),
         (r#"{"properties": {"a": {"required": true}}}"#, r#"#/properties/a: "required" must be a list"#),
-        (r#"{"properties": {"a": "string"}}"#, r#"#/properties/a: "string" is no schema"#),
+        (r#"{"properties": {"a": "string"}}"#, r#"#/properties/a: "string" is not a schema"#),
         (r#"{"minLength": -1}"#, r#""minLength" must be a count, not -1"#),
         (r#"{"$ref": "https://example.com/a.json"}"#, "the $ref https://example.com/a.json leads to no schema"),
         (r##"{"$defs": {"a": {"$ref": "#/$defs/b"}}}"##, "#/$defs/a: the $ref #/$defs/b leads to no schema"),

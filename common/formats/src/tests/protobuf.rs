@@ -168,7 +168,7 @@ fn an_invalid_file_is_refused_with_its_place() {
     let file = descriptor(&proto(PROTO2));
     for (changed, problem) in [
         (FileDescriptorProto { syntax: Some("editions".into()), ..file.clone() }, "editions are not supported"),
-        (FileDescriptorProto { package: Some("a;b".into()), ..file }, "this is no valid name"),
+        (FileDescriptorProto { package: Some("a;b".into()), ..file }, "this is not a valid name"),
     ] {
         check_refusal(Protobuf, &STANDARD.encode(changed.encode_to_vec()), problem);
     }

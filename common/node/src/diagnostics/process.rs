@@ -144,5 +144,5 @@ fn describe_thread(dir: &Path) -> Option<String> {
     let cpu_ms = ticks * 1000 / rustix::param::clock_ticks_per_second();
     let function = fs::read_to_string(dir.join("wchan")).ok().filter(|function| function != "0");
     let place = function.map(|function| format!(" in {function}")).unwrap_or_default();
-    Some(format!("thread {id} '{name}': {state}{place}, {cpu_ms} ms of processor time"))
+    Some(format!("thread {id} '{name}': {state}{place}, {cpu_ms} ms of CPU time"))
 }

@@ -59,10 +59,10 @@ pub(crate) fn start(path: &Path, limits: LogFileLimits) -> io::Result<AuditGuard
         match trail.output.failure().or_else(|| (dropped > earlier).then(|| "the disk is too slow".to_owned())) {
             Some(error) => tracing::error!(
                 event = "audit.unwritable", ongoing = %path, file = %path, %error,
-                remedy = "make room on the disk of odradek.audit.file, or repair its directory; the node tries again by itself",
-                "the audit trail cannot be written: its lines are dropped and counted"
+                remedy = "free space on the disk of odradek.audit.file, or repair its directory; the node tries again automatically",
+                "the audit log cannot be written: its lines are dropped and counted"
             ),
-            None => ended("audit.unwritable", &path, "the audit trail is written again"),
+            None => ended("audit.unwritable", &path, "the audit log is written again"),
         }
     };
     Ok(AuditGuard { _watch: watch(check), _lock: lock })
@@ -90,7 +90,8 @@ pub(crate) fn reopen() {
 /// Empty without a trail.
 pub(crate) fn metrics() -> Vec<Metric> {
     let Some(trail) = TRAIL.get() else { return Vec::new() };
-    let mut metric = Metric::counter("odradek_audit_lines_dropped_total", "Lines that the audit trail lacks.");
+    let mut metric =
+        Metric::counter("odradek_audit_lines_dropped_total", "Lines that were dropped from the audit log.");
     for (cause, count) in trail.own_drops().into_iter().chain([(BY_DISK, trail.output.dropped())]) {
         metric.push(vec![("cause", cause.to_owned())], count as f64);
     }

@@ -30,7 +30,7 @@ pub(super) struct ReadinessProbe(Arc<Mutex<ReadinessCheck>>);
 
 impl Default for ReadinessProbe {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Arc::new(|| Readiness::NotReady("this node starts".to_owned())))))
+        Self(Arc::new(Mutex::new(Arc::new(|| Readiness::NotReady("this node is starting".to_owned())))))
     }
 }
 

@@ -9,7 +9,7 @@ use crate::diagnostics::process;
 pub(super) fn metrics(start: Timestamp) -> Vec<Metric> {
     let usage = process::usage();
     let figures = [
-        (Metric::counter("process_cpu_seconds_total", "Processor time, in user and system mode."), usage.cpu_seconds),
+        (Metric::counter("process_cpu_seconds_total", "CPU time, in user and system mode."), usage.cpu_seconds),
         (Metric::gauge("process_resident_memory_bytes", "Resident memory."), usage.resident_bytes),
         (Metric::gauge("process_virtual_memory_bytes", "Virtual memory."), usage.virtual_bytes),
         (Metric::gauge("process_threads", "Threads."), usage.threads),

@@ -271,7 +271,7 @@ mod tests {
             others.push(send(port, b"").await);
         }
         assert!(ask(port, b"GET /live HTTP/1.0\r\n\r\n").await.starts_with(b"HTTP/1.0 200 OK"));
-        assert!(ask(port, b"GET /ready HTTP/1.0\r\n\r\n").await.ends_with(b"not ready: this node starts\n"));
+        assert!(ask(port, b"GET /ready HTTP/1.0\r\n\r\n").await.ends_with(b"not ready: this node is starting\n"));
         drop((release, others));
         assert!(ask(port, b"GET /metrics HTTP/1.0\r\n\r\n").await.ends_with(b"# EOF\n"));
     }

@@ -47,7 +47,7 @@ enum LookupAnswer {
 
 fn ask_system(name: &str) -> LookupAnswer {
     match (name, 0).to_socket_addrs().map(Vec::from_iter) {
-        Ok(found) if found.is_empty() => LookupAnswer::Unknown(format!("{name} is the name of no address")),
+        Ok(found) if found.is_empty() => LookupAnswer::Unknown(format!("{name} does not resolve to an address")),
         Ok(found) => LookupAnswer::Found(found),
         Err(error) => {
             // The standard library keeps only the text of `getaddrinfo`'s error code.

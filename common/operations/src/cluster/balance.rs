@@ -103,8 +103,8 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::Outage => (
             "outage",
             format!(
-                "nothing moves, because {brokers} are down and copying would overload the rest; start them, or decommission \
-                 those that are gone for good"
+                "nothing moves, because {brokers} are down and copying would overload the rest; start them, or \
+                 decommission those that are permanently lost"
             ),
             odradek("broker list"),
         ),
@@ -130,7 +130,8 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::NoRoom => (
             "no_room",
             format!(
-                "{stays}: no other broker has room; add disks or a broker, or raise odradek.balance.disk.percent{or_open}"
+                "{stays}: no other broker has enough disk space; add disks or a broker, or raise \
+                 odradek.balance.disk.percent{or_open}"
             ),
             odradek("broker log-dirs"),
         ),
@@ -148,7 +149,9 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::RackFull => (
             "rack_full",
-            format!("replicas share a rack in {partitions}: the other racks have no room; add disks or a broker there"),
+            format!(
+                "replicas share a rack in {partitions}: the other racks have no disk space; add disks or a broker there"
+            ),
             odradek("broker log-dirs"),
         ),
         FindingKind::DiskFull => (
@@ -167,7 +170,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Lost => (
             "lost",
-            format!("{brokers} {has} been away for too long, so {its} replicas count as lost"),
+            format!("{brokers} {has} been down for too long, so {its} replicas count as lost"),
             odradek("broker list"),
         ),
         FindingKind::Maintenance => (
@@ -194,19 +197,19 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Blocked => (
             "blocked",
-            format!("an operator's reassignment of {partitions} cannot end, because {brokers} {is} lost"),
+            format!("an operator's reassignment of {partitions} cannot complete, because {brokers} {is} lost"),
             first
                 .map(|one| command("reassign cancel", &format!("{}:{}", one.topic, one.partition)))
                 .unwrap_or_default(),
         ),
         FindingKind::Decommission => (
             "decommission",
-            format!("moves for racks and evenness wait for the decommission of {brokers}"),
+            format!("rack and balancing moves wait for the decommission of {brokers}"),
             odradek(&format!("broker decommission {broker}")),
         ),
         FindingKind::Freeing => (
             "freeing",
-            format!("the next moves need room that other replicas are about to free: {partitions}"),
+            format!("the next moves need disk space that other replicas are about to free: {partitions}"),
             odradek("broker log-dirs"),
         ),
         FindingKind::FewReplicas => (
@@ -220,26 +223,26 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::StopsWrites => (
             "stops_writes",
             format!(
-                "producers with acks=all are refused by {partitions} until the new replicas are in sync: there are fewer replicas \
-                 than min.insync.replicas; lower it for the time of the move"
+                "producers with acks=all are refused by {partitions} until the new replicas are in sync: there are \
+                 fewer replicas than min.insync.replicas; lower it during the move"
             ),
             describe,
         ),
         FindingKind::Relieved => (
             "relieved",
             format!(
-                "{brokers} {has} lately been too full, for {its} disks or compared with the others, so moves to there wait"
+                "{brokers} {has} lately been too full, for {its} disks or compared with the others, so moves onto it are delayed"
             ),
             odradek("balance resume"),
         ),
         FindingKind::Settling => (
             "settling",
-            "moves for racks and evenness wait until all brokers have served for odradek.balance.settle.ms".to_owned(),
+            "rack and balancing moves wait until all brokers have been up for odradek.balance.settle.ms".to_owned(),
             odradek("reassign plan"),
         ),
         FindingKind::Unmeasured => (
             "unmeasured",
-            format!("the sizes on {brokers} are not known, so bytes are not weighed"),
+            format!("the sizes on {brokers} are not known, so disk usage is not balanced"),
             odradek("broker log-dirs"),
         ),
         FindingKind::OneRack => {
@@ -247,13 +250,15 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         }
         FindingKind::Advice => (
             "advice",
-            format!("the balancer only advises, and would move {partitions} for lost replicas, racks or room"),
+            format!(
+                "the balancer only advises, and would move {partitions} because of lost replicas, rack placement or disk space"
+            ),
             odradek("config set brokers odradek.balance.mode=repair"),
         ),
         FindingKind::LittleRoom => (
             "little_room",
             format!(
-                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so no move for evenness goes there"
+                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so balancing moves no replicas there"
             ),
             odradek("broker log-dirs"),
         ),
@@ -267,7 +272,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::Uneven => (
             "uneven",
             format!(
-                "after all moves, broker {broker} is {} fuller than broker {other}: racks, room or the sizes of partitions allow no better move",
+                "after all moves, broker {broker} is {} fuller than broker {other}: racks, disk space or partition sizes allow no better move",
                 bytes(finding.bytes)
             ),
             odradek("broker log-dirs"),

@@ -93,14 +93,16 @@ fn summary(loss: &Loss) -> String {
     let reader = &loss.reader;
     let why = match loss.cause {
         LossCause::Overflow => {
-            return format!("the full ledger has no place for {}", counted(loss.count as usize, "report"));
+            return format!("the ledger is full, and could not record {}", counted(loss.count as usize, "report"));
         }
-        LossCause::Cut => "its leader lacked them".to_owned(),
-        LossCause::UncleanElection => "an unclean election".to_owned(),
-        LossCause::LostReplicas => "no replica in sync is known to have kept its files and its power".to_owned(),
+        LossCause::Cut => "they were truncated because the leader did not have them".to_owned(),
+        LossCause::UncleanElection => "an unclean leader election".to_owned(),
+        LossCause::LostReplicas => {
+            "every in-sync replica may have lost power or restarted on a replaced or restored disk".to_owned()
+        }
         LossCause::DamagedSegment => "a segment cannot be read".to_owned(),
-        LossCause::LostObject => "an object in the store is missing or damaged".to_owned(),
-        LossCause::Restore => "it was restored from the store".to_owned(),
+        LossCause::LostObject => "an object in the store is missing or corrupt".to_owned(),
+        LossCause::Restore => "it was restored from the object store".to_owned(),
         LossCause::Failover => "its mirror failed over".to_owned(),
         LossCause::Unread => format!("they were deleted before group {reader} had read them"),
         LossCause::Uncopied => format!("the source deleted them before mirror {reader} had copied them"),

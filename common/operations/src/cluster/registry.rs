@@ -22,7 +22,7 @@ pub async fn urls(client: &Client) -> Result<Vec<HttpUrl>, ClientError> {
     let responses = brokers.call_all(client.world.with_handshake(BROKER_TIMEOUT), (0, 0), &request).await;
     if responses.is_empty() {
         return Err(ClientError::unreachable(
-            "no broker responds at its advertised address; `odradek doctor` checks the way to them",
+            "no broker responds at its advertised address; `odradek doctor` checks connectivity",
         ));
     }
     let fields =

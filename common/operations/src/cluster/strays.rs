@@ -45,7 +45,7 @@ pub async fn survey(client: &Client) -> Result<UnservedSurvey, ClientError> {
     let mut survey = UnservedSurvey::read(&mut client.each_broker().await?, client.options.timeout).await?;
     let registered = client.admin()?.call("brokers", ListBrokersRequest::default()).await?.brokers;
     let fenced = registered.iter().filter(|broker| broker.fenced);
-    survey.gaps.extend(fenced.map(|broker| format!("broker {} does not serve", broker.broker_id)));
+    survey.gaps.extend(fenced.map(|broker| format!("broker {} is not serving", broker.broker_id)));
     Ok(survey)
 }
 

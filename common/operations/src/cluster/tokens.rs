@@ -125,13 +125,15 @@ fn check(subject: &str, code: i16) -> Result<(), ClientError> {
             "tokens are disabled; set the same delegation.token.secret.key on all brokers and controllers"
         }
         ErrorCode::DelegationTokenRequestNotAllowed => {
-            "this needs a login by password, certificate or OAuth; a token or an anonymous connection is not enough"
+            "this requires authentication with a password, a certificate or OAuth, not a delegation token or an \
+             anonymous connection"
         }
         ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
         ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",
         ErrorCode::DelegationTokenNotFound => "there is no such token",
         ErrorCode::UnsupportedVersion => {
-            "the cluster's levels allow no tokens; upgrade all nodes, and then run `odradek quorum features upgrade`"
+            "the cluster's feature levels do not support delegation tokens; upgrade all nodes, and then run `odradek \
+             quorum features upgrade`"
         }
         _ => return odradek_client::kafka::relaying::check(subject, code, None),
     };

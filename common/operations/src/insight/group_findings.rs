@@ -86,7 +86,7 @@ fn problem(lag: &GroupLag, trouble: GroupTrouble, clock: ReaderClock) -> String 
             let bound = if lag.age.is_exact() { "" } else { "at least " };
             format!("{group} is {bound}{} behind on {topic}: {why}", span(lag.age.min_ms))
         }
-        GroupTrouble::Unknown => format!("{group} may be late: {why}"),
+        GroupTrouble::Unknown => format!("{group} may be lagging: {why}"),
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     fn an_offset_beyond_the_end_is_not_caught_up() {
         assert_eq!(
             judged("consumer", &[&[("a", Some(1_100), 0, 100, ALL_READ)]]),
-            "Unknown: [unknown] g may be late: its offset 1100 lies beyond the end of orders:0, which is 100"
+            "Unknown: [unknown] g may be lagging: its offset 1100 lies beyond the end of orders:0, which is 100"
         );
     }
 
@@ -172,7 +172,7 @@ mod tests {
     fn a_clock_that_is_ahead_hides_no_lag() {
         let ahead: &[Partition] = &[("", Some(0), 0, 500, NOW + HOUR)];
         let words = "the timestamps of orders:0 are 1 h ahead; no members";
-        assert_eq!(judged("consumer", &[ahead]), format!("Unknown: [unknown] g may be late: {words}"));
+        assert_eq!(judged("consumer", &[ahead]), format!("Unknown: [unknown] g may be lagging: {words}"));
         assert_eq!(
             judged("consumer", &[ahead, ahead]),
             format!("Bad: [late] g is at least 10 min behind on orders: {words}")
@@ -187,7 +187,7 @@ mod tests {
         let words = "orders:1 has 700 records and no commit";
         assert_eq!(
             judged("consumer", &[&with(0, 700, NOW - HOUR)]),
-            format!("Unknown: [unknown] g may be late: {words}")
+            format!("Unknown: [unknown] g may be lagging: {words}")
         );
         assert_eq!(judged("consumer", &[&with(0, 700, NOW - 60_000)]), format!("Good: {words}"));
         assert_eq!(judged("consumer", &[&with(700, 700, ALL_READ)]), "Good: caught up");

@@ -220,7 +220,7 @@ impl ClusterFacts {
         let strays: u64 = self.directories.iter().filter_map(|directory| directory.stray_bytes).sum();
         let strays = (strays > 0).then(|| HealthNote {
             kind: "strays",
-            text: format!("logs that brokers have set aside take {}", bytes(strays)),
+            text: format!("stray logs use {}", bytes(strays)),
             next_command: "odradek broker strays".to_owned(),
         });
         let refused = self.refused_peers.iter().take(REFUSALS_SHOWN).map(|refusal| HealthNote {
@@ -257,7 +257,12 @@ impl ClusterFacts {
     fn of_absent_brokers(&self) -> Option<HealthFinding> {
         let [down, silent] = [BrokerState::Down, BrokerState::Silent].map(|state| self.nodes.brokers_in(state));
         if down.len() == self.nodes.brokers.len() && (self.topics.is_some() || self.has_active_controller()) {
-            return Some(finding("broker", FindingSubject::NoBroker, "no broker serves".into(), "odradek broker list"));
+            return Some(finding(
+                "broker",
+                FindingSubject::NoBroker,
+                "no broker is serving".into(),
+                "odradek broker list",
+            ));
         }
         let problems = [nodes("broker", &down, "serve"), nodes("broker", &silent, "respond")];
         let problem = problems.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))?;
@@ -331,7 +336,7 @@ fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<Health
         )
     } else if directory.is_nearly_full() {
         let free_bytes = directory.free_bytes?;
-        let problem = format!("broker {broker} has {} left in {path}", bytes(free_bytes));
+        let problem = format!("broker {broker} has {} of disk space left in {path}", bytes(free_bytes));
         let trouble = DirectoryTrouble::NearlyFull { free_bytes };
         match directory.stray_bytes.filter(|strays| *strays > free_bytes) {
             Some(strays) => (trouble, format!("{problem}; stray logs take {}", bytes(strays)), "broker strays".into()),
@@ -342,10 +347,10 @@ fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<Health
         let topic = &forecast.topic;
         let problem = if forecast.is_imminent() {
             let growth = bytes(forecast.bytes_per_second());
-            format!("broker {broker} is full in {}: {topic} grows by {growth}/s", span(forecast.full_in_ms))
+            format!("broker {broker} will be full in {}: {topic} grows by {growth}/s", span(forecast.full_in_ms))
         } else {
             let time = clock.at(clock.now_ms + forecast.full_in_ms);
-            format!("broker {broker} is full by {time}: {topic} grows by {} a day", bytes(forecast.bytes_per_day))
+            format!("broker {broker} will be full by {time}: {topic} grows by {} a day", bytes(forecast.bytes_per_day))
         };
         (DirectoryTrouble::Filling(forecast), problem, "topic list --sort growth".into())
     };
@@ -401,8 +406,8 @@ mod tests {
                 "broker 3 does not serve | odradek broker list",
                 "no leader for 1 partition of orders | odradek topic describe orders",
                 "replicas are out of sync in 2 partitions of orders | odradek topic describe orders",
-                "broker 1 has 1.0 GiB left in /d | odradek topic list --sort size",
-                "broker 2 is full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
+                "broker 1 has 1.0 GiB of disk space left in /d | odradek topic list --sort size",
+                "broker 2 will be full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
             ]
         );
     }
@@ -433,7 +438,7 @@ mod tests {
                 Some(MetadataDoubt::Outdated),
                 "brokers 1, 2, 3 do not reach the controllers, which have fenced them | odradek report",
             ),
-            ([Down; 3], None, "no broker serves | odradek broker list"),
+            ([Down; 3], None, "no broker is serving | odradek broker list"),
             (
                 [Responding, Down, Silent],
                 Some(MetadataDoubt::Frozen),
@@ -483,7 +488,7 @@ mod tests {
         let disk = DirectoryFacts { free_bytes: Some(3_600 << 20), replicas: vec![clicks], ..Default::default() };
         assert_eq!(
             lines(&ClusterFacts { directories: vec![disk], ..healthy() }),
-            ["broker 0 is full in 6 min: clicks grows by 10.0 MiB/s | odradek topic list --sort growth"]
+            ["broker 0 will be full in 6 min: clicks grows by 10.0 MiB/s | odradek topic list --sort growth"]
         );
     }
 

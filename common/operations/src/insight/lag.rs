@@ -558,7 +558,9 @@ impl GroupLag {
             LagReason::Stalled { observed_ms } if self.is_share => {
                 format!("no record was finished within {}", span(*observed_ms))
             }
-            LagReason::NotReady => "not ready: a topic of its topology is missing, or has other partitions".to_owned(),
+            LagReason::NotReady => {
+                "not ready: a topic of its topology is missing, or has the wrong partition count".to_owned()
+            }
             LagReason::CaughtUp => "caught up".to_owned(),
             LagReason::NoCommits => "no committed offsets".to_owned(),
             LagReason::Unavailable { partition, error } => format!("{topic}:{partition} cannot be read ({error})"),

@@ -63,11 +63,14 @@ impl QuorumHealth {
         let voters = self.voters;
         self.active.is_none().then(|| {
             if self.has_majority() {
-                "no controller is active; an election is under way".to_owned()
+                "no controller is active; an election is in progress".to_owned()
             } else if voters == 0 {
                 "no majority: the brokers reach no active controller".to_owned()
             } else {
-                format!("no majority: {alive} of {voters} controllers can be reached, and {} must", voters / 2 + 1)
+                format!(
+                    "no majority: {alive} of {voters} controllers can be reached, and {} are required",
+                    voters / 2 + 1
+                )
             }
         })
     }

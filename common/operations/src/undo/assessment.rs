@@ -64,7 +64,7 @@ impl fmt::Display for UndoObstacle {
         match self {
             Self::TooOld => write!(f, "it is older than seven days"),
             Self::TooLarge => write!(f, "its values exceeded 2 MiB, and were not kept"),
-            Self::AlreadyUndone => write!(f, "the former values are already in force again"),
+            Self::AlreadyUndone => write!(f, "the former values are already in effect again"),
             Self::RecordsGone => write!(f, "the records at the former offsets are deleted"),
             Self::ActiveGroup { group, members } => {
                 write!(f, "group {group} has {}; stop its consumers first", counted(*members, "active member"))
@@ -73,7 +73,7 @@ impl fmt::Display for UndoObstacle {
             Self::Secret { resource, config } => {
                 write!(f, "{config} of {resource} is a secret, and the history keeps no secrets")
             }
-            Self::TopicGone { topic } => write!(f, "topic {topic} was deleted or made again since"),
+            Self::TopicGone { topic } => write!(f, "topic {topic} was deleted or recreated since"),
             Self::Replaced { resource, config, by: Some(by) } => {
                 write!(f, "the later change {by} has replaced {config} of {resource}")
             }
@@ -285,11 +285,11 @@ mod tests {
     fn each_config_counts_by_its_present_value() {
         for (standings, refusal, forced) in [
             (&[InForce, Restored][..], "", 1),
-            (&[Restored], "the former values are already in force again", 0),
+            (&[Restored], "the former values are already in effect again", 0),
             (&[Replaced, InForce], "the later change 9 has replaced a of topic/t0", 2),
             (&[InForce, Replaced], "a later change has replaced a of topic/t1", 2),
-            (&[TopicGone], "topic t0 was deleted or made again since", 0),
-            (&[TopicGone, InForce], "topic t0 was deleted or made again since", 1),
+            (&[TopicGone], "topic t0 was deleted or recreated since", 0),
+            (&[TopicGone, InForce], "topic t0 was deleted or recreated since", 1),
             (&[Unspecified], "a of topic/t0 is a secret, and the history keeps no secrets", 0),
         ] {
             let history = UndoHistory::new(vec![configs(5, standings), configs(9, &[InForce])], 0, 0);
@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(verdict(&history.assess(&history.changes[0])), (by_later.to_owned(), 1));
         for (committed, members, refusal, forced) in [
             (Some(20), 0, "", 1),
-            (Some(10), 0, "the former values are already in force again", 0),
+            (Some(10), 0, "the former values are already in effect again", 0),
             (Some(30), 0, by_later, 1),
             (Some(31), 0, "later commits or deletions have replaced 1 offset of group g", 1),
             (None, 0, "later commits or deletions have replaced 1 offset of group g", 1),

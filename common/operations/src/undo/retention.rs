@@ -44,7 +44,7 @@ impl RetentionNote {
 impl fmt::Display for RetentionNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::DeletedRecordsStayDeleted => "Records that the shorter retention has deleted do not return.",
+            Self::DeletedRecordsStayDeleted => "Records that the shorter retention has deleted cannot be restored.",
             Self::Shortens => "The former retention is shorter: it deletes the records that exceed it.",
             Self::MayShorten => "If the former retention is shorter, it deletes the records that exceed it.",
             Self::PurgedTopicsStayPurged => "Deleted topics that the shorter period has purged cannot be restored.",

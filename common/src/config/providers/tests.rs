@@ -108,7 +108,7 @@ fn errors_name_the_placeholder_and_never_its_text() {
         ("broker.rack=${vault:a:b}", "config.providers does not name its provider"),
         ("num.partitions=${env:KAFKA_A}", "Invalid value ${env:KAFKA_A} for configuration num.partitions"),
         ("config.providers=vault", "config.providers.vault.class: is missing"),
-        ("config.providers.env.class=io.example.Vault", "io.example.Vault is not served"),
+        ("config.providers.env.class=io.example.Vault", "io.example.Vault is not supported"),
         ("config.providers.file.param.allowed.path=/a", "has only config.providers.file.param.allowed.paths"),
         ("config.providers.file.param.allowed.paths=a", "takes absolute paths"),
         ("config.providers.env.param.allowlist.pattern=a)|(b", "not a regular expression"),

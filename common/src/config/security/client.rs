@@ -83,7 +83,7 @@ fn tls(scope: &mut ConfigScope<'_, '_>) -> TlsSettings {
     let verification = "enable.ssl.certificate.verification";
     if scope.text(verification).is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "false" | "f" | "0"))
     {
-        scope.refuse(verification, "certificates are always verified: name their authority in ssl.ca.location");
+        scope.refuse(verification, "certificates are always verified: name their CA in ssl.ca.location");
     }
     settings
 }

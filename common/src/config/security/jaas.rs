@@ -28,7 +28,7 @@ pub enum JaasError {
     InvalidOption(usize),
     #[error("needs the option unsecuredLoginStringClaim_{0}=\"USER\"")]
     NoPrincipalClaim(String),
-    #[error("{module} is not served, as no Java class is loaded; use one of {}", known.join(", "))]
+    #[error("{module} is not supported, because Java classes cannot be loaded; use one of {}", known.join(", "))]
     UnknownModule { module: String, known: [&'static str; 4] },
     #[error("an option of {section} has a ${{NAME}} without a -DNAME=VALUE in KAFKA_OPTS")]
     UndefinedProperty { section: String },

@@ -111,7 +111,7 @@ const OFF_BY_DEFAULT: &[&str] = &[
 const REMEDIES: [(&[&str], &str); 4] = [
     (
         &["com.sun.security.enableCRLDP", "com.sun.security.ocsp.*", "ocsp.*", "jdk.tls.stapling.*"],
-        "no list is fetched and no OCSP responder is asked; let a job download the authorities' lists into the files of \
+        "no list is fetched and no OCSP responder is asked; let a job download the CAs' lists into the files of \
          ssl.crl.location, and remove this option",
     ),
     (
@@ -121,7 +121,7 @@ const REMEDIES: [(&[&str], &str); 4] = [
     ),
     (
         &["jdk.sasl.*", "org.apache.kafka.*"],
-        "no Java class is loaded; choose the mechanisms with sasl.enabled.mechanisms, and remove this option",
+        "Java classes cannot be loaded; choose the mechanisms with sasl.enabled.mechanisms, and remove this option",
     ),
     (&["login.*"], "name the JAAS file with -Djava.security.auth.login.config=FILE, and remove this option"),
 ];

@@ -116,7 +116,7 @@ impl KerberosSystem {
                     continue;
                 }
                 ("sun.security.krb5.rcache", "none") => {
-                    warn(scope, format!("-D{name} in {variable} has no effect: a replayed login is always refused"));
+                    warn(scope, format!("-D{name} in {variable} has no effect: a replayed authentication request is always refused"));
                     continue;
                 }
                 ("java.security.krb5.realm" | "java.security.krb5.kdc", _) => {
@@ -144,7 +144,7 @@ impl KerberosService {
         scope.text(SERVICE_NAME);
         let rules: Vec<String> = scope.value(RULES);
         match KerberosRules::parse(&rules) {
-            Ok(_) if rules.is_empty() => scope.refuse(RULES, "is empty, so nobody could log in; write DEFAULT"),
+            Ok(_) if rules.is_empty() => scope.refuse(RULES, "is empty, so nobody could authenticate; write DEFAULT"),
             Ok(_) => {}
             Err(error) => scope.refuse(RULES, error),
         }
@@ -200,7 +200,10 @@ impl KerberosLogin {
         check_login_classes(scope);
         let (cache, keytab) = sources(scope, entry)?;
         if entry.option("isInitiator").is_some_and(|value| !is_true(Some(value))) {
-            refuse_entry(scope, "has isInitiator=false, but this entry also serves to log in: remove that option");
+            refuse_entry(
+                scope,
+                "has isInitiator=false, but this entry also is used to authenticate to other nodes: remove that option",
+            );
         }
         let service = match (entry.option("serviceName"), scope.text(SERVICE_NAME)) {
             (Some(of_entry), Some(of_config)) if of_entry != of_config => {
@@ -290,7 +293,7 @@ fn sources(
         }
         _ if path.is_none() && !uses_cache => "useKeyTab=true needs keyTab=\"FILE\"",
         None if !uses_cache => "useKeyTab=true needs principal=\"NAME@REALM\"; `klist -k FILE` lists the principals",
-        Some("*") => "principal=\"*\" is not served, as in Kafka: name one principal of the keytab",
+        Some("*") => "principal=\"*\" is not supported, as in Kafka: name one principal of the keytab",
         _ => {
             let keytab = path.zip(principal.clone()).map(|(path, principal)| KerberosKeytab { path, principal });
             return Some((uses_cache.then_some(KerberosCache { name, principal }), keytab));

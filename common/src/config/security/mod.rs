@@ -170,7 +170,7 @@ impl SecurityConfig {
         let is_secured = listeners.iter().any(|listener| listener.protocol != SecurityProtocol::Plaintext);
         if is_secured && mapped_protocol(reader, &name).is_none() {
             let problem =
-                format!("listener.security.protocol.map lacks {name}, so controllers are dialed in plaintext");
+                format!("listener.security.protocol.map lacks {name}, so connections to controllers use plaintext");
             reader.warn("listeners", problem, true);
         }
         if config.has_node_certificates && config.to_controllers.tls.as_ref().is_none_or(|tls| tls.key_store.is_none())
@@ -202,8 +202,7 @@ impl SecurityConfig {
             None => (None, config.to_controllers.clone()),
         };
         if config.accepts_controller_plaintext && own.protocol != SecurityProtocol::Plaintext {
-            let problem =
-                "admits callers without TLS and without a login; remove it once all nodes use the new protocol";
+            let problem = "admits callers without TLS or authentication; remove it once all nodes use the new protocol";
             reader.warn("odradek.controller.plaintext.enable", problem, true);
         }
         config
@@ -343,7 +342,7 @@ fn controller_to_brokers(
         return Some((name, client));
     }
     let reason = errors.first().map_or_else(String::new, |error| format!(" ({}: {})", error.name, error.problem));
-    let problem = format!("has no login{reason}, so admin calls reach brokers with the settings of {}", own.name);
+    let problem = format!("has no credentials{reason}, so admin calls reach brokers with the settings of {}", own.name);
     reader.warn(config, problem, false);
     None
 }
@@ -352,7 +351,8 @@ impl AuthorizerSettings {
     fn read(reader: &mut ConfigReader<'_>) -> Option<Self> {
         let class = reader.text("authorizer.class.name").filter(|class| !class.is_empty())?;
         if class != STANDARD_AUTHORIZER {
-            let problem = format!("{class} is not served, as no Java class is loaded; use {STANDARD_AUTHORIZER}");
+            let problem =
+                format!("{class} is not supported, because Java classes cannot be loaded; use {STANDARD_AUTHORIZER}");
             reader.refuse("authorizer.class.name", problem);
         }
         let scope = &mut ConfigScope::unprefixed(reader);

@@ -85,7 +85,7 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry
         OAuthUrl::File(PathBuf::new())
     });
     if matches!(&jwks, OAuthUrl::Http(url) if url.starts_with("http://")) {
-        scope.warn_unsafe(JWKS_URL, "has no TLS, so whoever can alter this traffic can log in as any user");
+        scope.warn_unsafe(JWKS_URL, "has no TLS, so anyone who can alter this traffic can authenticate as any user");
     }
     let backoffs =
         ["sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"];
@@ -141,7 +141,7 @@ fn unsecured(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> Unse
         }
         Some(_) => {
             let problem = format!(
-                "OAUTHBEARER accepts tokens without a signature, so anybody can log in as any user; set {}",
+                "OAUTHBEARER accepts tokens without a signature, so anybody can authenticate as any user; set {}",
                 scope.own_name(JWKS_URL)
             );
             scope.warn_unsafe(ENABLED_MECHANISMS, problem);

@@ -91,7 +91,7 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         let class = self.text(base)?;
         let found = known.iter().find(|name| class.strip_prefix(package) == Some(name));
         if found.is_none() {
-            self.refuse(base, format!("{class} is not served, as no Java class is loaded; {instead}"));
+            self.refuse(base, format!("{class} is not supported, because Java classes cannot be loaded; {instead}"));
         }
         found.and_then(|name| name.rsplit('.').next())
     }

@@ -122,12 +122,12 @@ fn settings_that_cannot_be_honoured_prevent_the_start() {
         (
             "SASL_PLAINTEXT",
             format!("{plain}.sasl.jaas.config=a.LdapLoginModule required;"),
-            "a.LdapLoginModule is not served",
+            "a.LdapLoginModule is not supported",
         ),
-        ("SASL_PLAINTEXT", format!("{plain}.sasl.jaas.config=s3cret required;"), "its login module is not served"),
+        ("SASL_PLAINTEXT", format!("{plain}.sasl.jaas.config=s3cret required;"), "its login module is not supported"),
         ("SASL_PLAINTEXT", format!("{plain}.sasl.jaas.config={PLAIN} user_a=\"s3cret\""), "semicolon"),
         ("SASL_PLAINTEXT", format!("{plain}.sasl.jaas.config={PLAIN} user_a=\"${{s3cret}}\";"), "is a placeholder"),
-        ("SASL_PLAINTEXT", format!("{plain}.sasl.server.callback.handler.class=a.Ldap"), "a.Ldap is not served"),
+        ("SASL_PLAINTEXT", format!("{plain}.sasl.server.callback.handler.class=a.Ldap"), "a.Ldap is not supported"),
         ("SASL_PLAINTEXT", oauth.into(), "jwks.endpoint.url: is missing"),
         ("SASL_PLAINTEXT", format!("{oauth}{JWKS}sasl.oauthbearer.expected.issuer="), "allow.unverified.issuer=true"),
         (
@@ -143,7 +143,7 @@ fn settings_that_cannot_be_honoured_prevent_the_start() {
         (
             "SASL_PLAINTEXT",
             format!("{oauth}{JWKS}sasl.oauthbearer.jwt.validator.class={KAFKA_OAUTH}ClientJwtValidator"),
-            "is not served",
+            "is not supported",
         ),
         (
             "SASL_PLAINTEXT",
@@ -171,10 +171,10 @@ fn settings_that_cannot_be_honoured_prevent_the_start() {
         ("SSL", format!("{KEY}ssl.truststore.certificates=s3cret"), "together with ssl.truststore.location"),
         ("SSL", format!("{KEY}listener.name.c.ssl.client.auth=yes"), "String must be one of: required"),
         ("SSL", format!("{KEY}ssl.enabled.protocols=TLSv1.1"), "only outdated versions"),
-        ("SSL", format!("{KEY}ssl.provider=BCJSSE"), "BCJSSE is not served"),
+        ("SSL", format!("{KEY}ssl.provider=BCJSSE"), "BCJSSE is not supported"),
         ("SSL", format!("{KEY}ssl.endpoint.identification.algorithm=false"), "an empty value disables"),
         ("SSL", format!("{KEY}listener.name.c.principal.builder.class=a.B"), "use ssl.principal.mapping.rules"),
-        ("PLAINTEXT", "ssl.engine.factory.class=a.B".into(), "a.B is not served"),
+        ("PLAINTEXT", "ssl.engine.factory.class=a.B".into(), "a.B is not supported"),
         ("PLAINTEXT", "authorizer.class.name=kafka.security.authorizer.AclAuthorizer".into(), STANDARD_AUTHORIZER),
         ("PLAINTEXT", format!("{authorizer}super.users=User:a;b"), "write User:b"),
         ("PLAINTEXT", format!("{authorizer}allow.everyone.if.no.acl.found=yes"), "either true or false"),
@@ -214,7 +214,7 @@ fn tokens_are_unsigned_only_without_keys_and_with_a_warning() {
     );
     let SaslVerifier::UnsecuredJwt(settings) = verifier(&unsecured) else { panic!("signed") };
     assert_eq!(settings.required_scope, ["a", "b"]);
-    assert!(broker("SASL_PLAINTEXT", &unsecured).expect("valid").1.contains("anybody can log in as any user"));
+    assert!(broker("SASL_PLAINTEXT", &unsecured).expect("valid").1.contains("anybody can authenticate as any user"));
     let SaslVerifier::Jwt(settings) = verifier(&format!("{unsecured}{JWKS}")) else { panic!("unsigned") };
     assert_eq!((settings.jwks, settings.audiences.len()), (OAuthUrl::Http("https://idp/keys".to_owned()), 2));
     assert_eq!(settings.http.tls.expect("a trust store").files(), [Path::new("/idp.jks")]);
@@ -237,7 +237,7 @@ fn a_broker_dials_with_the_settings_of_the_other_listener() {
     let tls = security.to_controllers.tls.expect("TLS");
     assert_eq!((tls.files(), tls.verifies_host), (vec![Path::new("/k.jks"), Path::new("/c.jks")], false));
     let unmapped = format!("{KEY}listener.security.protocol.map=PLAINTEXT:PLAINTEXT,C:SSL");
-    assert!(broker("", &unmapped).expect("valid").1.contains("controllers are dialed in plaintext"));
+    assert!(broker("", &unmapped).expect("valid").1.contains("controllers use plaintext"));
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn a_controller_completes_its_settings_for_brokers_with_its_own() {
     assert_eq!(to_brokers("inter.broker.listener.name=P").to_brokers, ClientSecurity::default());
     let (open, warnings) =
         controller("CONTROLLER:PLAINTEXT", "security.inter.broker.protocol=SASL_SSL").expect("valid");
-    assert!(open.broker_listener.is_none() && warnings.contains("has no login"), "{warnings}");
+    assert!(open.broker_listener.is_none() && warnings.contains("has no credentials"), "{warnings}");
 }
 
 #[test]

@@ -173,7 +173,7 @@ impl TlsSettings {
             scope.refuse("ssl.keystore.location", problem);
         }
         if client_auth != ClientAuth::None && settings.trust_store == TrustStoreSettings::System {
-            let problem = "accepts the certificates of all public authorities; set ssl.truststore.location";
+            let problem = "accepts the certificates of all public CAs; set ssl.truststore.location";
             scope.warn_unsafe("ssl.client.auth", problem);
         }
         settings
@@ -189,7 +189,7 @@ fn check_implementation(scope: &mut ConfigScope<'_, '_>) {
     ] {
         if let Some(text) = scope.text(name).filter(|text| !known.iter().any(|known| known.eq_ignore_ascii_case(text)))
         {
-            scope.refuse(name, format!("{text} is not served, as TLS is built in; remove this line"));
+            scope.refuse(name, format!("{text} is not supported, as TLS is built in; remove this line"));
         }
     }
     check_engine(scope);
@@ -298,7 +298,7 @@ fn versions(scope: &mut ConfigScope<'_, '_>) -> Vec<TlsVersion> {
         (outdated, true) => {
             scope.refuse(NAME, format!("has only outdated versions ({outdated}); add TLSv1.2 or TLSv1.3"))
         }
-        (outdated, false) => scope.warn(NAME, format!("has outdated versions, which are not served: {outdated}")),
+        (outdated, false) => scope.warn(NAME, format!("has outdated versions, which are not supported: {outdated}")),
     }
     if versions.is_empty() { TlsSettings::default().versions } else { versions }
 }

@@ -26,7 +26,7 @@ impl<'a> RevocationDraft<'a> {
         let own = authority.certificate();
         if own.limits.excludes_lists {
             return Err(TlsError::new(format!(
-                "the authority {} lacks the key usage cRLSign; issue its certificate again with it, or replace the authority",
+                "the CA {} lacks the key usage cRLSign; issue its certificate again with it, or replace the CA",
                 own.subject
             )));
         }
@@ -35,7 +35,7 @@ impl<'a> RevocationDraft<'a> {
         let is_trusted = |list: &RevocationList| list.is_of(own) || trusted.iter().any(|other| list.is_of(other));
         if let Some(list) = lists.first().filter(|_| !lists.iter().any(is_trusted)) {
             return Err(TlsError::new(format!(
-                "its list of {} is not signed by this authority; restore the file, or remove it to begin an empty list",
+                "its list of {} is not signed by this CA; restore the file, or remove it to begin an empty list",
                 list.issuer
             )));
         }

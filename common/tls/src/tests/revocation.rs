@@ -75,7 +75,7 @@ fn each_issuer_of_a_path_needs_its_list_in_pem_or_der() {
             verdict(&verifier, &row("v1-below-intermediate").text, NOW),
             &format!("that CN={issuer} has signed"),
         );
-        assert_contains(problems(&verifier, NOW), &format!("error: no list is signed by the authority CN={issuer}"));
+        assert_contains(problems(&verifier, NOW), &format!("error: no list is signed by the CA CN={issuer}"));
     }
 }
 
@@ -104,7 +104,7 @@ fn an_outdated_list_refuses_new_connections_and_still_revokes_open_ones() {
     let [alice, bob] = ["alice", "bob"].map(|name| user(&authority, name));
     let verifier = verifier(authority.certificate_pem(), &[list(&authority, None, &[&alice]).as_bytes()]);
     assert_eq!((verdict(&verifier, &bob, after(20)), problems(&verifier, after(18))), ("accepted".into(), "".into()));
-    assert_contains(problems(&verifier, after(20)), "warning: the list of CN=Test CA ends on");
+    assert_contains(problems(&verifier, after(20)), "warning: the list of CN=Test CA expires on");
     assert_contains(problems(&verifier, after(21)), "error: the list of CN=Test CA is outdated");
     assert_contains(problems(&verifier, after(-1)), "error: the list of CN=Test CA is not valid before");
     assert_contains(verdict(&verifier, &bob, after(21)), "is not current");
@@ -120,11 +120,11 @@ fn a_forged_or_damaged_or_older_list_is_not_used() {
     let second = list(&authority, Some(&first), &[&user(&authority, "alice")]);
     let forged = list(&namesake, None, &[]);
     for (file, reason) in [
-        (forged.as_bytes(), "is not signed by the trusted authority"),
+        (forged.as_bytes(), "is not signed by the trusted CA"),
         (&second.as_bytes()[..100], "incomplete"),
         (b"", "0.crl: no revocation list is in it"),
         (authority.certificate_pem().as_bytes(), "no revocation list is in it"),
-        (&authority.certificate().der, "is no revocation list"),
+        (&authority.certificate().der, "is not a revocation list"),
     ] {
         assert_contains(stores(&settings, &[file]).unwrap_err(), reason);
     }

@@ -119,7 +119,7 @@ fn errors_name_the_config_the_file_and_the_remedy() {
         );
     }
     assert_contains(server_of(&TlsSettings::default()).unwrap_err(), "needs a key");
-    assert_contains(client_of(&TlsSettings::default()).unwrap_err(), "trusts no authority");
+    assert_contains(client_of(&TlsSettings::default()).unwrap_err(), "trusts no CA");
 }
 
 #[test]
@@ -172,10 +172,10 @@ fn a_loaded_authority_renews_the_names_of_a_node() {
         assert_eq!((server.peer.identity(false).node, server.peer.identity(true).node), (None, holder.node));
         assert_eq!(client.peer.node, holder.node);
         assert_contains(Authority::load(created.certificate_pem(), &issued.key_pem).err().unwrap(), "does not belong");
-        assert_contains(Authority::load(&issued.certificate_pem, &issued.key_pem).err().unwrap(), "not an authority");
+        assert_contains(Authority::load(&issued.certificate_pem, &issued.key_pem).err().unwrap(), "not a CA");
         assert_contains(
             created.issue(&Holder::server("a", &["a:9092"]), Validity::days(NOW, 1)).unwrap_err(),
-            "no DNS name",
+            "neither a DNS name",
         );
         assert_contains(created.issue(&holder, Validity::days(NOW, u32::MAX)).unwrap_err(), "fewer days");
     }

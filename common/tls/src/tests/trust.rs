@@ -26,7 +26,7 @@ fn certificates_that_java_accepts_are_accepted_as_servers_and_as_clients() {
 fn unsound_paths_are_refused_as_servers_and_as_clients() {
     let good = fixtures("bags.pem", "ca.pem");
     for (key, reason) in [
-        ("below-v1.pem", "CN=admin has an issuer that is no authority"),
+        ("below-v1.pem", "CN=admin has an issuer that is not a CA"),
         ("below-constrained.pem", "name constraints"),
         ("self-signed.pem", "is self-signed and not in the trust store"),
         ("sha1.pem", "such as SHA-1"),
@@ -38,7 +38,7 @@ fn unsound_paths_are_refused_as_servers_and_as_clients() {
     let trust =
         TrustStoreSettings::Inline(Secret::new(Certificate::all_in_pem(&fixture_text("v1.pem")).unwrap()[0].pem()));
     let server = TlsSettings { trust_store: trust, ..good };
-    assert_contains(outcome(&server, &fixtures("below-v1.pem", "ca.pem"), "localhost"), "no authority");
+    assert_contains(outcome(&server, &fixtures("below-v1.pem", "ca.pem"), "localhost"), "not a CA");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_trusted_user_cannot_issue_another_user() {
     let server = mutual(key_file("bags.pem", None, None), TrustStoreSettings::Inline(Secret::new(trusted)));
     let client = |issued| mutual(inline(issued), trust_file("ca.pem", None));
     assert_eq!(outcome(&server, &client(&alice), "localhost"), "User:CN=alice");
-    assert_contains(outcome(&server, &client(&other), "localhost"), "no authority");
+    assert_contains(outcome(&server, &client(&other), "localhost"), "not a CA");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn dates_hosts_and_purposes_are_checked() {
         (&good, &good, "127.0.0.1", "User:CN=own"),
         (&good, &good, "own", "is not valid for the host own: it has the names localhost, *.example.com, 127.0.0.1"),
         (&good, &good, "127.0.0.2", "is not valid for the host"),
-        (&good, &good, "a b", "no DNS name"),
+        (&good, &good, "a b", "neither a DNS name"),
         (&good, &lax, "a b", "User:CN=own"),
         (&expired, &lax, "localhost", "CN=own expired on 2030-03-16 17:46:40 UTC"),
         (&ordinary(), &lax, "localhost", "unknown issuer"),

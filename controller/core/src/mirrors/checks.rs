@@ -83,7 +83,7 @@ fn check_list(list: &NamePatterns) -> Result<(), ApiError> {
         return Err(invalid(format!("A name or a pattern has 1 to {TEXT_BYTES_MAX} bytes.")));
     }
     if list.texts().any(|text| text == ".*") {
-        return Err(invalid("Patterns are no regular expressions. Write `*` in place of `.*`."));
+        return Err(invalid("Patterns are not regular expressions. Write `*` in place of `.*`."));
     }
     let patterns = list.texts().filter(|text| is_pattern(text)).count();
     if patterns > PATTERNS_MAX || list.texts().map(String::len).sum::<usize>() > LIST_BYTES_MAX {

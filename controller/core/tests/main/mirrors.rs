@@ -158,7 +158,7 @@ fn a_mirror_that_cannot_work_is_refused_with_its_reason() {
         (Mirror { source_cluster_id: "".into(), ..other() }, "no cluster id"),
         (Mirror { topics: NamePatterns::default(), ..other() }, "needs topics"),
         (Mirror { groups: NamePatterns::new((0..101).map(|number| format!("{number}*"))), ..other() }, "100 patterns"),
-        (with_topics(".*"), "no regular expressions"),
+        (with_topics(".*"), "not regular expressions"),
         (with_topics("a|b"), "can match no topic"),
         (with_topics("__consumer_offsets"), "never mirrored"),
     ] {

@@ -70,7 +70,11 @@ fn preferred_elections_pass_over_a_replica_without_room() {
     };
     let refused = elect(&mut cluster).expect_err("no room there");
     assert_eq!(refused.code, ErrorCode::PreferredLeaderNotAvailable);
-    assert!(refused.message.contains("Broker 1, the preferred leader of t-0, has no room"), "{}", refused.message);
+    assert!(
+        refused.message.contains("Broker 1, the preferred leader of t-0, is out of disk space"),
+        "{}",
+        refused.message
+    );
     // The balance of leaders, too.
     pass(&mut cluster, &brokers, &[1], Duration::from_secs(310));
     assert_eq!(cluster.state("t"), "leader 2 isr [1,2]");

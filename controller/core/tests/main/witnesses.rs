@@ -47,7 +47,7 @@ fn a_witness_fences_a_broker_whose_heartbeat_is_half_a_second_late() {
     assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]");
     run(&mut cluster, 100, &[&two, &three], Some(&one));
     assert_eq!(cluster.state("t"), "leader 2 isr [2,3]");
-    let reason = "broker 1 is fenced: nothing was heard of it for 700 ms, and broker 2 waits for it in vain";
+    let reason = "broker 1 is fenced: no heartbeat for 700 ms, and its replication with broker 2 has stalled";
     assert!(cluster.events.iter().any(|event| event.to_string() == reason), "{:?}", cluster.events);
 }
 

@@ -115,7 +115,7 @@ impl FieldChecker {
     }
 
     fn known<E: TryFrom<i32>>(&mut self, field: &str, number: i32) -> &mut Self {
-        self.ensure(field, E::try_from(number).is_ok(), "is no value of its enum")
+        self.ensure(field, E::try_from(number).is_ok(), "is not a value of its enum")
     }
 
     /// A text that must be the name of one of these values.

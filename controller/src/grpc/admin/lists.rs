@@ -70,7 +70,7 @@ pub fn until<T: Send + 'static>(
 pub(super) fn while_in_quorum<T: Send + 'static>(api: AdminApi, messages: BoxStream<T>) -> BoxStream<T> {
     until(messages, async move {
         api.node.is_cut_off(&api.world).await;
-        Status::unavailable("this controller hears no majority of the controllers; resume at another one")
+        Status::unavailable("this controller cannot reach a majority of the controllers; resume at another one")
     })
 }
 

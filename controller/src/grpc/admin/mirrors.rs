@@ -54,7 +54,7 @@ async fn plan(
     let (preview, mirror) = call.api.mirrors.apart(async move { (steward.preview(&mirror).await, mirror) }).await?;
     let mut preview = preview.map_err(|error| refused(&error))?;
     if !call.grant.is_private && !mirror.source_settings.expose().is_empty() {
-        let message = "the source's settings travel in the clear, because the controllers have no TLS";
+        let message = "the source's settings are sent unencrypted, because the controllers have no TLS";
         let remedy = "give the mirror a user of its own, and delete that user after the move";
         preview.notes.insert(0, remark("settings", message, remedy));
     }

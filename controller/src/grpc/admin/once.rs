@@ -126,7 +126,7 @@ fn wrong_id(problem: &str) -> Status {
 /// Rebuilds a refusal from its details, which are a `google.rpc.Status`.
 fn restored(details: &[u8]) -> Status {
     let Ok(decoded) = tonic_types::Status::decode(details) else {
-        return Status::internal("the logged refusal is damaged");
+        return Status::internal("the logged refusal is corrupt");
     };
     let mut status = Status::with_details(decoded.code.into(), decoded.message, details.to_vec().into());
     if let Some(name) = status.get_details_error_info().and_then(|info| info.reason.parse().ok()) {

@@ -42,7 +42,7 @@ pub async fn relocate(call: Call, request: proto::MoveControllerRequest) -> Chan
     let address = request.address.parse().ok().filter(is_callable).ok_or_else(|| {
         status_at(
             "address",
-            &ApiError::new(ErrorCode::InvalidRequest, "address is no HOST:PORT that other nodes can call"),
+            &ApiError::new(ErrorCode::InvalidRequest, "address is not a HOST:PORT that other nodes can call"),
         )
     })?;
     let wanted = QuorumRequest::Move { id: node_id(request.controller_id()), address };

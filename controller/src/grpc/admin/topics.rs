@@ -191,7 +191,7 @@ fn target(request: &proto::DeleteTopicRequest, image: &Image, access: &Access) -
     if let Some(topic) = image.topic_by_name(&request.name).filter(|_| may_delete) {
         if !request.topic_id.is_empty() && request.topic_id != topic.id.to_string() {
             let message =
-                format!("topic {} has the id {}, not {}: it was created anew", topic.name, topic.id, request.topic_id);
+                format!("topic {} has the id {}, not {}: it was created again", topic.name, topic.id, request.topic_id);
             return Err(ApiError::new(ErrorCode::UnknownTopicId, message));
         }
         if !request.force {

@@ -57,7 +57,7 @@ pub async fn set_password(
 ) -> Result<proto::SetUserPasswordResponse, Status> {
     let password = Secret::new(std::mem::take(&mut request.password));
     if !call.grant.is_private {
-        let message = "a password is accepted only over TLS; this one has travelled in the clear, so choose another";
+        let message = "a password is accepted only over TLS; this one was sent unencrypted, so choose another";
         return Err(status_of_state(&ApiError::new(ErrorCode::InvalidRequest, message)));
     }
     check_password(password.expose()).map_err(refused)?;

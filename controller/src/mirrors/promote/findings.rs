@@ -124,7 +124,7 @@ impl PromotionFindings {
         let (kind, message) = match obstacle {
             Unread { reason } => ("unknown", reason),
             NoReport => ("unknown", format!("the leader of {at} has not reported")),
-            Unwatched => ("unknown", format!("{at} has not been watched for the whole quiet time")),
+            Unwatched => ("unknown", format!("{at} has not been watched for the whole quiet period")),
             Written { records: count } => ("writes", format!("{at} has received {} at the source", records(count))),
             Longer { source_end } => {
                 ("writes", format!("{at} has records beyond offset {source_end}, where the source has just ended"))

@@ -107,7 +107,7 @@ pub fn patterns(operator: &Operator) -> anyhow::Result<()> {
 pub fn groups(operator: &Operator) -> anyhow::Result<()> {
     operator.types(&[
         ("group reset-offsets app-1 app-2 --topic orders --to-datetime -1h --execute", 0, " UTC)"),
-        ("group reset-offsets 'app-?' --topic orders:0 --shift-by 2 --execute", 0, "group app-2 goes on"),
+        ("group reset-offsets 'app-?' --topic orders:0 --shift-by 2 --execute", 0, "group app-2 resumes"),
         ("topic delete __consumer_offsets", 1, "--force"),
         ("topic delete orders __transaction_state", 1, "--force"),
         ("topic delete '_*' --execute --force", 4, "no topic matches"),

@@ -18,13 +18,13 @@ pub fn previews(operator: &Operator) -> anyhow::Result<()> {
     operator.types(&[
         ("config set topic/fragile retention.ms=1h --dry-run", 0, "This deletes up to 10 records"),
         ("config set topic/fragile retention.ms=1h --dry-run", 0, "Group slow loses 6 unread records"),
-        ("config set topic/fragile retention.ms=2d --dry-run", 0, "This deletes no present record"),
+        ("config set topic/fragile retention.ms=2d --dry-run", 0, "This deletes no existing records"),
         ("config set topic/fragile retention.bytes=0 --dry-run -o json", 0, r#""records":15"#),
         ("config set topic/fragile cleanup.policy+=compact --dry-run", 0, "but the last in fragile"),
-        ("config unset topic/fragile retention.ms --dry-run", 0, "This deletes no present record"),
+        ("config unset topic/fragile retention.ms --dry-run", 0, "This deletes no existing records"),
         ("topic delete fragile --dry-run", 0, "Group slow loses 11 unread records"),
         ("records delete fragile --before 7 --dry-run", 0, "Group slow loses 3 unread records"),
-        ("group delete slow --dry-run", 0, "forgets its position in 1 partition, and skips 11 unread records"),
+        ("group delete slow --dry-run", 0, "loses its committed offsets in 1 partition, and skips 11 unread records"),
         ("group delete-offsets slow --topic fragile --dry-run", 0, "skips 11 unread records"),
         ("group describe slow -o json", 0, r#""lag":11"#),
         ("config get topic/fragile retention.ms", 0, "-1"),
@@ -42,7 +42,7 @@ fn a_terminal_is_asked_before_a_loss_and_a_script_is_not() {
         }
         fill(&operator)?;
         operator.ok("odradek topic create gone; odradek topic create empty; odradek topic delete gone")?;
-        operator.mentions("echo 'secret ' | odradek user create eve --password-file -", 0, "ends with a blank")?;
+        operator.mentions("echo 'secret ' | odradek user create eve --password-file -", 0, "ends with whitespace")?;
         // The topic's own retention shields it from that of the brokers.
         let shielded = operator.ok("odradek config set brokers log.retention.ms=1h --dry-run")?;
         ensure!(!shielded.contains("up to"), "{shielded}");

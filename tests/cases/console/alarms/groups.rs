@@ -105,7 +105,7 @@ fn a_clock_is_ahead(observers: &Observers<'_>) -> Result<()> {
     observers.fill("sensors", &[500], now_ms() + HOUR_MS / 2)?;
     observers.commit("skewed", "sensors", 0)?;
     observers.says("group lag skewed -o json", r#""verdict":"unknown""#)?;
-    observers.says("status", "skewed may be late: the timestamps of sensors:0 are ")?;
+    observers.says("status", "skewed may be lagging: the timestamps of sensors:0 are ")?;
     observers.page("skewed", "check the producer's clock")?;
     // The console and the broker see the records wait.
     observers.hooks.wait_for("/json", "[WARNING] Odradek shop: quick, 1 group")?;
@@ -188,8 +188,8 @@ fn a_partition_has_no_commit(observers: &Observers<'_>) -> Result<()> {
         drop(member.poll(Duration::from_millis(20)));
         Ok((member.assignment()?.count() == 2).then_some(()))
     })?;
-    observers.says("status", "refunds may be late: returns:1 has 700 records and no commit")?;
-    observers.page("refunds", "refunds may be late because a partition has no commit")?;
+    observers.says("status", "refunds may be lagging: returns:1 has 700 records and no commit")?;
+    observers.page("refunds", "refunds may be lagging because a partition has no commit")?;
     picture(&observers.console, "/groups", "groups-unknown")?;
     observers.metric("lag_uncertain_partitions", "refunds", |count| count == Some(1.0))?;
     observers.metric("lag_max_seconds", "refunds", |seconds| seconds.is_none())

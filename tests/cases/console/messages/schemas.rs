@@ -67,7 +67,9 @@ pub fn a_registry_decodes_and_encodes(cluster: &Cluster, plain: &Console) -> Res
 
     let anonymous = Console::start(cluster, &["--schema-registry", &registry.url().replace("secret", "wrong-secret")])?;
     let page = search(&anonymous, "mixed", &[("key", "avro")])?;
-    ensure!(!page.expect("refuses the login")?.body.contains("secret") && !anonymous.log_text().contains("secret"));
+    ensure!(
+        !page.expect("rejects the credentials")?.body.contains("secret") && !anonymous.log_text().contains("secret")
+    );
     Ok(())
 }
 

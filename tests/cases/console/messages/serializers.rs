@@ -156,7 +156,7 @@ fn mistakes_are_refused(operator: &Operator, registry: &str) -> Result<()> {
         (format!(r#"echo 'x:{{"name": "x"}}' | odradek produce users -K : {flag}"#), 1, "not an integer of 32 bits"),
         (format!("echo '{{}}' | odradek produce plain {flag}"), 1, "no schema is known for plain-value"),
         (format!("echo '{{}}' | odradek produce payments {flag} --message Oder"), 1, "its messages are Order, Invoice"),
-        (format!("echo '{{}}' | odradek produce users {locked}"), 1, "refuses the login"),
+        (format!("echo '{{}}' | odradek produce users {locked}"), 1, "rejects the credentials"),
         ("echo '{}' | odradek produce users --encode".to_owned(), 1, "no --schema-registry is given"),
         (format!("odradek consume users -e {locked}"), 1, "the schema registry is unavailable"),
         ("odradek consume users -e --decode >/dev/null".to_owned(), 1, "3 records were not decoded"),

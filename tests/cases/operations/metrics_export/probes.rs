@@ -132,7 +132,7 @@ fn stop_and_start(broker: &Node) -> anyhow::Result<()> {
     wait_value(broker, state, |state| state == 3.0)?;
     let pid = broker.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("a process")?;
     kill_process(pid, Signal::TERM)?;
-    wait_ready(broker, 503, "shuts down")?;
+    wait_ready(broker, 503, "is shutting down")?;
     broker.kill()?;
 
     // A pipe without a writer blocks its reader, as a slow disk would.
@@ -141,10 +141,10 @@ fn stop_and_start(broker: &Node) -> anyhow::Result<()> {
     std::fs::rename(&file, &kept)?;
     mkfifoat(CWD, &file, Mode::RUSR | Mode::WUSR)?;
     broker.start()?;
-    wait_ready(broker, 503, "recovers its logs")?;
+    wait_ready(broker, 503, "recovering its logs")?;
     wait_value(broker, state, |state| state == 2.0)?;
     broker.kill()?;
     std::fs::rename(&kept, &file)?;
     broker.start()?;
-    wait_ready(broker, 503, "registration")
+    wait_ready(broker, 503, "is waiting to register")
 }

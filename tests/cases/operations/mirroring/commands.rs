@@ -43,8 +43,8 @@ fn mistakes_are_explained(cli: &Cli, source: &str) -> Result<()> {
     for (line, code, words) in [
         ("create n --topics a", 2, "--source HOST:PORT"),
         ("create n --source 127.0.0.1 --topics a", 2, "--source"),
-        ("create n --source SOURCE --topics .*", 2, "no regular expressions"),
-        ("create n --source SOURCE --topics a|b", 2, "with commas"),
+        ("create n --source SOURCE --topics .*", 2, "not regular expressions"),
+        ("create n --source SOURCE --topics a|b", 2, "comma-separated"),
         ("create n --source SOURCE --topics Cargo.lock Cargo.toml", 2, "in quotes"),
         ("create n --source SOURCE --topics a --source-config absent.properties", 2, "absent.properties"),
         ("create m --source SOURCE --topics a", 5, "exists"),

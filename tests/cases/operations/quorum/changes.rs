@@ -40,14 +40,14 @@ fn all_controllers_are_replaced_while_the_brokers_serve() {
         let mut processes = vec![second.join(cluster, &first.address, "")?];
         expect(cluster, "quorum add 102 --dry-run", true, "can be added; the voters would be 101,102")?;
         wait_members(&first.address, &[101], &[102])?;
-        expect(cluster, "quorum add 102", true, "2 voters survive no more failures than 1")?;
+        expect(cluster, "quorum add 102", true, "2 voters tolerate no more failures than 1")?;
         expect(cluster, "quorum add 102", true, "already votes")?;
         // A follower names the leader.
         processes.push(third.join(cluster, &second.address, "controller.quorum.auto.join.enable=true")?);
         wait_members(&third.address, &[101, 102, 103], &[])?;
 
         processes[1].kill();
-        expect(cluster, "quorum remove 102", false, "would cost the majority")?;
+        expect(cluster, "quorum remove 102", false, "would lose the quorum's majority")?;
         processes[1] = third.start()?;
         processes.push(fourth.join(cluster, &first.address, "")?);
         expect(cluster, "quorum add 104", true, "the voters are 101,102,103,104")?;
@@ -202,7 +202,7 @@ fn a_clean_stop_hands_over_without_an_error() {
         let active = cluster.active_controller()?;
         fill(cluster, "before")?;
         ensure!(active.stop()?.success());
-        ensure!(active.log_text().contains("handed the leadership over"), "{}", active.log_text());
+        ensure!(active.log_text().contains("transferred leadership"), "{}", active.log_text());
         fill(cluster, "after")?;
         for node in cluster.controllers() {
             ensure!(!node.log_text().contains("ERROR"), "{}", node.log_text());

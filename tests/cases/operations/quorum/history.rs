@@ -89,7 +89,7 @@ fn brokers_serve_on_beside_a_controller_that_was_put_back_until_it_is_recovered(
 
         recover(cluster, controller, " --execute", false, "is in use by another process")?;
         controller.kill()?;
-        recover(cluster, controller, " --execute", true, "it is another history than the brokers'")?;
+        recover(cluster, controller, " --execute", true, "it has diverged from the brokers'")?;
         controller.start()?;
         check_whole(cluster, "newer", 11)?;
         ensure!(cluster.brokers().all(Node::is_running), "no broker has to restart");
@@ -110,7 +110,7 @@ fn a_broker_that_starts_does_not_join_a_controller_that_was_put_back() {
         // A recovery without the brokers' metadata must not make them give it up.
         cluster.broker(1).kill()?;
         controller.kill()?;
-        recover(cluster, controller, " --execute", true, "one that has seen more will not join")?;
+        recover(cluster, controller, " --execute", true, "a broker with newer metadata will not join")?;
         controller.start()?;
         cluster.broker(2).start()?;
         wait_logged(cluster.broker(2), &["metadata.other_history", REMEDY])?;
@@ -306,7 +306,7 @@ fn brokers_that_went_on_with_the_old_majority_refuse_the_recovered_quorum() {
         assert_eq!(count(cluster, "newer")?, 10);
 
         survivor.kill()?;
-        recover(cluster, survivor, " --execute", true, "it is another history than the brokers'")?;
+        recover(cluster, survivor, " --execute", true, "it has diverged from the brokers'")?;
         survivor.start()?;
         check_whole(cluster, "newer", 10)
     });

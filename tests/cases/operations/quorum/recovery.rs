@@ -124,14 +124,14 @@ fn the_disks_correct_a_missed_reassignment_a_topic_made_again_and_a_restoration(
 
         remove_images(cluster)?;
         let flags = broker_configs(cluster);
-        recover(cluster, survivor, &flags, true, "Moved to other brokers, by their disks: moved.")?;
-        recover(cluster, survivor, &flags, true, "Created again, by the disks: again.")?;
+        recover(cluster, survivor, &flags, true, "Moved to other brokers, according to their disks: moved.")?;
+        recover(cluster, survivor, &flags, true, "Recreated, according to the disks: again.")?;
         recover(
             cluster,
             survivor,
             &(flags + " --execute"),
             true,
-            "Restored after a deletion, by the disks: restored.",
+            "Restored after a deletion, according to the disks: restored.",
         )?;
         survivor.start()?;
         cluster.brokers().try_for_each(Node::start)?;

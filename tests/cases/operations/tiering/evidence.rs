@@ -84,7 +84,7 @@ fn a_store_without_its_mount_takes_no_record_along() -> anyhow::Result<()> {
         fs::rename(&store, &share)?;
         fs::create_dir(&store)?;
         write(cluster, &mut written, 200)?;
-        wait_status(cluster, 1, "does not use its store")?;
+        wait_status(cluster, 1, "does not use its object store")?;
         std::thread::sleep(ROUNDS);
         ensure_eq!(offset(cluster, EARLIEST_LOCAL)?, 200);
         fs::remove_dir_all(&store)?;
@@ -112,7 +112,7 @@ fn lost_objects_are_uploaded_again_and_the_rest_is_named() -> anyhow::Result<()>
         configure(cluster, "local.retention.ms=1")?;
         wait_all_remote(cluster)?;
         let verify = format!("remote verify --records --config {}", cluster.broker(1).config().display());
-        cluster.cli().says(&verify, 0, "0 missing or damaged")?;
+        cluster.cli().says(&verify, 0, "0 missing or corrupt")?;
         check_no_loss(cluster)?;
         wait_for("the follower has deleted its segments too", LIMIT, || {
             ensure_eq!(super::local_segments(cluster, 2)?, [600]);
@@ -282,7 +282,7 @@ fn a_former_cluster_that_wakes_leaves_the_store_to_its_heir() -> anyhow::Result<
             former.nodes().iter().try_for_each(|node| node.resume())?;
             former.wait_served()?;
             write(former, &mut written.clone(), 200)?;
-            wait_status(former, 1, "does not use its store")?;
+            wait_status(former, 1, "does not use its object store")?;
             former.cli().ok(&format!("topic delete {TOPIC} --purge"))?;
             std::thread::sleep(2 * ROUNDS);
             ensure_eq!(files(store, "segment")?, inherited);

@@ -100,7 +100,7 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         ensure!(!cli.ok("topic list")?.contains("trips"), "the preview has restored a topic");
         let said = cli.ok(&restore)?;
         for words in
-            ["restored 4 topics", "is damaged", ".manifest is missing", "partitions: billing", "no records of 1 topic"]
+            ["restored 4 topics", "is corrupt", ".manifest is missing", "partitions: billing", "no records of 1 topic"]
         {
             ensure!(said.contains(words), "{words:?} is not in:\n{said}");
         }
@@ -133,7 +133,7 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         wait_for("the former objects are deleted", LIMIT, || {
             Ok(former.iter().all(|object| !object.exists()).then_some(()))
         })?;
-        cli.says(&format!("remote verify {config} --records"), 0, "0 missing or damaged")?;
+        cli.says(&format!("remote verify {config} --records"), 0, "0 missing or corrupt")?;
         ensure_eq!(records(&cli, "states")?, before[1]);
 
         let away = dir.path().join("away");

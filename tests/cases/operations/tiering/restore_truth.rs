@@ -204,7 +204,7 @@ fn a_cluster_moves_to_another_store() -> anyhow::Result<()> {
         broker.stop()?;
         disk::copy(&old, &new)?;
         let target = format!("--config {} --set odradek.remote.url={}", broker.config().display(), url(&new));
-        cluster.cli().says(&format!("remote verify --records {target}"), 0, "0 missing or damaged")?;
+        cluster.cli().says(&format!("remote verify --records {target}"), 0, "0 missing or corrupt")?;
         fs::write(broker.config(), fs::read_to_string(broker.config())?.replace(&url(&old), &url(&new)))?;
         fs::remove_dir_all(&old)?;
         broker.start()?;

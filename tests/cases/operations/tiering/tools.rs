@@ -27,23 +27,23 @@ pub fn check(cluster: &Cluster, store: &Path, written: &[String]) -> anyhow::Res
 
     let bytes = fs::read(second)?;
     fs::remove_file(second)?;
-    let text = cli.run(&verify)?.expect(1, "1 missing or damaged")?;
+    let text = cli.run(&verify)?.expect(1, "1 missing or corrupt")?;
     let row = text.lines().find(|line| line.starts_with(TOPIC)).context("a row")?;
     ensure!(row.contains(&offsets) && row.ends_with("missing"), "{offsets}: {text}");
     fs::write(second, &bytes[..bytes.len() / 2])?;
-    cli.says(&verify, 1, "damaged: it is cut short")?;
-    cli.says(&format!("log dump {}", second.display()), 1, "the footer: it is cut short")?;
+    cli.says(&verify, 1, "damaged: it is truncated")?;
+    cli.says(&format!("log dump {}", second.display()), 1, "the footer: it is truncated")?;
     let mut flipped = bytes.clone();
     flipped[1_000] ^= 1;
     fs::write(second, flipped)?;
-    cli.says(&verify, 0, "0 missing or damaged")?;
+    cli.says(&verify, 0, "0 missing or corrupt")?;
     cli.says(&format!("{verify} {TOPIC} --records"), 1, "fail their checksum")?;
     fs::write(second, bytes)?;
 
     // The segments of a lost manifest are not orphans.
     let bytes = fs::read(&manifest)?;
     fs::remove_file(&manifest)?;
-    cli.says(&verify, 1, "1 missing or damaged, 0 orphaned")?;
+    cli.says(&verify, 1, "1 missing or corrupt, 0 orphaned")?;
     fs::write(&manifest, bytes)?;
 
     let partition = second.parent().context("a partition")?;
@@ -52,8 +52,8 @@ pub fn check(cluster: &Cluster, store: &Path, written: &[String]) -> anyhow::Res
     fs::create_dir_all(unknown.join("0"))?;
     fs::write(unknown.join("0").join(name), "orphan")?;
     fs::write(partition.join(name), "orphan")?;
-    cli.says(&verify, 0, "0 missing or damaged, 2 orphaned")?;
-    cli.says(&format!("{verify} {TOPIC}"), 0, "0 missing or damaged, 1 orphaned")?;
+    cli.says(&verify, 0, "0 missing or corrupt, 2 orphaned")?;
+    cli.says(&format!("{verify} {TOPIC}"), 0, "0 missing or corrupt, 1 orphaned")?;
     fs::remove_file(partition.join(name))?;
     fs::remove_dir_all(unknown)?;
 

@@ -105,7 +105,7 @@ fn a_quick_stop_waits_for_its_notification() -> anyhow::Result<()> {
 #[test]
 #[ignore = "long: waits for timeouts"]
 fn a_broker_is_started_without_controllers() -> anyhow::Result<()> {
-    let status = "STATUS=not serving: this broker waits for its registration at the active controller";
+    let status = "STATUS=not serving: this broker is waiting to register with the active controller";
     starts_alone_and_stops("broker", status)
 }
 

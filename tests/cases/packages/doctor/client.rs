@@ -82,7 +82,7 @@ fn check_security(secured: &Secured, open: &str) -> anyhow::Result<()> {
     until_healthy(&both, &["--command-config", &alice])?.passes("SASL_SSL").passes("the right broker");
 
     client(&tls, &[])?.errors(&["client.protocol"]).finds("client.protocol", "requires TLS");
-    client(&sasl, &[])?.errors(&["client.protocol"]).finds("client.protocol", "requires a login");
+    client(&sasl, &[])?.errors(&["client.protocol"]).finds("client.protocol", "requires authentication");
     client(open, &["--command-config", &certificate])?.errors(&["client.protocol"]);
     let wrong = client(&both, &["--command-config", &file(Login::scram("alice").with_password("hunter2"))?])?;
     ensure!(!wrong.errors(&["client.login"]).json.to_string().contains("hunter2"), "{:#}", wrong.json);

@@ -133,8 +133,8 @@ const STRUCTURED: &[(&str, &str)] = &[
 
 /// Parts of the refusals that `docs/COMPATIBILITY.md` lists, of values with which Kafka starts.
 const OWN_REFUSALS: &[&str] = &[
-    "no Java class is loaded; use",
-    "no Java class is loaded; there is",
+    "Java classes cannot be loaded; use",
+    "Java classes cannot be loaded; there is",
     ".class: is missing",
     "Value must be at least 1, or -1 for no limit",
     "must not be longer than group.max.session.timeout.ms",

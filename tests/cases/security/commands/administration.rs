@@ -137,7 +137,7 @@ fn tokens(operator: &Operator) -> anyhow::Result<()> {
     types(
         operator,
         &[
-            ("token create --command-config job.properties", 1, "a token or an anonymous connection is not enough"),
+            ("token create --command-config job.properties", 1, "not a delegation token or an anonymous connection"),
             ("token list --command-config carol.properties", 0, id),
             (&format!("token renew {id} --for 1h --command-config carol.properties"), 0, "expires at"),
             ("token expire unknown", 4, "no token"),

@@ -66,9 +66,9 @@ pub fn renewal(cluster: &DeployedCluster) -> anyhow::Result<()> {
 pub fn rotation_with_copied_files(cluster: &DeployedCluster) -> anyhow::Result<()> {
     let operator = &cluster.operator;
     let rotate = |flags: &str| format!("odradek cert rotate-authority --dir copy --execute {flags}");
-    operator.mentions(&rotate("--without broker:7"), 4, "no node of this cluster")?;
+    operator.mentions(&rotate("--without broker:7"), 4, "not a node of this cluster")?;
     operator.ok("test ! -e copy/rotation")?;
-    operator.mentions(&rotate("--timeout 2"), 1, "refuses the new authority")?;
+    operator.mentions(&rotate("--timeout 2"), 1, "refuses the new CA")?;
     // No step begins without the evidence for the one before it.
     let waiting = operator.start(&rotate("--until drop --timeout 600"))?;
     operator.ok("sleep 1; cmp copy/ca.key .odradek/certs/ca.key")?;
@@ -81,7 +81,7 @@ pub fn rotation_with_copied_files(cluster: &DeployedCluster) -> anyhow::Result<(
     operator.ok("cp copy/{broker,controller}-*.pem .odradek/certs/")?;
     operator.mentions(&rotate("--until drop --timeout 2"), 1, "cannot be asked")?;
     operator.mentions(&rotate("--without broker:2 --timeout 50"), 0, "The step reissue is confirmed by 2 nodes")?;
-    operator.mentions(&rotate("--until drop --without broker:2 --timeout 2"), 1, "accepts the old authority")?;
+    operator.mentions(&rotate("--until drop --without broker:2 --timeout 2"), 1, "accepts the old CA")?;
     operator.ok("cp copy/ca.pem .odradek/certs/")?;
     operator.mentions(&rotate("--until drop --without broker:2 --timeout 50"), 0, "copy/retired-1")
 }
@@ -93,7 +93,7 @@ fn a_rotation_continues_after_each_of_its_writes_and_keeps_all_keys() -> anyhow:
     operator.ok(
         "odradek cert init --dir c; odradek cert issue broker:1 user:alice --host a.example --dir c; cp -r c old",
     )?;
-    operator.mentions("odradek cert rotate-authority --dir c", 0, "replaces 2 certificates")?;
+    operator.mentions("odradek cert rotate-authority --dir c", 0, "reissues 2 certificates")?;
     operator.ok("diff -r c old")?;
     operator.mentions(&format!("{rotate} --until drop"), 2, "no rotation is under way")?;
     operator.mentions(&format!("{rotate} --name 'Odradek CA'"), 2, "choose another --name")?;
@@ -101,15 +101,11 @@ fn a_rotation_continues_after_each_of_its_writes_and_keeps_all_keys() -> anyhow:
     operator.ok(&format!("{rotate}; cp c/ca.pem both; cp old/ca.pem c/; {rotate}; {rotate}; cmp both c/ca.pem"))?;
     operator.prints("odradek cert list --dir c -o tsv | cut -f1", "authority authority broker:1 user:alice")?;
     operator.ok(&format!("{rotate} --until reissue; cp c/broker-1.pem new; cp old/user-alice.pem c/"))?;
-    operator.mentions(&format!("{rotate} --until drop"), 0, "The authority is CN=Odradek CA 2")?;
+    operator.mentions(&format!("{rotate} --until drop"), 0, "The CA is CN=Odradek CA 2")?;
     operator.ok("cmp new c/broker-1.pem; cmp -s old/user-alice.pem c/user-alice.pem && exit 1; ! grep -qF \"$(sed -n 2p old/ca.pem)\" c/ca.pem")?;
     operator.ok("cd c/retired-1; cmp {../../old,.}/broker-1.pem; cmp {../../old,.}/user-alice.pem; cat ../../old/ca.{pem,key} | cmp - former.pem")?;
     // The old key is not needed.
-    operator.mentions(
-        &format!("rm c/ca.key; {rotate}; {rotate} --until drop"),
-        0,
-        "The authority is CN=Odradek CA 3",
-    )?;
+    operator.mentions(&format!("rm c/ca.key; {rotate}; {rotate} --until drop"), 0, "The CA is CN=Odradek CA 3")?;
     operator.mentions("odradek cert renew --dir c --no-wait", 0, "Renewed 1 certificate")
 }
 

@@ -62,7 +62,7 @@ pub fn few_rights(operator: &Operator) -> anyhow::Result<()> {
     types(
         operator,
         &[
-            (&format!("status {few}"), 0, "Only the permitted topics"),
+            (&format!("status {few}"), 0, "Only the topics, groups and checks that this user is authorized for"),
             (&format!("group lag {few}"), 0, "no "),
             (&format!("top --once --interval 100ms {few}"), 0, "only permitted topics"),
             (&format!("wait {few}"), 0, ""),

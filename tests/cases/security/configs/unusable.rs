@@ -86,7 +86,7 @@ fn late_trust_store(cluster: &Cluster) -> anyhow::Result<()> {
     fs::remove_file(&trust)?;
     restart(cluster)?;
     ensure!(is_served(cluster, &alice).is_err(), "the file's trust store is in use");
-    wait_finding(&admin, &["broker 1", "the listener SSL refuses all logins", "trust.pem"])?;
+    wait_finding(&admin, &["broker 1", "the listener SSL rejects all authentication", "trust.pem"])?;
     fs::copy(cluster.secured().authority_file(), &trust)?;
     wait_for("the late store", LIMIT, || is_served(cluster, &alice).map(Some))?;
     wait_for("the end of the findings", LIMIT, || admin.ok("status").map(Some))?;

@@ -50,7 +50,7 @@ fn without_rights(cli: &Cli, console: &Console) -> Result<()> {
     let fields = [("user", "bob"), ("permission", "deny"), ("right", "ALTER"), ("cluster", "on")];
     let preview = console.post("/access/grant", &fields)?;
     ensure!(preview.expect("You lose ALTER on the cluster")?.command()?.contains("--force"), "{preview}");
-    console.confirm(&preview, "")?.expect("The name differs")?;
+    console.confirm(&preview, "")?.expect("The name does not match")?;
     console.confirm(&preview, "bob")?.expect("Added 1 ACL")?;
     cli.says("acl check bob --operation alter --cluster", 1, "DENY ALTER")
 }

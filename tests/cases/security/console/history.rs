@@ -38,7 +38,7 @@ pub fn has_no_hidden_topic(cli: &Cli, console: &Console) -> Result<()> {
     for user in ["alice", "bob"] {
         log_in(console, "/", user, &password(user))?;
         let page = wait_for_chart(", last 2.")?;
-        ensure!(page.body.contains("Records behind: 2 to 3, last 2."), "{user} sees {}", page.body);
+        ensure!(page.body.contains("Lag in records: 2 to 3, last 2."), "{user} sees {}", page.body);
     }
     console.wait_for("/alarms/rule?name=size", "orders")?;
     for path in [

@@ -60,7 +60,7 @@ fn tickets_are_renewed_and_outlast_the_kdc() -> anyhow::Result<()> {
         site.odradek(&site.by_cache()?, "topic create unaided")?.expect(0, "is created")?;
         doctor(&site, cluster, "")?.expect(1, "no KDC responds")?;
         wait_for("the finding", LIMIT, || {
-            site.odradek(&site.by_cache()?, "status -o json")?.expect(1, "cannot obtain a ticket of Kerberos").map(Some)
+            site.odradek(&site.by_cache()?, "status -o json")?.expect(1, "cannot obtain a Kerberos ticket").map(Some)
         })?;
         site.kdc.restart()?;
         logs(broker, &["sasl.kerberos_no_ticket", "a new ticket is obtained"])?;

@@ -41,7 +41,7 @@ fn the_trail_has_logins_denials_and_changes_and_its_failure_shows_in_the_status(
     spec.run_prepared(prepare, |cluster| {
         let second = odradek_tests::process::run(cluster.broker(1).command(), LIMIT)?;
         ensure!(!second.status.success(), "{second:?}");
-        ensure!(second.output.contains("another running node writes its audit trail"), "{second:?}");
+        ensure!(second.output.contains("another running node writes its audit log"), "{second:?}");
         logins(cluster)?;
         changes(cluster)?;
         for node in cluster.nodes() {
@@ -138,7 +138,7 @@ fn lost_lines(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.secured().cli(&Login::scram("admin"))?;
     fs::remove_dir_all(standby.dir.join("trail"))?;
     admin.ok("user delete carol")?;
-    let finding = format!("controller {}: {}: the audit trail cannot be written", standby.id, trail(standby).display());
+    let finding = format!("controller {}: {}: the audit log cannot be written", standby.id, trail(standby).display());
     wait_for("the finding", LIMIT, || admin.says("status", 1, &finding).map(Some))?;
     let metrics = scraped(standby)?;
     let dropped =

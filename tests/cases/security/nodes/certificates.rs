@@ -186,7 +186,7 @@ fn kafka_requests_are_authorised(cluster: &Cluster, controller: &Node) -> anyhow
     assert_eq!(codes(TestCaller::certified(cluster, controller, "alice"))?, [31, 31, 31]);
     assert_eq!(codes(TestCaller::certified(cluster, controller, "bob"))?, [31, 31, 0]);
     ensure!(codes(TestCaller::anonymous(cluster, controller)).is_err());
-    wait_logged(controller, &["listener.unauthenticated", "without a login", "peer=127.0.0.1:"])
+    wait_logged(controller, &["listener.unauthenticated", "without authenticating", "peer=127.0.0.1:"])
 }
 
 fn python_logs_in(cluster: &Cluster) -> anyhow::Result<()> {

@@ -209,7 +209,7 @@ fn brokers_replicate_while_their_own_password_is_changed() {
         // Her session ends no earlier than that of the follower would.
         sessions.end_of("the session of a user", of_alice)?;
         client.produce("orders", 0, &[b"between".to_vec()])?;
-        wait_for("the finding", LIMIT, || cli.says("status", 1, "logs in as admin with a password").map(Some))?;
+        wait_for("the finding", LIMIT, || cli.says("status", 1, "authenticates as admin with a password").map(Some))?;
         for broker in cluster.brokers() {
             let mut set = cli.command(&format!("config set broker/{}", broker.id));
             set.arg(format!("{JAAS}={}", entry(changed["password"].as_str().context("a password")?)));

@@ -69,7 +69,7 @@ fn a_certificate_that_other_nodes_refuse_is_never_used() {
         let operator = admin(cluster)?;
         reloads_keep_the_old_one(cluster, &operator).context("reload")?;
         starts_fail(cluster).context("start")?;
-        a_second_store_dials(cluster, &operator).context("the key store for dialing")
+        a_second_store_dials(cluster, &operator).context("the key store for outgoing connections")
     });
 }
 

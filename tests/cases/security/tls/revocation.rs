@@ -116,7 +116,7 @@ fn bad_lists_admit_nobody_else(
     let genuine = fs::read(list)?;
     let namesake = Authority::create("test authority", KeyKind::EcdsaP256, Validity::days(now(), 1))?;
     fs::write(list, RevocationDraft::new(&namesake, None, &[])?.sign(Validity::days(now(), 1))?)?;
-    wait_logged(broker, &[" tls.store_unusable: ", "listener=SSL", "is not signed by the trusted authority"])?;
+    wait_logged(broker, &[" tls.store_unusable: ", "listener=SSL", "is not signed by the trusted CA"])?;
     ensure!(outcome(&address, revoked).contains("refuses"), "the former list stays");
     ensure_eq!(outcome(&address, good), "super user");
 
@@ -198,5 +198,5 @@ fn cert_revoke_keeps_its_entries_and_refuses_mistakes() -> anyhow::Result<()> {
         run(line)?.expect(code, words)?;
     }
     fs::copy(dir.path().join("c/crl.pem"), dir.path().join("other/crl.pem"))?;
-    run("revoke user:eve --dir other")?.expect(1, "not signed by this authority").map(drop)
+    run("revoke user:eve --dir other")?.expect(1, "not signed by this CA").map(drop)
 }

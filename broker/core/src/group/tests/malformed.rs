@@ -7,7 +7,7 @@ fn unknown_records_are_named_and_malformed_ones_refused() {
     let decode = |key: &[u8], value: Option<&[u8]>| {
         records::decode(Some(Bytes::copy_from_slice(key)), value.map(Bytes::copy_from_slice))
     };
-    for (kind, name) in [(11i16, "damaged"), (17, "damaged"), (99, "unknown")] {
+    for (kind, name) in [(11i16, "corrupt"), (17, "corrupt"), (99, "unknown")] {
         let refused = decode(&kind.to_be_bytes(), Some(b"whatever")).expect_err("not kept here");
         assert!(refused.to_string().contains(name), "{refused}");
     }

@@ -23,9 +23,9 @@ pub struct FollowerFetch {
 /// A follower's fetch that does not count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FollowerFetchError {
-    #[error("broker {0} is no replica of this partition as far as this leader knows")]
+    #[error("broker {0} is not a replica of this partition as far as this leader knows")]
     NotAReplica(BrokerId),
-    #[error("broker {replica} has registered anew with epoch {current} since this fetch of epoch {fetched}")]
+    #[error("broker {replica} has registered again with epoch {current} since this fetch of epoch {fetched}")]
     StaleBrokerEpoch { replica: BrokerId, fetched: BrokerEpoch, current: BrokerEpoch },
 }
 

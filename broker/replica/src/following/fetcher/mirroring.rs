@@ -135,8 +135,8 @@ impl FetcherTask {
             SourceVerdict::Undecided => return Err(ErrorCode::OffsetNotAvailable.into()),
             SourceVerdict::Outdated => {
                 let message = format!(
-                    "the source's leader has epoch {}, but records of epoch {last_epoch} were copied: it is cut off from its \
-                     cluster, or that was put back to an earlier state",
+                    "the source's leader has epoch {}, but records of epoch {last_epoch} were copied: it is \
+                     disconnected from its cluster, or that cluster was restored to an earlier state",
                     log.leader_epoch
                 );
                 return Err(SourceTrouble::new(MirrorTroubleKind::Unavailable, message));

@@ -56,8 +56,8 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
 pub(super) fn log_refusal(leader: BrokerId, cause: impl std::fmt::Display) {
     tracing::error!(
         event = "leader.refused", recurring = %leader, %cause,
-        remedy = "check the certificates, the login and CLUSTER_ACTION of the brokers on inter.broker.listener.name",
-        "this broker may not fetch from broker {leader}: its replicas fall behind"
+        remedy = "check the certificates, the credentials and CLUSTER_ACTION of the brokers on inter.broker.listener.name",
+        "this broker is not authorized to fetch from broker {leader}: its replicas fall behind"
     );
 }
 

@@ -108,7 +108,7 @@ fn commands(v: &Visit, acls: &[AclBinding], is_removal: bool, force: bool) -> Ve
 fn loss_effects(v: &Reader, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
     let tag = v.t("locks out", "失去权限");
     let own = v.t(
-        "You lose ALTER on the cluster, and cannot take this change back yourself.",
+        "You lose ALTER on the cluster, and cannot undo this change yourself.",
         "你将失去集群的 ALTER 权限，且无法自行撤销此变更。",
     );
     let mut effects = Vec::from_iter(
@@ -189,7 +189,7 @@ impl Action for AddAcls {
         });
         let unmatched = (!rights::can_match(&principal)).then(|| {
             let text = v.t(
-                "Every login is a User, so this applies to nobody.",
+                "Every authenticated principal has the type User, so this applies to nobody.",
                 "所有登录身份的类型都是 User，因此这不会对任何人生效。",
             );
             ActionEffect::warn(v.t("name", "名称"), text)

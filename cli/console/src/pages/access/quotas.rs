@@ -72,7 +72,7 @@ fn meaning(v: &Reader, key: QuotaKey) -> &'static str {
     match key {
         QuotaKey::ProducerByteRate => v.t("Bytes written", "写入字节"),
         QuotaKey::ConsumerByteRate => v.t("Bytes read", "读取字节"),
-        QuotaKey::RequestPercentage => v.t("Time for requests", "请求处理时间"),
+        QuotaKey::RequestPercentage => v.t("Request time", "请求处理时间"),
         QuotaKey::ControllerMutationRate => v.t("Partitions created or deleted", "创建或删除的分区"),
         QuotaKey::ConnectionCreationRate => v.t("New connections", "新建连接"),
     }
@@ -131,7 +131,7 @@ pub async fn list(v: &Visit) -> PageResult {
         entity_fields(entity).filter_map(|(_, name)| name).chain([key.name()]).any(|text| contains(text, search))
     });
     let lead = v.t(
-        "Each broker counts by itself, and delays a client above its limit. Of several quotas of one kind, the most specific applies.",
+        "Quotas apply per broker, which throttles a client above its limit. Of several quotas of one kind, the most specific applies.",
         "每个 Broker 独立计数，并延迟超限的客户端。同类配额中以最具体的一项为准。",
     );
     let filters = html! {
@@ -220,7 +220,7 @@ impl QuotaPlan {
         let change = html! { (meaning(v, *key)) (v.t(": ", "：")) (before) " → " b { (after) } };
         let note = match value {
             Some(_) => v.t(
-                "It applies to open connections too, at each broker by itself.",
+                "It applies to open connections too, on each broker separately.",
                 "对已建立的连接同样生效，每个 Broker 独立计数。",
             ),
             None => v.t("A less specific quota applies then, if there is one.", "之后将适用较宽泛的配额（如果存在）。"),

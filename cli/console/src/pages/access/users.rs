@@ -39,7 +39,7 @@ pub async fn list(v: &Visit) -> PageResult {
         count => v.counted(count, "user has|users have", "个用户") + v.t(" a password", "使用密码登录"),
     };
     let lead = v.t(
-        "These are the users of SCRAM. Users with certificates, OAuth tokens or passwords in a JAAS line exist only in ACLs.",
+        "These are the SCRAM users. Users with certificates, OAuth tokens or passwords in a JAAS line exist only in ACLs.",
         "此处是 SCRAM 用户。使用证书、OAuth 令牌或 JAAS 配置中密码的用户只出现在 ACL 中。",
     );
     let title = v.t("Users", "用户");
@@ -89,10 +89,10 @@ pub async fn show(v: &Visit) -> PageResult {
     let lead = if principal == EVERYBODY {
         v.t("This principal stands for every user.", "此主体代表所有用户。").to_owned()
     } else if mechanisms.is_empty() {
-        let english = "It has no password of SCRAM. It may log in another way, such as by a certificate.";
+        let english = "It has no SCRAM password. It may authenticate in another way, such as with a certificate.";
         v.t(english, "该主体没有 SCRAM 密码，可能通过证书等其他方式登录。").to_owned()
     } else {
-        tr!(v, "It logs in with a password, by {names}.", "该用户使用密码登录，机制为 {names}。")
+        tr!(v, "It authenticates with a password, using {names}.", "该用户使用密码登录，机制为 {names}。")
     };
     let word = rights::short_principal(principal);
     let of_acls = html! {
@@ -164,7 +164,8 @@ async fn password_preview(
     let terms = PasswordTerms { user: user.to_owned(), is_new, ..Default::default() };
     let plan = PasswordPlan::read(&mut brokers(v).await?, &terms).await.map_err(|error| user_error(v, user, error))?;
     let names = mechanism_names(v, &plan.mechanisms);
-    let login = tr!(v, "The user logs in with this password, by {names}.", "该用户使用此密码登录，机制为 {names}。");
+    let login =
+        tr!(v, "The user authenticates with this password, using {names}.", "该用户使用此密码登录，机制为 {names}。");
     let stored = v.t("The cluster stores only salted keys.", "集群只保存加盐后的密钥。");
     let verb = if is_new { "create" } else { "password" };
     let facts = plan.mechanisms.clone();
@@ -269,7 +270,8 @@ impl Action for ChangePassword {
 
     async fn preview(v: &Visit) -> PageResult<Preview<Self::Plan>> {
         let user = v.required("name")?;
-        let clients = v.t("Clients with the old password can no longer log in.", "使用旧密码的客户端将无法再登录。");
+        let clients =
+            v.t("Clients with the old password can no longer authenticate.", "使用旧密码的客户端将无法再登录。");
         let own = v.t(
             "This is your own user. Your session ends; log in with the new password.",
             "这是你自己的用户。当前会话将结束，请使用新密码登录。",
@@ -340,7 +342,7 @@ impl Action for DeleteUser {
         if is_own && !force {
             return Ok(preview.refuse(html! {
                 (v.t("You would lock yourself out. ", "这会导致你自己无法登录。"))
-                a href=(v.url().with("force", "yes")) { (v.t("Delete it all the same…", "仍要删除…")) }
+                a href=(v.url().with("force", "yes")) { (v.t("Delete it anyway…", "仍要删除…")) }
             }));
         }
         Ok(preview)

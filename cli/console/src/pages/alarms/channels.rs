@@ -147,7 +147,7 @@ impl Action for SaveChannel {
             None => v.t("Add a channel", "添加渠道").to_owned(),
         };
         let lead = v.t(
-            "URLs and secrets are never shown again. A change needs them anew.",
+            "URLs and secrets are never shown again. Enter them again to change the channel.",
             "地址和密钥保存后不再显示，修改时需要重新填写。",
         );
         let url = |kind| Url::new(Self::PATH).with("kind", word(kind)).with_some("channel", earlier.map(|it| &it.name));
@@ -219,7 +219,7 @@ fn fields(v: &Visit, kind: ChannelKind, earlier: Option<&AlarmChannel>) -> Marku
     let reminding = v.t("Repeats an alarm while it fires: 30m, 4h, or off.", "告警持续期间重复通知：30m、4h 或 off。");
     let heartbeat = interval_text(earlier.map_or(0, |earlier| earlier.heartbeat_ms));
     let beating = v.t(
-        "A sign of life whose absence reveals a dead console: 1m for a monitor, 1d for people, or off.",
+        "A heartbeat that lets the receiver detect that the console is down: 1m for a monitor, 1d for people, or off.",
         "定期发送存活信号，缺失即说明控制台已停止：监控系统用 1m，人工查看用 1d，或填 off。",
     );
     html! {
@@ -254,7 +254,7 @@ fn mail_fields(v: &Visit, earlier: Option<&AlarmChannel>) -> Markup {
         (Field::select(v, "security", v.t("Encryption", "加密方式"), securities).value(security))
         (Field::text(v, "from", v.t("Sender", "发件人")).value(from).placeholder("kafka@example.com").required())
         (Field::text(v, "to", v.t("Recipients", "收件人")).value(to).placeholder("ops@example.com, …").required())
-        (Field::text(v, "user", v.t("User", "用户名")).value(user).hint(v.t("Empty for no login.", "留空则不登录。")))
+        (Field::text(v, "user", v.t("User", "用户名")).value(user).hint(v.t("Leave empty for no authentication.", "留空则不登录。")))
         (Field::text(v, "secret", v.t("Password", "密码")).secret())
     }
 }

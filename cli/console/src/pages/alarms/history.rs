@@ -23,7 +23,7 @@ pub async fn show(v: &Visit) -> PageResult {
         None => v.t("No alarm has fired", "尚无告警触发").to_owned(),
     };
     let lead = tr!(v, "The history keeps the last {HISTORY_MAX} events.", "历史记录保留最近 {HISTORY_MAX} 个事件。");
-    Ok(Page::new(v.t("History of alarms", "告警历史"), headline).lead(lead).body(html! {
+    Ok(Page::new(v.t("Alarm history", "告警历史"), headline).lead(lead).body(html! {
         (visibility::notice(v))
         (table(v, history.iter()))
     }))

@@ -27,22 +27,25 @@ pub async fn show(v: &Visit) -> PageResult {
     let headline = match status.state.as_str() {
         "off" => v.t("The balancer is off", "自动均衡已关闭"),
         "balanced" => v.t("Nothing has to move", "无需迁移"),
-        "advising" => v.t("The balancer advises moves", "自动均衡建议迁移"),
-        "moving" => v.t("The balancer moves partitions", "正在自动迁移分区"),
+        "advising" => v.t("The balancer recommends moves", "自动均衡建议迁移"),
+        "moving" => v.t("The balancer is moving partitions", "正在自动迁移分区"),
         "paused" => v.t("The balancer is paused", "自动均衡已暂停"),
-        "stuck" => v.t("The balancer needs you", "自动均衡需要处理"),
-        _ => v.t("The balancer waits", "自动均衡正在等待"),
+        "stuck" => v.t("The balancer needs attention", "自动均衡需要处理"),
+        _ => v.t("The balancer is waiting", "自动均衡正在等待"),
     };
     let lead = match status.mode.as_str() {
         "off" => v.t("Its mode is off: it plans nothing.", "模式为 off：不做任何规划。"),
         "repair" => v.t(
-            "Its mode is repair: it acts on lost replicas, racks and full disks.",
+            "Its mode is repair: it fixes lost replicas, rack placement and full disks.",
             "模式为 repair：自动处理丢失的副本、机架分布和过满的磁盘。",
         ),
-        "full" => {
-            v.t("Its mode is full: it repairs, and evens the brokers out.", "模式为 full：自动修复，并均衡各 Broker。")
+        "full" => v.t(
+            "Its mode is full: it repairs, and balances data across brokers.",
+            "模式为 full：自动修复，并均衡各 Broker。",
+        ),
+        _ => {
+            v.t("Its mode is advise: it recommends moves, and starts none.", "模式为 advise：只给出建议，不执行迁移。")
         }
-        _ => v.t("Its mode is advise: it shows moves, and begins none.", "模式为 advise：只给出建议，不执行迁移。"),
     };
     let pause = if is_paused(&status) { v.t("Resume…", "恢复…") } else { v.t("Pause…", "暂停…") };
     let body = html! {
@@ -57,7 +60,7 @@ pub async fn show(v: &Visit) -> PageResult {
             @if !status.goals.is_empty() { (ui::section(v.t("Unmet goals", "未达成的目标"), "", goal_table(v, &status.goals))) }
             @if !status.moves.is_empty() {
                 @let all = html! { a href=(Url::new(MOVES)) { (v.t("Progress of all moves", "全部迁移进度")) } };
-                (ui::section(v.t("Moves under way", "正在迁移"), all, move_table(v, &status.moves)))
+                (ui::section(v.t("Moves in progress", "正在迁移"), all, move_table(v, &status.moves)))
             }
             (ui::same(v, &v.console.command(["balance"])))
         }
@@ -82,18 +85,18 @@ fn line(v: &Reader, finding: &BalanceFinding, next: Markup) -> Markup {
         "stalled" | "blocked" => v.t("Moves make no progress", "迁移没有进展"),
         "rack_full" | "one_rack" => v.t("Replicas share a rack", "多个副本位于同一机架"),
         "disk_full" => v.t("A disk stays too full", "磁盘仍然过满"),
-        "paused" => v.t("No move begins", "不会开始新的迁移"),
+        "paused" => v.t("No move can start", "不会开始新的迁移"),
         "absent" => v.t("A broker may return", "Broker 可能恢复"),
         "lost" => v.t("A broker counts as lost", "Broker 被视为丢失"),
         "maintenance" => v.t("A broker is in maintenance", "Broker 正在维护"),
-        "held" | "placed" | "reassigning" | "few_replicas" => v.t("Partitions are left alone", "部分分区暂不迁移"),
-        "decommission" => v.t("A decommission goes first", "等待 Broker 下线完成"),
+        "held" | "placed" | "reassigning" | "few_replicas" => v.t("Partitions are skipped", "部分分区暂不迁移"),
+        "decommission" => v.t("A decommission has priority", "等待 Broker 下线完成"),
         "settling" => v.t("The brokers have changed lately", "Broker 近期有变动"),
         "relieved" => v.t("A broker has lately been too full", "Broker 近期曾过满"),
         "unmeasured" => v.t("Sizes are not known", "数据大小未知"),
         "advice" => v.t("A repair is advised", "建议修复"),
-        "little_room" | "freeing" => v.t("A broker has little room", "Broker 剩余空间不足"),
-        "oversized" | "uneven" => v.t("The brokers cannot be equally full", "各 Broker 无法完全均衡"),
+        "little_room" | "freeing" => v.t("A broker is low on disk space", "Broker 剩余空间不足"),
+        "oversized" | "uneven" => v.t("The brokers cannot be fully balanced", "各 Broker 无法完全均衡"),
         _ => v.t("The balancer reports", "自动均衡提示"),
     };
     let tone = if finding.level == balance::PROBLEM { Tone::Bad } else { Tone::Plain };
@@ -110,9 +113,9 @@ fn line(v: &Reader, finding: &BalanceFinding, next: Markup) -> Markup {
 fn goal_words(v: &Reader, goal: &str) -> &'static str {
     match goal {
         "replicas" => v.t("Replace lost replicas", "替换丢失的副本"),
-        "racks" => v.t("Use more racks", "分散到更多机架"),
+        "racks" => v.t("Spread replicas across racks", "分散到更多机架"),
         "room" => v.t("Relieve full disks", "缓解过满的磁盘"),
-        "bytes" => v.t("Fill brokers equally", "均衡各 Broker 的数据量"),
+        "bytes" => v.t("Balance disk usage", "均衡各 Broker 的数据量"),
         _ => v.t("Spread topics evenly", "均匀分布各主题"),
     }
 }
@@ -132,7 +135,7 @@ fn goal_table(v: &Visit, goals: &[BalanceGoal]) -> Markup {
 }
 
 fn move_table(v: &Visit, moves: &[PlannedMove]) -> Markup {
-    Table::new(v, v.t("Moves under way", "正在迁移"), moves)
+    Table::new(v, v.t("Moves in progress", "正在迁移"), moves)
         .text(v.t("Topic", "主题"), |one| ui::topic(&one.topic))
         .number(v.t("Partition", "分区"), |one| one.partition)
         .text(v.t("From", "从"), |one| id_list(&one.current))
@@ -164,7 +167,7 @@ impl Action for PauseBalance {
                 "pause",
                 v.t("Pause the balancer", "暂停自动均衡"),
                 v.t(
-                    "It begins no move, not even a repair. Moves under way go on.",
+                    "It starts no moves, not even repairs. Moves in progress continue.",
                     "不再开始新的迁移或修复。已开始的迁移将继续。",
                 ),
                 v.t("Resume it on the same page.", "可在同一页面恢复。"),

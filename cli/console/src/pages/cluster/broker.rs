@@ -134,7 +134,7 @@ fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
     let command = html! { code { "odradek broker strays" } };
     let strays = say!(
         v,
-        { "This broker has set logs aside, and never removes them by itself. " (command) " lists, adopts and removes them." },
+        { "This broker has stray logs, and never removes them automatically. " (command) " lists, adopts and removes them." },
         { "该 Broker 搁置了一些日志，且不会自行删除。可用 " (command) " 列出、接管或删除它们。" }
     );
     let body = html! {
@@ -148,7 +148,7 @@ async fn configs_section(v: &Visit, client: &Client, broker: &BrokerDescription,
     let is_kafka = snapshot.is_kafka();
     let read = async { PageResult::Ok(BrokerConfigs::of(&mut client.brokers().await?, broker.broker_id).await?) };
     let problem = if broker.fenced || snapshot.nodes.broker(broker.broker_id) == BrokerState::Silent {
-        v.t("Only a broker that serves reports its configs.", "只有在线的 Broker 才能报告其配置。").to_owned()
+        v.t("Only a running broker reports its configs.", "只有在线的 Broker 才能报告其配置。").to_owned()
     } else {
         match read.await {
             Ok(all) => {

@@ -46,7 +46,7 @@ impl Action for Decommission {
             "以下分区没有 Leader，下线在此期间无法完成："(names)
         });
         let remedy = v.t(
-            "Start a broker that has their records, or give the records up with an unclean election.",
+            "Start a broker that has their records, or accept the data loss with an unclean election.",
             "请启动持有其记录的 Broker，或通过 Unclean 选举放弃这些记录。",
         );
         Ok(preview
@@ -77,7 +77,7 @@ fn effects(
     let moves =
         html! { b { (tr!(v, "{count} to other brokers, {size} in all", "{count}将迁到其他 Broker，共 {size}")) } };
     let note = v.t(
-        "Some move at a time, and no partition has fewer replicas meanwhile.",
+        "They move a few at a time, and no partition has fewer replicas meanwhile.",
         "迁移分批进行，期间各分区的副本数不会减少。",
     );
     let mut effects = vec![ActionEffect::plain(v.t("copies", "复制"), moves).note(note)];
@@ -93,7 +93,7 @@ fn effects(
             .push(ActionEffect::plain(v.t("leaders", "Leader"), tr!(v, "{count} leader.", "{count}将更换 Leader。")));
     }
     let end = v.t(
-        "Once it is empty, the broker is unregistered, and its process ends.",
+        "Once it is empty, the broker is unregistered, and its process exits.",
         "清空后，该 Broker 会被注销，其进程随即结束。",
     );
     effects.push(ActionEffect::warn(v.t("broker", "Broker"), end));

@@ -163,14 +163,14 @@ impl Action for ElectUnclean {
             .back(Url::new(MOVES));
         let Some(first) = topics.first() else {
             return Ok(preview.refuse(v.t(
-                "No partition needs and can have an unclean election.",
+                "No partition needs and is eligible for an unclean election.",
                 "没有需要且能够进行 Unclean 选举的分区。",
             )));
         };
         Ok(preview
             .detail(unclean_table(v, &chosen, candidates))
             .undo(v.t(
-                "The loss is final: returning replicas take the records that the new leader lacks out of their logs.",
+                "The data loss is permanent: returning replicas truncate the records that the new leader does not have.",
                 "损失不可挽回：恢复的副本会从日志中移除新 Leader 没有的记录。",
             ))
             .destructive(if topics.len() == 1 { first.to_string() } else { format!("{} topics", topics.len()) }))
@@ -219,8 +219,8 @@ fn unclean_table(v: &Visit, chosen: &TopicSelection, candidates: &[UncleanCandid
     Table::new(v, v.t("Partitions", "分区"), candidates)
         .text(v.t("Partition", "分区"), |one| html! { (ui::name(&one.topic)) ":" (one.partition) })
         .number(v.t("New leader", "新 Leader"), |one| one.broker)
-        .number(v.t("Its end", "其末尾位移"), |one| number(one.end))
-        .number(v.t("Last known end", "最后已知末尾"), |one| number(known_end(chosen, one)))
+        .number(v.t("Its end offset", "其末尾位移"), |one| number(one.end))
+        .number(v.t("Last known end offset", "最后已知末尾"), |one| number(known_end(chosen, one)))
         .render_first(MOVES_SHOWN_MAX)
 }
 

@@ -12,7 +12,7 @@ const PREVIEWED_MAX: usize = 5;
 
 async fn controllers(v: &Visit) -> PageResult<Admin> {
     if v.console.watcher.ready().await.is_kafka() {
-        let reason = v.t("Apache Kafka keeps no ledger of losses.", "Apache Kafka 不记录数据丢失。");
+        let reason = v.t("Apache Kafka does not record data loss events.", "Apache Kafka 不记录数据丢失。");
         return Err(PageError::unsupported(reason));
     }
     Ok(v.cluster().await?.controllers("loss").await?)
@@ -22,11 +22,12 @@ pub async fn list(v: &Visit) -> PageResult {
     let all = losses::list(&mut controllers(v).await?, true).await?;
     let open = all.iter().filter(|loss| !loss.acknowledged).count();
     let headline = match open {
-        0 => v.t("No loss needs you", "没有需要处理的数据丢失").to_owned(),
+        0 => v.t("No unacknowledged data loss", "没有需要处理的数据丢失").to_owned(),
         count => v.counted(count, "loss is|losses are", "项数据丢失") + v.t(" not acknowledged", "尚未确认"),
     };
     let lead = v.t(
-        "The ledger names committed records that are lost, or may be. The cluster is unhealthy until each loss is acknowledged.",
+        "The data loss ledger lists committed records that are lost, or may be. The cluster is unhealthy until each \
+         loss is acknowledged.",
         "此处记录已丢失或可能丢失的已提交记录。每项丢失确认之前，集群都处于不健康状态。",
     );
     let state = |loss: &Loss| {
@@ -45,7 +46,7 @@ pub async fn list(v: &Visit) -> PageResult {
         .prose(v.t("Cause", "原因"), |loss| cause(v, loss))
         .prose(v.t("Where they may still be", "记录可能仍在"), |loss| copies(v, loss))
         .text("", state)
-        .empty(v.t("The ledger has no loss.", "没有任何丢失记录。"));
+        .empty(v.t("No data loss has been recorded.", "没有任何丢失记录。"));
     Ok(Page::new(title, headline).lead(lead).body(html! {
         (super::tabs(v, LOSSES))
         @if open > 1 {
@@ -84,15 +85,17 @@ fn partition(loss: &Loss) -> Markup {
 fn cause(v: &Reader, loss: &Loss) -> Markup {
     let reader = ui::name(&loss.reader);
     let text = match loss.cause.as_str() {
-        "cut" => v.t("A replica cut records that its leader lacked.", "副本截断了 Leader 没有的记录。"),
-        "unclean_election" => v.t("A replica that was out of sync became the leader.", "未同步的副本成为了 Leader。"),
+        "cut" => v.t("A replica truncated records that its leader did not have.", "副本截断了 Leader 没有的记录。"),
+        "unclean_election" => {
+            v.t("An out-of-sync replica became the leader (unclean leader election).", "未同步的副本成为了 Leader。")
+        }
         "lost_replicas" => v.t(
-            "No replica in sync is known to have kept its files and its power.",
+            "Every in-sync replica may have lost power or restarted on a replaced or restored disk.",
             "所有同步副本都可能遭遇了断电或文件被替换。",
         ),
         "damaged_segment" => v.t("A segment cannot be read.", "有日志段无法读取。"),
-        "lost_object" => v.t("An object in the store is missing or damaged.", "对象存储中有对象缺失或损坏。"),
-        "restore" => v.t("The topic was restored from the store.", "该主题从对象存储恢复。"),
+        "lost_object" => v.t("An object in the store is missing or corrupt.", "对象存储中有对象缺失或损坏。"),
+        "restore" => v.t("The topic was restored from the object store.", "该主题从对象存储恢复。"),
         "failover" => v.t("The topic's mirror failed over.", "该主题的镜像发生了故障转移。"),
         "unread" => {
             return say!(v, { "Deleted before group " (reader) " had read them." }, { "在消费组 " (reader) " 读取前被删除。" });
@@ -141,7 +144,7 @@ impl Action for AcknowledgeLosses {
         let audit = format!("acknowledge losses {}", odradek_client::text::some_of(&ids));
         let preview = Preview::new(ids.clone(), &title, audit)
             .effects(listed.chain([ActionEffect::plain(v.t("health", "健康状态"), health)]))
-            .undo(v.t("An acknowledgement cannot be taken back.", "确认后无法撤销。"))
+            .undo(v.t("An acknowledgement cannot be undone.", "确认后无法撤销。"))
             .command(v.console.command(["loss", "ack", if only.is_empty() { "--all" } else { only }]))
             .facts(&ids)
             .button(&title)

@@ -178,7 +178,7 @@ fn broker_table(
         .number(v.t("Written", "写入"), |broker| rate(usage(broker).and_then(|one| one.rates.bytes_in)))
         .number(v.t("Read", "读取"), |broker| rate(usage(broker).and_then(|one| one.rates.bytes_out)))
         .text(v.t("Fullest disk", "最满的磁盘"), |broker| disk_cell(v, usage(broker).and_then(fullest)))
-        .text(v.t("Last heard", "最近联系"), |broker| {
+        .text(v.t("Last heartbeat", "最近联系"), |broker| {
             heard(v, observer(broker.broker_id).map_or(-1, |one| one.last_fetch_timestamp_ms))
         })
         .sorted("id")
@@ -207,7 +207,7 @@ fn quorum_table(v: &Visit, status: &QuorumStatusResponse) -> Markup {
         .text(v.t("Role", "角色"), |one| state_cell(role(one)))
         .number(v.t("Log end", "日志末尾"), |one| known(one.log_end_offset))
         .number(v.t("Behind", "落后"), |one| known(if is_silent(one) { -1 } else { one.lag }))
-        .text(v.t("Last heard", "最近联系"), |one| heard(v, one.last_fetch_timestamp_ms))
+        .text(v.t("Last heartbeat", "最近联系"), |one| heard(v, one.last_fetch_timestamp_ms))
         .prefix("controllers")
         .empty(v.t("No controller responds.", "没有控制器响应。"));
     let spare = (health.voters - health.silent.len()).saturating_sub(health.voters / 2 + 1);
@@ -227,9 +227,9 @@ fn quorum_table(v: &Visit, status: &QuorumStatusResponse) -> Markup {
             p.soft {
                 (tr!(v, "Epoch {epoch}, committed up to {committed}. ", "纪元 {epoch}，已提交到位移 {committed}。"))
                 @if spare == 0 {
-                    (v.t("The quorum has no controller to spare.", "仲裁无法再承受控制器故障。"))
+                    (v.t("The quorum cannot tolerate another controller failure.", "仲裁无法再承受控制器故障。"))
                 } @else {
-                    (tr!(v, "The quorum survives the loss of {spare_count}.", "仲裁可承受 {spare_count}故障。"))
+                    (tr!(v, "The quorum tolerates the loss of {spare_count}.", "仲裁可承受 {spare_count}故障。"))
                 }
             }
         }

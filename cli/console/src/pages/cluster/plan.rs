@@ -73,7 +73,7 @@ pub fn done(outcomes: &[PartitionOutcome], harmless: &str, flash: impl FnOnce(us
 
 pub fn throttle_field(v: &Visit) -> Markup {
     let hint = v.t(
-        "The most that each broker copies in a second. Empty: no limit.",
+        "The maximum that each broker copies per second. Empty: no limit.",
         "每个 Broker 每秒最多复制的数据量。留空表示不限速。",
     );
     Field::text(v, "throttle", v.t("Throttle", "限速")).placeholder("20MiB/s").hint(hint).render()

@@ -85,7 +85,7 @@ pub async fn show(v: &Visit) -> PageResult {
     };
     let lead =
         v.t("New replicas copy their partitions while clients continue.", "新副本在后台复制分区，客户端不受影响。");
-    Ok(Page::new(v.t("Moves and leaders", "迁移与 Leader"), headline)
+    Ok(Page::new(v.t("Reassignments and leaders", "迁移与 Leader"), headline)
         .lead(lead)
         .in_progress(!ongoing.is_empty())
         .style(crate::pages::topics::STYLE)

@@ -29,7 +29,7 @@ impl Action for Reassign {
                 .hint(v.t("Names or patterns. Empty: all topics.", "名称或通配模式。留空表示所有主题。")))
             (Field::text(v, "brokers", v.t("Brokers", "Broker"))
                 .placeholder("1, 2, 3")
-                .hint(v.t("The targets. Empty: all that serve.", "目标 Broker。留空表示所有在线的 Broker。")))
+                .hint(v.t("The target brokers. Empty: all running brokers.", "目标 Broker。留空表示所有在线的 Broker。")))
             (throttle_field(v))
             (ui::submit(v.t("Show the plan", "查看计划")))
         };
@@ -126,7 +126,7 @@ impl Action for MovePartition {
             let ids = id_list(&serving);
             return Err(PageError::field(
                 "replicas",
-                tr!(v, "Enter brokers that serve: {ids}.", "请输入在线的 Broker：{ids}。"),
+                tr!(v, "Enter running brokers: {ids}.", "请输入在线的 Broker：{ids}。"),
             ));
         }
         let headline = Self::headline(v, &planned);

@@ -196,9 +196,9 @@ fn partitions(v: &Visit, group: &DescribeGroupResponse, watch: &GroupWatch, late
     let table = table
         .number(offset_title(v, is_share), committed)
         .number(v.t("End", "末端"), end)
-        .number(v.t("Records behind", "积压记录"), records)
+        .number(v.t("Lag in records", "积压记录"), records)
         .sort("records", |one| one.lag)
-        .number(v.t("Time behind", "落后时间"), behind)
+        .number(v.t("Lag in time", "落后时间"), behind)
         .sort("behind", |one| (one.log_end.is_none(), !watch.standing(one).age.is_exact(), one.lag_ms, one.lag))
         .sorted("behind")
         .page_size(25)
@@ -259,10 +259,10 @@ fn members(v: &Visit, group: &DescribeGroupResponse) -> Markup {
         table.sorted("name")
     } else {
         table
-            .number(v.t("Records behind", "积压记录"), |one| {
+            .number(v.t("Lag in records", "积压记录"), |one| {
                 marked(lag(one).records.map(|lag| v.number(lag)), false)
             })
-            .number(v.t("Time behind", "落后时间"), |one| marked(lag(one).age_ms.map(|age| v.span(age)), false))
+            .number(v.t("Lag in time", "落后时间"), |one| marked(lag(one).age_ms.map(|age| v.span(age)), false))
             .sort("behind", |one| lag(one).age_ms)
             .sorted("behind")
     };

@@ -13,7 +13,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
         (count > 0).then(|| v.counted(count, english, chinese))
     };
     let lost = clause(GroupTrouble::Lost, "group has lost records|groups have lost records", "个消费组丢失了记录");
-    let unknown = clause(GroupTrouble::Unknown, "group may be late|groups may be late", "个消费组可能落后");
+    let unknown = clause(GroupTrouble::Unknown, "group may be lagging|groups may be lagging", "个消费组可能落后");
     lost.into_iter().chain(unknown).collect()
 }
 
@@ -55,7 +55,7 @@ pub fn more_concern(v: &Reader, snapshot: &ClusterSnapshot, count: usize, troubl
         }
         GroupTrouble::Unknown => {
             let count = groups("more group");
-            tr!(v, "{count} may be late", "另有 {count}可能落后")
+            tr!(v, "{count} may be lagging", "另有 {count}可能落后")
         }
     };
     let (tone, tag) = tag(v, trouble);

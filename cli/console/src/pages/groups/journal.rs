@@ -12,10 +12,7 @@ const CAUSES_MAX: usize = 3;
 pub fn section(v: &Visit, group: &DescribeGroupResponse) -> Markup {
     let title = v.t("Rebalances", "再均衡");
     let Some(history) = &group.history else {
-        let absent = v.t(
-            "Only the brokers of Odradek keep a journal of rebalances.",
-            "只有 Odradek 的 broker 会记录再均衡日志。",
-        );
+        let absent = v.t("Only Odradek brokers keep a rebalance history.", "只有 Odradek 的 broker 会记录再均衡日志。");
         return ui::section(title, "", html! { p #rebalances .soft { (absent) } });
     };
     let (older, newer) = history.rebalances.split_at(history.rebalances.len().saturating_sub(UNFOLDED_MAX));

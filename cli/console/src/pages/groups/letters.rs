@@ -61,7 +61,7 @@ pub async fn section(v: &Visit, group: &str) -> Markup {
         Ok(Some(found)) => found,
         Ok(None) => {
             let text = v.t(
-                "The group drops the records on which it gives up. This config keeps them: ",
+                "The group drops records that are rejected or reach the delivery limit. This config keeps them: ",
                 "该组会丢弃它放弃的记录。此配置可保留它们：",
             );
             return ui::section(title, "", html! { p .soft { (text) code { (GROUP_TOPIC_CONFIG) } } });
@@ -159,7 +159,7 @@ impl Action for ReplayLetters {
     async fn preview(v: &Visit) -> PageResult<Preview<ReplayPlan>> {
         let group = group_name(v)?;
         let client = v.cluster().await?;
-        let no_topic = || PageError::not_found(v.t("The group has no topic for dead letters.", "该组没有死信主题。"));
+        let no_topic = || PageError::not_found(v.t("The group has no dead-letter topic.", "该组没有死信主题。"));
         let (topic, mut ranges) = open(&client, group).await?.ok_or_else(no_topic)?;
         if v.has("letter") {
             let named = v
@@ -171,7 +171,7 @@ impl Action for ReplayLetters {
             };
             let (partition, offset) = named
                 .filter(exists)
-                .ok_or_else(|| PageError::not_found(v.t("There is no such letter.", "该死信不存在。")))?;
+                .ok_or_else(|| PageError::not_found(v.t("There is no such dead letter.", "该死信不存在。")))?;
             ranges = vec![LetterRange { partition, offsets: offset..offset + 1 }];
         }
         let plan = ReplayPlan { group: group.to_owned(), topic: topic.topic.clone(), topic_id: topic.topic_id, ranges };
@@ -179,15 +179,18 @@ impl Action for ReplayLetters {
         let names = Vec::from_iter([group].into_iter().chain(letters.iter().map(String::as_str)));
         let shown = ui::name(group);
         let headline = say!(v, { "Replay dead letters of " (shown) }, { "重放 " (shown) " 的死信" });
-        let preview =
-            Preview::new(plan.clone(), headline, format!("group {group}: {} {}", plan.topic, letters.join(" ")))
-                .command(v.console.command_on(&["dlq", "replay"], &names, &["--execute"]))
-                .undo(v.t(
-                    "Nothing takes a replay back. The letters stay, so a second replay repeats it.",
-                    "重放无法撤销。死信会保留，再次重放会重复写入。",
-                ))
-                .facts((plan.topic_id, v.param("letter").to_owned()))
-                .back(links::group(group));
+        let preview = Preview::new(
+            plan.clone(),
+            headline,
+            format!("group {group}: {} {}", plan.topic, letters.join(" ")),
+        )
+        .command(v.console.command_on(&["dlq", "replay"], &names, &["--execute"]))
+        .undo(v.t(
+            "A replay cannot be undone. The dead letters are not removed, so a second replay writes them again.",
+            "重放无法撤销。死信会保留，再次重放会重复写入。",
+        ))
+        .facts((plan.topic_id, v.param("letter").to_owned()))
+        .back(links::group(group));
         if plan.ranges.iter().map(|range| range.offsets.end - range.offsets.start).sum::<i64>() > REPLAYED_MAX {
             let limit = v.number(REPLAYED_MAX);
             return Ok(preview.refuse(tr!(

@@ -67,17 +67,21 @@ fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Markup, String) {
     let limit = v.span_words(snapshot.late_ms);
     let lead = tr!(
         v,
-        "{all}, {active} with members. A group is late from {limit} on, unless its members left long ago.",
+        "{all}, {active} with members. A group counts as lagging from {limit} on, unless its members left long ago.",
         "共 {all}，其中 {active} 个有成员。落后 {limit}及以上才算落后，成员早已离开的组除外。"
     );
     let is_unknown =
         |group: &&GroupSummary| group.lag.members > 0 && group.lag.verdict(snapshot.late_ms) == HealthVerdict::Unknown;
     match snapshot.groups.iter().filter(is_unknown).count() {
-        0 => (text(v.t("No group is late", "没有消费组落后")), lead),
+        0 => (text(v.t("No group is lagging", "没有消费组落后")), lead),
         unknown => {
             let groups = v.counted(unknown, "group", "个消费组");
             (
-                text(&tr!(v, "The lag of {groups} is unknown; no other is late", "{groups}的积压未知，其余没有落后")),
+                text(&tr!(
+                    v,
+                    "The lag of {groups} is unknown; no other is lagging",
+                    "{groups}的积压未知，其余没有落后"
+                )),
                 lead,
             )
         }
@@ -112,14 +116,14 @@ fn table(v: &Visit, rows: Vec<&GroupSummary>) -> Markup {
     Table::new(v, v.t("Groups", "消费组"), rows)
         .text(v.t("Group", "消费组"), |group| html! { (ui::group(&group.name)) " " (type_tag(v, &group.group_type)) })
         .sort("name", |group| &group.name)
-        .number(v.t("Time behind", "落后时间"), |group| marked(group, group.lag.lag_ms.map(|age| v.span(age))))
+        .number(v.t("Lag in time", "落后时间"), |group| marked(group, group.lag.lag_ms.map(|age| v.span(age))))
         .sort("behind", rank)
-        .number(v.t("Records behind", "积压记录"), |group| marked(group, group.lag.lag.map(|lag| v.number(lag))))
+        .number(v.t("Lag in records", "积压记录"), |group| marked(group, group.lag.lag.map(|lag| v.number(lag))))
         .sort("records", |group| group.lag.lag)
         .number(v.t("Members", "成员"), |group| v.number(group.lag.members))
         .sort("members", |group| group.lag.members)
         .text(v.t("Topics", "主题"), |group| topics(v, &group.topics))
-        .prose(v.t("Why is it late?", "为什么落后？"), reason)
+        .prose(v.t("Why is it lagging?", "为什么落后？"), reason)
         .sorted("behind")
         .empty(v.t("No group matches.", "没有匹配的消费组。"))
         .render()

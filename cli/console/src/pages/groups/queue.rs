@@ -57,7 +57,7 @@ pub(super) async fn delayed(v: &Visit, group: &DescribeGroupResponse) -> Markup 
         .text(v.t("Key", "键"), |one| cell(one.record.key.as_deref()))
         .prose(v.t("Value", "值"), |one| cell(one.record.value.as_deref()))
         .prefix("delayed")
-        .empty(v.t("Found no record that waits for its time.", "没有找到等待到期的记录。"))
+        .empty(v.t("Found no delayed records.", "没有找到等待到期的记录。"))
         .render();
     let command = v.console.command_on(&["group", "delayed"], &[group.group.as_str()], &[]);
     let all = v.number(count);

@@ -49,7 +49,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         LagReason::Unavailable { .. } => v.t(" because a partition cannot be read", "，因为有分区无法读取"),
         LagReason::NoMembers { .. } => v.t(" because it has no members", "，因为它没有成员"),
         LagReason::Rebalancing { .. } => v.t(" because it is rebalancing", "，因为它正在再均衡"),
-        LagReason::RebalanceLoop { .. } => v.t(" because it rebalances again and again", "，因为它在反复再均衡"),
+        LagReason::RebalanceLoop { .. } => v.t(" because it rebalances repeatedly", "，因为它在反复再均衡"),
         LagReason::Unassigned => v.t(" on a topic that no member reads", "，所涉主题没有成员在读"),
         LagReason::OpenTransaction(_) => v.t(" because a transaction is open", "，因为有事务尚未结束"),
         LagReason::Held { .. } => v.t(" because dead letters cannot be written", "，因为死信无法写入"),
@@ -70,7 +70,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             tr!(v, "at least {span}", "至少 {span}")
         }
         (Some(age), _) => v.span_words(age),
-        _ if lag.reason == LagReason::Uncommitted => return tr!(v, "may be late{cause}", "可能落后{cause}"),
+        _ if lag.reason == LagReason::Uncommitted => return tr!(v, "may be lagging{cause}", "可能落后{cause}"),
         (None, Some(records)) => v.counted(records, "record", "条记录"),
         (None, None) => return tr!(v, "is held up{cause}", "受阻{cause}"),
     };
@@ -177,7 +177,7 @@ fn standalone(v: &Reader, committed_at_ms: Option<i64>, observed_ms: i64) -> Str
     let span = v.span_words(observed_ms.max(1000));
     tr!(
         v,
-        "It has no members, and no offset has advanced within {span}. Consumers that use assign() are no members.",
+        "It has no members, and no offset has advanced within {span}. Consumers that use assign() are not group members.",
         "它没有成员，{span}内也没有位移前进。使用 assign() 的消费者不算成员。"
     )
 }
@@ -440,12 +440,12 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
         LagReason::Unassigned => v.t(
             (
                 "Delete the offsets of that topic",
-                "If the group no longer reads it, they only make the group appear late.",
+                "If the group no longer reads it, they only make the group appear to lag.",
             ),
             ("删除该主题的位移", "如果该组已不再读取它，这些位移只会让该组显得落后。"),
         ),
         LagReason::OpenTransaction(_) => v.t(
-            ("Check the producer of the transaction", "Readers of committed records wait until it commits or aborts."),
+            ("Check the producer of the transaction", "Consumers with read_committed wait until it commits or aborts."),
             ("检查该事务的生产者", "只读已提交记录的消费者会一直等到事务提交或中止。"),
         ),
         LagReason::SlowMember { .. } => v.t(
@@ -461,7 +461,7 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
         ),
         LagReason::Stalled { .. } => v.t(
             (
-                "Look at the next record of each late partition",
+                "Look at the next record of each lagging partition",
                 "Members often repeat a record that they cannot handle.",
             ),
             ("查看每个落后分区的下一条记录", "成员常常卡在一条无法处理的记录上。"),

@@ -26,7 +26,7 @@ fn with_lost_offsets<P>(v: &Visit, mut preview: Preview<P>, group: &DescribeGrou
     let count = v.counted(committed, "partition", "个分区");
     let lost = tr!(
         v,
-        "The group forgets its position in {count}. A consumer then starts where its {config} says.",
+        "The group loses its committed offsets in {count}. A consumer then starts where its {config} says.",
         "该组将忘记它在 {count}中的位置。之后消费者的起点由 {config} 决定。"
     );
     preview = preview.effect(Tone::Bad, v.t("offsets", "位移"), lost);
@@ -99,7 +99,7 @@ impl Action for DeleteGroup {
         let refusal =
             tr!(v, "The group has {members}. Stop its consumers first.", "该组有 {members}。请先停止消费者。");
         let unseen = v.t(
-            "Consumers that use assign() are no members. They may still run, and lose their offsets.",
+            "Consumers that use assign() are not group members. They may still run, and lose their offsets.",
             "使用 assign() 的消费者不算成员。它们可能仍在运行，并会失去位移。",
         );
         Ok(if !group.members.is_empty() {

@@ -247,7 +247,7 @@ pub fn with_moves<P>(v: &Visit, mut preview: Preview<P>, plan: &ResetPreview) ->
     if let Some(count) = partitions(|one| one.asked_offset.is_some_and(|asked| Some(asked) < one.new_offset)) {
         let effect = tr!(
             v,
-            "In {count}, the log starts later: deleted records do not return, and the group starts at the oldest one.",
+            "In {count}, the log starts later: deleted records cannot be restored, and the group starts at the oldest one.",
             "在 {count}中，日志的起点更靠后：已删除的记录不会恢复，该组将从最早的记录开始。"
         );
         preview = preview.effect(Tone::Warn, v.t("deleted", "已删除"), effect);

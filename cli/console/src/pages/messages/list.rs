@@ -220,5 +220,5 @@ pub async fn stream(v: &Visit) -> PageResult<Reply> {
 /// A slow reader must not hold a search's slot beyond its budget.
 pub async fn send_in_time(sink: &BodySink, bytes: Vec<u8>, deadline: Instant) -> PageResult<()> {
     let sent = tokio::time::timeout_at((deadline.max(Instant::now()) + GRACE).into(), sink.send(bytes)).await;
-    sent.unwrap_or_else(|_| Err(PageError::failed("the reader is too slow")))
+    sent.unwrap_or_else(|_| Err(PageError::failed("the browser is too slow")))
 }

@@ -230,7 +230,7 @@ fn filter(v: &Visit, is_query: bool) -> PageResult<RecordFilter> {
     };
     RecordFilter::new(terms).map_err(|error| {
         let reason = error.reason;
-        PageError::field("q", tr!(v, "This is no regular expression: {reason}.", "正则表达式无效：{reason}。"))
+        PageError::field("q", tr!(v, "This is not a valid regular expression: {reason}.", "正则表达式无效：{reason}。"))
     })
 }
 

@@ -46,8 +46,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
             FindingSubject::Quorum(QuorumHealth { silent, .. }) => {
                 clauses.extend(counted(
                     silent.len(),
-                    "controller is silent",
-                    "controllers are silent",
+                    "controller is unreachable",
+                    "controllers are unreachable",
                     "个控制器无响应",
                 ));
             }
@@ -55,14 +55,14 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 clauses
                     .push(v.t("the controllers lack the brokers' metadata", "控制器缺少 Broker 的元数据").to_owned());
             }
-            FindingSubject::NoBroker => clauses.push(v.t("no broker serves", "没有 Broker 提供服务").to_owned()),
+            FindingSubject::NoBroker => clauses.push(v.t("no broker is serving", "没有 Broker 提供服务").to_owned()),
             FindingSubject::AbsentBrokers(ids) => {
                 clauses.extend(counted(ids.len(), "broker is down", "brokers are down", "个 Broker 已离线"));
             }
             FindingSubject::CutOffBrokers(ids) => clauses.extend(counted(
                 ids.len(),
-                "broker is cut off from the controllers",
-                "brokers are cut off from the controllers",
+                "broker is disconnected from the controllers",
+                "brokers are disconnected from the controllers",
                 "个 Broker 与控制器失联",
             )),
             FindingSubject::Directory { trouble: DirectoryTrouble::Offline, .. } => offline += 1,
@@ -82,23 +82,28 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     }
     clauses.extend(counted(
         unhonoured,
-        "security problem needs you",
-        "security problems need you",
+        "security problem needs attention",
+        "security problems need attention",
         "个安全问题需要处理",
     ));
-    clauses.extend(has_store_trouble.then(|| v.t("the object store needs you", "对象存储需要处理").to_owned()));
-    clauses.extend(has_queue_trouble.then(|| v.t("a queue needs you", "队列需要处理").to_owned()));
-    clauses.extend(has_mirror_trouble.then(|| v.t("a mirror needs you", "镜像需要处理").to_owned()));
+    clauses.extend(has_store_trouble.then(|| v.t("the object store needs attention", "对象存储需要处理").to_owned()));
+    clauses.extend(has_queue_trouble.then(|| v.t("a queue needs attention", "队列需要处理").to_owned()));
+    clauses.extend(has_mirror_trouble.then(|| v.t("a mirror needs attention", "镜像需要处理").to_owned()));
     clauses.extend(
-        has_registry_trouble.then(|| v.t("the schema registry needs you", "Schema 注册中心需要处理").to_owned()),
+        has_registry_trouble.then(|| v.t("the schema registry needs attention", "Schema 注册中心需要处理").to_owned()),
     );
-    clauses.extend(has_twin.then(|| v.t("a broker has a twin", "有 Broker 存在重复进程").to_owned()));
+    clauses.extend(has_twin.then(|| v.t("a broker id is used twice", "有 Broker 存在重复进程").to_owned()));
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
-    clauses.extend(counted(filling, "disk fills up", "disks fill up", "块磁盘即将写满"));
-    clauses.extend(is_balancer_stuck.then(|| v.t("the balancer needs you", "自动均衡需要处理").to_owned()));
+    clauses.extend(counted(filling, "disk is filling up", "disks are filling up", "块磁盘即将写满"));
+    clauses.extend(is_balancer_stuck.then(|| v.t("the balancer needs attention", "自动均衡需要处理").to_owned()));
     clauses.extend(groups::findings::clauses(v, snapshot));
-    clauses.extend(counted(snapshot.late_groups().count(), "group falls behind", "groups fall behind", "个消费组落后"));
+    clauses.extend(counted(
+        snapshot.late_groups().count(),
+        "group is falling behind",
+        "groups are falling behind",
+        "个消费组落后",
+    ));
     clauses
 }
 
@@ -161,7 +166,7 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {
     };
     let count = tr!(
         v,
-        "{alive} of {voters} respond, and {needed} must.",
+        "{alive} of {voters} respond, and {needed} are required.",
         "{voters} 个中有 {alive} 个响应，至少需要 {needed} 个。"
     );
     let detail = html! {
@@ -200,7 +205,7 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
             (v.t("registry", "注册中心"), v.t("a problem with the schema registry", "注册中心问题"))
         }
         TroubleArea::Writes => (v.t("writes", "写入"), v.t("a problem with writes", "写入问题")),
-        TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("refused a twin of a broker", "重复的 Broker 进程")),
+        TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("rejected a duplicate broker id", "重复的 Broker 进程")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
     };
     let headline =
@@ -243,7 +248,7 @@ fn of_brokers(v: &Reader, snapshot: &ClusterSnapshot, ids: &[i32]) -> Markup {
         }
         (tr!(
             v,
-            "{replicas} missing. Start each broker again, or decommission one that is gone for good.",
+            "{replicas} missing. Start each broker again, or decommission one that is permanently lost.",
             "缺少 {replicas}。请重新启动 Broker；若不再使用，请将其下线。"
         ))
     };

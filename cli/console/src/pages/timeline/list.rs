@@ -161,7 +161,7 @@ pub async fn show(v: &Visit) -> PageResult {
     let title = v.t("Timeline", "时间线");
     if reading.status == FeedStatus::Unsupported {
         let lead = v.t(
-            "The timeline, and taking changes back, need the controllers of Odradek.",
+            "The timeline, and undoing changes, need Odradek controllers.",
             "时间线和撤销变更需要 Odradek 的控制器。",
         );
         return Ok(Page::new(title, v.t("Apache Kafka keeps no history of changes", "Apache Kafka 不保存变更历史"))
@@ -181,7 +181,7 @@ pub async fn show(v: &Visit) -> PageResult {
     let has_older = entries.drain(ENTRIES_PER_PAGE.min(entries.len())..).count() > 0;
     let older = entries.last().filter(|_| has_older).map(|last| v.url().with("before", last.first().offset));
     let lead = v.t(
-        "Every change of the metadata, whichever tool made it. Settings and resets can be taken back for 7 days.",
+        "Every metadata change, whichever tool made it. Config changes and offset resets can be undone for 7 days.",
         "集群元数据的每一次变更，无论由哪个工具发起。配置和位移重置可在 7 天内撤销。",
     );
     Ok(Page::new(title, headline(v, &filter, entries.first(), &reading.status)).lead(lead).body(html! {
@@ -247,7 +247,7 @@ fn filters(v: &Visit) -> Markup {
         ("topics", v.t("Topics", "主题")),
         ("partitions", v.t("Leaders, ISRs and replicas", "Leader、ISR 与副本")),
         ("brokers", v.t("Brokers", "Broker")),
-        ("resets", v.t("Resets of offsets", "位移重置")),
+        ("resets", v.t("Offset resets", "位移重置")),
         ("access", v.t("Users, ACLs and quotas", "用户、ACL 与配额")),
     ];
     let fields = html! {

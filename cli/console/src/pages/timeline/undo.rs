@@ -33,13 +33,12 @@ impl Action for TakeBack {
         let moves = plan.reset.iter().flat_map(|reset| &reset.moves);
         let offsets = Vec::from_iter(moves.map(|one| (one.topic_id, one.partition, one.old_offset, one.new_offset)));
         let audit = format!("change {offset}{}", if force { ", forced" } else { "" });
-        let again =
-            v.t("This is a change too, and can be taken back for 7 days.", "这本身也是一次变更，可在 7 天内撤销。");
+        let again = v.t("This is a change too, and can be undone for 7 days.", "这本身也是一次变更，可在 7 天内撤销。");
         let mut preview = with_effects(v, Preview::new((plan.clone(), force), headline(v, &plan), audit), &plan)
             .undo(again)
             .command(v.console.command(line))
             .facts((plan.assessment.clone(), offsets))
-            .button(v.t("Take the change back", "撤销此变更"))
+            .button(v.t("Undo the change", "撤销此变更"))
             .back(links::timeline());
         if let Some(name) = endangered(&plan) {
             preview = preview.destructive(&name);
@@ -56,13 +55,13 @@ impl Action for TakeBack {
             }));
         };
         let label = match refusal {
-            UndoObstacle::Secret { .. } | UndoObstacle::TopicGone { .. } => v.t("Take back the rest…", "撤销其余部分…"),
-            _ => v.t("Take it back all the same…", "仍然撤销…"),
+            UndoObstacle::Secret { .. } | UndoObstacle::TopicGone { .. } => v.t("Undo the rest…", "撤销其余部分…"),
+            _ => v.t("Undo it anyway…", "仍然撤销…"),
         };
         let forced = Url::new(Self::PATH).with("change", offset).with("force", 1);
         Ok(preview.refuse(html! {
             @let reason = obstacle(v, refusal);
-            (tr!(v, "This change cannot be taken back: {reason}.", "无法撤销：{reason}"))
+            (tr!(v, "This change cannot be undone: {reason}.", "无法撤销：{reason}"))
             @if plan.assessment.refusal(true).is_none() { " " a href=(forced) { (label) } }
         }))
     }
@@ -74,7 +73,7 @@ impl Action for TakeBack {
         v.console.watcher.refresh().await;
         let offset = plan.change.offset;
         let flash = html! {
-            (tr!(v, "Change {offset} is taken back. ", "变更 {offset} 已撤销。"))
+            (tr!(v, "Change {offset} is undone. ", "变更 {offset} 已撤销。"))
             @if let Some(change) = recorded { (undo_link(v, change)) }
         };
         Ok(Done::new(links::timeline(), flash))
@@ -86,10 +85,10 @@ fn headline(v: &Visit, plan: &UndoPlan) -> Markup {
     let by = words::author(v, plan.change.author.as_ref(), false);
     match plan.change.reset.as_ref().map(|reset| ui::name(&reset.group)) {
         Some(group) => say!(v,
-            { "Take back the reset of " (group) " that " (by) " made at " (time) },
+            { "Undo the reset of " (group) " that " (by) " made at " (time) },
             { "撤销 " (by) " 于 " (time) " 对 " (group) " 的位移重置" }),
         None => say!(v,
-            { "Take back the change of settings that " (by) " made at " (time) },
+            { "Undo the config change that " (by) " made at " (time) },
             { "撤销 " (by) " 于 " (time) " 所做的配置变更" }),
     }
 }

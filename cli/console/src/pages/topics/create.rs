@@ -136,7 +136,7 @@ fn effects(v: &Reader, numbers: Option<(i32, i32)>, policy: Option<&LogPolicy>) 
                 "min.insync.replicas 要求全部副本同步，任一 Broker 重启都会中断 acks=all 的写入。",
             ),
         ),
-        _ => ActionEffect::plain(tag, tr!(v, "Writes continue without {spare}.", "{spare} 故障时仍可写入。")),
+        _ => ActionEffect::plain(tag, tr!(v, "Writes tolerate the loss of {spare}.", "{spare} 故障时仍可写入。")),
     };
     vec![layout, ActionEffect::plain(v.t("retention", "保留"), policy.retention_text(v)), safety]
 }

@@ -61,7 +61,7 @@ impl Action for DeleteTopics {
         Ok(match internal {
             Some(_) if !force => preview.refuse(html! {
                 (v.t("The cluster keeps its own state in this topic. ", "集群把自身状态保存在此主题中。"))
-                a href=(v.url().with("force", "yes")) { (v.t("Delete it all the same…", "仍要删除…")) }
+                a href=(v.url().with("force", "yes")) { (v.t("Delete it anyway…", "仍要删除…")) }
             }),
             _ => preview,
         })

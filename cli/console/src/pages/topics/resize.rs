@@ -139,7 +139,7 @@ impl Action for ChangeReplicas {
         let name = ui::name(&topic.name);
         let count = v.counted(topic.replication_factor(), "replica", "个副本");
         let fields = html! {
-            (Field::number(v, "replicas", v.t("New number of replicas", "新的副本数"))
+            (Field::number(v, "replicas", v.t("New replication factor", "新的副本数"))
                 .value(topic.replication_factor())
                 .required())
             (throttle_field(v))

@@ -25,7 +25,7 @@ pub async fn show(v: &Visit) -> PageResult {
         return Err(PageError::not_found(gap.message.clone()));
     }
     let headline = match (survey.producers.len(), survey.gaps.is_empty()) {
-        (0, true) => v.t("No transaction hangs", "没有悬挂的事务").to_owned(),
+        (0, true) => v.t("No hanging transactions", "没有悬挂的事务").to_owned(),
         (0, false) => v.t("The search for hanging transactions is incomplete", "悬挂事务的查找未能完成").to_owned(),
         (count, _) => v.counted(count, "transaction hangs|transactions hang", "个事务处于悬挂状态"),
     };
@@ -69,7 +69,7 @@ fn table(v: &Visit, hanging: &[PartitionProducer]) -> Markup {
         .number(v.t("Producer", "生产者"), |one| one.producer.producer_id)
         .number(v.t("First offset", "起始位移"), |one| v.number(start(one)))
         .text(v.t("Last write", "最近写入"), |one| v.time(one.producer.last_timestamp_ms))
-        .prose(v.t("Holds up", "阻塞的消费组"), held)
+        .prose(v.t("Blocks", "阻塞的消费组"), held)
         .text(v.t("Action", "操作"), abort)
         .render()
 }

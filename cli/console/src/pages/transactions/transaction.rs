@@ -118,8 +118,8 @@ pub async fn show(v: &Visit) -> PageResult {
 fn held_groups(v: &Visit, readers: &TransactionReaders) -> Markup {
     let table = Table::new(v, v.t("Groups that it holds up", "被阻塞的消费组"), &readers.held)
         .text(v.t("Group", "消费组"), |lag| ui::group(&lag.group))
-        .number(v.t("Records behind", "落后记录数"), |lag| lag.lag.map(|lag| v.number(lag)).unwrap_or_default())
-        .number(v.t("Time behind", "落后时间"), |lag| lag.lag_ms.map(|ms| v.span(ms)).unwrap_or_default())
+        .number(v.t("Lag in records", "落后记录数"), |lag| lag.lag.map(|lag| v.number(lag)).unwrap_or_default())
+        .number(v.t("Lag in time", "落后时间"), |lag| lag.lag_ms.map(|ms| v.span(ms)).unwrap_or_default())
         .prefix("groups")
         .empty(v.t("No group waits at this transaction.", "没有消费组在等待此事务。"));
     html! {

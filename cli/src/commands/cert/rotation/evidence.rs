@@ -66,7 +66,7 @@ pub async fn list_nodes(client: &Client, without: &[NodeName]) -> Result<ListedN
     if let Some(unknown) = without.iter().find(|node| !nodes.contains_key(node)) {
         return Err(ClientError::new(
             ErrorKind::NotFound,
-            format!("--without names {unknown}, which is no node of this cluster"),
+            format!("--without names {unknown}, which is not a node of this cluster"),
         ));
     }
     nodes.retain(|node, _| !without.contains(node));
@@ -102,7 +102,7 @@ impl NodeSurvey {
 
     pub async fn ask(&self, nodes: &ListedNodes, step: RotationStep) -> Vec<NodeEvidence> {
         join_all(nodes.iter().map(|(node, addresses)| async move {
-            let mut obstacle = Some("has no listener that checks certificates of this authority".to_owned());
+            let mut obstacle = Some("has no listener that checks certificates of this CA".to_owned());
             for address in addresses {
                 match self.ask_listener(*node, address, step).await {
                     Ok(ListenerEvidence::Confirms) => obstacle = None,
@@ -130,7 +130,7 @@ impl NodeSurvey {
         let peer = match self.accepts(&self.with_next, address).await {
             Ok(Some(peer)) => peer,
             Ok(None) if self.accepts(&self.with_former, address).await?.is_some() => {
-                return obstacle("refuses the new authority");
+                return obstacle("refuses the new CA");
             }
             Ok(None) => return Ok(ListenerEvidence::Unrelated),
             Err(error) if HandshakeError::of(&error).is_some_and(is_unrelated) => {
@@ -148,7 +148,7 @@ impl NodeSurvey {
             return Ok(ListenerEvidence::Unrelated);
         }
         if step == RotationStep::Drop && self.accepts(&self.with_former, address).await?.is_some() {
-            return obstacle("accepts the old authority");
+            return obstacle("accepts the old CA");
         }
         Ok(ListenerEvidence::Confirms)
     }

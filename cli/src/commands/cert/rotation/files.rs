@@ -54,7 +54,7 @@ pub fn lock(directory: &CertificateDirectory) -> Result<File, ClientError> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            Err(ClientError::of_path(path, "another rotation works here; wait for its end"))
+            Err(ClientError::of_path(path, "another rotation is running in this directory; wait for it to finish"))
         }
         Err(TryLockError::Error(error)) => Err(ClientError::of_path(path, error)),
     }
@@ -71,7 +71,7 @@ impl RotationPlan {
         let is_taken = |name: &str| trusted.iter().any(|one| one.common_name.as_deref() == Some(name));
         let name = match name {
             Some(name) if is_taken(name) => {
-                return Err(ClientError::usage(format!("an authority is named {name} already; choose another --name")));
+                return Err(ClientError::usage(format!("a CA is named {name} already; choose another --name")));
             }
             Some(name) => name.to_owned(),
             None => {
@@ -186,10 +186,7 @@ impl<'a> AuthorityRotation<'a> {
         let mut paths = names.iter().flat_map(|name| [folder.join(name.file_name()), self.directory.path_of(name)]);
         let is_usable = |own: Certificate| own.issuer == self.former.subject && own.is_valid_at(now);
         let path = paths.find(|path| read_certificate(path).is_ok_and(is_usable)).ok_or_else(|| {
-            ClientError::of_path(
-                &self.directory.path,
-                "no key of the old authority is left to ask the nodes; use --no-wait",
-            )
+            ClientError::of_path(&self.directory.path, "no key of the old CA is left to ask the nodes; use --no-wait")
         })?;
         Ok([Secret::new(read_pem(&path)?), issue(&self.next)?])
     }

@@ -142,7 +142,7 @@ fn lock(dir: &Path, path: &Path) -> Result<File, ClientError> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            Err(ClientError::failed("another roll of this cluster is running; wait for its end"))
+            Err(ClientError::failed("another roll of this cluster is running; wait for it to finish"))
         }
         Err(TryLockError::Error(error)) => Err(unusable(path, &error)),
     }
@@ -152,7 +152,7 @@ fn read(path: &Path) -> Result<RollProgress, ClientError> {
     let problem = match serde_json::from_str::<RollProgress>(&read_text(&RealFs, path, FILE_BYTES_MAX)?) {
         Ok(progress) if progress.version == FORMAT_VERSION => return Ok(progress),
         Ok(progress) => format!("has version {}", progress.version),
-        Err(error) => format!("is damaged ({error})"),
+        Err(error) => format!("is corrupt ({error})"),
     };
     Err(ClientError::failed(format!("the progress in {} {problem}; --start-over begins a new roll", path.display())))
 }

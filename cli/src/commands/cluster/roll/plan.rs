@@ -106,7 +106,8 @@ impl RollPlan {
                 self.refusals.push(format!("{node} is down: start it, or add --skip {id}"));
             } else if let Some(address) = survey.address(*id).filter(|address| !is_plain_host(&address.host)) {
                 let host = output::quote(&address.host);
-                self.refusals.push(format!("the host of {node}, {host}, is no name or address: add --skip {id}"));
+                self.refusals
+                    .push(format!("the host of {node}, {host}, is not a valid name or address: add --skip {id}"));
             }
             match preflight::quorum_risk(survey, *id) {
                 Some(QuorumRisk::TooFewVoters(voters)) => too_few = Some(voters),
@@ -118,7 +119,7 @@ impl RollPlan {
         lacking.retain(|id| !survey.controllers[id].responds && pending.iter().all(|node| node.id != *id));
         if !lacking.is_empty() {
             self.refusals.push(format!(
-                "the restart of a controller would cost the majority: start controller {} first, or add --role broker",
+                "restarting a controller would lose the quorum's majority: start controller {} first, or add --role broker",
                 some_of(lacking)
             ));
         }
@@ -128,7 +129,7 @@ impl RollPlan {
                     .to_owned(),
             ),
             Some(voters) => self.notes.push(format!(
-                "The quorum has only {}. During a restart, brokers serve on and the metadata cannot change.",
+                "The quorum has only {}. During a restart, brokers keep serving, but the metadata cannot change.",
                 counted(voters, "controller")
             )),
             None => {}
@@ -158,7 +159,7 @@ impl RollPlan {
             self.notes.push(format!("{count} will be unavailable during a restart."));
         } else {
             self.refusals.push(format!(
-                "{count} cannot spare a replica ({}): {remedy}, or accept the outage with --allow-unavailable",
+                "{count} cannot tolerate a replica being down ({}): {remedy}, or accept the outage with --allow-unavailable",
                 some_of(short)
             ));
         }
@@ -174,7 +175,7 @@ impl RollPlan {
             let needed = self.risks.iter().filter(|risk| is_stuck(risk)).flat_map(|risk| &risk.waits_for);
             let needed: BTreeSet<i32> = needed.copied().filter(stays_down).collect();
             self.refusals.push(format!(
-                "{} cannot spare a replica while a broker is down ({}): start broker {} first",
+                "{} cannot tolerate another replica being down ({}): start broker {} first",
                 counted(stuck.len(), "partition"),
                 some_of(stuck),
                 some_of(needed)

@@ -135,7 +135,9 @@ pub fn unsettled(survey: &ClusterSurvey) -> Option<String> {
 pub fn arrears(survey: &ClusterSurvey, node: RollNode) -> Option<String> {
     match survey.controllers.get(&node.id) {
         Some(own) if !own.responds => return Some(format!("{node} does not respond at {}", own.address)),
-        Some(own) if !own.is_current && survey.active.is_some() => return Some(format!("{node} lacks metadata")),
+        Some(own) if !own.is_current && survey.active.is_some() => {
+            return Some(format!("{node} is behind on metadata"));
+        }
         _ => {}
     }
     if let Some(reason) = unsettled(survey) {
@@ -145,7 +147,7 @@ pub fn arrears(survey: &ClusterSurvey, node: RollNode) -> Option<String> {
         return None;
     }
     if !survey.is_serving(node.id) {
-        return Some(format!("{node} does not serve"));
+        return Some(format!("{node} is not serving"));
     }
     // A partition without a leader waits for another broker, and a new replica for its reassignment.
     let held = survey.partitions.iter().filter(|one| one.replicas.contains(&node.id) && !one.adding.contains(&node.id));

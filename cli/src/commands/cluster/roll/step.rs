@@ -167,5 +167,6 @@ fn obstacle(args: &RollArgs, survey: &ClusterSurvey, node: RollNode) -> Option<S
     let accepts_too_few = args.allow_unavailable || survey.brokers.len() == 1;
     risks.retain(|risk| risk.cause != RiskCause::TooFewReplicas || !accepts_too_few);
     let names = some_of(risks.iter().map(preflight::PartitionRisk::name));
-    (!risks.is_empty()).then(|| format!("{} cannot spare {node} ({names})", counted(risks.len(), "partition")))
+    (!risks.is_empty())
+        .then(|| format!("{} would be unavailable without {node} ({names})", counted(risks.len(), "partition")))
 }

@@ -25,7 +25,7 @@ const LEVELS: &[(&str, i16, &str)] = &[
     (RECORDS, features::SECURITY_RECORD_LEVEL, "users, ACLs, delegation tokens and quotas"),
     (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
     (RECORDS, features::REMOTE_RECORD_LEVEL, "tiered storage and mirrors"),
-    (RECORDS, features::LOSS_RECORD_LEVEL, "the ledger of losses; the longest log leads after a crash"),
+    (RECORDS, features::LOSS_RECORD_LEVEL, "the data loss ledger; the longest log leads after a crash"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
     (SHARE_VERSION, 1, "share groups"),

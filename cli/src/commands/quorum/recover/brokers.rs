@@ -57,7 +57,7 @@ pub async fn gather(
             read_copy(fs, file)?.ok_or_else(|| ClientError::usage(format!("{} does not exist", file.display())))?;
         if !evidence.is_of_cluster(copy.image.cluster_id()) {
             return Err(ClientError::failed(format!(
-                "{} is of another cluster, {}",
+                "{} belongs to another cluster, {}",
                 file.display(),
                 copy.image.cluster_id()
             )));

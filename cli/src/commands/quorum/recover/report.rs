@@ -99,7 +99,7 @@ impl RecoveryReport {
 
     pub fn page(&self, format: OutputFormat) -> Page {
         let time = format.time(self.log_end_timestamp_ms);
-        let other = if self.log_is_of_other_history { "; it is another history than the brokers'" } else { "" };
+        let other = if self.log_is_of_other_history { "; it has diverged from the brokers' metadata" } else { "" };
         let log = match self.log_end_offset {
             ..0 => "is empty".to_owned(),
             offset => format!("ends at offset {offset} of epoch {}, written {time}{other}", self.log_end_epoch),
@@ -141,7 +141,7 @@ impl RecoveryReport {
     fn losses(&self, log_end_time: &str, unheard: &[i32]) -> Vec<String> {
         let mut lines = vec![match (self.has_metadata_of_brokers, unheard) {
             (true, []) => "May be missing: only changes that no broker has seen.".to_owned(),
-            (true, _) => "May be missing: changes that only the silent brokers have seen.".to_owned(),
+            (true, _) => "May be missing: changes that only the unreachable brokers have seen.".to_owned(),
             (false, _) if self.metadata_offset < 0 => "Missing: all configs, users, ACLs and quotas.".to_owned(),
             (false, _) => {
                 format!("May be missing: all changes of topics, configs, users and ACLs after {log_end_time}.")
@@ -149,21 +149,21 @@ impl RecoveryReport {
         }];
         if !self.gives_up_silent_brokers {
             lines.push(
-                "No broker has shown its metadata, and one that has seen more will not join. Name a running broker with -b \
-                 HOST:PORT, or stopped ones with --broker-config or --broker-metadata."
+                "No broker has provided its metadata, and a broker with newer metadata will not join. Name a running \
+                 broker with -b HOST:PORT, or stopped ones with --broker-config or --broker-metadata."
                     .to_owned(),
             );
         } else if !unheard.is_empty() {
             lines.push(
-                "A silent broker has to start again, and sets the logs of missing topics aside, as *-stray. With --broker-config \
-                 or --broker-metadata such topics return."
+                "An unreachable broker must be restarted, and sets the logs of missing topics aside, as *-stray. With \
+                 --broker-config or --broker-metadata such topics are recovered."
                     .to_owned(),
             );
         }
         if self.waiting_partitions > 0 {
             lines.push(format!(
-                "Too few replicas run for {}. The longest log leads when all its brokers are back; for a lost broker, run \
-                 `odradek elect unclean`.",
+                "Too few replicas are online for {}. The replica with the longest log becomes leader when all its \
+                 brokers are back; for a lost broker, run `odradek elect unclean`.",
                 counted(self.waiting_partitions, "partition")
             ));
         }
@@ -176,22 +176,26 @@ impl RecoveryReport {
             (
                 "Found only on the brokers' disks",
                 &self.topics_from_disks,
-                "A missing topic returns without its configs.",
+                "A missing topic is recovered without its configs.",
             ),
             (
-                "Moved to other brokers, by their disks",
+                "Moved to other brokers, according to their disks",
                 &self.topics_moved,
                 "The brokers with the logs are the replicas.",
             ),
-            ("Restored after a deletion, by the disks", &self.topics_restored, "They exist under these names."),
             (
-                "Created again, by the disks",
+                "Restored after a deletion, according to the disks",
+                &self.topics_restored,
+                "They exist under these names.",
+            ),
+            (
+                "Recreated, according to the disks",
                 &self.topics_created_again,
                 "The topic on the disks takes the name from the earlier one.",
             ),
             ("On the disks under a name that is taken", &self.topics_set_aside, "Their logs are set aside."),
             (
-                "Only in the other history",
+                "Only in the diverged metadata log",
                 &self.topics_left_out,
                 "They are left out, and any logs of theirs are set aside.",
             ),

@@ -11,7 +11,7 @@ use crate::args::ArgError::{self, Expected};
 
 #[derive(Debug, Subcommand)]
 pub enum DlqCommand {
-    /// List the dead letters of a share group, or the groups that write any.
+    /// List the records in a share group's dead-letter queue, or the groups that have one.
     #[command(
         visible_alias = "ls",
         after_help = "\
@@ -47,8 +47,8 @@ Examples:
   odradek dlq replay workers 0:17 0:20-29 --execute
   odradek dlq replay workers --to-topic jobs-retry --execute
 
-Every group that reads the topic receives the records again. The letters stay, so a second run repeats them. One run
-writes each job once, and no record of an aborted transaction.")]
+Every group that reads the topic receives the records again. The dead letters are not removed, so a second run replays them again.
+One run writes each job once, and no record of an aborted transaction.")]
     Replay(DlqReplayArgs),
 }
 
@@ -78,24 +78,25 @@ pub struct DlqReplayArgs {
 #[derive(Debug, ClapArgs)]
 #[command(mut_arg("all_partitions", |arg| arg.hide(true)), mut_arg("key", |arg| arg.help("The original's key is this text")))]
 pub struct LetterSelection {
-    /// Letters by their partition and offset, as `list` shows them: 0:17, 0:17-20, or 0:17- for all from there on. Default: all.
+    /// Dead letters by their partition and offset, as `list` shows them: 0:17, 0:17-20, or 0:17- for all from there on. Default:
+    /// all.
     #[arg(value_name = "LETTER", value_parser = letters)]
     pub letters: Vec<LetterRange>,
-    /// The first letter: a time (-1h, 'yesterday 14:00', '2026-01-31 12:00'), or an offset.
+    /// The first dead letter: a time (-1h, 'yesterday 14:00', '2026-01-31 12:00'), or an offset.
     #[arg(long, alias = "since", value_name = "WHERE", allow_hyphen_values = true, value_parser = start, requires = "group")]
     pub from: Option<StartPosition>,
     /// Stop before this time or offset.
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true, value_parser = end, requires = "group")]
     pub until: Option<StartPosition>,
-    /// Stop after this many letters. Default: 100, but all for a replay.
+    /// Stop after this many dead letters. Default: 100, but all for a replay.
     #[arg(long, short = 'n', alias = "max-messages", value_name = "N", requires = "group",
           value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
-    /// Only letters in these partitions.
+    /// Only dead letters in these partitions.
     #[arg(long, short, value_name = "N,...", value_delimiter = ',', value_parser = partition, requires = "group",
           conflicts_with = "letters")]
     pub partition: Vec<i32>,
-    /// The topic with the letters. Default: the group's errors.deadletterqueue.topic.name.
+    /// The dead-letter topic. Default: the group's errors.deadletterqueue.topic.name.
     #[arg(long, value_name = "TOPIC", requires = "group")]
     pub dlq_topic: Option<String>,
     #[command(flatten)]

@@ -162,7 +162,7 @@ pub struct TopicCopyArgs {
     /// Continue with new records until interrupted.
     #[arg(long, short)]
     pub follow: bool,
-    /// The codec of the new batches. Default: that of the source's batches.
+    /// The compression codec of the new batches. Default: that of the source's batches.
     #[arg(long, short = 'z', value_enum)]
     pub compression: Option<CodecName>,
     /// Write to the cluster of these brokers.
@@ -249,8 +249,8 @@ pub struct FilterArgs {
     /// The record has this header. Can be repeated.
     #[arg(long, short = 'H', value_name = "NAME[=VALUE]")]
     pub header: Vec<String>,
-    /// Fields of the JSON value fulfil a condition, such as to.city=Köln or "total>=50 and state in ('new', 'paid')". It may
-    /// have and, or, not, parentheses, in, between, like, ilike and is null. Can be repeated.
+    /// Fields of the JSON value match a condition, such as to.city=Köln or "total>=50 and state in ('new', 'paid')". It may have
+    /// and, or, not, parentheses, in, between, like, ilike and is null. Can be repeated.
     #[arg(long = "where", aliases = ["field", "filter"], value_name = "CONDITION", value_parser = condition)]
     pub conditions: Vec<FieldCondition>,
 }

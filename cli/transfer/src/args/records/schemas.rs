@@ -8,8 +8,8 @@ use odradek_schemas::{ContentFormat, RecordPart, SchemaFile, SchemaStore};
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaArgs {
-    /// A schema registry with Confluent's API; several URLs with commas, or '' for none. USER:PASSWORD@ in a URL logs in. Default:
-    /// ODRADEK_SCHEMA_REGISTRY, SCHEMA_REGISTRY, or the cluster's own.
+    /// A schema registry with Confluent's API; several URLs with commas, or '' for none. USER:PASSWORD@ in a URL is used for
+    /// authentication. Default: ODRADEK_SCHEMA_REGISTRY, SCHEMA_REGISTRY, or the cluster's own.
     #[arg(long, value_name = "URL,...")]
     schema_registry: Option<String>,
     /// An .avsc, .proto or .json file for the values; FILE#NAME names the Protobuf message.
@@ -99,14 +99,14 @@ impl From<DecodedFormat> for ContentFormat {
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Encoding")]
 pub struct EncodingArgs {
-    /// Encode keys and values as the topic has them: JSON with its schemas, and numbers as integer keys. Each flag that names a
-    /// schema or a registry implies it.
+    /// Encode keys and values in the topic's existing format: JSON with its schemas, and numbers as integer keys. Each flag that
+    /// names a schema or a registry implies it.
     #[arg(long)]
     encode: bool,
-    /// Encode the keys in this way, whatever the topic has.
+    /// Encode the keys in this format, regardless of the topic's existing format.
     #[arg(long, value_enum, value_name = "FORMAT", ignore_case = true)]
     pub key_as: Option<EncodedFormat>,
-    /// Encode the values in this way, whatever the topic has.
+    /// Encode the values in this format, regardless of the topic's existing format.
     #[arg(long, value_enum, value_name = "FORMAT", ignore_case = true)]
     pub value_as: Option<EncodedFormat>,
     #[command(flatten)]

@@ -33,7 +33,7 @@ pub struct TopArgs {
     /// The same as -n 1.
     #[arg(long, conflicts_with = "iterations")]
     pub once: bool,
-    /// The most rows of each table. Default: as many as fit a terminal that is refreshed, otherwise all.
+    /// The maximum number of rows in each table. Default: as many as fit a terminal that is refreshed, otherwise all.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
 }
@@ -49,7 +49,7 @@ pub enum TopView {
     Consumers,
     #[value(alias = "broker")]
     Brokers,
-    /// Only on request, because the rates come from the offsets of all partitions.
+    /// Shown only on request, because it reads the offsets of all partitions.
     #[value(alias = "partition")]
     Partitions,
 }

@@ -48,8 +48,9 @@ fn check(command: &ConsumeArgs, group: &str) -> Result<(), ClientError> {
     let group = output::quote(group);
     let problem = if selection.start().is_some() {
         format!(
-            "a share group has one start for all members: `odradek config set group/{group} share.auto.offset.reset=earliest` \
-             sets it for a new group, and `odradek group reset-offsets {group}` moves it"
+            "a share group has one start offset for all members: `odradek config set group/{group} \
+             share.auto.offset.reset=earliest` sets it for a new group, and `odradek group reset-offsets {group}` \
+             moves it"
         )
     } else if command.count || !selection.filter.is_empty() {
         "with a filter or --count, --share would take records that are not printed; leave out --share to search the topic".to_owned()

@@ -100,8 +100,9 @@ fn choose<'a, 'b>(
     // The last reset of a partition counts, so a repeated selection needs no second look.
     let mut seen = BTreeSet::new();
     for reset in resets.iter().rev() {
-        let aim = ResetTarget::new(reset.kind, reset.value())
-            .ok_or_else(|| ApiError::new(ErrorCode::InvalidRequest, format!("{} is no kind of reset", reset.kind)))?;
+        let aim = ResetTarget::new(reset.kind, reset.value()).ok_or_else(|| {
+            ApiError::new(ErrorCode::InvalidRequest, format!("{} is not a valid reset type", reset.kind))
+        })?;
         let named = match reset.topic() {
             topic if !seen.insert((topic, &reset.partitions)) => continue,
             "" => committed.clone().cloned().collect(),
@@ -353,8 +354,8 @@ fn deletion(group: &str, at: &TopicPartition, code: i16) -> Result<(), ApiError>
 fn has_members(group: &str, state: Option<&str>) -> ApiError {
     let state = state.map(|state| format!(" (state {state})")).unwrap_or_default();
     let message = format!(
-        "group {group} has active members{state}, and its offsets can only be reset while it has none: stop its consumers, \
-         or wait until their sessions are over, then try again"
+        "group {group} has active members{state}, and its offsets can only be reset while it has none: stop its \
+         consumers, or wait until their sessions expire, then try again"
     );
     ApiError::new(ErrorCode::NonEmptyGroup, message)
 }

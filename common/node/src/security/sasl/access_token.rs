@@ -120,7 +120,7 @@ impl AccessTokens {
                         ongoing = "",
                         error = format!("{error:#}"),
                         remedy = "check the identity provider and this client's credentials for it",
-                        "cannot obtain a new token: the previous one serves until it expires"
+                        "cannot obtain a new token: the previous one is used until it expires"
                     );
                 }
                 LatestToken { outcome: valid.ok_or(Arc::new(error)), replaced_at }

@@ -20,7 +20,7 @@ pub fn authentication_metrics<'a>(
 ) -> Vec<Metric> {
     let mut metrics = [
         ("successful_authentication_total", "Connections that were authenticated."),
-        ("successful_authentication_no_reauth_total", "Logins of clients that cannot re-authenticate."),
+        ("successful_authentication_no_reauth_total", "Authentications of clients that cannot re-authenticate."),
         ("failed_authentication_total", "Connections whose authentication failed."),
         ("successful_reauthentication_total", "Sessions that were renewed."),
         ("failed_reauthentication_total", "Renewals of sessions that failed."),

@@ -161,7 +161,7 @@ impl Dialer {
             Ok(Some(response)) if response.error_code == ErrorCode::UnsupportedSaslMechanism.code() => {
                 let protocol = if self.has_tls() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
                 let message = format!(
-                    "the listener requires a login: set security.protocol to {protocol}, and sasl.mechanism to {}",
+                    "the listener requires authentication: set security.protocol to {protocol}, and sasl.mechanism to {}",
                     login::offered(&response)
                 );
                 Some(DialRefusal::new(RefusalKind::Protocol, message))
@@ -201,7 +201,7 @@ impl Dialer {
         if let Some(mut is_withheld) = self.is_withheld.clone() {
             let is_released = async { is_withheld.wait_for(|is_withheld| !is_withheld).await.is_ok() };
             if world.timeout(STEP_TIMEOUT, is_released).await != Ok(true) {
-                return Err(io::Error::other("the dynamic security configs of this node are not in force"));
+                return Err(io::Error::other("the dynamic security configs of this node are not applied"));
             }
         }
         let mut session_lifetime = None;

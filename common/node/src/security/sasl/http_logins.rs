@@ -23,7 +23,7 @@ pub enum HttpLoginRefusal {
     Password(#[from] PasswordRefusal),
     #[error("the token is not valid, or this listener has no OAUTHBEARER")]
     Token,
-    #[error("the settings of the listener's logins are not in force; try again")]
+    #[error("the listener's authentication settings are not applied; try again")]
     Withheld,
 }
 

@@ -259,7 +259,7 @@ fn log_spared(listener: &str, user: Option<&str>) {
             ongoing = listener,
             listener,
             remedy = "give every node a valid user and password in its JAAS line; until then no node can open a new connection",
-            "this node logs in as {user} with a password that is no longer valid, so the old sessions of that user stay open"
+            "this node authenticates as {user} with a password that is no longer valid, so the old sessions of that user stay open"
         ),
         None => ended("sasl.own_password_outdated", listener, "no session is kept for this node's former password"),
     }

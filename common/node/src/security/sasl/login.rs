@@ -139,7 +139,7 @@ async fn log_in_by_kerberos(
     channel: &mut impl LoginChannel,
 ) -> io::Result<Option<Duration>> {
     let refused =
-        |reason: String| DialRefusal::new(RefusalKind::Login, format!("the login with GSSAPI failed: {reason}"));
+        |reason: String| DialRefusal::new(RefusalKind::Login, format!("authentication with GSSAPI failed: {reason}"));
     let mechanism = SaslMechanism::Gssapi.name();
     check_handshake(mechanism, &handshake(channel, mechanism).await?)?;
     let (mut dialogue, mut message) = initiator.begin(world, host).await.map_err(|error| refused(error.explained()))?;
@@ -147,8 +147,7 @@ async fn log_in_by_kerberos(
         let response = authenticate(channel, message).await?;
         if let Some(reason) = refusal_in(&response) {
             initiator.doubt();
-            let remedy =
-                "the server's log has the reason, as a wrong sasl.kerberos.service.name or a clock that is off";
+            let remedy = "the server's log has the reason, such as a wrong sasl.kerberos.service.name or clock skew";
             return Err(refused(format!("{reason}; {remedy}")).into());
         }
         match dialogue.step(&response.auth_bytes).map_err(|error| refused(error.explained()))? {
@@ -166,7 +165,7 @@ async fn log_in(world: &World, login: &ClientLogin, channel: &mut impl LoginChan
             ClientLogin::Scram(login) => format!(" as {:?}", login.user()),
             ClientLogin::Bearer { .. } => String::new(),
         };
-        let message = format!("the login{user} with {mechanism} failed ({reason}): check the credentials");
+        let message = format!("authentication{user} with {mechanism} failed ({reason}): check the credentials");
         io::Error::from(DialRefusal::new(RefusalKind::Login, message))
     };
     check_handshake(mechanism, &handshake(channel, mechanism).await?)?;

@@ -141,7 +141,7 @@ impl SaslSession {
         let timeout = LOGIN_TIMEOUT.saturating_add(server.failure_delay);
         let outcome = server.world.timeout(timeout, Box::pin(self.serve_login(reader, writer, api_versions))).await;
         if outcome.is_err() {
-            self.report(&format!("the client has not logged in within {LOGIN_TIMEOUT:?}"));
+            self.report(&format!("the client has not authenticated within {LOGIN_TIMEOUT:?}"));
         }
         outcome.ok().flatten()
     }
@@ -158,7 +158,7 @@ impl SaslSession {
             let step = match check_length(prefix, self.frame_bytes_max()) {
                 Ok(len) => self.step(receive_body(reader, len, 1 << 10).await.ok()?).await,
                 Err(_) if prefix[0] == HANDSHAKE_BYTE => {
-                    self.fail("the client begins TLS where SASL is due", vec![]).await
+                    self.fail("the client starts a TLS handshake where SASL is expected", vec![]).await
                 }
                 Err(_) => self.fail_for_size().await,
             };
@@ -249,13 +249,14 @@ impl SaslSession {
         }
         let reply = ReplyTo::of(&request);
         let Some(handshake) = decode::<SaslHandshakeRequest>(request) else {
-            let reason = format!("the client does not use SASL: it sent {} before a login", reply.api_key.name());
+            let reason =
+                format!("the client does not use SASL: it sent {} before authenticating", reply.api_key.name());
             return self.fail(&reason, Vec::new()).await;
         };
         self.named_mechanism = handshake.mechanism.chars().take(32).collect();
         if self.server.is_withheld(&handshake.mechanism) {
             // No response: clients give up after an error, and retry after a disconnect. The node logs the condition.
-            self.audited(&self.named_mechanism).refused("", "the settings of the mechanism are not in force");
+            self.audited(&self.named_mechanism).refused("", "the settings of the mechanism are not applied");
             return self.close(Vec::new()).await;
         }
         let offer = self.server.offer();
@@ -266,7 +267,7 @@ impl SaslSession {
         };
         if let Some(previous) = self.lease().map(|lease| lease.mechanism).filter(|name| *name != mechanism.name) {
             // Kafka accepts the handshake, and closes the connection at the next request.
-            self.report(&format!("the client changed its mechanism: it logged in with {previous}"));
+            self.report(&format!("the client changed its mechanism: it authenticated with {previous}"));
         } else {
             let mechanism = mechanism.clone();
             let is_bare = reply.version == 0;
@@ -277,7 +278,9 @@ impl SaslSession {
 
     async fn on_authenticate(&mut self, exchange: Exchange, frame: Bytes) -> SaslStep {
         let request = RequestFrame::parse(frame).ok().filter(RequestFrame::is_version_known);
-        let Some(request) = request else { return self.fail("a request during the login is malformed", vec![]).await };
+        let Some(request) = request else {
+            return self.fail("a request during authentication is malformed", vec![]).await;
+        };
         let reply = ReplyTo::of(&request);
         if let Some(request) = decode::<SaslAuthenticateRequest>(request) {
             return self.on_message(exchange, &request.auth_bytes, Some(reply)).await;
@@ -289,7 +292,8 @@ impl SaslSession {
             // The bodies of other requests are not decoded for a caller without a login.
             _ => Vec::new(),
         };
-        self.fail(&format!("the client interrupted its login: it sent {}", reply.api_key.name()), response).await
+        self.fail(&format!("the client interrupted its authentication: it sent {}", reply.api_key.name()), response)
+            .await
     }
 
     /// `reply` is `None` for a bare frame.
@@ -355,7 +359,7 @@ impl SaslSession {
             (Verdict::Accepted(caller, _), Some(previous)) if caller.identity.principal != previous.principal => {
                 let [from, to] = [previous, &caller.identity].map(|identity| identity.principal.replacen(':', ".", 1));
                 Err(SaslError::shown(
-                    format!("the client changed its principal: it logged in as {}", previous.principal),
+                    format!("the client changed its principal: it authenticated as {}", previous.principal),
                     format!("Cannot change principals during re-authentication from {from}: {to}"),
                 ))
             }
@@ -401,13 +405,13 @@ impl SaslSession {
             event = "sasl.session_expired", recurring = listener, listener, peer = %self.peer,
             principal = self.identity().map(|identity| &*identity.principal),
             remedy = "use a client that re-authenticates, or raise connections.max.reauth.ms or the token's lifetime",
-            "closed a connection that sent a request after the end of its session"
+            "closed a connection that sent a request after its session expired"
         );
         SaslStep::Close(Vec::new())
     }
 
     async fn fail_for_size(&mut self) -> SaslStep {
-        let reason = format!("a frame during the login is too long: {} bytes are allowed", self.frame_bytes_max());
+        let reason = format!("a frame during authentication is too long: {} bytes are allowed", self.frame_bytes_max());
         self.fail(&reason, Vec::new()).await
     }
 

@@ -86,7 +86,7 @@ impl Verifier {
                     listener,
                     remedy =
                         "set sasl.oauthbearer.jwks.endpoint.url, or remove OAUTHBEARER from sasl.enabled.mechanisms",
-                    "this listener accepts tokens without a signature: ANYBODY can log in as ANY user"
+                    "this listener accepts tokens without a signature: ANYBODY can authenticate as ANY user"
                 );
                 Self::Unsecured(UnsecuredRules {
                     subject_claim: settings.principal_claim.clone(),
@@ -196,7 +196,7 @@ impl AwaitedProof {
         {
             Caller { credential: ProvedCredential::Scram(self.mechanism, now.clone()), ..Caller::of_user(user, None) }
         } else {
-            return Err(SaslError::hidden("the credential was changed during the login"));
+            return Err(SaslError::hidden("the credential was changed during authentication"));
         };
         Ok(Verdict::Accepted(caller, self.challenge.verify(message)?))
     }

@@ -107,7 +107,7 @@ impl<Side: TlsSide> HolderState<Side> {
         // A node that refuses the old stores too has a problem of its own.
         let mut lost = peers.iter().zip(before.iter().zip(&after)).filter(|(_, (before, _))| before.is_ok());
         if let Some(refusal) = lost.find_map(|(peer, (_, after))| refusal(peer, after)) {
-            let remedy = "use a certificate that it trusts, and keep its authority in the trust store";
+            let remedy = "use a certificate that it trusts, and keep its CA in the trust store";
             return Err(doubt.unwrap_or_else(|| TlsError::new(remedy)).within(refusal));
         }
         doubt.filter(|_| !after.iter().any(Result::is_ok)).map_or(Ok(()), Err)
@@ -148,5 +148,5 @@ fn refusal(peer: &HostPort, answer: &io::Result<()>) -> Option<String> {
     let error = HandshakeError::of(answer.as_ref().err()?)?;
     let is_of_certificate = matches!(error.kind, HandshakeFailure::Certificate | HandshakeFailure::Refused);
     (is_of_certificate && error.cause() != "expired")
-        .then(|| format!("a trial with the node at {peer} failed ({error})"))
+        .then(|| format!("a test connection to the node at {peer} failed ({error})"))
 }

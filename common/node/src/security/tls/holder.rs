@@ -236,10 +236,10 @@ impl<Side: TlsSide> HolderState<Side> {
     async fn reload(self: &Arc<Self>, world: &World, target: &mut ReloadTarget) -> Result<(), TlsError> {
         let result = self.try_reload(world, target).await.map_err(|error| error.in_terms_of(&target.settings));
         let remedy = if target.settings.duty == TlsDuty::None {
-            "correct the store; the node tries again by itself"
+            "fix the key store or trust store; the node tries again automatically"
         } else {
-            "correct the store, or name a key store for dialing in ssl.client.keystore.location if the certificate lacks \
-             clientAuth; the node tries again by itself"
+            "correct the store, or name a key store for outgoing connections in ssl.client.keystore.location if the \
+             certificate lacks clientAuth; the node tries again automatically"
         };
         match &result {
             Ok(()) if target.failed.is_none() => {

@@ -108,11 +108,11 @@ fn without_revoked(mut peers: Vec<CertifiedPeer>, verifier: &Arc<PathVerifier>, 
 }
 
 fn report_lists(listener: &str, verifier: Option<&PathVerifier>, now: Timestamp) {
-    const REMEDY: &str = "put a current list of each trusted authority into a file of ssl.crl.location, as with `odradek cert \
-                          revoke --refresh`; no restart is needed";
+    const REMEDY: &str = "put a current revocation list (CRL) of each trusted CA into a file of ssl.crl.location, for \
+                          example with `odradek cert revoke --refresh`; no restart is needed";
     let problems = verifier.map(|verifier| verifier.list_problems(now)).unwrap_or_default();
     let Some(first) = problems.first() else {
-        return ended("tls.revocation_list", listener, "each authority has a current revocation list");
+        return ended("tls.revocation_list", listener, "each CA has a current revocation list");
     };
     let more = problems.len() - 1;
     if first.is_refusing {

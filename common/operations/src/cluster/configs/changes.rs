@@ -28,7 +28,7 @@ impl ConfigAlteration<'_> {
     pub async fn send(self, admin: &mut ClusterAdmin) -> Result<(), ClientError> {
         let Self { kind, owners, changes, validate_only, force } = self;
         if kind == ConfigOwnerKind::Topic && !force && changes.iter().any(may_delete_records) {
-            owners.iter().try_for_each(|topic| check_not_internal(topic, "another cleanup.policy than compact"))?;
+            owners.iter().try_for_each(|topic| check_not_internal(topic, "a cleanup.policy other than compact"))?;
         }
         let request = |name: &String| AlterConfigsRequest {
             resource: Some(ConfigResource { r#type: kind.code().into(), name: Some(name.clone()) }),

@@ -38,7 +38,7 @@ impl BrokerConfigs {
     /// Reads one broker, or any for `None`.
     pub(super) async fn read(relay: &Relay, broker: Option<i32>) -> Result<Self, ClientError> {
         let ids = broker.map_or_else(|| relay.brokers().iter().map(|peer| peer.id.0).collect(), |id| vec![id]);
-        let mut found = Err(ClientError::unreachable("no broker serves"));
+        let mut found = Err(ClientError::unreachable("no broker is serving"));
         for id in ids {
             found = super::read_sources(relay, (ConfigResourceType::Broker, id.to_string())).await;
             if found.is_ok() {

@@ -50,13 +50,13 @@ rules! { |m, f|
         let is_id = m.topic_id.is_empty() || m.topic_id.parse::<odradek_common::Uuid>().is_ok();
         f.name("name", &m.name).not_in_batch(m.validate_only, &m.request_id);
         f.ensure("with_loss", m.validate_only || !m.with_loss, "needs validate_only");
-        f.ensure("topic_id", is_id, "is no id as DescribeTopic returns it")
+        f.ensure("topic_id", is_id, "is not an id as DescribeTopic returns it")
     };
     ListDeletedTopicsRequest => f.short("name", &m.name);
     UndeleteTopicRequest => {
         let is_id = m.topic_id.is_empty() || m.topic_id.parse::<odradek_common::Uuid>().is_ok();
         f.name("name", &m.name).short("new_name", &m.new_name);
-        f.ensure("topic_id", is_id, "is no id as ListDeletedTopics returns it")
+        f.ensure("topic_id", is_id, "is not an id as ListDeletedTopics returns it")
     };
     CreatePartitionsRequest => {
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1);
@@ -132,7 +132,7 @@ rules! { |m, f|
     BatchAlterConfigsRequest => f.limited("resources", &m.resources);
     SetLogLevelsRequest => {
         f.number("broker_id", m.broker_id).limited("changes", &m.changes);
-        f.ensure("changes", m.changes.iter().all(|change| change.value().len() <= 16), "has a value that is no level")
+        f.ensure("changes", m.changes.iter().all(|change| change.value().len() <= 16), "has a value that is not a level")
     };
     UpdateFeatureRequest => f.name("name", &m.name).number("level", m.level).known::<UpgradeType>("upgrade_type", m.upgrade_type);
 
@@ -203,7 +203,7 @@ rules! { |m, f|
     DescribeAccessRequest => {
         f.short("principal", &m.principal).limited("checks", &m.checks);
         f.ensure("principal", m.principal.is_empty() || m.principal.contains(':'), "needs its type, as in User:alice");
-        f.ensure("host", m.host.is_empty() || m.host.parse::<IpAddr>().is_ok(), "is no IP address");
+        f.ensure("host", m.host.is_empty() || m.host.parse::<IpAddr>().is_ok(), "is not an IP address");
         f.ensure("host", m.host.is_empty() || !m.principal.is_empty(), "needs a principal")
     };
     AccessCheck => {
@@ -213,9 +213,9 @@ rules! { |m, f|
     };
     ListQuotasRequest => {
         let is_quota = |one: &ExportedQuota| messages::entity(&one.entity).and(QuotaKey::from_name(&one.key)).is_some();
-        f.number("limit", Some(m.limit)).ensure("after", m.after.as_ref().is_none_or(is_quota), "is no quota");
+        f.number("limit", Some(m.limit)).ensure("after", m.after.as_ref().is_none_or(is_quota), "is not a quota");
         if let Some(QuotaClient { user, ip, .. }) = &m.client {
-            f.name("client.user", user).ensure("client.ip", ip.is_empty() || ip.parse::<IpAddr>().is_ok(), "is no IP address");
+            f.name("client.user", user).ensure("client.ip", ip.is_empty() || ip.parse::<IpAddr>().is_ok(), "is not an IP address");
         }
     };
     AlterQuotasRequest => {
@@ -246,7 +246,7 @@ rules! { |m, f|
         let are_heads = odradek_client::backup::export::heads_of(m).is_some();
         f.ensure("remote", are_heads, "is not what DescribeTopic returns for the partitions of this topic");
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1).each("assignments", &m.assignments);
-        f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is no id as ExportMetadata returns it");
+        f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is not an id as ExportMetadata returns it");
         let has_factor = (1..=i16::MAX.into()).contains(&m.replication_factor);
         f.ensure("replication_factor", has_factor || !m.assignments.is_empty(), "must be from 1 to 32,767 without assignments")
     };

@@ -99,7 +99,7 @@ impl RecordWrite {
         let is_compacted = self.is_compacted;
         let is_compressed = self.codec != Codec::None;
         let appended = tr!(v, "{size} go to partition {partition}.", "{size} 将写入分区 {partition}。");
-        let english = "A record cannot be taken back. Write another one that corrects it.";
+        let english = "A write cannot be undone. Write another record that corrects it.";
         let mut preview = Preview::new(self, headline, audit)
             .effect(Tone::Plain, v.t("written", "写入"), appended)
             .effect(Tone::Plain, v.t("readers", "消费者"), readers(v, &topic))

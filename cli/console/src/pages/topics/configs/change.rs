@@ -374,7 +374,7 @@ fn undo(
         @if !is_kafka && !edit.is_secret {
             (v.t("For seven days, the ", "七天内也可在"))
             a href=(links::timeline()) { (v.t("timeline", "时间线")) }
-            (v.t(" can take the change back. ", "中撤销。"))
+            (v.t(" can undo the change. ", "中撤销。"))
         }
         @if destroys { (v.t("Deleted records cannot be restored.", "已删除的记录无法恢复。")) }
     }

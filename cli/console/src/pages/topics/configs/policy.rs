@@ -50,7 +50,7 @@ impl LogPolicy {
             (Some(time), None) => tr!(v, "Records stay for {time}.", "记录保留 {time}。"),
             (None, Some(size)) => tr!(v, "Each partition keeps its newest {size}.", "每个分区保留最新的 {size}。"),
             (None, None) if self.compacts => String::new(),
-            (None, None) => v.t("Records stay for ever.", "记录永久保留。").to_owned(),
+            (None, None) => v.t("Records stay forever.", "记录永久保留。").to_owned(),
         };
         let compaction = v.t(" Compaction keeps the last record of each key.", "压缩会保留每个键的最后一条记录。");
         format!("{limits}{}", if self.compacts { compaction } else { "" }).trim().to_owned()

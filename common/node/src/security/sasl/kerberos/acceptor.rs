@@ -150,7 +150,7 @@ impl KerberosAcceptor {
                 listener,
                 reason = error.detail,
                 remedy = error.kind.remedy(),
-                "the listener {listener} refuses all logins by Kerberos: its keytab is unusable"
+                "the listener {listener} rejects all Kerberos authentication: its keytab is unusable"
             ),
             Ok(_) if was_unusable => log::ended(KEYTAB_UNUSABLE, listener, "the keytab is usable again"),
             Ok(_) => {}

@@ -59,8 +59,8 @@ impl KerberosFailure {
 
     fn summary(self) -> &'static str {
         match self {
-            Self::Library => "GSSAPI needs the library of MIT Kerberos",
-            Self::Config => "the config of Kerberos is unusable",
+            Self::Library => "GSSAPI needs the MIT Kerberos library",
+            Self::Config => "the Kerberos config is unusable",
             Self::Keytab => "the keytab is unusable",
             Self::Cache => "the ticket cache has no valid ticket",
             Self::Kdc => "no KDC responds",
@@ -69,7 +69,7 @@ impl KerberosFailure {
             Self::UnknownService => "the KDC does not know the server's principal",
             Self::WrongService => "the ticket is for another service or key",
             Self::Expired => "the ticket has expired",
-            Self::Replay => "the login repeats an earlier one",
+            Self::Replay => "the authentication request is a replay",
             Self::Unmapped => "the principal maps to no user",
             Self::Other => "Kerberos fails",
         }
@@ -87,14 +87,14 @@ impl KerberosFailure {
             Self::ClockSkew => "synchronise the clocks of the client, the server and the KDC, as with NTP",
             Self::ClientRefused => "check with `kinit -kt FILE PRINCIPAL`, and export the keytab again if that fails",
             Self::UnknownService => {
-                "set sasl.kerberos.service.name to the first part of the server's principal, and dial the host that it names"
+                "set sasl.kerberos.service.name to the first part of the server's principal, and connect to the host that it names"
             }
             Self::WrongService => {
                 "the client's sasl.kerberos.service.name and the advertised host must match this listener's principal; after \
                  a change of its key, the keytab needs the old and the new one"
             }
             Self::Expired => "renew the client's ticket, and compare the clocks of the server and the KDC",
-            Self::Replay => "if it recurs, somebody resends recorded logins: use SASL_SSL",
+            Self::Replay => "if it recurs, someone may be replaying captured authentication requests: use SASL_SSL",
             Self::Unmapped => "add a rule to sasl.kerberos.principal.to.local.rules",
             Self::Other => "the variable KRB5_TRACE=FILE makes the Kerberos library write a trace",
         }

@@ -85,7 +85,7 @@ impl KerberosInitiator {
             }
             tracing::warn!(
                 event = "sasl.kerberos_dial_failed", recurring = %format_args!("{} {:?}", self.keeper.subject, error.kind),
-                host, reason = %error, remedy = error.kind.remedy(), "cannot log in by Kerberos without a ticket for the server"
+                host, reason = %error, remedy = error.kind.remedy(), "cannot authenticate with Kerberos without a ticket for the server"
             );
         })?;
         Ok((KerberosDialogue { context, responses: 0 }, message))
@@ -202,7 +202,7 @@ impl TicketKeeper {
         let jitter = world.entropy.next_u64() as f64 / u64::MAX as f64;
         let delay = renewal_delay(&self.settings, tickets.lifetime, jitter);
         let end = world.instant() + tickets.lifetime;
-        tracing::debug!(subject = self.subject, lifetime = ?tickets.lifetime, ?delay, "obtained a ticket of Kerberos");
+        tracing::debug!(subject = self.subject, lifetime = ?tickets.lifetime, ?delay, "obtained a Kerberos ticket");
         self.state.send_replace(TicketState { tickets: Some((Arc::new(tickets), end)), failure: None });
         log::ended(NO_TICKET, &self.subject, "a new ticket is obtained");
         world.sleep(OBTAINING_INTERVAL_MIN).await;
@@ -213,7 +213,7 @@ impl TicketKeeper {
         tracing::error!(
             event = "sasl.kerberos_no_ticket", ongoing = self.subject, login = self.subject, reason = %error,
             remedy = error.kind.remedy(),
-            "cannot obtain a ticket of Kerberos: new connections fail unless an earlier ticket is still valid"
+            "cannot obtain a Kerberos ticket: new connections fail unless an earlier ticket is still valid"
         );
         self.state.send_modify(|state| state.failure = Some(error));
     }

@@ -141,8 +141,8 @@ async fn a_dialer_keeps_what_the_dialed_nodes_accept() {
         (Unknown, &asking, [(good, &[own]), (foreign, &[own])], "unknown issuer", "unknown issuer"),
         (Unknown, &asking, [(good, &[own]), (good, &[other])], "unknown issuer", "unknown issuer"),
         (Always, &asymmetric, [(good, &[other]), (renewed, &[other])], "", ""),
-        (Always, &asymmetric, [(good, &[other]), (foreign, &[other])], "", "a trial with the node"),
-        (Always, &asymmetric, [(good, &[own, other]), (good, &[own])], "", "a trial with the node"),
+        (Always, &asymmetric, [(good, &[other]), (foreign, &[other])], "", "a test connection to the node"),
+        (Always, &asymmetric, [(good, &[own, other]), (good, &[own])], "", "a test connection to the node"),
     ] {
         check(own.outcomes::<ClientTls>(&dialing(demand, None), peers, files).await, at_start, later);
     }

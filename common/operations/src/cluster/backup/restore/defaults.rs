@@ -126,7 +126,7 @@ pub fn pin(
         ));
     }
     if !others.is_empty() {
-        notes.push(format!("These defaults of the former brokers for topics do not come back: {}.", listed(&others)));
+        notes.push(format!("These defaults of the former brokers for topics are not restored: {}.", listed(&others)));
     }
     notes
 }

@@ -53,7 +53,7 @@ pub fn foreign_item(saved: &ClusterContents, present: &ClusterContents) -> Optio
     let foreign: Vec<_> = present.topics.iter().filter(is_foreign).map(|topic| &topic.name).collect();
     if !foreign.is_empty() {
         return Some(format!(
-            "the file has {} otherwise or not at all ({})",
+            "the file has different or no entries for {} ({})",
             counted(foreign.len(), "topic"),
             some_of(foreign)
         ));
@@ -147,7 +147,7 @@ impl RestorePlan {
             brokers.iter().find(|one| one.fenced && !pieces.is_empty())
         {
             return Err(ClientError::failed(format!(
-                "broker {id} does not serve; start it, or `odradek broker unregister {id}`"
+                "broker {id} is not serving; start it, or `odradek broker unregister {id}`"
             )));
         }
         let topics = counted(reduced.len(), "topic");
@@ -162,7 +162,7 @@ impl RestorePlan {
             let placed = counted(placed, "topic");
             let absent = ids(&Vec::from_iter(absent));
             self.notes.push(format!(
-                "The cluster lacks broker {absent}, so the controller places the replicas of {placed} anew."
+                "The cluster lacks broker {absent}, so the controller places the replicas of {placed} again."
             ));
         }
         if !reduced.is_empty() {
