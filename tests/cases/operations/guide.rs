@@ -86,8 +86,8 @@ pages! {
 }
 
 /// The tests of the frameworks run the first page, those of the log check the second, those of `cli/filter` run the third, and
-/// [`securing`] runs the next two. Three more have only tables. The cases of the same names run the last three.
-const RUN_ELSEWHERE: [&str; 11] = [
+/// [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last three.
+const RUN_ELSEWHERE: [&str; 12] = [
     "integrations.md",
     "troubleshooting.md",
     "searching.md",
@@ -96,6 +96,7 @@ const RUN_ELSEWHERE: [&str; 11] = [
     "security-reference.md",
     "health.md",
     "object-stores.md",
+    "production.md",
     "kerberos.md",
     "disasters.md",
     "upgrading.md",
