@@ -85,10 +85,11 @@ pages! {
     migrating: "migrating.md",
 }
 
-/// The tests of the frameworks run the first page, those of the log check the second, those of `cli/filter` run the third, and
-/// [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last three.
-const RUN_ELSEWHERE: [&str; 12] = [
+/// The tests of the frameworks run the first two pages, those of the log check the third, those of `cli/filter` run the fourth,
+/// and [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last three.
+const RUN_ELSEWHERE: [&str; 13] = [
     "integrations.md",
+    "connect.md",
     "troubleshooting.md",
     "searching.md",
     "securing.md",
