@@ -1,5 +1,6 @@
 //! Clients, frameworks and tools of other projects, unmodified.
 
+mod connect;
 mod exactly_once;
 pub mod frameworks;
 mod go;
