@@ -62,8 +62,8 @@ fn the_page_lists_the_configs_of_the_tables() {
     let page = std::fs::read_to_string(path).expect("docs/COMPATIBILITY.md");
     let kafkas = format!(
         "\n{}\n{}\n",
-        table("Of a node", broker_definitions(), broker_support),
-        table("Of a topic", topic_definitions(), topic_support)
+        table("Broker and controller configs", broker_definitions(), broker_support),
+        table("Topic configs", topic_definitions(), topic_support)
     );
     let expected = with_part(&with_part(&page, OWN, &own_configs()), KAFKAS, &kafkas);
     if page == expected {

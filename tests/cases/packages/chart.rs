@@ -236,11 +236,12 @@ fn the_guide_runs_against_a_real_control_plane() -> anyhow::Result<()> {
     }
     let pods = "kubectl get pods -n kafka -l app.kubernetes.io/component!=hook -o custom-columns=:metadata.uid";
     let before = reader.run(pods)?;
-    for title in ["Grow volumes", "Add and remove brokers"] {
+    for title in ["Expand persistent volumes", "Add and remove brokers"] {
         reader.follow(&page.section(title)?).context(title)?;
     }
     ensure!(reader.run(pods)? == before, "larger volumes or another broker have restarted pods");
-    for title in ["Change configs", "External clients", "Upgrade and roll back", "Uninstall", "TLS and logins"] {
+    for title in ["Change configs", "External clients", "Upgrade and roll back", "Uninstall", "TLS and authentication"]
+    {
         reader.follow(&page.section(title)?).context(title)?;
     }
     Ok(())

@@ -85,15 +85,15 @@ fn one_machine_fails_one_joins_and_one_retires_as_the_page_shows() -> anyhow::Re
     shell.follow(&page.section("Create the cluster")?)?;
     // A cut link is noticed only after the brokers' session timeout.
     shell.run(&format!("lab write orders && lab power-off node4 {}", if is_long() { "silently" } else { "" }))?;
-    shell.follow(&page.section("A machine fails")?)?;
+    shell.follow(&page.section("Check the cluster after a machine failure")?)?;
     shell.run("lab await-writes && lab power-on node4")?;
-    let changes = ["The machine returns", "A machine joins", "A machine retires", "A controller moves"];
+    let changes = ["Restart nodes after an outage", "Add a machine", "Decommission a machine", "Move a controller"];
     for section in changes.into_iter().chain(["Upgrade, or change a config"]) {
         shell.follow(&page.section(section)?)?;
         shell.run("lab await-writes")?;
     }
     shell.run("lab check-writes orders")?;
-    shell.follow(&page.section("Stop")?)?;
+    shell.follow(&page.section("Shut down the cluster")?)?;
     let left = shell.run("grep -hs '^odradek' /proc/[0-9]*/comm || true")?;
     anyhow::ensure!(left.is_empty(), "these still run:\n{left}");
     Ok(())

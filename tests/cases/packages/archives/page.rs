@@ -49,13 +49,13 @@ impl UserShell {
 
     /// Writes and reads records through the programs in PATH: in `odradek dev`, and in separate nodes.
     pub fn follow_main_job(&mut self) -> anyhow::Result<()> {
-        self.follow("The first record")?;
+        self.follow("Verify the installation")?;
         for shown in ["127.0.0.1:9092", "127.0.0.1:9093"] {
             let real = format!("127.0.0.1:{}", free_port());
             self.run(&format!("sed -i s/{shown}/{real}/ odradek/share/odradek/etc/*.properties"))?;
             self.reader.replace(shown, real);
         }
-        self.follow("A controller and a broker")
+        self.follow("Start a controller and a broker manually")
     }
 }
 

@@ -41,7 +41,7 @@ fn check_wheel(build: impl FnOnce(&Path) -> PathBuf) -> anyhow::Result<()> {
     shell.run(&format!(
         "echo {libraries}/lib/python*/site-packages >\"$(echo .venv/lib/python*/site-packages)/clients.pth\""
     ))?;
-    shell.follow("The first record")?;
+    shell.follow("Verify the installation")?;
     shell.follow("pytest fixtures")?;
     shell.follow("Without pytest")?;
     let project = quoted(&repository().join("tests/cases/packages/archives/project"));
