@@ -14,11 +14,6 @@ pub fn are_all_enabled() -> bool {
     *ARE_ALL_ENABLED.get_or_init(read_environment)
 }
 
-/// Enables all assertions, whatever the environment says. Call it before the first one is reached.
-pub fn enable_all() {
-    assert!(*ARE_ALL_ENABLED.get_or_init(|| true), "no assertion has been skipped yet");
-}
-
 fn read_environment() -> bool {
     cfg!(debug_assertions) || std::env::var_os("ODRADEK_ASSERTIONS").is_some_and(|value| value == "all")
 }

@@ -75,7 +75,7 @@ class Release:
             source, copy = self._directory / name, self.scratch / "programs" / name
             if not source.is_file():
                 raise PackageError(
-                    f"{source} does not exist; build it with `cargo build --release -p {CRATES[name]}`, "
+                    f"{source} does not exist; build it with `cargo build --release --bin {name}`, "
                     "or omit --programs and ODRADEK_BIN_DIR"
                 )
             elf.requirements(source, self.arch)

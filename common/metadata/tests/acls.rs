@@ -1,6 +1,6 @@
 //! Decisions on ACLs: their agreement with a naive model, and their cost. A binary of its own, because it counts allocations.
 //!
-//! `cargo test --release -p odradek-metadata --test acls -- --nocapture` prints the times with 100,000 ACLs.
+//! `ODRADEK_LONG=1 tests/cargo test --test acls -- --nocapture` prints the times with 100,000 ACLs.
 
 // A global allocator cannot be written without.
 #![allow(unsafe_code)]
@@ -231,7 +231,7 @@ type Shape = fn(usize) -> (usize, usize, usize);
 
 #[test]
 fn decisions_allocate_nothing_and_changes_little_among_many_acls() {
-    let count = if cfg!(debug_assertions) { 10_000 } else { 100_000 };
+    let count = if std::env::var_os("ODRADEK_LONG").is_some() { 100_000 } else { 10_000 };
     let shapes: [(&str, Shape, &str); 5] = [
         ("1,000 principals", |n| (n % 1_000, 0, n), ""),
         ("one principal", |n| (0, 0, n), ""),

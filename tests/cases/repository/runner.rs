@@ -27,6 +27,7 @@ clippy*) [[ -z $HANG ]] || { echo $$ >compiler; exec sleep 600; } ;;
 test*--no-run*) ;;
 test*)
     echo 'running 1 test'
+    [[ $* == *long:: ]] || echo 'test one ... ok'
     [[ -z $HANG ]] || exec sleep 600
     until [[ -n $ALONE ]] || grep -q -e '--no-run --tests' calls; do sleep 0.1; done
     [[ -z $ODRADEK_BASIC ]] || printf 'test %s ... ignored, %s\n' a 'needs Java' b 'needs Java' c 'long: many seeds'
@@ -76,7 +77,7 @@ fn the_basic_tier_installs_and_lints_nothing_and_counts_what_it_skips() {
     let end = "SKIPPED: 4, needs Java\nSKIPPED: 2, tests/run --long\n2 passed, 0 failed, 6 skipped\n";
     assert!(output.ends_with(end), "{output}");
     let calls = tree.read("calls");
-    assert!(!["install", "clippy", "fmt"].iter().any(|word| calls.contains(word)), "{calls}");
+    assert!(!["install", "clippy", "fmt", "checked"].iter().any(|word| calls.contains(word)), "{calls}");
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn clusters_run_the_programs_that_deploy_cluster_builds() {
     ok(&tree, "bash tests/run build");
     let build = ok(&tree, "echo build --release --bin=odradek{,-controller,-broker,-console}");
     let calls = tree.read("calls");
-    assert!(calls.contains(&build) && !calls.contains("checked"), "{calls}");
+    assert!(calls.contains(&build), "{calls}");
     for path in ["deploy/cluster", "tests/chaos/run"] {
         let script = fs::read_to_string(repository().join(path)).expect("the script");
         assert!(script.contains("cargo build --release") && !script.contains("--package"), "{path} selects packages");
@@ -105,6 +106,8 @@ fn a_filter_builds_only_what_its_cases_need_and_must_match_one() {
 
     let refused = run(shell(&tree, "bash tests/run --case faults:: --case nothing"), TIMEOUT).expect("it ends");
     assert!(!refused.status.success() && refused.output.contains("no case has `nothing` in its name"), "{refused:?}");
+    let skipped = run(shell(&tree, "ALONE=1 bash tests/run --case long::"), TIMEOUT).expect("it ends");
+    assert!(!skipped.status.success() && skipped.output.contains("long ones need --long"), "{skipped:?}");
 }
 
 #[test]
@@ -112,21 +115,26 @@ fn the_cache_of_ci_has_libraries_but_none_of_the_projects_crates() {
     let tree = Tree::with_scripts(&[".ci/cache"]);
     tree.program("bin/rustc", "#!/bin/sh\necho \"$VERSION\"\n");
     tree.file("Cargo.lock", "name = \"a-b\"\nsource = \"registry+x\"\nchecksum = \"1\"\n\nname = \"own\"\n");
-    let library = [".fingerprint/a-b-01/lib", "build/a-b-01/output", "deps/liba_b-01.rlib"];
-    let own = [".fingerprint/own-02/lib", "deps/libown-02.rlib", "own"];
-    for path in library.iter().chain(&own) {
-        tree.file(&format!("target/release/{path}"), "");
-    }
     tree.file(".cargo/config.toml", "");
     tree.file("tests/settings.toml", "");
-    let restore =
-        "rm -r target && bash .ci/cache restore cache && cd target/release && find . -type f -printf '%P\\n' | sort";
-    assert_eq!(
-        ok(&tree, &format!("bash .ci/cache save cache && {restore}")),
-        format!("warm\n{}\n", library.join("\n"))
-    );
-    assert_eq!(ok(&tree, &format!("export VERSION=2 && {restore}")), "cold\n");
-    assert_eq!(ok(&tree, &format!("truncate -s 2000 cache/*.tar && exec 2>/dev/null && {restore}")), "cold\n");
+    let library = [".fingerprint/a-b-01/lib", "build/a-b-01/output", "deps/liba_b-01.rlib"];
+    let compile = || {
+        for path in library.iter().chain(&[".fingerprint/own-02/lib", "deps/libown-02.rlib", "own"]) {
+            tree.file(&format!("target/release/{path}"), "");
+        }
+    };
+    // Runs the first step, and then starts in a new clone.
+    let restore_after = |step: &str| {
+        let list = "cd target/release && find . -type f ! -name cache-key -printf '%P\\n' | sort";
+        ok(&tree, &format!("{step} && rm -rf target && bash .ci/cache restore cache 2>/dev/null && {list}"))
+    };
+    let save = "bash .ci/cache save cache";
+    assert_eq!(restore_after("true"), "cold\n");
+    assert_eq!(restore_after(save), "cold\n", "an empty build is not saved");
+    compile();
+    assert_eq!(restore_after(save), format!("warm\n{}\n", library.join("\n")));
+    assert_eq!(restore_after(&format!("export VERSION=2 && {save}")), "cold\n", "another compiler has built these");
+    assert_eq!(restore_after("truncate -s 700 cache/*.tar"), "cold\n");
 }
 
 #[test]

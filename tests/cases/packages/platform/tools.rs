@@ -38,7 +38,7 @@ impl ToolTree {
         let path = format!("{}:{}", self.0.path().join("bin").display(), std::env::var("PATH").unwrap_or_default());
         let mut command = Command::new("bash");
         command.arg(self.0.path().join("tests/interop/tool")).arg("etcd").env("PATH", path);
-        command.env_remove("ODRADEK_OWN_TOOLS").envs(variables.iter().copied());
+        command.env_remove("ODRADEK_OWN_TOOLS").env_remove("ODRADEK_DOWNLOADS").envs(variables.iter().copied());
         run(command, LIMIT).expect("the script ends")
     }
 }
