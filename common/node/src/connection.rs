@@ -21,6 +21,10 @@ use crate::world::{Socket, SocketReader, SocketWriter, World, send_vectored};
 /// Larger responses are refused. The largest that `fetch.max.bytes` allows by default has 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// The time for which a server still starts the unread requests of a client that gets no more responses. A client may send its last
+/// requests and exit, but a request that runs much later could undo what the client has done since.
+pub const ABANDONED_REQUESTS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A frame's length alone reserves up to this much, so that a far leader's large responses are not copied. Pages take memory only
 /// when bytes arrive.
 const RESERVED_BYTES_MAX: usize = 33 << 20;

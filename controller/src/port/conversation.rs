@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture, Shared};
 use odradek_common::security::Identity;
-use odradek_node::connection::{receive_frame, send_parts};
+use odradek_common::time::Instant;
+use odradek_node::connection::{ABANDONED_REQUESTS_TIMEOUT, receive_frame, send_parts};
 use odradek_node::grpc::ServerSocket;
 use odradek_node::log::audit::AuditedLogin;
 use odradek_node::security::sasl::{Revocation, SaslServer, SaslSession, SaslStep};
@@ -59,6 +60,8 @@ struct PortConversation<'a> {
     /// Present with `session`.
     revoked: Option<SessionRevoked>,
     permit: Option<SemaphorePermit<'a>>,
+    /// When the first response could not be sent.
+    left_at: Option<Instant>,
 }
 
 impl<'a> PortConversation<'a> {
@@ -79,7 +82,8 @@ impl<'a> PortConversation<'a> {
         let identity = security.demands.without_login(certified.clone());
         let connection =
             PortConnection { peer: socket.peer, has_tls, identity, probation, last_by_password: Default::default() };
-        let mut this = Self { port, socket, connection, certified, session: None, revoked: None, permit: None };
+        let mut this =
+            Self { port, socket, connection, certified, session: None, revoked: None, permit: None, left_at: None };
         if has_tls {
             if let Some(identity) = this.connection.identity.as_ref().filter(|identity| !identity.is_anonymous()) {
                 audited(port, this.socket.peer, AuditedLogin::CERTIFICATE).accepted(identity);
@@ -141,7 +145,12 @@ impl<'a> PortConversation<'a> {
             _ => self.respond(is_of(ApiKey::ApiVersions), frame).await?,
         };
         // After an error, the requests that the client sent before it left can still be read.
-        let _ = send_parts(&mut *self.socket.writer, &response).await;
+        if send_parts(&mut *self.socket.writer, &response).await.is_err() {
+            let now = self.port.world.instant();
+            if now.saturating_since(*self.left_at.get_or_insert(now)) >= ABANDONED_REQUESTS_TIMEOUT {
+                return None;
+            }
+        }
         Some(self)
     }
 
