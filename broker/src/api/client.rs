@@ -14,6 +14,7 @@ use std::time::Duration;
 use odradek_broker_core::peer_silence::PeerId;
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
+use odradek_node::world::ReceiveBuffer;
 use odradek_wire::{ApiKey, Str};
 
 pub(super) use self::link::ClientLink;
@@ -162,6 +163,11 @@ impl Client {
     /// Whether a quota keeps the client's further requests unread.
     pub fn is_muted(&self) -> bool {
         self.quotas.as_ref().is_some_and(|quotas| quotas.is_muted())
+    }
+
+    /// The size that the quotas need for the socket's receive buffer, if it has another one.
+    pub fn take_buffer_change(&mut self, now: Instant) -> Option<ReceiveBuffer> {
+        self.quotas.as_mut()?.take_buffer_change(now)
     }
 
     pub fn poll_unmuted(&mut self, cx: &mut Context<'_>, api: &Api) -> Poll<()> {

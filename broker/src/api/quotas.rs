@@ -3,6 +3,7 @@
 //! A connection resolves its limits once, and again when its client id or the quotas change (`connection`). A request locks a
 //! bucket only now and then, or if that is near its limit (`tabs`). Without quotas in the metadata, a connection holds nothing.
 
+mod backlog;
 mod connection;
 mod metrics;
 mod tabs;

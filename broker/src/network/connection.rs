@@ -4,7 +4,8 @@
 //! request waits in `queue`. The next request stays unread meanwhile, unless `api::order` lets it overlap. Responses are sent from
 //! the front of the queue as they complete, several in one write.
 //!
-//! Every request that has arrived whole takes effect, also if its client has closed the connection.
+//! Every request that has arrived whole takes effect while responses can be sent, also if its client has closed its sending half.
+//! After that, `departure` decides.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -21,6 +22,7 @@ use odradek_common::time::Instant;
 use odradek_node::world::{BoxFuture, SocketReader, SocketWriter};
 use odradek_wire::ApiKey;
 
+use super::departure::{ClientDeparture, api_of};
 use super::frame_reader::{Frame, FrameReader, ReadError};
 use super::gate::AdmittedClient;
 use super::limits::LastActivity;
@@ -73,8 +75,8 @@ pub(super) struct Connection {
     together_bytes: usize,
     /// Why no more requests arrive, while some remain in the queue.
     ended: Option<ReadError>,
-    /// False once a response could not be sent or was given up. Later ones would be out of sequence, and are dropped.
-    is_answering: bool,
+    /// While it is present, responses are dropped.
+    departure: Option<ClientDeparture>,
     idle_max: Option<Duration>,
     idle_timer: Option<BoxFuture<()>>,
     /// Ends a poll after the client's last byte.
@@ -149,7 +151,7 @@ impl Connection {
             ready_bytes: 0,
             together_bytes: 0,
             ended: None,
-            is_answering: true,
+            departure: None,
             relief: None,
             response_memory,
             idle_timer: None,
@@ -206,15 +208,20 @@ impl Connection {
             None => Some(frame),
         };
         let Some(frame) = frame else { return };
-        if is_fetch(&frame.bytes) && self.is_fetch_in_vain() {
-            self.is_answering = false;
-        } else {
+        if api_of(&frame.bytes) == Some(ApiKey::Fetch) && self.is_fetch_in_vain() {
+            self.stop_answering();
+        }
+        if self.departure.as_mut().is_none_or(|departure| departure.admits(&frame.bytes, self.api.world.instant())) {
             self.start(frame);
         }
     }
 
     fn is_fetch_in_vain(&self) -> bool {
-        !self.is_answering || (self.writer.is_closed_by_peer() && self.client.gives_up_at_close(ApiKey::Fetch))
+        self.writer.is_closed_by_peer() && self.client.gives_up_at_close(ApiKey::Fetch)
+    }
+
+    fn stop_answering(&mut self) -> &mut ClientDeparture {
+        self.departure.get_or_insert_with(|| ClientDeparture::new(self.api.world.instant()))
     }
 
     async fn reauthenticate(&mut self) -> Result<(), ConnectionEnd> {
@@ -284,7 +291,7 @@ impl Connection {
             return Poll::Ready(Ok(ConnectionEvent::SessionFrame));
         }
         // The end of a pause is polled first, because it opens the connection.
-        let _ = self.client.poll_unmuted(cx, &self.api);
+        self.poll_quotas(cx);
         if let Poll::Ready(frame) = self.poll_frame(cx) {
             return Poll::Ready(Ok(ConnectionEvent::Request(frame)));
         }
@@ -297,6 +304,17 @@ impl Connection {
         // The task waits now, unless the connection ends, so others run.
         self.slice_began = None;
         self.poll_idle(cx)
+    }
+
+    fn poll_quotas(&mut self, cx: &mut Context<'_>) {
+        let is_unmuted = self.client.is_muted() && self.client.poll_unmuted(cx, &self.api).is_ready();
+        // Nothing was written during the pause, so no failed write has shown that the client gave up meanwhile.
+        if is_unmuted && self.writer.is_reset_by_peer() {
+            self.stop_answering().on_reset();
+        }
+        if let Some(size) = self.client.take_buffer_change(self.last_request) {
+            self.writer.set_receive_buffer(size);
+        }
     }
 
     /// Whether the client has closed behind a request that waits for its turn. Nothing reads meanwhile, so a timer looks.
@@ -334,7 +352,7 @@ impl Connection {
         }
         first.timed.take().inspect(|timed| timed.change_gauge(&self.api, -1));
         first.state = RequestState::Ready(RequestOutcome::Nothing);
-        self.is_answering = false;
+        self.stop_answering();
         true
     }
 
@@ -460,10 +478,10 @@ impl Connection {
             }
         }
         self.client.busy_time().inspect(|busy| busy.start(self.meter.last_reading()));
-        if self.is_answering {
+        if self.departure.is_none() {
             match self.send(&parts).await {
                 // The requests that the client sent before it left can still be read.
-                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => self.is_answering = false,
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => self.stop_answering().on_reset(),
                 sent => sent?,
             }
         }
@@ -494,10 +512,6 @@ impl Connection {
         })
         .await
     }
-}
-
-fn is_fetch(request: &[u8]) -> bool {
-    request.first_chunk().map(|key| i16::from_be_bytes(*key)) == Some(ApiKey::Fetch.code())
 }
 
 /// Excludes requests whose response is always small or holds no memory. Replication and producers depend on them.

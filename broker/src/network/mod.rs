@@ -6,6 +6,7 @@
 mod acceptor;
 mod address_rates;
 mod connection;
+mod departure;
 mod frame_body;
 mod frame_reader;
 mod gate;

@@ -2,6 +2,7 @@
 //!
 //! Most cases average over windows of an hour. Their throttle times are then exact, and far longer than any delay of the test.
 
+mod backlog;
 mod compared;
 mod muting;
 mod requests;

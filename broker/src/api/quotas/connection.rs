@@ -9,9 +9,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_node::world::BoxFuture;
+use odradek_node::world::{BoxFuture, ReceiveBuffer};
 use odradek_wire::ApiKey;
 
+use super::backlog::BacklogLimit;
 use super::{ClientLimits, throttle_field};
 use crate::api::{Api, Operation, RequestContext, RequestOutcome, Resource};
 
@@ -30,6 +31,7 @@ pub struct ConnectionQuotas {
     muted_until: Instant,
     /// Completes at `muted_until`, or when the quotas change. `None`: not muted.
     unmute: Option<BoxFuture<()>>,
+    backlog: BacklogLimit,
 }
 
 /// The time that threads have worked for a connection since it was last charged, in nanoseconds.
@@ -65,6 +67,8 @@ impl ConnectionQuotas {
         };
         if !is_same {
             (self.muted_until, self.unmute) = (Instant::default(), None);
+            let produce = limits.as_ref().and_then(|limits| limits.produce.as_ref());
+            self.backlog.on_quotas(produce.map(|limit| limit.per_second));
         }
         (self.version, self.limits) = (Some(image.quotas_version()), limits);
     }
@@ -110,8 +114,13 @@ impl ConnectionQuotas {
         now: Instant,
     ) {
         let busy = self.busy.take();
-        // As in Kafka, the time of a produce request with acks=0 is free.
-        let RequestOutcome::Send(response) = outcome else { return };
+        let RequestOutcome::Send(response) = outcome else {
+            if key == ApiKey::Produce {
+                self.backlog.on_produce_without_acks();
+            }
+            // As in Kafka, the time of a produce request with acks=0 is free.
+            return;
+        };
         self.is_of_broker = self.is_of_broker
             || response.is_for_follower
             || context.identity.node.is_some()
@@ -137,6 +146,7 @@ impl ConnectionQuotas {
         if !time.is_zero() && now + time > self.muted_until {
             self.muted_until = now + time;
             self.unmute = Some(self.end_of_pause(api));
+            self.backlog.on_pause(time, now);
         }
     }
 
@@ -156,6 +166,11 @@ impl ConnectionQuotas {
 
     pub(in crate::api) fn is_muted(&self) -> bool {
         self.unmute.is_some()
+    }
+
+    /// A change waits for the end of a pause. The buffer is full by then, so no bytes are on their way when it shrinks.
+    pub(in crate::api) fn take_buffer_change(&mut self, now: Instant) -> Option<ReceiveBuffer> {
+        if self.is_muted() { None } else { self.backlog.take_change(now) }
     }
 
     /// Completes when the connection's requests may be read again.

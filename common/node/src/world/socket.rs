@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use odradek_common::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use super::SocketCutter;
+use super::{ReceiveBuffer, SocketCutter};
 
 /// The receiving half.
 pub trait SocketReader: AsyncRead + Send + Sync + Unpin {}
@@ -37,6 +37,16 @@ pub trait SocketWriter: AsyncWrite + Send + Sync + Unpin {
     fn is_closed_by_peer(&self) -> bool {
         false
     }
+
+    /// Whether the peer is known to receive no more, unlike one that has closed only its sending half. This makes no system call.
+    /// A world may notice it only when a write fails.
+    fn is_reset_by_peer(&self) -> bool {
+        false
+    }
+
+    /// Sets the size of the receive buffer. The kernel drops bytes that are on their way and do not fit, and the peer repeats them
+    /// after a delay, so a buffer should shrink only while the peer is idle or blocked. A world may ignore this.
+    fn set_receive_buffer(&mut self, _size: ReceiveBuffer) {}
 
     /// A handle by which another task ends the connection. A world may have none.
     fn cutter(&mut self) -> Option<SocketCutter> {

@@ -13,11 +13,12 @@ use std::task::{Context, Poll, Waker, ready};
 use odradek_common::fs::File;
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+use super::receive_buffer::ReceiveBufferSizer;
 use super::serving::ThreadMark;
-use super::{Socket, SocketWriter};
+use super::{ReceiveBuffer, Socket, SocketWriter};
 
 pub(super) fn socket(stream: TcpStream) -> io::Result<Socket> {
     stream.set_nodelay(true)?;
@@ -26,7 +27,8 @@ pub(super) fn socket(stream: TcpStream) -> io::Result<Socket> {
     let peer = unmapped(stream.peer_addr()?);
     let local = unmapped(stream.local_addr()?);
     let thread = ThreadMark::current();
-    let shared = Arc::new(Mutex::new(RegisteredStream { stream, thread, waiting: [None, None] }));
+    let sizer = ReceiveBufferSizer::default();
+    let shared = Arc::new(Mutex::new(RegisteredStream { stream, thread, waiting: [None, None], sizer }));
     let reader = StreamHalf { shared: shared.clone(), thread, side: 0 };
     let writer = RealWriter(StreamHalf { shared, thread, side: 1 }, false);
     Ok(Socket { reader: Box::new(reader), writer: Box::new(writer), peer, local })
@@ -45,9 +47,18 @@ struct RegisteredStream {
     thread: ThreadMark,
     /// The task that last had to wait for each half. The end of a registration would not wake it.
     waiting: [Option<Waker>; 2],
+    sizer: ReceiveBufferSizer,
 }
 
 impl RegisteredStream {
+    /// The readiness that the kernel has last reported to the runtime. The flags of a closed half stay once they are set.
+    fn known_readiness(&self, interest: Interest) -> Ready {
+        match pin!(self.stream.ready(interest)).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(ready)) => ready,
+            _ => Ready::EMPTY,
+        }
+    }
+
     /// Registers a copy of the descriptor, so that a failure leaves the connection as it was.
     #[cold]
     fn register_here(&mut self) -> io::Result<()> {
@@ -190,11 +201,17 @@ impl SocketWriter for RealWriter {
     }
 
     fn is_closed_by_peer(&self) -> bool {
-        let shared = self.0.shared.lock();
-        // The runtime keeps the readiness that the kernel reported; `Ready::READ_CLOSED` stays once it is set.
-        let ready = pin!(shared.stream.ready(Interest::READABLE));
-        let ready = ready.poll(&mut Context::from_waker(Waker::noop()));
-        matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+        self.0.shared.lock().known_readiness(Interest::READABLE).is_read_closed()
+    }
+
+    fn is_reset_by_peer(&self) -> bool {
+        self.0.shared.lock().known_readiness(Interest::WRITABLE).is_write_closed()
+    }
+
+    fn set_receive_buffer(&mut self, size: ReceiveBuffer) {
+        let RegisteredStream { stream, sizer, .. } = &mut *self.0.shared.lock();
+        // After an error the connection still works, with its former buffer.
+        let _ = sizer.set(stream.as_fd(), size);
     }
 }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 
 use super::buffers::RecordBuffer;
-use crate::world::SocketWriter;
+use crate::world::{ReceiveBuffer, SocketWriter};
 
 pub(super) struct TlsWriter {
     socket: Box<dyn SocketWriter>,
@@ -116,6 +116,14 @@ impl SocketWriter for TlsWriter {
 
     fn is_closed_by_peer(&self) -> bool {
         self.session.lock().is_closed_by_peer() || self.socket.is_closed_by_peer()
+    }
+
+    fn is_reset_by_peer(&self) -> bool {
+        self.socket.is_reset_by_peer()
+    }
+
+    fn set_receive_buffer(&mut self, size: ReceiveBuffer) {
+        self.socket.set_receive_buffer(size);
     }
 }
 
