@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use odradek_tests::client::NewTopic;
 use odradek_tests::real::{self, block_on};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
@@ -109,8 +109,7 @@ fn librdkafka_at_its_defaults_stores_each_record_once_under_a_low_quota() {
         let records = cluster.client().read_all(TOPIC, 0, 0)?;
         ensure_eq!(records.len(), RECORDS as usize);
         for (number, record) in records.iter().enumerate() {
-            let value = str::from_utf8(record.value.as_deref().context("a value")?)?;
-            ensure_eq!(value.parse::<usize>()?, number);
+            ensure_eq!(str::from_utf8(&record.value)?.parse::<usize>()?, number);
         }
         Ok(())
     });
