@@ -1,9 +1,11 @@
 //! Builds a broker from its config, runs it and stops it. The submodules connect the broker's other modules with each other.
 //!
 //! Start: key stores loaded -> log directories identified -> logs recovered -> ports bound -> registered -> metadata followed
-//! up to the registration -> serving. Stop: leaderships moved away -> connections closed -> logs flushed and marked clean.
+//! up to the registration -> serving. Stop: leaderships moved away -> clients redirected -> connections closed -> logs flushed
+//! and marked clean.
 
 mod controller_requests;
+mod linger;
 mod listeners;
 mod metrics;
 mod process;

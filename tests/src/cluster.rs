@@ -37,6 +37,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// Lines of each log that are shown when a test fails.
 const LOG_LINES: usize = 40;
 const REGISTRY_LISTENER: &str = "odradek.registry.listener";
+const SHUTDOWN_LINGER: &str = "odradek.controlled.shutdown.linger.ms";
 
 /// The directory with the binaries under test.
 pub fn bin_dir() -> PathBuf {
@@ -531,6 +532,10 @@ impl Cluster {
                 write!(out, "process.roles=controller\nlisteners=CONTROLLER://{}\n", node.address)
             }
             Role::Broker => {
+                // Many cases stop a broker that has a client, and would each wait two seconds.
+                if spec.properties.iter().all(|(name, _)| name != SHUTDOWN_LINGER) {
+                    let _ = writeln!(out, "{SHUTDOWN_LINGER}=0");
+                }
                 let open = || [&node.address, node.advertised()].map(|address| format!("PLAINTEXT://{address}"));
                 let [bound, advertised] = self.secured.as_ref().map_or_else(open, |secured| secured.listeners(node.id));
                 write!(out, "process.roles=broker\nlisteners={bound}\nadvertised.listeners={advertised}\n")

@@ -58,7 +58,7 @@ impl Client {
     }
 
     /// Judges by the client id, which brokers of all releases form in this way. A client that imitates it loses only its own order.
-    fn is_broker(&self) -> bool {
+    pub fn is_broker(&self) -> bool {
         let Some(rest) = self.context.client_id.strip_prefix("broker-") else { return false };
         let Some((id, role)) = rest.split_once('-') else { return false };
         id.parse::<u32>().is_ok() && (role == "coordinators" || role.starts_with("fetcher-"))

@@ -25,7 +25,7 @@ use odradek_wire::ApiKey;
 use super::departure::{ClientDeparture, api_of};
 use super::frame_reader::{Frame, FrameReader, ReadError};
 use super::gate::AdmittedClient;
-use super::limits::LastActivity;
+use super::limits::ConnectionActivity;
 use super::meter::{RequestMeter, TimedRequest};
 use super::reauthentication::Reauthentication;
 use super::sending::send_parts;
@@ -85,8 +85,9 @@ pub(super) struct Connection {
     last_request: Instant,
     /// When the first request since the task's last yield started.
     slice_began: Option<Instant>,
-    /// As `last_request`, for the limits of connections.
-    activity: LastActivity,
+    has_had_request: bool,
+    /// For the limits of connections, and for the broker's shutdown.
+    activity: ConnectionActivity,
     /// Only if the connection's login expires.
     reauthentication: Option<Box<Reauthentication>>,
 }
@@ -134,7 +135,7 @@ impl Connection {
     pub fn new(
         api: Arc<Api>,
         (memory, response_memory): (RequestMemory, ResponseMemory),
-        activity: LastActivity,
+        activity: ConnectionActivity,
         AdmittedClient { socket, client, session, .. }: AdmittedClient,
     ) -> Self {
         let network = &api.config.network;
@@ -143,6 +144,7 @@ impl Connection {
             idle_max: network.connection_idle_max,
             last_request: api.world.instant(),
             slice_began: None,
+            has_had_request: false,
             reader: socket.reader,
             writer: socket.writer,
             // Most connections have one request at a time, and an empty collection would grow to four entries.
@@ -441,6 +443,9 @@ impl Connection {
             HandlerOutcome::Waiting(future) => RequestState::Waiting(future),
             HandlerOutcome::Ordered(future) => RequestState::Ordered(future),
         };
+        if !std::mem::replace(&mut self.has_had_request, true) && !self.client.is_broker() {
+            self.activity.mark_as_client();
+        }
         if let Some(timed) = &mut timed {
             let request = timed.api();
             let now = self.meter.on_queued(timed, !state.is_ready());

@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
@@ -57,20 +57,31 @@ struct OpenConnections {
 
 struct ConnectionEntry {
     listener: Arc<str>,
-    activity: LastActivity,
+    activity: ConnectionActivity,
     task: Option<TaskHandle>,
     /// Whether its task was aborted and has not ended yet.
     is_ending: bool,
 }
 
-/// The time of a connection's last request, in nanoseconds of the monotonic clock. One thread allocates those of all connections,
-/// so each is padded.
+/// What other tasks know about a connection's requests. One thread allocates this for all connections, so each is padded.
 #[derive(Clone, Default, Debug)]
-pub(super) struct LastActivity(Arc<CachePadded<AtomicU64>>);
+pub(super) struct ConnectionActivity(Arc<CachePadded<ActivityCell>>);
 
-impl LastActivity {
+#[derive(Default, Debug)]
+struct ActivityCell {
+    /// In nanoseconds of the monotonic clock.
+    last_request: AtomicU64,
+    is_client: AtomicBool,
+}
+
+impl ConnectionActivity {
     pub fn record(&self, now: Instant) {
-        self.0.store(now.0, Ordering::Relaxed);
+        self.0.last_request.store(now.0, Ordering::Relaxed);
+    }
+
+    /// The first request has shown that the peer is no broker.
+    pub fn mark_as_client(&self) {
+        self.0.is_client.store(true, Ordering::Relaxed);
     }
 }
 
@@ -127,7 +138,7 @@ pub(super) struct ConnectionSlot {
     connections: Arc<Connections>,
     address: IpAddr,
     listener: Arc<str>,
-    pub activity: LastActivity,
+    pub activity: ConnectionActivity,
     pub id: u64,
 }
 
@@ -270,7 +281,7 @@ impl Connections {
         *open.per_listener.entry(listener.clone()).or_default() += 1;
         let id = open.next_id;
         open.next_id += 1;
-        let activity = LastActivity::default();
+        let activity = ConnectionActivity::default();
         activity.record(self.world.instant());
         let entry =
             ConnectionEntry { listener: listener.clone(), activity: activity.clone(), task: None, is_ending: false };
@@ -303,7 +314,7 @@ impl Connections {
             !entry.is_ending && entry.task.is_some() && self.protected.as_ref() != Some(&entry.listener)
         };
         let mut candidates: Vec<&mut ConnectionEntry> = open.all.values_mut().filter(is_candidate).collect();
-        candidates.sort_by_key(|entry| entry.activity.0.load(Ordering::Relaxed));
+        candidates.sort_by_key(|entry| entry.activity.0.last_request.load(Ordering::Relaxed));
         let mut ended = Vec::new();
         for entry in candidates.into_iter().take(excess) {
             entry.is_ending = true;
@@ -312,6 +323,11 @@ impl Connections {
         // An aborted task may drop its slot at once, which takes the lock again.
         drop(open);
         ended.iter().for_each(TaskHandle::abort);
+    }
+
+    /// Whether a peer other than a broker has sent a request, and is still connected.
+    pub fn has_clients(&self) -> bool {
+        self.open.lock().all.values().any(|entry| entry.activity.0.is_client.load(Ordering::Relaxed))
     }
 
     /// Closes every connection, and each one that is opened later.

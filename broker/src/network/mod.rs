@@ -96,6 +96,11 @@ impl Network {
         self.tasks.push(api.world.spawn("registry acceptor", registry::serve(api.clone(), listener)));
     }
 
+    /// Whether clients of Kafka's protocol are connected. Other brokers do not count.
+    pub fn has_clients(&self) -> bool {
+        self.connections.has_clients()
+    }
+
     /// Closes every listener and connection. Unsent responses are lost.
     pub fn stop(&self) {
         self.tasks.iter().for_each(TaskHandle::abort);

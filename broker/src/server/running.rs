@@ -108,7 +108,9 @@ impl RunningBroker {
             first = self.replicas.failed() => Some(format!("no log directory is usable any more; {first}")),
         };
         if failure.is_none() {
+            let deadline = self.world.instant() + self.config.life.controlled_shutdown_timeout;
             self.move_leaders_away().await;
+            self.linger(&network, deadline).await;
         }
         network.stop();
         failure

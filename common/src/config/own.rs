@@ -82,6 +82,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          running, or more than 30 days since it last ran. With 0, the clock is trusted immediately.",
     ),
     own(
+        "odradek.controlled.shutdown.linger.ms",
+        ConfigType::Long,
+        "2000",
+        "[0,...]",
+        "How long a stopping broker keeps responding after other brokers have taken over its partitions, so that clients find \
+         their new leaders and coordinators. It does not wait if it has no clients, or if no other broker serves.",
+    ),
+    own(
         "odradek.controlled.shutdown.timeout.ms",
         ConfigType::Long,
         "30000",

@@ -280,5 +280,7 @@ settings! {
         controlled_shutdown_enable: bool = "controlled.shutdown.enable",
         /// The broker stops after this time even if it still leads partitions.
         controlled_shutdown_timeout: Duration = "odradek.controlled.shutdown.timeout.ms",
+        /// The time for which it redirects its clients afterwards, within that timeout.
+        controlled_shutdown_linger: Duration = "odradek.controlled.shutdown.linger.ms",
     }
 }

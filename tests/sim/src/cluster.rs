@@ -262,8 +262,10 @@ impl<'a> Cluster<'a> {
             Some(_) => security::broker_lines(name),
             None => format!("listeners=PLAINTEXT://{name}:{BROKER_PORT}\n"),
         };
+        // The simulated clients need no redirection, and scripts rely on the time that a stop takes.
         let text = format!(
-            "{}process.roles=broker\nnode.id={id}\n{listeners}controller.listener.names=CONTROLLER\nlog.dirs={}\n",
+            "{}process.roles=broker\nnode.id={id}\n{listeners}controller.listener.names=CONTROLLER\nlog.dirs={}\n\
+             odradek.controlled.shutdown.linger.ms=0\n",
             self.common_lines(),
             names.join(",")
         );

@@ -1,0 +1,37 @@
+//! Keeps a stopping broker's ports open for a moment after other brokers have taken over its partitions.
+//!
+//! Some clients look for a new coordinator only after NOT_COORDINATOR from the old one. If their connection just closes, the
+//! transactional producers of aiokafka fail for good, and those of librdkafka can hang. The broker leads nothing by now, so its
+//! ordinary handlers respond with NOT_COORDINATOR and NOT_LEADER_OR_FOLLOWER, and with metadata that names the successors.
+
+use odradek_common::BrokerId;
+use odradek_common::time::Instant;
+use odradek_metadata::Image;
+
+use super::running::RunningBroker;
+use crate::network::Network;
+
+impl RunningBroker {
+    /// Waits for `odradek.controlled.shutdown.linger.ms`, but not beyond `deadline`. Returns early if no other broker serves, as
+    /// when a whole cluster stops.
+    pub(super) async fn linger(&self, network: &Network, deadline: Instant) {
+        let time = self.config.life.controlled_shutdown_linger.min(deadline.saturating_since(self.world.instant()));
+        let local = self.config.node_id;
+        let has_handed_over = self.liveness.status().borrow().should_shut_down;
+        if !has_handed_over || time.is_zero() || !network.has_clients() || !has_other_broker(&self.cache.image(), local)
+        {
+            return;
+        }
+        tracing::info!(
+            event = "broker.lingering", broker = %local, linger_ms = time.as_millis(),
+            "other brokers have taken over; clients are redirected to them before the ports close"
+        );
+        let mut images = self.cache.subscribe();
+        let is_alone = async { _ = images.wait_for(|image| !has_other_broker(image, local)).await };
+        let _ = self.world.timeout(time, is_alone).await;
+    }
+}
+
+fn has_other_broker(image: &Image, local: BrokerId) -> bool {
+    image.brokers().any(|broker| broker.id != local && broker.is_active())
+}
