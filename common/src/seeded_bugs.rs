@@ -94,7 +94,7 @@ bugs! {
     StaleCoordinatorRefuses = "stale-coordinator-refuses", noticed by "paused-coordinator";
     /// The coordinator does not try again to write the completion of a transaction after a failed append.
     CompletionNotRepeated = "completion-not-repeated", noticed by "refused-completion";
-    /// A duplicate of a batch older than the producer's last five is refused as out of sequence.
+    /// The retry of a batch from before a leader change is refused as out of sequence once five others follow it.
     ForgottenBatchIsGap = "forgotten-batch-is-gap", noticed by "old-batches";
     /// A producer that a partition does not know may begin with any sequence, so that its second batch overtakes a refused
     /// first one (KAFKA-15591).

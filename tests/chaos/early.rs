@@ -96,7 +96,7 @@ impl EarlyProducer<'_> {
             let errors = Vec::from_iter(results.iter().map(|result| result.error));
             let is_gap = errors.first() == Some(&error::OUT_OF_ORDER_SEQUENCE_NUMBER);
             ensure!(!is_gap, "rule 6: {} refuses the oldest batch as a gap: {errors:?}", self.topic);
-            let stored = errors.iter().rposition(|code| [error::NONE, error::DUPLICATE_SEQUENCE_NUMBER].contains(code));
+            let stored = errors.iter().rposition(|code| *code == error::NONE);
             for result in &results[..stored.map_or(0, |last| last + 1)] {
                 let offset = if result.error == error::NONE { result.base_offset } else { -1 };
                 self.ledger.acknowledge(0, self.id, next as u64, offset);

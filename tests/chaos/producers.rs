@@ -40,9 +40,8 @@ pub fn idempotent(cluster: &Cluster, history: &History, ledger: &Ledger, id: u32
             let answer = connection.produce(ALL, partition, &batch, -1)?;
             Ok((answer.error, answer.base_offset))
         })?;
-        // The broker remembers the offsets of a producer's last five batches only.
         ensure!(
-            matches!(code, error::NONE | error::DUPLICATE_SEQUENCE_NUMBER),
+            code == error::NONE,
             "rule 6: {ALL}-{partition}: record {first} in its turn is refused with error {code}"
         );
         for number in 0..count {

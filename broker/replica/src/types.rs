@@ -97,12 +97,9 @@ pub struct AppendResult {
 
 impl AppendResult {
     pub(super) fn appended(info: &AppendInfo) -> Self {
-        let is_forgotten = info.duplicate && info.first_offset == Offset::NONE;
         Self {
-            // Clients treat this error as success without an offset. The response waits nevertheless, as the first
-            // copy may not be committed.
-            error: if is_forgotten { ErrorCode::DuplicateSequenceNumber } else { ErrorCode::None },
-            message: is_forgotten.then(|| "the batch is in the log; where is not known any more".to_owned()),
+            error: ErrorCode::None,
+            message: None,
             base_offset: info.first_offset,
             next_offset: info.last_offset.plus(1),
             log_append_time: info.log_append_time,

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{Offset, ProducerEpoch, ProducerId, optional_assert, time::Timestamp};
+use odradek_common::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, time::Timestamp};
 use odradek_records::BatchHeader;
 use odradek_records::header::sequence_minus;
 
@@ -13,6 +13,9 @@ use crate::error::ProducerError;
 
 /// Number of batches that are kept per producer: the maximum that a client has in flight to one broker.
 pub(crate) const BATCHES_KEPT: usize = 5;
+
+/// Number of batches that are kept from earlier leader epochs: those of the last three leader changes.
+const LEADER_CHANGE_BATCHES_MAX: usize = 3 * BATCHES_KEPT;
 
 /// Sequences wrap at 2^31. Only a distance below half of that identifies an older sequence.
 const SEQUENCES_BEFORE_MAX: i32 = 1 << 30;
@@ -24,9 +27,15 @@ pub struct BatchMetadata {
     pub last_offset: i64,
     pub offset_delta: i32,
     pub timestamp: i64,
+    /// The checksum of the stored batch. `None` for a batch that was loaded from a snapshot, whose format has no checksums.
+    pub crc: Option<u32>,
 }
 
 impl BatchMetadata {
+    pub(crate) fn has_sequences_of(&self, header: &BatchHeader) -> bool {
+        self.first_sequence() == header.base_sequence && self.last_sequence == header.last_sequence()
+    }
+
     pub fn first_offset(&self) -> i64 {
         self.last_offset - i64::from(self.offset_delta)
     }
@@ -48,8 +57,11 @@ pub(crate) struct ProducerEntry {
     pub txn_first_offset: Option<i64>,
     /// Oldest first, at most [`BATCHES_KEPT`], all of `epoch`.
     pub batches: VecDeque<BatchMetadata>,
-    /// Number of sequences directly before those of `batches` that were appended in `epoch`.
-    pub sequences_before: i32,
+    /// The leader epoch of the last batch. `NONE` if it is not known.
+    pub leader_epoch: LeaderEpoch,
+    /// The batches that were the producer's last ones when the leader changed. The former leader may not have acknowledged them.
+    /// Oldest first, at most [`LEADER_CHANGE_BATCHES_MAX`], all of `epoch` and with a checksum.
+    pub leader_change_batches: Vec<BatchMetadata>,
     /// The last marker that this leader has appended.
     pub applied_marker: Option<AppliedMarker>,
 }
@@ -62,7 +74,8 @@ impl Default for ProducerEntry {
             last_timestamp: -1,
             txn_first_offset: None,
             batches: VecDeque::new(),
-            sequences_before: 0,
+            leader_epoch: LeaderEpoch::NONE,
+            leader_change_batches: Vec::new(),
             applied_marker: None,
         }
     }
@@ -98,7 +111,7 @@ impl ProducerEntry {
     pub fn set_epoch(&mut self, epoch: i16) {
         if self.epoch != epoch {
             self.batches.clear();
-            self.sequences_before = 0;
+            self.leader_change_batches = Vec::new();
             self.epoch = epoch;
         }
     }
@@ -106,28 +119,39 @@ impl ProducerEntry {
     /// Drops the sequences of another cluster's producer. Returns whether the entry is still needed, for an open transaction.
     pub fn reduce_to_transaction(&mut self) -> bool {
         self.batches.clear();
-        self.sequences_before = 0;
+        self.leader_change_batches = Vec::new();
         self.txn_first_offset.is_some()
     }
 
-    /// Whether a batch with this first sequence was appended in the present epoch.
-    pub fn has_batch_from(&self, sequence: i32) -> bool {
-        let Some(oldest) = self.batches.front().filter(|_| sequence >= 0) else { return false };
-        let distance = sequence_minus(oldest.first_sequence(), sequence);
-        (1..=self.sequences_before).contains(&distance)
-            || self.batches.iter().any(|batch| batch.first_sequence() == sequence)
+    /// Whether the producer has passed this sequence in its current epoch. A batch that starts there is never appended: it is a
+    /// duplicate, or out of order.
+    pub fn has_passed(&self, epoch: ProducerEpoch, sequence: i32) -> bool {
+        let last = self.last_sequence();
+        epoch.0 == self.epoch && sequence >= 0 && last >= 0 && sequence_minus(last, sequence) < SEQUENCES_BEFORE_MAX
+    }
+
+    /// Call this before each batch is added. In a new leader epoch, it saves the last batches of the previous one.
+    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
+        if self.leader_epoch == leader_epoch {
+            return;
+        }
+        self.leader_epoch = leader_epoch;
+        let saved_until = self.leader_change_batches.last().map_or(-1, |batch| batch.last_offset);
+        let unsaved = self.batches.iter().filter(|batch| batch.crc.is_some() && batch.last_offset > saved_until);
+        self.leader_change_batches.extend(unsaved);
+        let excess = self.leader_change_batches.len().saturating_sub(LEADER_CHANGE_BATCHES_MAX);
+        self.leader_change_batches.drain(..excess);
+        self.leader_change_batches.shrink_to_fit();
     }
 
     pub fn push_batch(&mut self, batch: BatchMetadata) {
-        self.batches.push_back(batch);
-        if self.batches.len() > BATCHES_KEPT
-            && let Some(forgotten) = self.batches.pop_front()
-            && let Some(oldest) = self.batches.front()
-        {
-            let passed = sequence_minus(oldest.first_sequence(), forgotten.first_sequence());
-            self.sequences_before = self.sequences_before.saturating_add(passed).min(SEQUENCES_BEFORE_MAX);
+        if self.batches.len() == BATCHES_KEPT {
+            self.batches.pop_front();
+        } else {
+            // A log may have 100,000 producers, so the queue must not double its capacity.
+            self.batches.reserve_exact(1);
         }
-        optional_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
+        self.batches.push_back(batch);
     }
 }
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Kafka writes one entry per producer, with its last batch. Odradek writes one for each kept batch, oldest first, and so
-//! still recognises five duplicates after a restart. Kafka can read this and uses the last entry. An additional first entry
-//! represents all sequences before those batches, as if they were one batch; a reader that keeps five batches drops it.
+//! still recognises five duplicates after a restart. Kafka can read this and uses the last entry. Releases up to 0.4.0 wrote a
+//! sixth entry before those five, which is not a batch. The reader keeps five batches, and so drops it.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -17,7 +17,6 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use odradek_common::fs::{File, OpenMode, is_full, read_file};
-use odradek_records::header::sequence_minus;
 
 use crate::partition_dir::PartitionDir;
 use crate::producer_entry::{ActiveProducer, BatchMetadata, ProducerEntry};
@@ -30,16 +29,13 @@ const ENTRY_BYTES: usize = 46;
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) fn encode(producers: &BTreeMap<i64, ProducerEntry>) -> Vec<u8> {
-    let count: usize =
-        producers.values().map(|entry| entry.batches.len().max(1) + usize::from(entry.sequences_before > 0)).sum();
+    let count: usize = producers.values().map(|entry| entry.batches.len().max(1)).sum();
     let mut body = Vec::with_capacity(4 + count * ENTRY_BYTES);
     body.extend_from_slice(&(count as i32).to_be_bytes());
     // The entry of a producer without batches, as in Kafka: only a marker is known.
-    let none = BatchMetadata { last_sequence: -1, last_offset: -1, offset_delta: 0, timestamp: -1 };
+    let none = BatchMetadata { last_sequence: -1, last_offset: -1, offset_delta: 0, timestamp: -1, crc: None };
     for (producer, entry) in producers {
-        let before = forgotten(entry);
-        let mut batches =
-            before.iter().chain(&entry.batches).chain(entry.batches.is_empty().then_some(&none)).peekable();
+        let mut batches = entry.batches.iter().chain(entry.batches.is_empty().then_some(&none)).peekable();
         while let Some(batch) = batches.next() {
             let timestamp = if batches.peek().is_none() { entry.last_timestamp } else { batch.timestamp };
             body.extend_from_slice(&producer.to_be_bytes());
@@ -57,18 +53,6 @@ pub(crate) fn encode(producers: &BTreeMap<i64, ProducerEntry>) -> Vec<u8> {
     out.extend_from_slice(&crc32c::crc32c(&body).to_be_bytes());
     out.extend_from_slice(&body);
     out
-}
-
-/// The sequences before the kept batches, as one batch.
-fn forgotten(entry: &ProducerEntry) -> Option<BatchMetadata> {
-    let oldest = entry.batches.front().filter(|_| entry.sequences_before > 0)?;
-    Some(BatchMetadata {
-        last_sequence: sequence_minus(oldest.first_sequence(), 1),
-        // Not below 0, which means no batch.
-        last_offset: (oldest.first_offset() - 1).max(0),
-        offset_delta: entry.sequences_before - 1,
-        timestamp: oldest.timestamp,
-    })
 }
 
 /// Returns `None` for a damaged snapshot.
@@ -102,7 +86,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<BTreeMap<i64, ProducerEntry>> {
         if last_offset >= 0 {
             let last_sequence = i32::from_be_bytes(*last_sequence);
             let offset_delta = i32::from_be_bytes(*offset_delta);
-            target.push_batch(BatchMetadata { last_sequence, last_offset, offset_delta, timestamp });
+            target.push_batch(BatchMetadata { last_sequence, last_offset, offset_delta, timestamp, crc: None });
         }
     }
     Some(producers)
@@ -151,8 +135,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_has_kafkas_format_and_keeps_five_batches() {
-        let batch =
-            |n: i64| BatchMetadata { last_sequence: n as i32, last_offset: 100 + n, offset_delta: 0, timestamp: n };
+        let batch = |n: i64| BatchMetadata {
+            last_sequence: n as i32,
+            last_offset: 100 + n,
+            offset_delta: 0,
+            timestamp: n,
+            crc: None,
+        };
         let full = ProducerEntry {
             epoch: 3,
             coordinator_epoch: 8,
@@ -177,19 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn sequences_before_the_remembered_batches_take_one_more_entry() {
+    fn the_sixth_entry_of_earlier_releases_is_dropped() {
         let batch = |n: i32| BatchMetadata {
             last_sequence: 10 * n + 9,
             last_offset: i64::from(20 * n + 9),
             offset_delta: 9,
             timestamp: i64::from(n),
+            crc: None,
         };
-        let mut entry = ProducerEntry { epoch: 3, last_timestamp: 8, ..Default::default() };
-        (0..9).for_each(|n| entry.push_batch(batch(n)));
-        assert_eq!((entry.batches.len(), entry.sequences_before), (5, 40));
-        let producers = BTreeMap::from([(1000, entry)]);
-        let bytes = encode(&producers);
+        let producers = |batches| {
+            BTreeMap::from([(1000, ProducerEntry { epoch: 3, last_timestamp: 8, batches, ..Default::default() })])
+        };
+        let earlier_sequences = BatchMetadata { offset_delta: 39, ..batch(3) };
+        let bytes = encode(&producers([earlier_sequences].into_iter().chain((4..9).map(batch)).collect()));
         assert_eq!(bytes[6..10], 6i32.to_be_bytes());
-        assert_eq!(decode(&bytes), Some(producers));
+        assert_eq!(decode(&bytes), Some(producers((4..9).map(batch).collect())));
     }
 }

@@ -1,10 +1,12 @@
 //! State of a partition's idempotent and transactional producers (KIP-98): the last five batches of each, to detect duplicates
 //! and gaps, and the open transactions, which hold back the last stable offset.
 //!
-//! For batches before those five, only the range of their sequences is known (`ProducerEntry::sequences_before`). A client has at
-//! most five requests in flight per broker, but may have more unacknowledged batches after a leader change: it sends new ones to
-//! the new leader before it gives up on those that the old leader has not answered. When it sends these again, the new leader may
-//! have appended more than five others.
+//! A client has at most five requests in flight per broker, but may have more unacknowledged batches after a leader change. The
+//! Java producer sends new ones to the new leader while it waits for the old one, and retries the old ones after any number of
+//! others. The last five batches before a leader change are therefore kept too (`ProducerEntry::leader_change_batches`).
+//!
+//! The last five batches are recognised by their sequences alone, as in Kafka, because some clients encode a retry with new
+//! timestamps. An older batch must also have the same checksum, because some clients reuse old sequences for new records.
 //!
 //! The state is derived from the batches in the log: leaders check a batch before they append it, followers and recovery replay.
 //! Only a leader's knowledge of the last marker of each producer ([`AppliedMarker`]) exists in memory alone. It is valid for one
@@ -22,7 +24,6 @@ use odradek_common::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, optional_assert,
     time::Timestamp,
 };
-use odradek_records::header::sequence_minus;
 use odradek_records::{BatchHeader, EndTxnMarker};
 
 use crate::config::ProducerStateConfig;
@@ -118,20 +119,17 @@ impl ProducerStates {
         if entry.epoch != header.producer_epoch.0 || active(Bug::DuplicateSequenceAccepted) {
             return None;
         }
-        let first = header.base_sequence;
-        let last = header.last_sequence();
-        entry.batches.iter().find(|batch| batch.first_sequence() == first && batch.last_sequence == last).copied()
+        entry.batches.iter().find(|batch| batch.has_sequences_of(header)).copied()
     }
 
-    /// If the whole batch is a duplicate from before the kept batches, returns the first offset of those.
-    pub fn find_forgotten(&self, header: &BatchHeader) -> Option<Offset> {
+    /// Finds a batch with the same epoch and sequences among the last ones before a leader change. The caller must compare the
+    /// checksums.
+    pub(crate) fn find_before_leader_change(&self, header: &BatchHeader) -> Option<BatchMetadata> {
         let entry = self.producers.get(&header.producer_id.0)?;
-        let oldest = entry.batches.front().filter(|_| entry.epoch == header.producer_epoch.0)?;
-        let distance = sequence_minus(oldest.first_sequence(), header.base_sequence);
-        let is_before = distance <= entry.sequences_before
-            && header.last_offset_delta < distance
-            && !active(Bug::ForgottenBatchIsGap);
-        is_before.then_some(Offset(oldest.first_offset()))
+        if entry.epoch != header.producer_epoch.0 || active(Bug::ForgottenBatchIsGap) {
+            return None;
+        }
+        entry.leader_change_batches.iter().find(|batch| batch.has_sequences_of(header)).copied()
     }
 
     fn has_ongoing(&self, producer: ProducerId, epoch: ProducerEpoch) -> bool {
@@ -148,7 +146,7 @@ impl ProducerStates {
     }
 
     /// Starts or continues the verification of a transaction. Returns `None` if none is needed: the transaction is open here,
-    /// or the batch is a duplicate, whose verification would block the next transaction with its sequence.
+    /// or the batch has an old sequence. Such a batch is never appended, and its verification would block the next transaction.
     pub fn begin_verification(
         &mut self,
         batch: UnverifiedBatch,
@@ -159,7 +157,7 @@ impl ProducerStates {
             if epoch.0 < entry.epoch {
                 return Err(ProducerError::InvalidEpoch { producer, epoch, current: ProducerEpoch(entry.epoch) });
             }
-            if epoch.0 == entry.epoch && entry.has_batch_from(sequence) {
+            if entry.has_passed(epoch, sequence) {
                 return Ok(None);
             }
         }
@@ -247,7 +245,8 @@ impl ProducerStates {
         if epoch.0 < entry.epoch || is_late {
             return Err(ProducerError::InvalidEpoch { producer, epoch, current: ProducerEpoch(entry.epoch) });
         }
-        if is_data {
+        // A batch with an old sequence was not verified. `check_sequence` refuses it below.
+        if is_data && !(origin.is_client() && entry.has_passed(epoch, header.base_sequence)) {
             self.check_verified(header, origin)?;
         }
         if let Some(marker) = marker {
@@ -298,11 +297,13 @@ impl ProducerStates {
                 None => {
                     let entry = self.producers.entry(producer).or_default();
                     entry.set_epoch(header.producer_epoch.0);
+                    entry.set_leader_epoch(header.leader_epoch);
                     entry.push_batch(BatchMetadata {
                         last_sequence: header.last_sequence(),
                         last_offset: header.last_offset().0,
                         offset_delta: header.last_offset_delta,
                         timestamp: header.max_timestamp.0,
+                        crc: Some(header.crc),
                     });
                     entry.last_timestamp = header.max_timestamp.0;
                     if header.attributes.is_transactional() && entry.txn_first_offset.is_none() {

@@ -30,6 +30,16 @@ pub(crate) struct StampedBatch {
     pub rebuilt: Option<Bytes>,
 }
 
+impl StampedBatch {
+    /// The checksum that this batch would have with another largest timestamp. With log append time, that is the only difference
+    /// between a batch and its retry. `bytes` is the whole batch as the client has sent it.
+    pub fn crc_at(&self, bytes: &[u8], max_timestamp: Timestamp) -> u32 {
+        let header = &self.header;
+        let payload = self.rebuilt.as_deref().unwrap_or(bytes).get(HEADER_BYTES..).unwrap_or_default();
+        restamped(header, payload, header.base_offset, header.leader_epoch, header.attributes, max_timestamp).0.crc
+    }
+}
+
 /// Parses the header of a client's batch. As in Kafka, a CRC error takes precedence over invalid fields.
 pub(crate) fn parse(records: &[u8]) -> Result<BatchHeader, AppendError> {
     BatchHeader::parse(records).map_err(|error| match error {

@@ -30,6 +30,40 @@ impl Producer {
     }
 }
 
+/// Up to version 1.46.3, sarama may restart its sequences after a leader change without sending its new epoch. The Java producer
+/// retries the old leader's batches after it has sent many others to the new one.
+#[test]
+fn an_old_sequence_is_acknowledged_only_for_the_batch_that_was_stored() {
+    Spec::new(1, 2).run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("reset", &[&[1, 2]]).config("min.insync.replicas", 1))?;
+        client.wait_isr("reset", 0, &[1, 2])?;
+        let first = cluster.broker(1).address.clone();
+        let second = cluster.broker(2).address.clone();
+        let producer = Producer::new(&mut client, &first)?;
+        let sent: Vec<Vec<u8>> = (0..80).map(|i| producer.batch(i * 5, &values(&i.to_string(), 5, 50))).collect();
+        let reused = |sequence| producer.batch(sequence, &values("new", 5, 50));
+        for batch in &sent[..60] {
+            client.produce_batch("reset", 0, batch)?;
+        }
+        let refused = client.connection(&first)?.produce("reset", 0, &reused(0), -1)?;
+        ensure_eq!(refused.error, error::OUT_OF_ORDER_SEQUENCE_NUMBER, "new records with sequence 0");
+        cluster.broker(1).stop()?;
+        for batch in &sent[60..] {
+            client.produce_batch("reset", 0, batch)?;
+        }
+        for sequence in [0, 275, 295] {
+            let refused = client.connection(&second)?.produce("reset", 0, &reused(sequence), -1)?;
+            ensure_eq!(refused.error, error::OUT_OF_ORDER_SEQUENCE_NUMBER, "new records with sequence {sequence}");
+        }
+        for (index, batch) in sent.iter().enumerate().take(60).skip(55) {
+            ensure_eq!(client.produce_batch("reset", 0, batch)?, index as i64 * 5, "the retry of batch {index}");
+        }
+        ensure_eq!(client.read_all("reset", 0, 0)?.len(), 400, "each record is stored once");
+        Ok(())
+    });
+}
+
 #[test]
 fn duplicates_keep_their_offset_across_failover_and_restart() {
     Spec::new(3, 3).run(|cluster| {
@@ -54,7 +88,7 @@ fn duplicates_keep_their_offset_across_failover_and_restart() {
         let gap = connection.produce("twice", 0, &producer.batch(100, &values("gap", 1, 10)), -1)?;
         ensure!(gap.error == error::OUT_OF_ORDER_SEQUENCE_NUMBER, "a gap in the sequence: {gap:?}");
         let old = connection.produce("twice", 0, &sent[0], -1)?;
-        ensure!(old.error == error::DUPLICATE_SEQUENCE_NUMBER, "older than what is remembered: {old:?}");
+        ensure!(old.error == error::OUT_OF_ORDER_SEQUENCE_NUMBER, "older than what is remembered: {old:?}");
         cluster.broker(1).kill()?;
         let base = client.produce_batch("twice", 0, &sent[7])?;
         ensure!(base == 70, "the new leader knows the duplicate: {base}");

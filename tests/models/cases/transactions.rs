@@ -283,9 +283,7 @@ impl Partition {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
         let header = Self::header(self.log.len(), entry);
-        let is_known =
-            || self.producers.find_duplicate(&header).is_some() || self.producers.find_forgotten(&header).is_some();
-        if origin.is_client() && is_known() {
+        if origin.is_client() && self.producers.find_duplicate(&header).is_some() {
             return Ok(());
         }
         let marker = match &entry {

@@ -274,7 +274,7 @@ impl PartitionState {
     fn await_acknowledgement(&mut self, result: AppendResult, acks: i16, part: ProducePart<'_>) -> AppendOutcome {
         let required = result.next_offset;
         let join = part.join.get();
-        let waiter = ProduceWaiter { join: join.clone(), part: part.part, success: result.error };
+        let waiter = ProduceWaiter { join: join.clone(), part: part.part };
         let unsettled = AppendResult { error: ErrorCode::RequestTimedOut, ..result };
         let registered = match acks {
             ALL => self.produces.register(required, waiter).map(ProduceWaiterId::Commit),

@@ -126,13 +126,10 @@ impl LazyJoin {
 pub struct ProduceWaiter {
     pub join: Arc<ProduceJoin>,
     pub part: usize,
-    /// The error code in case of success: a duplicate has one of its own.
-    pub success: ErrorCode,
 }
 
 impl ProduceWaiter {
     fn settle(self, error: ErrorCode) {
-        let error = if error.is_error() { error } else { self.success };
         self.join.settle_with(self.part, |result| result.error = error);
     }
 }

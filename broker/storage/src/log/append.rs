@@ -11,11 +11,12 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, optional_assert, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
-use crate::error::{AppendError, LogError, StorageError};
+use crate::error::{AppendError, LogError, ProducerError, StorageError};
 use crate::log::batches::{AppendInfo, CheckedBatch, PlacedBatch, Placement, ReplicatedBatches};
 use crate::log::large::WrittenAhead;
 use crate::log::{Log, RECENT_BATCHES, last_mut};
 use crate::origin::AppendOrigin;
+use crate::producer_entry::BatchMetadata;
 use crate::segment::BatchPosition;
 use crate::validate::StampedBatch;
 
@@ -68,7 +69,14 @@ impl Log {
             return Err(AppendError::RecordListTooLarge { size: stamped.header.size, max });
         }
         // After the checks of the records, as in Kafka, so that their errors take precedence.
-        let marker = self.check_producer(header, records, origin)?;
+        let checked = self.check_producer(header, records, origin);
+        if matches!(checked, Err(AppendError::Producer(ProducerError::OutOfOrderSequence { .. })))
+            && let Some(original) = self.producers.find_before_leader_change(header)
+            && original.crc == Some(stamped.crc_at(records, Timestamp(original.timestamp)))
+        {
+            return Ok(Placement::Duplicate(self.duplicate_of(header, original)));
+        }
+        let marker = checked?;
         let decided = origin.decision().zip(marker.map(|(marker, _)| marker));
         if let Some((decision, marker)) = decided
             && let Some(at) = self.producers.find_marker(header.producer_id, marker, decision)
@@ -245,12 +253,12 @@ impl Log {
         if !header.has_producer() || !origin.is_client() {
             return None;
         }
-        let Some(duplicate) = self.producers.find_duplicate(header) else {
-            let end = self.producers.find_forgotten(header)?;
-            return Some(self.appended_before(header, (Offset::NONE, end.plus(-1)), Timestamp::NONE));
-        };
-        let offsets = (Offset(duplicate.first_offset()), Offset(duplicate.last_offset));
-        Some(self.appended_before(header, offsets, Timestamp(duplicate.timestamp)))
+        self.producers.find_duplicate(header).map(|original| self.duplicate_of(header, original))
+    }
+
+    fn duplicate_of(&self, header: &BatchHeader, original: BatchMetadata) -> AppendInfo {
+        let offsets = (Offset(original.first_offset()), Offset(original.last_offset));
+        self.appended_before(header, offsets, Timestamp(original.timestamp))
     }
 
     fn appended_before(

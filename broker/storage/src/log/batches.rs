@@ -14,9 +14,9 @@ use crate::validate::{self, StampedBatch};
 /// A successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendInfo {
-    /// Offset of the first record. For a duplicate, that of the first append, or `NONE` if it is not known any more.
+    /// Offset of the first record. For a duplicate, that of the first append.
     pub first_offset: Offset,
-    /// Offset of the last record. For a duplicate with unknown offsets, an upper bound.
+    /// Offset of the last record.
     pub last_offset: Offset,
     /// The leader's time if the topic has log append time, else `NONE`.
     pub log_append_time: Timestamp,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_broker_storage::{
-    AbortedTxn, AppendError, AppendOrigin, FirstSequence, Log, LogConfig, ProducerStateConfig, Recovery,
+    AbortedTxn, AppendError, AppendOrigin, FirstSequence, Log, LogConfig, ProducerStateConfig, Recompression, Recovery,
     UnverifiedBatch,
 };
 use odradek_common::fs::Fs;
@@ -14,7 +14,7 @@ use odradek_common::time::Timestamp;
 use odradek_common::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard,
 };
-use odradek_records::{EndTxnMarker, RecordBatchBuilder};
+use odradek_records::{Codec, EndTxnMarker, RecordBatchBuilder, TimestampType};
 use odradek_test_disks::{Crash, MemFs, Operation};
 
 use crate::support::{EVER, Home, NOW, TOPIC_ID, append, batch, fill, idempotent};
@@ -120,40 +120,86 @@ fn sequences_wrap_and_five_batches_are_remembered() {
     }
     assert!(append(&mut log, &idempotent(9, 0, i32::MAX - 2, 5)).expect("one of the last five").duplicate);
     append(&mut log, &idempotent(9, 0, 6, 1)).expect("in order");
-    let old = append(&mut log, &idempotent(9, 0, i32::MAX - 2, 5)).expect("known to be there");
-    assert_eq!((old.duplicate, old.first_offset, old.last_offset), (true, Offset::NONE, first.last_offset));
+    assert_eq!(code(append(&mut log, &idempotent(9, 0, i32::MAX - 2, 5))), ErrorCode::OutOfOrderSequenceNumber);
     append(&mut log, &idempotent(10, 0, i32::MAX, 1)).expect("the last sequence there is");
     append(&mut log, &idempotent(10, 0, 0, 1)).expect("0 follows it");
 }
 
-/// Batches that an old leader did not answer are sent again after the new one has appended more than it keeps.
+/// Returns the first offset of the stored batch.
+fn append_in(log: &mut Log, leader_epoch: i32, batch: &[u8], now: Timestamp) -> Result<i64, ErrorCode> {
+    let appended = log.append_as_leader(batch, LeaderEpoch(leader_epoch), AppendOrigin::Client, now);
+    appended.map(|info| info.first_offset.0).map_err(|error| error.code())
+}
+
+/// Batches that an old leader did not acknowledge are sent again after the new one has appended more than five others.
 #[test]
-fn a_batch_older_than_those_remembered_is_a_duplicate_if_all_of_it_was_appended() {
-    use ErrorCode::{DuplicateSequenceNumber as Duplicate, OutOfOrderSequenceNumber as Gap};
-    let home = Home::real();
-    let config = LogConfig { segment_bytes: 1000, ..LogConfig::default() };
-    let mut log = home.open(&config, Recovery::NEW);
-    // This log never had the sequences 0 to 3, because an unknown producer may start with any in a log with records.
-    append(&mut log, &idempotent(8, 0, 0, 1)).expect("another producer's");
-    for sequence in (4..60).step_by(2) {
-        append(&mut log, &idempotent(9, 0, sequence, 2)).expect("in order");
-    }
-    let check = |log: &mut Log, expected: [ErrorCode; 5], when: &str| {
-        let asked = [(4, 2), (20, 2), (20, 4), (3, 2), (0, 2)];
-        for ((sequence, count), expected) in asked.into_iter().zip(expected) {
-            let answer = code(append(log, &idempotent(9, 0, sequence, count)));
-            assert_eq!(answer, expected, "{count} from {sequence}, {when}");
+fn a_batch_from_before_a_leader_change_is_a_duplicate_only_with_the_same_records() {
+    const GAP: Result<i64, ErrorCode> = Err(ErrorCode::OutOfOrderSequenceNumber);
+    let recompressed = LogConfig { compression: Recompression::To(Codec::Gzip.into()), ..LogConfig::default() };
+    let timestamp_type = TimestampType::LogAppendTime;
+    for (name, config) in [
+        ("stored as sent", LogConfig::default()),
+        ("log append time", LogConfig { timestamp_type, ..LogConfig::default() }),
+        ("recompressed", recompressed.clone()),
+        ("recompressed, log append time", LogConfig { timestamp_type, ..recompressed }),
+    ] {
+        let home = Home::real();
+        let mut log = home.open(&config, Recovery::NEW);
+        for sequence in (0..60).step_by(2) {
+            append_in(&mut log, sequence / 30, &idempotent(9, 0, sequence, 2), NOW).expect("in order");
         }
-    };
-    check(&mut log, [Duplicate, Duplicate, Duplicate, Gap, Gap], "as it ran");
-    log.close(NOW).expect("closed");
-    drop(log);
-    let mut log = home.open(&config, Recovery { clean: true, ..Recovery::NEW });
-    check(&mut log, [Duplicate, Duplicate, Duplicate, Gap, Gap], "from its snapshot");
-    log.truncate_to(Offset(31), NOW).expect("truncated");
-    check(&mut log, [Duplicate, Duplicate, Duplicate, Gap, Gap], "truncated");
-    append(&mut log, &idempotent(9, 1, 0, 2)).expect("a new epoch");
-    assert_eq!(code(append(&mut log, &idempotent(9, 1, i32::MAX - 1, 2))), Gap, "the epoch has begun with 0");
+        let other_records =
+            |sequence| fill(RecordBatchBuilder::new().producer(ProducerId(9), ProducerEpoch(0), sequence), 2, 11, NOW);
+        let check = |log: &mut Log, when: &str| {
+            let end = log.log_end();
+            for (case, batch, expected) in [
+                ("the fifth last of the old leader", idempotent(9, 0, 20, 2), Ok(20)),
+                ("the last of the old leader", idempotent(9, 0, 28, 2), Ok(28)),
+                ("the sixth last of the old leader", idempotent(9, 0, 18, 2), GAP),
+                ("an old one of the new leader", idempotent(9, 0, 30, 2), GAP),
+                ("two batches as one", idempotent(9, 0, 20, 4), GAP),
+                ("other records", other_records(20), GAP),
+                ("other records from sequence 0", other_records(0), GAP),
+            ] {
+                assert_eq!(append_in(log, 1, &batch, Timestamp(NOW.0 + 30_000)), expected, "{case}, {name}, {when}");
+            }
+            assert_eq!(log.log_end(), end);
+        };
+        check(&mut log, "as appended");
+        log.truncate_to(Offset(50), NOW).expect("truncated");
+        check(&mut log, "truncated");
+        log.close(NOW).expect("closed");
+        drop(log);
+        let mut log = home.open(&config, Recovery { clean: true, ..Recovery::NEW });
+        assert_eq!(append_in(&mut log, 1, &idempotent(9, 0, 20, 2), NOW), GAP, "a snapshot has no checksums, {name}");
+    }
+}
+
+#[test]
+fn the_batches_before_three_leader_changes_are_kept_until_the_producer_has_a_new_epoch() {
+    let home = Home::real();
+    let mut log = home.open(&LogConfig::default(), Recovery::NEW);
+    // The leader changes after the sequences 9, 19, 29 and 39.
+    for sequence in 0..50 {
+        append_in(&mut log, sequence / 10, &idempotent(9, 0, sequence, 1), NOW).expect("in order");
+    }
+    let known = (0..50).filter_map(|sequence| append_in(&mut log, 4, &idempotent(9, 0, sequence, 1), NOW).ok());
+    assert_eq!(Vec::from_iter(known), Vec::from_iter((15..20).chain(25..30).chain(35..40).chain(45..50)));
+    append_in(&mut log, 4, &idempotent(9, 1, 0, 1), NOW).expect("a new epoch");
+    assert_eq!(append_in(&mut log, 4, &idempotent(9, 0, 39, 1), NOW), Err(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(append_in(&mut log, 4, &idempotent(9, 1, 39, 1), NOW), Err(ErrorCode::OutOfOrderSequenceNumber));
+}
+
+/// KafkaJS and sarama take the current time whenever they encode a record.
+#[test]
+fn a_retry_of_one_of_the_last_five_batches_may_have_new_timestamps() {
+    let home = Home::real();
+    let mut log = home.open(&LogConfig::default(), Recovery::NEW);
+    for time in [NOW, Timestamp(NOW.0 + 300)] {
+        let batch = fill(RecordBatchBuilder::new().producer(ProducerId(9), ProducerEpoch(0), 0), 2, 10, time);
+        assert_eq!(append_in(&mut log, 0, &batch, time), Ok(0));
+    }
+    assert_eq!(log.log_end(), Offset(2));
 }
 
 #[test]
@@ -553,10 +599,10 @@ fn a_duplicate_batch_of_an_ended_transaction_opens_none() {
         assert_eq!(in_transaction(&mut log, 0, sequence, AppendOrigin::Verified(guard)), Fine);
     }
     assert_eq!(mark(&mut log, 0, false), Fine);
-    for sequence in [7, 1] {
+    for (sequence, expected) in [(7, ErrorCode::DuplicateSequenceNumber), (1, ErrorCode::OutOfOrderSequenceNumber)] {
         assert_eq!(begin(&mut log, 0, sequence, false), Ok(None), "{sequence}");
         let again = in_transaction(&mut log, 0, sequence, AppendOrigin::Client);
-        assert_eq!(again, ErrorCode::DuplicateSequenceNumber, "{sequence}");
+        assert_eq!(again, expected, "{sequence}");
     }
     let guard = begin(&mut log, 0, 8, false).expect("begun").expect("nothing is open");
     assert_eq!(in_transaction(&mut log, 0, 8, AppendOrigin::Client), InvalidTxnState);

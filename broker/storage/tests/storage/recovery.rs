@@ -305,8 +305,8 @@ fn duplicates_are_recognised_after_any_restart() {
             assert!(again.duplicate);
             assert_eq!((again.first_offset, again.last_offset), (first.first_offset, first.last_offset));
         }
-        let older = append(&mut log, &idempotent(77, 0, 34 * 3, 3)).expect("answered");
-        assert!(older.duplicate && older.first_offset == Offset::NONE, "only that it is there");
+        let older = append(&mut log, &idempotent(77, 0, 34 * 3, 3)).expect_err("not one of the last five");
+        assert_eq!(older.code(), odradek_common::ErrorCode::OutOfOrderSequenceNumber);
         assert_eq!(log.log_end(), end);
         append(&mut log, &idempotent(77, 0, 120, 1)).expect("the next one");
     }

@@ -296,19 +296,14 @@ fn idempotence(pair: &mut Pair) -> anyhow::Result<()> {
             ("4", 1, 4, 1),
             ("5", 1, 5, 1),
             ("a duplicate that is remembered", 1, 3, 1),
+            ("a duplicate that is older than the last five", 1, 0, 1),
+            ("new records with old sequences", 1, 0, 2),
             ("a negative sequence", 1, -5, 1),
         ] {
             let kafka = request(ids.0, topics.0, epoch, sequence, records, 0);
             let ours = request(ids.1, topics.1, epoch, sequence, records, 0);
             pair.same_at(case, version, &kafka, &ours, level)?;
         }
-        // Apache Kafka takes it for a gap, after which a Java producer sends it again until its delivery timeout.
-        let to_kafka = request(ids.0, topics.0, 1, 0, 1, 0);
-        let to_ours = request(ids.1, topics.1, 1, 0, 1, 0);
-        let (kafka, ours) = pair.both_of(version, &to_kafka, &to_ours)?;
-        let codes = [kafka, ours].map(|answer| answer.responses[0].partition_responses[0].error_code);
-        let expected = [error::OUT_OF_ORDER_SEQUENCE_NUMBER, error::DUPLICATE_SEQUENCE_NUMBER];
-        ensure!(codes == expected, "{version}: a duplicate older than the last five: {codes:?}");
         let stranger = |topic_id| request(987_654_321, topic_id, 0, 3, 1, 0);
         pair.same_at("an unknown producer continues", version, &stranger(topics.0), &stranger(topics.1), level)?;
     }

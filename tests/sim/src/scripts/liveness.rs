@@ -10,12 +10,13 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::fs::Fs as _;
 use odradek_common::rng::Rng;
+use odradek_common::time::Timestamp;
 use odradek_node::World;
 use odradek_test_disks::{Crash, Operation};
 use parking_lot::Mutex;
 
 use super::members::{Member, reader};
-use super::plain::{check_kept, create_assigned, elect, insist, send, send_padded};
+use super::plain::{check_kept, create_assigned, elect, insist, repeat, send, send_padded};
 use super::{LONG, PartitionWatcher, Script, ask, broker, others};
 use crate::client::{BatchOptions, Client, RecordToSend, RequestFailure, Transactional};
 use crate::cluster::Cluster;
@@ -69,7 +70,7 @@ pub(super) const SCRIPTS: &[Script] = &[
             refused_completion,
         )
     },
-    script("old-batches", "a leader gets a batch again that it no longer remembers", 3, old_batches),
+    script("old-batches", "a new leader gets a batch of the old one again, after many others", 3, old_batches),
     script("locked-log", "the files of a partition are locked for a while", 1, locked_log),
     script("lonely-controller", "a controller loses its quorum but not its brokers", 3, lonely_controller),
     script("full-leader", "a leader's disk is full, those of its followers are not", 3, full_leader),
@@ -278,26 +279,47 @@ fn free_disk(cluster: &Cluster<'_>, node: &str) {
     cluster.disk(node).set_capacity(None);
 }
 
-/// A producer repeats the oldest of many batches, because an old leader held back the response. A leader remembers fewer
-/// batches, but must recognise a duplicate: after OUT_OF_ORDER_SEQUENCE_NUMBER the producer would repeat the batch until it
-/// times out.
+/// A producer retries a batch whose response the old leader held back, after it has sent many others to the new leader. That
+/// leader must recognise the duplicate: after OUT_OF_ORDER_SEQUENCE_NUMBER the producer would retry the batch until it times out.
+/// New records with the same sequence must be refused.
 fn old_batches(cluster: &mut Cluster<'_>) {
     create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
-    let again = insist(cluster, "an old batch is sent again", TOPIC, async |client| {
-        let producer = client.init_producer().await?;
-        let batch = |sequence| BatchOptions {
-            acks: -1,
-            producer: Some((producer, sequence)),
-            records: vec![RecordToSend::of_value(format!("record {sequence}"))],
-            ..Default::default()
-        };
-        for sequence in 0..9 {
-            client.send(TOPIC, 0, &batch(sequence)).await?;
-        }
-        Ok(client.send(TOPIC, 0, &batch(1)).await)
-    });
-    let is_gap = matches!(again, Err(RequestFailure::Kafka(ErrorCode::OutOfOrderSequenceNumber)));
-    assert!(!is_gap, "liveness: a duplicate batch is refused as out of order, and its producer repeats it");
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    let producer = insist(cluster, "a producer gets its id", TOPIC, async |client| client.init_producer().await);
+    let timestamp: Timestamp = ask(cluster, "the time is read", |world| async move { world.timestamp() });
+    let batch = move |sequence: i32, text: &str| BatchOptions {
+        acks: -1,
+        producer: Some((producer, sequence)),
+        timestamp: Some(timestamp),
+        records: vec![RecordToSend::of_value(format!("{text} {sequence}"))],
+        ..Default::default()
+    };
+    let send_each = |cluster: &mut Cluster<'_>, sequences: std::ops::Range<i32>| {
+        let hosts = cluster.bootstrap();
+        ask(cluster, "batches are acknowledged", move |world| async move {
+            let mut client = Client::new(world.clone(), hosts);
+            for sequence in sequences {
+                let sending = batch(sequence, "record");
+                repeat(&world, &mut client, TOPIC, async |client| client.send(TOPIC, 0, &sending).await).await;
+            }
+        });
+    };
+    send_each(cluster, 0..5);
+    let old = watcher.until_in_sync(cluster, 3).leader;
+    cluster.kill(&broker(old), Crash::Process);
+    watcher.until_led_by_another(cluster, &[old]);
+    send_each(cluster, 5..14);
+    let mut offset_of = |text: &'static str| {
+        insist(cluster, "an old sequence is sent again", TOPIC, async move |client| {
+            match client.send(TOPIC, 0, &batch(1, text)).await {
+                Err(RequestFailure::Kafka(ErrorCode::OutOfOrderSequenceNumber)) => Ok(None),
+                sent => sent.map(Some),
+            }
+        })
+    };
+    assert_eq!(offset_of("record"), Some(1), "liveness: a duplicate batch is refused, and its producer repeats it");
+    assert_eq!(offset_of("another record"), None, "rule 1: a record is acknowledged, but not stored");
+    cluster.restart(&broker(old));
 }
 
 /// A virus scanner or a backup locks the files of a partition for seconds, during operation and at a start. The partition

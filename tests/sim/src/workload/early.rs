@@ -123,9 +123,7 @@ async fn deliver(
             context.history.broken(format!("rule 6: {name}-{partition} refuses a producer's oldest batch as a gap"));
             return false;
         }
-        let is_stored =
-            |result: &Result<_, _>| result.is_ok() || is_refused_as(result, ErrorCode::DuplicateSequenceNumber);
-        if let Some(last) = results.iter().rposition(is_stored) {
+        if let Some(last) = results.iter().rposition(Result::is_ok) {
             waiting = &waiting[last + 1..];
         } else if attempt >= EAGER_ATTEMPTS {
             context.pause().await;
