@@ -310,6 +310,9 @@ pub struct FetchResult {
     pub(super) bound: Offset,
     /// The partition's count of appended bytes at the end of the records.
     pub(super) read_to: u64,
+    /// Readable bytes that were left out because the first batch does not fit into the response. They count towards the fetch's
+    /// minimum, as in Kafka: waiting would not make the batch fit.
+    pub(super) left_out_bytes: usize,
     /// Later segments have more to read. A read never spans segments, so waiting would not help.
     pub(super) continues: bool,
     /// The follower has asked for a higher high watermark than it knows, and this is one.
@@ -355,6 +358,7 @@ impl FetchResult {
             remote: None,
             bound: Offset::NONE,
             read_to: 0,
+            left_out_bytes: 0,
             continues: false,
             has_wanted_high_watermark: false,
             is_idle: false,

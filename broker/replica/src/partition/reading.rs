@@ -222,7 +222,12 @@ impl PartitionState {
         };
         if (slice.len as u64) < params.bytes_min {
             result.read_to = self.appended_bytes.wrapping_sub(unread_bytes(log, &slice, bytes_max, params.bytes_min));
-            result.continues = !slice.is_empty() && log.continues_below(&slice, bound);
+            // A throttled follower has no room at all, and must keep waiting.
+            let is_left_out = slice.first_batch_incomplete && bytes_max > 0;
+            if is_left_out {
+                result.left_out_bytes = slice.available_bytes.min(entry.bytes_max);
+            }
+            result.continues = (is_left_out || !slice.is_empty()) && log.continues_below(&slice, bound);
         }
         if params.reader == Reader::Client(Isolation::ReadCommitted) {
             match log.aborted_transactions_now(&slice).map_err(failed)? {

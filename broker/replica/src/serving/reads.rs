@@ -34,10 +34,15 @@ pub const COLD_ROUNDS_MAX: usize = 8;
 /// The result of one partition of a session.
 pub type SessionResult = (SessionSlot, TopicIdPartition, FetchResult);
 
+/// The bytes that these results lack to reach the fetch's minimum.
+fn missing_bytes<'a>(results: impl Iterator<Item = &'a FetchResult>, params: &FetchParams) -> u64 {
+    let bytes: usize = results.map(|result| result.len() + result.left_out_bytes).sum();
+    params.bytes_min.saturating_sub(bytes as u64)
+}
+
 /// Whether a fetch may return these results, or has to wait for more.
 fn is_enough<'a>(results: impl Iterator<Item = &'a FetchResult> + Clone, params: &FetchParams) -> bool {
-    let bytes: usize = results.clone().map(FetchResult::len).sum();
-    bytes as u64 >= params.bytes_min || results.clone().any(FetchResult::is_urgent)
+    missing_bytes(results.clone(), params) == 0 || results.clone().any(FetchResult::is_urgent)
 }
 
 /// Reads records for clients, followers and coordinators.
@@ -248,6 +253,10 @@ impl Fetch {
         true
     }
 
+    fn missing_bytes(&self) -> u64 {
+        missing_bytes(self.results.iter().map(|(_, _, result)| result), &self.params)
+    }
+
     fn is_enough(&self) -> bool {
         is_enough(self.results.iter().map(|(_, _, result)| result), &self.params)
             || self.set.table().partitions.is_empty()
@@ -293,9 +302,7 @@ impl Fetch {
     async fn wait(&mut self, timer: &mut StandingTimer) {
         let began = self.reads.world.instant();
         loop {
-            let bytes: usize = self.results.iter().map(|(_, _, result)| result.len()).sum();
-            let missing = self.params.bytes_min.saturating_sub(bytes as u64);
-            let is_over = match self.set.notifications().wait(self.request, missing) {
+            let is_over = match self.set.notifications().wait(self.request, self.missing_bytes()) {
                 _ if self.is_unsubscribed => true,
                 Some(notify) => tokio::select! {
                     biased;

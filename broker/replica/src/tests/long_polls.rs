@@ -68,6 +68,32 @@ async fn the_end_of_a_segment_holds_no_fetch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_does_not_fit_counts_towards_the_minimum() {
+    let mut cluster = Cluster::start(1, "").await;
+    let topic = cluster.create_topic("t", &[&[1], &[1]], &[]);
+    let records = batch(&[&"x".repeat(500)]);
+    for partition in [0, 1] {
+        cluster.until_leads(1, tp(topic, partition)).await;
+    }
+    // The response has room for one batch, and the minimum is more than that.
+    let bytes_max = records.len() + 100;
+    let fetch = |partition_bytes_max| {
+        let entries = [0, 1].map(|index| FetchEntry { bytes_max: partition_bytes_max, ..entry(tp(topic, index), 0) });
+        let params = FetchParams { bytes_max, ..params(LONG_MS, bytes_max as u64) };
+        let fetch = cluster.manager(1).fetch(params, entries.to_vec());
+        fetch.map(|results| results.iter().map(|result| result.len()).sum::<usize>())
+    };
+    cluster.produced(1, tp(topic, 0), records.clone(), 1).await;
+    let waiting = fetch(1 << 20);
+    assert!(!waiting.is_done(), "one batch is too little");
+    cluster.produced(1, tp(topic, 1), records.clone(), 1).await;
+    assert_eq!(answered(&cluster, waiting).await, records.len(), "the second batch ends the wait");
+    assert_eq!(answered(&cluster, fetch(1 << 20)).await, records.len(), "both batches are there already");
+    assert_eq!(answered(&cluster, fetch(100)).await, records.len(), "the second batch exceeds its partition's limit");
+    assert!(!fetch(99).is_done(), "a partition counts only up to its limit");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_that_are_committed_later_count() {
     let mut cluster = Cluster::start(1, "").await;
     // Broker 2 does not run: this test speaks for it.

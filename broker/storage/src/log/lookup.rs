@@ -34,6 +34,8 @@ pub struct ReadSlice {
     pub segment_base: Offset,
     /// The first batch exceeds the limit, and `min_one` was not set.
     pub first_batch_incomplete: bool,
+    /// The bytes of the segment from `position` up to the read's upper offset. The size limit may make `len` smaller.
+    pub available_bytes: usize,
     /// Whether the first batch has records.
     pub has_records: bool,
 }
@@ -49,6 +51,7 @@ impl ReadSlice {
             base_offset: from,
             segment_base,
             first_batch_incomplete: false,
+            available_bytes: 0,
             has_records: false,
         }
     }
@@ -184,6 +187,7 @@ impl Log {
                 base_offset: Offset(located.base_offset),
                 segment_base: Offset(segment.base),
                 first_batch_incomplete,
+                available_bytes: available,
                 has_records: located.has_records,
             });
         }

@@ -64,8 +64,7 @@ impl Fetch {
             if is_over || self.is_enough() || !round.served.is_empty() {
                 break round;
             }
-            let bytes: usize = self.results.iter().map(|(_, _, result)| result.len()).sum();
-            if let Some(notify) = notifications.wait(self.request, self.params.bytes_min.saturating_sub(bytes as u64)) {
+            if let Some(notify) = notifications.wait(self.request, self.missing_bytes()) {
                 let downloaded = async {
                     if round.waiting.is_empty() {
                         std::future::pending::<()>().await;
