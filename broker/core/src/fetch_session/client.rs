@@ -2,6 +2,9 @@
 //!
 //! The follower reports changes as they come ([`FetchSessionClient::set`], [`FetchSessionClient::remove`]). A request
 //! carries only these, so a fetch costs by the changes, not by the number of partitions.
+//!
+//! In a session, the leader rotates the partitions. Without one, it fills the response in the order of the request. The follower
+//! then lists the partitions that have waited longest first, so that none of them starves (KIP-74).
 
 use std::collections::BTreeMap;
 
@@ -47,6 +50,13 @@ enum SessionChange {
     ForgetAndSend(ClientPartition),
 }
 
+#[derive(Clone, Copy, Debug)]
+struct SentPartition {
+    partition: ClientPartition,
+    /// The number of the first request that had this fetch offset.
+    waiting_since: u64,
+}
+
 /// One session with one leader over one connection.
 #[derive(Debug)]
 pub struct FetchSessionClient {
@@ -55,7 +65,8 @@ pub struct FetchSessionClient {
     /// The leader had no room for another session.
     is_refused: bool,
     /// The partitions that the leader knows once the last request is answered.
-    sent: BTreeMap<TopicIdPartition, ClientPartition>,
+    sent: BTreeMap<TopicIdPartition, SentPartition>,
+    request_count: u64,
     changes: BTreeMap<TopicIdPartition, SessionChange>,
 }
 
@@ -72,6 +83,7 @@ impl FetchSessionClient {
             epoch: EPOCH_INITIAL,
             is_refused: false,
             sent: BTreeMap::new(),
+            request_count: 0,
             changes: BTreeMap::new(),
         }
     }
@@ -85,7 +97,7 @@ impl FetchSessionClient {
             matches!(self.changes.get(&key), Some(SessionChange::Forget | SessionChange::ForgetAndSend(_)));
         if is_given_up {
             self.changes.insert(key, SessionChange::ForgetAndSend(partition));
-        } else if self.sent.get(&key) == Some(&partition) {
+        } else if self.sent(key) == Some(&partition) {
             self.changes.remove(&key);
         } else {
             self.changes.insert(key, SessionChange::Send(partition));
@@ -103,7 +115,7 @@ impl FetchSessionClient {
 
     /// The partition as it was last sent to the leader.
     pub fn sent(&self, key: TopicIdPartition) -> Option<&ClientPartition> {
-        self.sent.get(&key)
+        self.sent.get(&key).map(|sent| &sent.partition)
     }
 
     /// Whether neither a request nor the session would have any partition.
@@ -130,6 +142,7 @@ impl FetchSessionClient {
 
     /// The next request. Before another one, pass in its answer or call [`FetchSessionClient::on_disconnect`].
     pub fn request(&mut self) -> ClientRequest {
+        self.request_count += 1;
         let mut partitions = Vec::new();
         let mut forgotten = Vec::new();
         let is_full = self.epoch == EPOCH_INITIAL;
@@ -143,7 +156,12 @@ impl FetchSessionClient {
                     postponed.push((key, SessionChange::Send(partition)));
                 }
                 SessionChange::Send(partition) | SessionChange::ForgetAndSend(partition) => {
-                    self.sent.insert(key, partition);
+                    let waiting_since = self.request_count;
+                    let sent = self.sent.entry(key).or_insert(SentPartition { partition, waiting_since });
+                    if sent.partition.fetch_offset != partition.fetch_offset {
+                        sent.waiting_since = waiting_since;
+                    }
+                    sent.partition = partition;
                     partitions.push((key, partition));
                 }
                 SessionChange::Forget => {
@@ -154,7 +172,11 @@ impl FetchSessionClient {
         }
         self.changes.extend(postponed);
         if is_full {
-            partitions = self.sent.iter().map(|(key, partition)| (*key, *partition)).collect();
+            let mut all = Vec::from_iter(&self.sent);
+            if self.is_refused {
+                all.sort_by_key(|(_, sent)| sent.waiting_since);
+            }
+            partitions = all.into_iter().map(|(key, sent)| (*key, sent.partition)).collect();
             forgotten.clear();
         }
         let may_wait = self.changes.is_empty() && (!is_full || self.is_refused);

@@ -343,6 +343,34 @@ fn client_and_server_agree() {
 }
 
 #[test]
+fn a_follower_without_a_session_lists_the_longest_waiting_partitions_first() {
+    let mut client = FetchSessionClient::new();
+    let tp = |partition| TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(partition) };
+    let start = ClientPartition {
+        fetch_offset: Offset(0),
+        log_start: Offset(0),
+        current_leader_epoch: LeaderEpoch(1),
+        last_fetched_epoch: LeaderEpoch::NONE,
+        known_high_watermark: HIGH_WATERMARK_UNWANTED,
+        bytes_max: 1000,
+    };
+    (0..4).for_each(|index| client.set(tp(index), start));
+    // The order of each request, and the partitions that get records in its response.
+    let rounds: [([i32; 4], &[i32]); 4] =
+        [([0, 1, 2, 3], &[0, 2]), ([1, 3, 0, 2], &[1]), ([3, 0, 2, 1], &[3, 0]), ([2, 1, 0, 3], &[])];
+    for (round, (expected, served)) in (1..).zip(rounds) {
+        let sent = client.request();
+        assert_eq!(Vec::from_iter(sent.partitions.iter().map(|(key, _)| key.partition.0)), expected, "round {round}");
+        client.on_answer(ErrorCode::None, SESSION_NONE);
+        for (key, partition) in sent.partitions {
+            let fetch_offset = partition.fetch_offset.plus(served.contains(&key.partition.0).into());
+            // Other changes leave a partition in its place.
+            client.set(key, ClientPartition { fetch_offset, bytes_max: 1000 + round, ..partition });
+        }
+    }
+}
+
+#[test]
 fn a_partition_that_is_named_twice_is_read_once_as_it_is_named_last() {
     let mut server = Server::new(10);
     for epoch in [EPOCH_FINAL, EPOCH_INITIAL] {

@@ -74,7 +74,7 @@ pub(super) fn fetch_request(
     let replication = &context.config.replication;
     let number = |value: u32| i32::try_from(value).unwrap_or(i32::MAX);
     let mut topics: Vec<FetchTopic> = Vec::new();
-    // The order is that of topic ids, so partitions of one topic are adjacent.
+    // The order must be kept, so a topic is listed again if its partitions are not adjacent.
     for (id, wanted) in session.partitions {
         let partition = FetchPartition {
             partition: id.partition.0,

@@ -47,8 +47,6 @@ pub struct SourceLink {
     /// By local id. Topics stay until the connection ends, because a session names them once more to forget them.
     source_topics: BTreeMap<TopicId, WireTopic>,
     local_topics: BTreeMap<WireTopic, TopicId>,
-    /// The number of partitions that have come with records. Without a session, the next request starts after them.
-    served: usize,
     pub pulse: SessionPulse,
     pub muted_until: Instant,
     /// Its references count this broker's links.
@@ -87,7 +85,6 @@ impl SourceLink {
             asked: Instant::default(),
             source_topics: BTreeMap::new(),
             local_topics: BTreeMap::new(),
-            served: 0,
             pulse: SessionPulse::default(),
             muted_until: Instant::default(),
             links: fetchers.source_links.clone(),
@@ -113,15 +110,11 @@ impl SourceLink {
     pub(in crate::following) fn fetch_request(
         &self,
         context: &FetcherContext,
-        mut session: ClientRequest,
+        session: ClientRequest,
         wait_max: Duration,
         bytes_per_second: Option<u64>,
         window_bytes: u32,
     ) -> FetchRequest {
-        if session.is_full() {
-            let first = self.served % session.partitions.len().max(1);
-            session.partitions.rotate_left(first);
-        }
         let bytes_max = response_bytes_max(Arc::strong_count(&self.links) - 1, bytes_per_second);
         let mut request = fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max.max(window_bytes));
         request.replica_state = ReplicaState::default();
@@ -152,8 +145,6 @@ impl SourceLink {
         for topic in &mut response.responses {
             let wire = (topic.topic_id, std::mem::take(&mut topic.topic));
             topic.topic_id = self.local_topics.get(&wire).copied().unwrap_or_default();
-            let records = topic.partitions.iter().filter_map(|data| data.records.as_ref()?.as_bytes());
-            self.served += records.filter(|records| !records.is_empty()).count();
         }
         match ErrorCode::from_code(response.error_code) {
             ErrorCode::None | ErrorCode::FetchSessionIdNotFound | ErrorCode::InvalidFetchSessionEpoch => Ok(()),
