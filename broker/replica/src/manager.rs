@@ -318,6 +318,8 @@ impl ReplicaManager {
             tasks.spawn("log checkpoint", checkpoints.clone().run_logs(dir.clone(), config.clone()));
             tasks.spawn("log retention", retention.clone().run(dir.id, config.log.retention_check_interval));
             tasks.spawn("log tidying", upkeep.clone().tidy(dir.id));
+            let expiry_interval = config.log.producer_id_expiration_check_interval;
+            tasks.spawn("producer expiry", upkeep.clone().expire_producers(dir.id, expiry_interval));
             tasks.spawn("log directory room", disks.clone().watch_room(dir.clone()));
             tasks.spawn("log write-back", super::upkeep::write_back::run(world.clone(), dir.clone()));
             tasks.spawn("log moves", moves.clone().run_moves(dir.id));

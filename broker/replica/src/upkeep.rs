@@ -1,5 +1,5 @@
-//! Upkeep of partitions by the clock: ISRs shrink by members that lag, hanging transactions are logged, and the files and memory
-//! of idle logs are given back.
+//! Upkeep of partitions by the clock: ISRs shrink by members that lag, hanging transactions are logged, idle producers expire,
+//! and the files and memory of idle logs are given back.
 //!
 //! - `retention` deletes old segments, and `cleaner` compacts logs.
 //! - `moves` moves logs from one directory to another; `disks` copes with directories that fail or fill up.
@@ -17,7 +17,7 @@ pub(super) mod write_back;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_storage::LogDirs;
+use odradek_broker_storage::{Log, LogDirs};
 use odradek_common::Uuid;
 use odradek_common::time::{Now, Timestamp};
 use odradek_node::World;
@@ -28,7 +28,7 @@ use super::logs::LogFlusher;
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
 
-/// How often idle files are closed, idle memory is given back and forgotten producers are dropped.
+/// How often idle files are closed and idle memory is given back.
 const TIDY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Partitions that are tidied in one go on the disk pool.
@@ -86,11 +86,30 @@ impl Upkeep {
                 let work = move || {
                     for partition in batch {
                         own.log_late_transactions(&partition, before, now.wall);
-                        let _ = partition.with_log(|log| {
-                            log.expire_producers(now.wall);
-                            log.release_idle_memory()
-                        });
+                        let _ = partition.with_log(Log::release_idle_memory);
                         partition.forget_cold_readers(now.instant);
+                    }
+                };
+                self.world.on_lane(DiskWork::Upkeep.on(dir), work).await;
+            }
+        }
+    }
+
+    /// Removes the state of idle producers from the logs of a log directory. Runs for as long as the broker.
+    pub async fn expire_producers(self: Arc<Self>, dir: Uuid, interval: Duration) {
+        loop {
+            self.world.sleep(interval).await;
+            let now = self.registry.deletion_time();
+            // The config is dynamic, and may have changed since the logs were opened.
+            let expiration_ms = self.configs.producer_state().producer_id_expiration_ms;
+            for batch in self.registry.in_dir(dir).chunks(TIDIED_AT_ONCE) {
+                let batch = batch.to_vec();
+                let work = move || {
+                    for partition in batch {
+                        partition.with_log(|log| {
+                            log.set_producer_expiration(expiration_ms);
+                            Ok(log.expire_producers(now))
+                        });
                     }
                 };
                 self.world.on_lane(DiskWork::Upkeep.on(dir), work).await;

@@ -241,6 +241,11 @@ impl Log {
         self.producers.begin_verification(batch, now)
     }
 
+    /// Changes `producer.id.expiration.ms`.
+    pub fn set_producer_expiration(&mut self, expiration_ms: i64) {
+        self.producers.set_expiration(expiration_ms);
+    }
+
     /// Removes the state of producers that were silent for `producer.id.expiration.ms`. Returns their number.
     pub fn expire_producers(&mut self, now: Timestamp) -> usize {
         self.producers.expire(now)

@@ -415,6 +415,10 @@ impl ProducerStates {
         self.end = self.end.max(log_start);
     }
 
+    pub(crate) fn set_expiration(&mut self, expiration_ms: i64) {
+        self.config.producer_id_expiration_ms = expiration_ms;
+    }
+
     fn is_expired(&self, entry: &ProducerEntry, now: Timestamp) -> bool {
         entry.txn_first_offset.is_none()
             && now.0.saturating_sub(entry.last_timestamp) >= self.config.producer_id_expiration_ms

@@ -323,8 +323,10 @@ fn parse(json: &'static str, mut more: Vec<ConfigDefinition>) -> Vec<ConfigDefin
     definitions
 }
 
-static BROKER: LazyLock<Vec<ConfigDefinition>> =
-    LazyLock::new(|| parse(include_str!("../../schema/broker-configs-4.4.0.json"), own::CONFIGS.to_vec()));
+static BROKER: LazyLock<Vec<ConfigDefinition>> = LazyLock::new(|| {
+    let own = [&[PRODUCER_EXPIRATION_CHECK_INTERVAL][..], own::CONFIGS].concat();
+    parse(include_str!("../../schema/broker-configs-4.4.0.json"), own)
+});
 static TOPIC: LazyLock<Vec<ConfigDefinition>> = LazyLock::new(|| {
     let own = [&[INTERNAL_SEGMENT_BYTES][..], own::TOPIC_CONFIGS].concat();
     parse(include_str!("../../schema/topic-configs-4.4.0.json"), own)
@@ -380,6 +382,15 @@ const INTERNAL_SEGMENT_BYTES: ConfigDefinition = ConfigDefinition {
     name: "internal.segment.bytes",
     kind: ConfigType::Int,
     default: None,
+    valid: Some("[1,...]"),
+    about: None,
+};
+
+/// Kafka defines this one as internal, so its published list of configs lacks it.
+const PRODUCER_EXPIRATION_CHECK_INTERVAL: ConfigDefinition = ConfigDefinition {
+    name: "producer.id.expiration.check.interval.ms",
+    kind: ConfigType::Int,
+    default: Some("600000"),
     valid: Some("[1,...]"),
     about: None,
 };

@@ -104,6 +104,7 @@ settings! {
         /// Interval between checks of `flush.ms`.
         flush_check_interval_ms: i64 = "log.flush.scheduler.interval.ms",
         producer_id_expiration: Duration = "producer.id.expiration.ms",
+        producer_id_expiration_check_interval: Duration = "producer.id.expiration.check.interval.ms",
         /// Producers whose state one log keeps.
         producer_ids_max: usize = "odradek.log.producer.ids.max",
         /// Files that logs may keep open; 0: half of the process's limit.

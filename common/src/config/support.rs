@@ -198,6 +198,7 @@ const BROKER: &[SupportRow] = &[
     ("log.dir.failure.timeout.ms", WithoutEffect("every heartbeat names the failed directories"), ""),
     ("log.retention.check.interval.ms", Honoured, "How often retention checks for segments to delete."),
     ("log.*", Honoured, ""),
+    ("producer.id.expiration.check.interval.ms", Honoured, "How often idle producer ids are expired."),
     ("producer.id.expiration.ms", Honoured, "The idle time after which a producer id expires."),
     // Groups and transactions.
     ("group.share.assignors", WithoutEffect("the only assignor of share groups is simple"), ""),

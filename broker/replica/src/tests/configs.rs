@@ -1,13 +1,14 @@
 //! Configs that cannot be followed: each is left out alone, and retention deletes nothing that another one keeps.
+//! Also the configs for the expiry of producers.
 
 use std::sync::Arc;
 
 use odradek_common::config::Overrides;
 use odradek_common::time::Timestamp;
-use odradek_common::{Offset, TopicIdPartition};
+use odradek_common::{Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use odradek_records::RecordBatchBuilder;
 
-use super::cluster::{Cluster, tp};
+use super::cluster::{Cluster, idempotent_batch, tp};
 
 /// Older than any default retention, each batch in a segment of its own.
 async fn write_old(cluster: &Cluster, partition: TopicIdPartition) {
@@ -71,4 +72,25 @@ async fn retention_does_not_act_on_a_default_for_a_config_beside_it() {
     assert_eq!(ignored_configs, []);
     manager.set_dynamic_config(&Arc::new(config), &manager.registry.image());
     check();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producers_expire_at_the_configured_interval_and_by_the_current_config() {
+    let config = "producer.id.expiration.check.interval.ms=20";
+    let mut cluster = Cluster::start(1, config).await;
+    let partition = tp(cluster.create_topic("t", &[&[1]], &[]), 0);
+    cluster.until_leads(1, partition).await;
+    let mut recent = RecordBatchBuilder::new().producer(ProducerId(8), ProducerEpoch(0), 0);
+    recent.append(cluster.world.timestamp(), None, Some(b"recent"));
+    for batch in [recent.build().expect("a small batch"), idempotent_batch("years old", 7, 0)] {
+        assert!(!cluster.produced(1, partition, batch, -1).await.error.is_error());
+    }
+    let manager = cluster.manager(1);
+    let producers =
+        || Vec::from_iter(manager.active_producers(partition).expect("open").iter().map(|it| it.producer_id.0));
+    cluster.until("the idle producer expires", || producers() == [8]).await;
+    let shorter = overrides(&[("producer.id.expiration.ms", "1")]);
+    let (config, _) = manager.configs.live().with_dynamic(&shorter, &Overrides::new());
+    manager.set_dynamic_config(&Arc::new(config), &manager.registry.image());
+    cluster.until("the other producer expires", || producers().is_empty()).await;
 }
