@@ -28,7 +28,7 @@ use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
 
 /// How often a look-up is repeated after missing pages were loaded: an index, the batches that it points to, and the
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it
-/// would otherwise wait for ever.
+/// would otherwise wait for ever. See [`Fetch::run`] for what a client gets then.
 pub const COLD_ROUNDS_MAX: usize = 8;
 
 /// The result of one partition of a session.
@@ -237,10 +237,10 @@ impl Fetch {
             let subscription = Subscription { notifications: self.set.notifications(), slot, subscriber };
             let reads = &self.reads;
             let params = &self.params;
-            let mut result =
+            let result =
                 reads.read_entry(partition.as_ref(), entry, params, &mut room, counts, Some(subscription), context);
             self.is_unsubscribed |= !result.error.is_error() && subscriber.is_none();
-            self.cold.extend(result.cold.take());
+            self.cold.extend(result.cold.clone());
             if !result.error.is_error() && !result.is_idle {
                 if result.is_empty() { without_records.push(slot) } else { with_records.push(slot) }
             }
@@ -283,19 +283,22 @@ impl Fetch {
     }
 
     /// Continues after the first reading until there is enough, or the time is up.
+    ///
+    /// Some clients, such as brod, take an empty response below the high watermark for a gap from compaction, and skip the offset.
+    /// If a client's response has no records at all, the partitions that could not be read therefore get a retriable error.
     async fn run(mut self) -> Vec<SessionResult> {
-        if !self.read_cold().await {
-            return self.results;
+        let is_current = self.read_cold().await;
+        if is_current && self.has_remote() {
+            Box::pin(self.run_remote()).await;
+        } else if is_current && !self.is_complete() {
+            let mut timer = std::mem::take(&mut self.set.table().timer);
+            self.wait(&mut timer).await;
+            self.set.table().timer = timer;
         }
-        if self.has_remote() {
-            return Box::pin(self.run_remote()).await;
+        let is_client = matches!(self.params.reader, Reader::Client(_));
+        if is_client && self.results.iter().all(|(_, _, result)| result.is_empty()) {
+            self.results.iter_mut().filter(|(_, _, result)| result.cold.is_some()).for_each(fail);
         }
-        if self.is_complete() {
-            return self.results;
-        }
-        let mut timer = std::mem::take(&mut self.set.table().timer);
-        self.wait(&mut timer).await;
-        self.set.table().timer = timer;
         self.results
     }
 
@@ -317,6 +320,10 @@ impl Fetch {
             }
         }
     }
+}
+
+fn fail((_, _, result): &mut SessionResult) {
+    *result = FetchResult::failed(ErrorCode::KafkaStorageError);
 }
 
 /// Loads the pages that look-ups missed, from all disks at once.

@@ -29,6 +29,8 @@ struct GateState {
     holding: usize,
     /// Writes to paths that contain this text take this long.
     slow: Option<(String, Duration)>,
+    /// No page stays in the page cache.
+    is_uncached: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -53,6 +55,10 @@ impl GateFs {
 
     pub fn slow_down_writes(&self, path_part: &str, time: Duration) {
         self.state.0.lock().slow = Some((path_part.to_owned(), time));
+    }
+
+    pub fn set_uncached(&self, is_uncached: bool) {
+        self.state.0.lock().is_uncached = is_uncached;
     }
 
     pub fn open_gate(&self) {
@@ -180,6 +186,13 @@ impl File for GateFile {
         self.gate.take_time(&self.path);
         self.gate.pass(DiskCall::Read, &self.path);
         self.inner.read_at(buffer, offset)
+    }
+
+    fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if self.gate.state.0.lock().is_uncached {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.read_at(buffer, offset)
     }
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {

@@ -1,15 +1,19 @@
 //! Fetches that wait for `fetch.min.bytes`: what counts is how much lies between their offset and what they may read,
 //! not what was appended since.
 
+use std::sync::Arc;
+
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_common::time::Timestamp;
-use odradek_common::{BrokerEpoch, BrokerId, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use odradek_records::{EndTxnMarker, RecordBatchBuilder};
+use odradek_test_disks::MemFs;
 
 use super::super::{
     AppendEntry, AppendOrigin, FetchEntry, FetchParams, FetchSet, Isolation, Outcome, Reader, SessionResult,
 };
 use super::cluster::{Cluster, LIMIT, batch, entry, params, tp};
+use super::gate::GateFs;
 
 const PRODUCER: ProducerId = ProducerId(7);
 /// Longer than a test may wait.
@@ -91,6 +95,27 @@ async fn a_batch_that_does_not_fit_counts_towards_the_minimum() {
     assert_eq!(answered(&cluster, fetch(1 << 20)).await, records.len(), "both batches are there already");
     assert_eq!(answered(&cluster, fetch(100)).await, records.len(), "the second batch exceeds its partition's limit");
     assert!(!fetch(99).is_done(), "a partition counts only up to its limit");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_do_not_stay_in_the_page_cache_cause_an_error_instead_of_an_empty_response() {
+    let disk = GateFs::new(&MemFs::new());
+    let mut cluster = Cluster::start_on(Arc::new(disk.clone()), 1, "").await;
+    let at = tp(cluster.create_topic("t", &[&[1]], &[("internal.segment.bytes", "600")]), 0);
+    cluster.until_leads(1, at).await;
+    let records = batch(&[&"x".repeat(400)]);
+    for _ in 0..3 {
+        cluster.produced(1, at, records.clone(), 1).await;
+    }
+    for (is_uncached, expected) in
+        [(true, (ErrorCode::KafkaStorageError, 0)), (false, (ErrorCode::None, records.len()))]
+    {
+        disk.set_uncached(is_uncached);
+        for wait_ms in [0, 10] {
+            let result = cluster.fetch(1, vec![entry(at, 0)], wait_ms, 1).wait().await.remove(0);
+            assert_eq!((result.error, result.len()), expected, "waiting {wait_ms} ms");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

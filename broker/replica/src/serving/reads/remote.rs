@@ -12,7 +12,7 @@ use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::remote::RemoteHead;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
-use super::{COLD_ROUNDS_MAX, Fetch, Reads, SessionResult, warm};
+use super::{COLD_ROUNDS_MAX, Fetch, Reads, fail, warm};
 use crate::partition::{Partition, PartitionRead};
 use crate::remote::{RemoteError, RemotePlace, RemoteReader};
 use crate::traffic::Recipient;
@@ -42,13 +42,13 @@ impl Fetch {
         self.results.iter().any(|(_, _, result)| result.remote.is_some())
     }
 
-    /// As [`Fetch::run`], with remote partitions.
-    pub(super) async fn run_remote(mut self) -> Vec<SessionResult> {
+    /// As [`Fetch::wait`], with remote partitions.
+    pub(super) async fn run_remote(&mut self) {
         let reads = self.reads.clone();
         let Some(reader) = &reads.remote else {
             // The controllers do not register such a broker.
             self.results.iter_mut().filter(|(_, _, result)| result.remote.is_some()).for_each(fail);
-            return self.results;
+            return;
         };
         let world = &reads.world;
         let began = world.instant();
@@ -79,12 +79,11 @@ impl Fetch {
                 }
             }
             if !self.read(false) || !self.read_cold().await {
-                return self.results;
+                return;
             }
         };
         round.failed.iter().for_each(|place| fail(&mut self.results[*place]));
         self.set.table().queue.move_back(round.served.iter().map(|place| self.results[*place].0).collect());
-        self.results
     }
 
     /// Fills the results whose chunks are here, and starts the other downloads.
@@ -170,8 +169,4 @@ async fn read_behind_gap(
         }
     }
     read()
-}
-
-fn fail((_, _, result): &mut SessionResult) {
-    *result = FetchResult::failed(ErrorCode::KafkaStorageError);
 }
