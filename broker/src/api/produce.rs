@@ -42,6 +42,11 @@ const ADMIN_CLIENT_ID: &str = "__admin_client";
 const ZSTD_VERSION_MIN: i16 = 7;
 const ZSTD: u8 = 4;
 
+/// The first version whose clients can be expected to retry KAFKA_STORAGE_ERROR. aiokafka 0.12 and older releases of sarama, brod
+/// and librdkafka fail the batch instead. An idempotent producer of aiokafka then has a gap in its sequences for good. A disk that
+/// is nearly full causes this error for a while only, so earlier versions get NOT_LEADER_OR_FOLLOWER, which all of them retry.
+const RETRIES_STORAGE_ERROR: i16 = 8;
+
 /// The first version whose clients know TRANSACTION_ABORTABLE; those of the next one leave it to the broker to add
 /// partitions to their transactions.
 const TRANSACTION_ABORTABLE: i16 = 11;
@@ -113,6 +118,9 @@ impl PendingProduce {
         draft.fill(results, image.as_deref().map(|image| Leaders::new(image, &context.listener)));
         if let Some(image) = image {
             context.log_refused_writes(&image, &draft.topics);
+            if draft.version < RETRIES_STORAGE_ERROR {
+                draft.replace_error(ErrorCode::KafkaStorageError, ErrorCode::NotLeaderOrFollower);
+            }
         }
         draft.finish(*acks)
     }
@@ -549,6 +557,13 @@ impl ResponseDraft {
     fn first_error(&self) -> Option<ErrorCode> {
         let responses = self.topics.iter().flat_map(|topic| &topic.partition_responses);
         responses.map(|response| response.error_code).find(|code| *code != 0).map(ErrorCode::from_code)
+    }
+
+    fn replace_error(&mut self, error: ErrorCode, replacement: ErrorCode) {
+        let responses = self.topics.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+        for response in responses.filter(|response| response.error_code == error.code()) {
+            response.error_code = replacement.code();
+        }
     }
 
     /// With `leaders`, it names those of the partitions that this broker does not lead (KIP-951).

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::kafka::KafkaTools;
-use odradek_tests::wire::{Batch, StoredRecord};
+use odradek_tests::wire::{Batch, StoredRecord, error};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::Value;
 
@@ -158,6 +158,13 @@ fn a_full_disk_refuses_records_until_there_is_room() {
             ensure!(acknowledged < 300, "the disk is full by now");
         };
         ensure!(refused == KAFKA_STORAGE_ERROR, "error {refused}");
+        // Clients of Produce 7 may not retry that error.
+        let connection = client.connection(&address)?;
+        let mut request = connection.request(0, 7);
+        let batch = Batch::of(&values("old client", 1, 1000)).encode();
+        request.i16(-1).i16(-1).i32(5_000).i32(1).string("led").i32(1).i32(0).bytes(&batch);
+        connection.send(request)?;
+        ensure_eq!(connection.receive_produced()?.error, error::NOT_LEADER_OR_FOLLOWER);
         // Replication, administration and reads go on.
         client.produce("followed", 0, &values("small", 10, 100))?;
         client.wait_isr("followed", 0, &[1, 2])?;
