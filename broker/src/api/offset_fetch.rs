@@ -95,6 +95,11 @@ impl Api {
             let mut fetched = match answered {
                 Ok(GroupResponse::Fetch(fetched)) => fetched,
                 Ok(_) => return failed(version, group_id, names.as_deref(), ErrorCode::UnknownServerError),
+                // The coordinator cannot confirm that nothing is committed, but there is no other one to look up. librdkafka
+                // retries this error. After NOT_COORDINATOR, it would never start to read the partitions.
+                Err(ErrorCode::CoordinatorNotAvailable) if api.groups.is_under_min_isr(&group_id) => {
+                    return failed(version, group_id, names.as_deref(), ErrorCode::CoordinatorLoadInProgress);
+                }
                 // On NOT_COORDINATOR, consumers before 3.9 look up the coordinator again; on this error they do not.
                 Err(ErrorCode::CoordinatorNotAvailable) => {
                     return failed(version, group_id, names.as_deref(), ErrorCode::NotCoordinator);

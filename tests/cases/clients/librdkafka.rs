@@ -154,6 +154,37 @@ fn an_idempotent_producer_survives_the_kill_of_a_leader() {
     });
 }
 
+/// A coordinator below `min.insync.replicas` cannot confirm that a group has no offset. librdkafka asks again only after some errors.
+#[test]
+fn a_consumer_without_an_offset_starts_when_its_coordinator_can_write_again() {
+    let spec = Spec::new(1, 2).set("min.insync.replicas", 2).set("offsets.topic.num.partitions", 1);
+    spec.set("offsets.topic.replication.factor", 2).run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("waiting", &[&[1]]))?;
+        client.produce("waiting", 0, &[b"first".to_vec()])?;
+        let mut config = real::config(cluster.bootstrap());
+        config.set("group.id", "new").set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
+        let mut stored = TopicPartitionList::new();
+        stored.add_partition_offset("waiting", 0, Offset::Stored)?;
+        // This creates `__consumer_offsets`.
+        let other: BaseConsumer = config.create()?;
+        wait_for("a coordinator", LIMIT, || Ok(other.committed_offsets(stored.clone(), LIMIT).ok()))?;
+        drop(other);
+        client.wait_isr("__consumer_offsets", 0, &[1, 2])?;
+        cluster.broker(2).stop()?;
+        client.wait_isr("__consumer_offsets", 0, &[1])?;
+
+        let consumer: BaseConsumer = config.set("bootstrap.servers", &cluster.broker(1).address).create()?;
+        consumer.assign(&stored)?;
+        let early = consumer.poll(Duration::from_secs(3)).map(|polled| polled.map(|record| record.offset()));
+        ensure!(early.is_none(), "the consumer waits without an error: {early:?}");
+        cluster.broker(2).start()?;
+        let first = consumer.poll(LIMIT).context("the consumer never starts")??;
+        ensure_eq!(first.offset(), 0);
+        Ok(())
+    });
+}
+
 /// Notes which broker a consumer fetches partition 0 from.
 #[derive(Default)]
 struct FetchSource(AtomicI32);

@@ -207,6 +207,10 @@ impl Partition {
         drop(self.inner.lock().deletions.remove(id));
     }
 
+    pub fn leads_under_min_isr(&self) -> bool {
+        matches!(&self.inner.lock().role, Role::Leader(leader) if leader.is_under_min_isr())
+    }
+
     /// DescribeProducers.
     pub fn active_producers(&self) -> Result<Vec<ActiveProducer>, PartitionError> {
         let inner = self.inner.lock();

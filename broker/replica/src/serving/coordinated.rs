@@ -34,6 +34,11 @@ impl ReplicaManager {
         Some(config.max_message_bytes.min(config.segment_bytes as usize))
     }
 
+    /// Whether this broker leads the partition, and has fewer in-sync replicas than `min.insync.replicas`.
+    pub fn leads_under_min_isr(&self, id: TopicIdPartition) -> bool {
+        self.registry.get(id).is_some_and(|partition| partition.leads_under_min_isr())
+    }
+
     /// Begins the verification of a transaction's first batch in a partition that is led here (KIP-890); the batch is
     /// then appended under the guard. `None`: the transaction is open there.
     pub fn begin_verification(

@@ -80,6 +80,11 @@ impl GroupCoordinators {
         self.led.partition_for(group)
     }
 
+    /// Whether this broker coordinates the group, and cannot write for it until more replicas are in sync.
+    pub fn is_under_min_isr(&self, group: &str) -> bool {
+        self.led.is_under_min_isr(group)
+    }
+
     pub fn metrics(&self, now: Instant) -> Vec<Metric> {
         super::counters::group_metrics(&self.led, now)
     }

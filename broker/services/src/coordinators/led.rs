@@ -59,6 +59,12 @@ impl<S: DrivenShard> Leaderships<S> {
         led.drivers.get(&index).cloned().ok_or(ErrorCode::NotCoordinator)
     }
 
+    /// Whether this broker coordinates the key, and its partition is below `min.insync.replicas`.
+    pub fn is_under_min_isr(&self, key: &str) -> bool {
+        let Some(topic_id) = self.led.read().topic else { return false };
+        self.replicas.leads_under_min_isr(TopicIdPartition { topic_id, partition: self.partition_for(key) })
+    }
+
     /// The driver of a partition, if this broker leads it.
     pub fn driver_of(&self, index: PartitionIndex) -> Option<Arc<Driver<S>>> {
         self.led.read().drivers.get(&index).cloned()
