@@ -89,6 +89,8 @@ bugs! {
     FirstDirectoryCounts = "first-directory-counts", noticed by "two-directories";
     /// A leader with a full disk remains leader although another replica has room.
     FullLeaderStays = "full-leader-stays", noticed by "full-leader";
+    /// A planned change of leaders does not wait for the former leader, so records with acks=1 are lost (KAFKA-20554).
+    HandoverSkipped = "handover-skipped", noticed by "planned-changes";
     /// A coordinator that was replaced during a pause refuses requests because of its outdated state, and the client gives
     /// up.
     StaleCoordinatorRefuses = "stale-coordinator-refuses", noticed by "paused-coordinator";

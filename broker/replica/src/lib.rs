@@ -61,7 +61,9 @@ pub use manager::ReplicaManager;
 pub use odradek_broker_core::partition::{EpochEnd, Isolation, IsrCommitted, IsrMember, IsrProposal, Reader};
 pub use odradek_broker_storage::{ActiveProducer, AppendOrigin, UnverifiedBatch};
 pub use partition::ReadableOffsets;
-pub use serving::{FetchSessions, FetchSet, HeldSession, SessionResult, SharedSession};
+pub use serving::{
+    FetchSessions, FetchSet, HeldSession, LeaderHandovers, PartitionHandover, SessionResult, SharedSession,
+};
 pub use types::{
     AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FetchResult,
     FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,

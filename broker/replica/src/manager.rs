@@ -33,7 +33,9 @@ use super::opening::losses::LossReporter;
 use super::partition::OldestUnread;
 use super::registry::PartitionRegistry;
 use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
-use super::serving::{Appends, FetchSet, IsrSender, LargeAppends, Reads, ReadsByThread, RecentAppends, SessionResult};
+use super::serving::{
+    Appends, FetchSet, IsrSender, LargeAppends, LeaderHandovers, Reads, ReadsByThread, RecentAppends, SessionResult,
+};
 use super::throttle::Quotas;
 use super::types::{
     AppendEntry, AppendResult, FetchEntry, FetchParams, FetchResult, ListedOffset, Outcome, PartitionError,
@@ -60,6 +62,7 @@ pub struct ReplicaManager {
     pub(super) fetchers: Arc<Fetchers>,
     lost_leaders: Arc<LostLeaders>,
     pub contacts: PeerContacts,
+    pub handovers: Arc<LeaderHandovers>,
     pub(super) opener: Arc<LogOpener>,
     pub(super) file_checks: Arc<FileChecks>,
     moves: Arc<LogMoves>,
@@ -217,6 +220,7 @@ impl ReplicaManager {
         let manager = Self {
             appends: Appends::new(world.clone(), registry.clone(), flusher.clone(), recent_appends, large_appends),
             reads: ReadsByThread::new(reads),
+            handovers: Arc::new(LeaderHandovers::new(world.clone(), registry.clone(), applied.subscribe())),
             file_checks: Arc::new(FileChecks::new(opener.clone())),
             closer: Arc::new(LogCloser {
                 world: world.clone(),

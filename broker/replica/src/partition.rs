@@ -66,6 +66,7 @@ mod coordinated;
 pub(super) mod flush_state;
 mod flushing;
 mod following;
+mod handover;
 mod leading;
 mod life;
 mod log_end;
@@ -162,6 +163,8 @@ struct PartitionState {
     mirror: Option<Box<PartitionMirror>>,
     /// Set while this replica sends or fetches for a move of the balancer.
     move_credit: Option<Box<balanced::MoveCredit>>,
+    /// Set before a planned change of leaders.
+    pause: Option<Box<handover::AppendPause>>,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -247,6 +250,7 @@ impl Partition {
             stored_outcomes: None,
             mirror: PartitionMirror::of(id.topic_id, image),
             move_credit: None,
+            pause: None,
             end: LogEnd::Free,
         };
         Self {

@@ -5,6 +5,7 @@
 //! - `reads` serves consumers and followers; `fetch_set` has the partitions of a fetch.
 //! - `delete_records` moves the starts of logs, and `coordinated` serves the coordinators.
 //! - `consuming` serves the parts of this broker that read as a consumer does.
+//! - `handovers` pauses producers before a planned change of leaders.
 //! - `isr` sends the leaders' ISR changes to the controller.
 
 mod appends;
@@ -14,6 +15,7 @@ mod delete_records;
 mod deleted_names;
 mod fetch_sessions;
 mod fetch_set;
+mod handovers;
 mod isr;
 mod large_appends;
 mod last_moment;
@@ -23,6 +25,7 @@ mod reads;
 pub use appends::{Appends, RecentAppends};
 pub use fetch_sessions::{FetchSessions, HeldSession, SharedSession};
 pub use fetch_set::FetchSet;
+pub use handovers::{LeaderHandovers, PartitionHandover};
 pub use isr::IsrSender;
 pub use large_appends::LargeAppends;
 pub use reads::{Reads, ReadsByThread, SessionResult};

@@ -215,8 +215,22 @@ impl Api {
         }))
     }
 
-    /// Appends the batches that were not refused. Later batches of the same client are appended after a large one.
+    /// Appends the batches that were not refused. During a handover the request first waits for the new leader.
     fn append(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+        if !self.replicas.handovers.is_paused(&appending.entries, appending.began) {
+            return self.append_on_lane(appending, permit);
+        }
+        appending.draft.detach();
+        HandlerOutcome::Ordered(Box::pin(async move {
+            let link = appending.link.clone();
+            link.api.replicas.handovers.resumed(&appending.entries).await;
+            link.api.append_on_lane(appending, permit)
+        }))
+    }
+
+    /// Later batches of the same client are appended after a large one.
+    #[inline]
+    fn append_on_lane(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
         let Some(lane) = self.replicas.append_lane(&appending.entries) else {
             return self.append_here(appending, permit);
         };

@@ -241,6 +241,8 @@ pub struct Decider {
     pub(crate) token_check_due: Instant,
     pub(crate) kept_expiry: KeptTopicExpiry,
     pub(crate) balancer: BalanceState,
+    /// The offset of the first entry that waits for a handover.
+    pub(crate) first_held: Option<i64>,
 }
 
 impl Decider {
@@ -257,6 +259,7 @@ impl Decider {
             token_check_due: now,
             kept_expiry: KeptTopicExpiry::default(),
             balancer: BalanceState::new(now),
+            first_held: None,
             settings,
             replicas: ReplicaIndex::of(&image),
             overlay: image,
@@ -289,6 +292,11 @@ impl Decider {
     /// Notes an entry without records at `offset`: a leader's blank entry, or a change of the Raft membership.
     pub fn skip(&mut self, offset: i64) {
         self.overlay.set_offset(offset);
+    }
+
+    /// Notes the offset of the first entry that is not proposed yet, because it waits for a [handover](crate::handover).
+    pub fn set_first_held(&mut self, offset: Option<i64>) {
+        self.first_held = offset;
     }
 
     /// Replaces the overlay by the applied image, if that has caught up with it. Both are equal then, but each has its own copy of

@@ -112,7 +112,14 @@ impl Decider {
         }
         reply.is_fenced = draft.image.broker(id).is_none_or(|broker| broker.fenced);
         assert!(reply.is_fenced || !reply.should_shut_down, "only a fenced broker may stop");
-        let decision = self.decide(draft, Ok(reply));
+        let mut decision = self.decide(draft, Ok(reply));
+        if let Some(held) = self.first_held
+            && decision.records.is_empty()
+            && !reply.is_fenced
+        {
+            // The next heartbeat is read after this response. If it waited for a handover, a frozen broker would be noticed later.
+            decision.offset = held - 1;
+        }
         if let Some(liveness) = self.liveness.brokers.get_mut(&id) {
             liveness.response_offset = decision.offset;
         }

@@ -10,6 +10,7 @@
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`], [`remote`]: requests of brokers
 //! - `liveness`, `witnesses`: when a silent broker counts as dead
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
+//! - [`handover`]: which changes of leaders wait for the former leader
 //! - [`balance`]: the moves that the cluster makes by itself
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
@@ -43,6 +44,7 @@ pub mod fencing;
 pub mod formation;
 mod forwarded;
 pub mod guards;
+pub mod handover;
 pub mod heartbeat;
 pub mod ledger;
 mod liveness;

@@ -24,6 +24,8 @@ mod features;
 mod fencing;
 #[path = "main/formation.rs"]
 mod formation;
+#[path = "main/handover.rs"]
+mod handover;
 #[path = "main/histories.rs"]
 mod histories;
 #[path = "main/large.rs"]

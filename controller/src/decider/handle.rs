@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use super::DeciderOptions;
 use super::membership::MembershipRequest;
+use super::{DeciderOptions, HandoverRoutes};
 use crate::raft::RaftNode;
 use crate::raft::types::NodeId;
 
@@ -136,6 +136,7 @@ pub struct DeciderHandle {
     pub(super) changes: mpsc::Sender<MembershipRequest>,
     pub(super) node: RaftNode,
     pub(super) controller_id: ControllerId,
+    pub handovers: HandoverRoutes,
 }
 
 impl DeciderHandle {
@@ -147,7 +148,8 @@ impl DeciderHandle {
         node: RaftNode,
         options: &DeciderOptions,
     ) -> Self {
-        Self { world, requests, signals, changes, node, controller_id: options.settings.controller_id }
+        let handovers = HandoverRoutes::new(world.clone());
+        Self { world, requests, signals, changes, node, controller_id: options.settings.controller_id, handovers }
     }
 
     /// Takes a decision, waits until it is applied here, and returns its response.

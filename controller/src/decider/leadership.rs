@@ -7,6 +7,7 @@ use futures::stream::FuturesOrdered;
 use odradek_controller_core::Decider;
 
 use super::handle::{NotActive, Responder};
+use super::handover::{DecidedEntry, HeldEntries};
 use crate::raft::RaftNode;
 
 pub(super) type Proposal = futures::future::BoxFuture<'static, ProposalOutcome>;
@@ -21,16 +22,25 @@ pub(super) enum ProposalOutcome {
     Lost,
 }
 
+/// A step of an entry that was decided earlier.
+pub(super) enum EntryEvent {
+    /// The oldest open proposal has ended.
+    Settled(ProposalOutcome),
+    /// The oldest held entry is to be proposed.
+    Released(DecidedEntry),
+}
+
 /// The state of one leadership.
 pub(super) struct Leadership {
     pub term: u64,
     pub decider: Decider,
-    /// The metadata offset of the next proposal.
+    /// The metadata offset of the next entry.
     pub next_offset: i64,
     /// The highest offset of this leadership that is applied.
     pub applied: i64,
     /// A change of the membership is proposed, so the offset of the next entry is not known.
     pub changes_membership: bool,
+    pub held: HeldEntries,
     /// Responses that wait for an offset to be applied. Ascending by offset.
     waiting: VecDeque<(i64, Responder)>,
     proposals: FuturesOrdered<Proposal>,
@@ -41,7 +51,8 @@ impl Leadership {
     pub fn new(term: u64, decider: Decider, applied: i64) -> Self {
         let waiting = VecDeque::new();
         let proposals = FuturesOrdered::new();
-        Self { term, decider, next_offset: applied + 1, applied, changes_membership: false, waiting, proposals }
+        let held = HeldEntries::default();
+        Self { term, decider, next_offset: applied + 1, applied, changes_membership: false, held, waiting, proposals }
     }
 
     /// Responses that wait.
@@ -49,10 +60,9 @@ impl Leadership {
         self.waiting.len()
     }
 
-    /// Notes that the entry at `next_offset` was proposed.
+    /// Notes that a decided entry was proposed.
     pub fn proposed(&mut self, proposal: Proposal) {
         self.proposals.push_back(proposal);
-        self.next_offset += 1;
     }
 
     /// Notes that a change of the membership was proposed.
@@ -63,7 +73,9 @@ impl Leadership {
 
     /// Responds once `offset` is applied.
     pub fn respond_at(&mut self, offset: i64, respond: Responder) {
-        self.waiting.push_back((offset, respond));
+        // The response to a heartbeat may pass those that wait for held entries.
+        let place = self.waiting.partition_point(|(earlier, _)| *earlier <= offset);
+        self.waiting.insert(place, (offset, respond));
         self.respond_to_applied();
     }
 
@@ -89,11 +101,14 @@ impl Leadership {
         self.proposals
     }
 
-    /// The outcome of the oldest open proposal. Pending for ever while there is none.
-    pub async fn next_outcome(leadership: &mut Option<Self>) -> Option<ProposalOutcome> {
-        match leadership {
-            Some(leadership) if !leadership.proposals.is_empty() => leadership.proposals.next().await,
-            _ => std::future::pending().await,
+    /// `None` at once if no entry is held or proposed.
+    pub async fn next_event(leadership: &mut Option<Self>) -> Option<EntryEvent> {
+        let Self { proposals, held, .. } = leadership.as_mut()?;
+        tokio::select! {
+            biased;
+            Some(outcome) = proposals.next() => Some(EntryEvent::Settled(outcome)),
+            Some(entry) = held.next() => Some(EntryEvent::Released(entry)),
+            else => None,
         }
     }
 }

@@ -6,7 +6,8 @@
 //!    and features, and the controllers' addresses.
 //! 3. It takes decisions one after another, each on the overlay that the ones before it left. Their records are proposed at
 //!    once, for this term only, and the caller gets the response when they are applied. So proposals are pipelined, and no
-//!    response rests on a decision that may still be lost.
+//!    response rests on a decision that may still be lost. Only a planned change of leaders waits before it is proposed, with the
+//!    decisions after it (`handover`).
 //! 4. When this node no longer leads, or has not heard from a majority for too long, it drops the overlay, and every waiting
 //!    caller gets [`NotActive`]. The brokers' liveness goes with the overlay: it is soft state.
 //!
@@ -17,6 +18,7 @@
 
 mod forward;
 mod handle;
+mod handover;
 mod leadership;
 mod membership;
 mod task;
@@ -33,6 +35,7 @@ use tokio::sync::mpsc;
 use crate::raft::RaftNode;
 
 pub use self::handle::{BatchNotes, DeciderHandle, NotActive};
+pub use self::handover::{HandoverCall, HandoverRoute, HandoverRoutes};
 pub use self::task::{DeciderTask, FatalError};
 
 /// Requests that may wait for the decider. Further callers wait for a place.
@@ -55,5 +58,6 @@ pub fn decider(world: World, node: RaftNode, options: DeciderOptions) -> (Decide
     let (signals, received) = mpsc::unbounded_channel();
     let (changes, changes_queue) = mpsc::channel(1);
     let handle = DeciderHandle::new(world.clone(), requests, signals, changes, node.clone(), &options);
-    (handle, DeciderTask::new(world, node, options, queue, received, changes_queue))
+    let task = DeciderTask::new(world, node, options, queue, received, changes_queue, handle.handovers.clone());
+    (handle, task)
 }

@@ -9,8 +9,9 @@ use odradek_common::rng::SplitMix64;
 use odradek_common::time::Instant;
 use odradek_controller_core::access::Access;
 use odradek_controller_core::balance::BalanceMemory;
+use odradek_controller_core::handover::proposal_timing;
 use odradek_controller_core::{Context, Decider, TICK_INTERVAL};
-use odradek_metadata::batch;
+use odradek_metadata::{Image, batch};
 use odradek_node::{Shutdown, World};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
@@ -18,7 +19,8 @@ use openraft::{Instant as _, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
-use super::leadership::{Leadership, Proposal, ProposalOutcome};
+use super::handover::{DecidedEntry, HandoverRoutes};
+use super::leadership::{EntryEvent, Leadership, Proposal, ProposalOutcome};
 use super::membership::MembershipRequest;
 use super::{DeciderOptions, voter_levels};
 use crate::raft::RaftNode;
@@ -49,6 +51,7 @@ pub struct DeciderTask {
     requests: mpsc::Receiver<DecisionRequest>,
     signals: mpsc::UnboundedReceiver<BrokerSignal>,
     changes: mpsc::Receiver<MembershipRequest>,
+    handovers: HandoverRoutes,
     rng: SplitMix64,
     /// Proposals of former leaderships whose outcome is still open.
     unsettled: SelectAll<FuturesOrdered<Proposal>>,
@@ -65,6 +68,7 @@ impl DeciderTask {
         requests: mpsc::Receiver<DecisionRequest>,
         signals: mpsc::UnboundedReceiver<BrokerSignal>,
         changes: mpsc::Receiver<MembershipRequest>,
+        handovers: HandoverRoutes,
     ) -> Self {
         let rng = world.rng();
         Self {
@@ -74,6 +78,7 @@ impl DeciderTask {
             requests,
             signals,
             changes,
+            handovers,
             rng,
             unsettled: SelectAll::new(),
             balance_memory: None,
@@ -124,6 +129,8 @@ impl DeciderTask {
             let accepts = leadership
                 .as_ref()
                 .is_none_or(|leadership| leadership.waiting() < WAITING_MAX && !leadership.changes_membership);
+            // A change of the membership would take the offset of a held entry.
+            let holds_entries = leadership.as_ref().is_some_and(|leadership| leadership.held.first_offset().is_some());
             let waits_for_offset = leadership.is_none() && term.is_some();
             let may_tick = (leadership.is_some() || self.node.raft.is_leader()) && (requests_first == 0 || !accepts);
             tokio::select! {
@@ -142,8 +149,8 @@ impl DeciderTask {
                     }
                 }
                 _ = self.unsettled.next(), if !self.unsettled.is_empty() => {}
-                Some(outcome) = Leadership::next_outcome(&mut leadership) => {
-                    self.settle(&mut leadership, outcome)?;
+                Some(event) = Leadership::next_event(&mut leadership) => {
+                    self.on_entry_event(&mut leadership, event).await?;
                 }
                 () = self.world.clock.sleep_until(due), if may_tick => {
                     last_tick = self.world.instant();
@@ -168,7 +175,7 @@ impl DeciderTask {
                         (None, _) => {}
                     }
                 }
-                Some(request) = self.changes.recv(), if accepts => {
+                Some(request) = self.changes.recv(), if accepts && !holds_entries => {
                     if let Some(leadership) = &mut leadership {
                         leadership.proposed_membership(request.propose(self.node.raft.clone(), leadership.term));
                     }
@@ -246,12 +253,13 @@ impl DeciderTask {
             self.options.bootstrap = None;
         }
         let bootstrap = self.options.bootstrap.clone();
+        let before = leadership.decider.image().clone();
         let decision = self.with_context(&mut leadership, |decider, context| {
             decider.begin(context, &cluster_id, &controllers, bootstrap.as_ref())
         });
         let (decision, begun) = PendingDecision::without_caller(decision);
         begun?;
-        self.commit(&mut leadership, decision).await?;
+        self.commit(&mut leadership, &before, decision).await?;
         Ok(leadership)
     }
 
@@ -281,8 +289,9 @@ impl DeciderTask {
     async fn tick(&mut self, leadership: &mut Leadership) -> Result<(), FatalError> {
         let start = self.world.instant();
         leadership.decider.excuse_waiting_brokers(leadership.applied, start);
+        let before = leadership.decider.image().clone();
         let decision = self.with_context(leadership, |decider, context| decider.tick(context));
-        self.commit(leadership, PendingDecision::without_caller(decision).0).await?;
+        self.commit(leadership, &before, PendingDecision::without_caller(decision).0).await?;
         self.count_processing(start);
         Ok(())
     }
@@ -292,8 +301,9 @@ impl DeciderTask {
         let activity = self.node.view.activity();
         activity.queue_times.record_duration(start.saturating_since(request.queued_at));
         activity.abandoned_requests.add(request.refuse.is_closed().into());
+        let before = leadership.decider.image().clone();
         let decision = self.with_context(leadership, request.decide);
-        self.commit(leadership, decision).await?;
+        self.commit(leadership, &before, decision).await?;
         self.count_processing(start);
         Ok(())
     }
@@ -302,48 +312,81 @@ impl DeciderTask {
         self.node.view.activity().processing_times.record_duration(self.world.instant().saturating_since(start));
     }
 
-    /// Proposes the decision's records, and queues its response. Its events are logged once the records are committed.
-    async fn commit(&mut self, leadership: &mut Leadership, decision: PendingDecision) -> Result<(), FatalError> {
-        let events = decision.events;
-        if !decision.records.is_empty() || decision.notes.need_batch() {
-            let view = self.node.view.clone();
-            let clock = self.world.clock.clone();
-            let proposed_at = self.world.instant();
-            let elects = decision.records.iter().any(|record| election(record).is_some());
-            view.activity().proposed_records.record(decision.records.len() as u64);
-            let mut batch = batch::new(decision.records, self.world.timestamp());
-            batch.offset = leadership.next_offset;
-            // Present in any case: its absence marks the batch of a controller that logs no outcomes.
-            batch.forwarded = Some(decision.forwarded.unwrap_or_default());
-            let BatchNotes { author, call, reset } = decision.notes;
-            (batch.author, batch.call, batch.reset) = (author, call, reset);
-            let bytes = batch::encode(&batch);
-            let (responder, result) = ProgressResponder::complete_only();
-            let proposal = self.node.raft.write(EncodedBatch(Bytes::from(bytes))).responder(responder);
-            if proposal.with_leader(CommittedLeaderId::new(leadership.term)).await.is_err() {
-                (decision.respond)(Err(NotActive::of(&self.node)));
-                return Err(self.raft_stopped());
-            }
-            leadership.proposed(Box::pin(async move {
-                match result.await {
-                    Ok(Ok(written)) => {
-                        let written: openraft::raft::ClientWriteResponse<TypeConfig> = written;
-                        crate::health::log_decision(&events);
-                        let time = clock.now().instant.saturating_since(proposed_at);
-                        view.activity().commit_times.record_duration(time);
-                        if elects {
-                            view.activity().partition_election_times.record_duration(time);
-                        }
-                        ProposalOutcome::Applied(written.data.offset)
-                    }
-                    Ok(Err(_)) | Err(_) => ProposalOutcome::Lost,
-                }
-            }));
-        } else {
+    /// Queues the decision's response, and proposes its records unless they wait for a handover. `before` is the overlay that the
+    /// decision has found.
+    async fn commit(
+        &mut self,
+        leadership: &mut Leadership,
+        before: &Image,
+        decision: PendingDecision,
+    ) -> Result<(), FatalError> {
+        let PendingDecision { records, offset, events, forwarded, notes, respond } = decision;
+        if records.is_empty() && !notes.need_batch() {
             crate::health::log_decision(&events);
+            leadership.respond_at(offset, respond);
+            return Ok(());
         }
-        leadership.respond_at(decision.offset, decision.respond);
+        let timing = proposal_timing(before, leadership.decider.image(), &records, &events);
+        let elects = records.iter().any(|record| election(record).is_some());
+        self.node.view.activity().proposed_records.record(records.len() as u64);
+        let mut batch = batch::new(records, self.world.timestamp());
+        batch.offset = leadership.next_offset;
+        // Present in any case: its absence marks the batch of a controller that logs no outcomes.
+        batch.forwarded = Some(forwarded.unwrap_or_default());
+        let BatchNotes { author, call, reset } = notes;
+        (batch.author, batch.call, batch.reset) = (author, call, reset);
+        let batch = EncodedBatch(Bytes::from(batch::encode(&batch)));
+        let entry = DecidedEntry { offset: leadership.next_offset, batch, events, elects };
+        leadership.next_offset += 1;
+        leadership.respond_at(offset, respond);
+        for entry in leadership.held.push(entry, timing, &self.handovers) {
+            self.propose(leadership, entry).await?;
+        }
+        leadership.decider.set_first_held(leadership.held.first_offset());
         Ok(())
+    }
+
+    async fn propose(&mut self, leadership: &mut Leadership, entry: DecidedEntry) -> Result<(), FatalError> {
+        let DecidedEntry { batch, events, elects, .. } = entry;
+        let view = self.node.view.clone();
+        let clock = self.world.clock.clone();
+        let proposed_at = self.world.instant();
+        let (responder, result) = ProgressResponder::complete_only();
+        let proposal = self.node.raft.write(batch).responder(responder);
+        if proposal.with_leader(CommittedLeaderId::new(leadership.term)).await.is_err() {
+            return Err(self.raft_stopped());
+        }
+        leadership.proposed(Box::pin(async move {
+            match result.await {
+                Ok(Ok(written)) => {
+                    let written: openraft::raft::ClientWriteResponse<TypeConfig> = written;
+                    crate::health::log_decision(&events);
+                    let time = clock.now().instant.saturating_since(proposed_at);
+                    view.activity().commit_times.record_duration(time);
+                    if elects {
+                        view.activity().partition_election_times.record_duration(time);
+                    }
+                    ProposalOutcome::Applied(written.data.offset)
+                }
+                Ok(Err(_)) | Err(_) => ProposalOutcome::Lost,
+            }
+        }));
+        Ok(())
+    }
+
+    async fn on_entry_event(
+        &mut self,
+        leadership: &mut Option<Leadership>,
+        event: EntryEvent,
+    ) -> Result<(), FatalError> {
+        match (event, leadership.as_mut()) {
+            (EntryEvent::Settled(outcome), _) => self.settle(leadership, outcome),
+            (EntryEvent::Released(entry), Some(current)) => {
+                current.decider.set_first_held(current.held.first_offset());
+                self.propose(current, entry).await
+            }
+            (EntryEvent::Released(_), None) => Ok(()),
+        }
     }
 
     /// Takes in the outcome of the oldest open proposal.

@@ -11,6 +11,7 @@ use odradek_controller_core::ApiError;
 use odradek_controller_core::alter_partition::{IsrChange, IsrResult};
 use odradek_controller_core::balance::UsageReport;
 use odradek_controller_core::brokers::RegisterBroker;
+use odradek_controller_core::handover::{HANDOVER_PAUSE_MAX, Handover};
 use odradek_controller_core::heartbeat::{Heartbeat, HeartbeatReply};
 use odradek_controller_core::losses::{LogEnd, LogReport};
 use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
@@ -94,6 +95,7 @@ pub(super) fn liveness_response(reply: Result<HeartbeatReply, ApiError>, applied
             is_fenced: reply.is_fenced,
             should_shut_down: reply.should_shut_down,
             metadata_offset: applied,
+            handover: None,
         },
         Err(error) => proto::LivenessResponse {
             error_code: i32::from(error.code.code()),
@@ -102,6 +104,18 @@ pub(super) fn liveness_response(reply: Result<HeartbeatReply, ApiError>, applied
             ..proto::LivenessResponse::default()
         },
     }
+}
+
+pub(super) fn handover_request(id: u64, handover: &Handover) -> proto::LivenessResponse {
+    let partitions = handover.partitions.iter().map(|(partition, succession)| proto::PartitionHandover {
+        topic_id: partition.topic_id.0.to_vec(),
+        partition: partition.partition.0,
+        leader_epoch: succession.leader_epoch.0,
+        successor: succession.successor.0,
+    });
+    let pause_max_ms = u32::try_from(HANDOVER_PAUSE_MAX.as_millis()).unwrap_or(u32::MAX);
+    let handover = proto::Handover { id, pause_max_ms, partitions: partitions.collect() };
+    proto::LivenessResponse { handover: Some(handover), ..proto::LivenessResponse::default() }
 }
 
 pub(super) fn isr_change(change: proto::PartitionIsrChange) -> Result<IsrChange, Status> {

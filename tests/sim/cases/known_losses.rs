@@ -90,3 +90,9 @@ fn bufstream_0_1_a_delayed_end_ends_no_later_transaction() {
 fn redpanda_21_10_readers_of_committed_records_see_only_whole_transactions() {
     play("open-transactions");
 }
+
+/// KAFKA-20554.
+#[test]
+fn planned_changes_of_leaders_keep_records_with_acks_1() {
+    play("planned-changes");
+}

@@ -79,6 +79,11 @@ fn a_frozen_broker_is_replaced_within_a_second() {
 }
 
 #[test]
+fn a_handover_that_cannot_end_delays_nothing_for_long() {
+    play("stuck-handovers");
+}
+
+#[test]
 fn one_sign_of_silence_fences_no_broker() {
     play("single-signs");
 }

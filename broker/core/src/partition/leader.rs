@@ -365,6 +365,17 @@ impl LeaderState {
         Some(if in_sync < required { Err(NotEnoughReplicasAfterAppend { in_sync, required }) } else { Ok(()) })
     }
 
+    /// Whether `successor` can take over without losing a record before `end`, and no produce waits for one. Below the minimum ISR
+    /// the high watermark stands still, so only the followers' logs count.
+    pub fn is_replicated(&self, end: Offset, successor: BrokerId) -> bool {
+        let is_committed = self.high_watermark >= end;
+        let lacks_records = |follower: &FollowerProgress| {
+            let is_needed = if self.is_in_maximal_isr(follower.id) { !is_committed } else { follower.id == successor };
+            is_needed && follower.log_end.is_none_or(|reached| reached < end)
+        };
+        (is_committed || self.is_under_min_isr()) && !self.followers.iter().any(lacks_records)
+    }
+
     /// The offset before which `reader` may read. `last_stable` is the log's (<= high watermark).
     pub fn read_bound(&self, reader: Reader, last_stable: Offset) -> Offset {
         match reader {

@@ -444,3 +444,26 @@ fn a_client_is_sent_to_the_most_caught_up_member_of_the_isr_in_its_rack() {
     scene.leader.on_metadata(&without_3, &scene.cluster, scene.now);
     assert_eq!(nearest(&scene, 5, &[3]), None, "out of the ISR");
 }
+
+#[test]
+fn a_handover_waits_for_the_commit_and_for_a_successor_outside_the_isr() {
+    let mut scene = Scene::new(&[1, 2], 2, 10, 8);
+    let is_replicated = |scene: &Scene, end, successor| scene.leader.is_replicated(Offset(end), BrokerId(successor));
+    assert!(is_replicated(&scene, 8, 2), "a commit needs no fetch in this epoch");
+    assert!(!is_replicated(&scene, 10, 2));
+    scene.fetch(2, 10);
+    assert!(is_replicated(&scene, 10, 2));
+    assert!(!is_replicated(&scene, 10, 3));
+    scene.fetch(3, 10);
+    assert!(is_replicated(&scene, 10, 3));
+}
+
+#[test]
+fn a_handover_below_the_minimum_isr_waits_for_the_logs_of_the_followers() {
+    let mut scene = Scene::new(&[1, 2], 3, 10, 8);
+    scene.fetch(2, 9);
+    assert!(!scene.leader.is_replicated(Offset(10), BrokerId(2)));
+    scene.fetch(2, 10);
+    assert!(scene.leader.is_replicated(Offset(10), BrokerId(2)));
+    assert_eq!(scene.mark(), 8);
+}

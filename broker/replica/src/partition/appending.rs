@@ -247,10 +247,17 @@ impl PartitionState {
     fn acknowledge(
         &mut self,
         info: &AppendInfo,
-        acks: i16,
+        mut acks: i16,
         part: ProducePart<'_>,
         context: PartitionContext<'_>,
     ) -> (AppendOutcome, PartitionEffects) {
+        if let Some(pause) = self.active_pause(context.now.instant) {
+            // The handover may be confirmed already, so only a commit proves that the next leader has the batch.
+            pause.produced_end = info.log_end;
+            if acks == 1 {
+                acks = ALL;
+            }
+        }
         let effects = self.on_appended(info, context);
         let log_start = odradek_broker_core::tiering::log_start(self.head(), info.log_start);
         let result = AppendResult { log_start, ..AppendResult::appended(info) };

@@ -10,6 +10,7 @@ mod flushes;
 mod follower_server;
 mod found;
 mod gate;
+mod handovers;
 mod long_polls;
 mod moves;
 mod nearest;

@@ -5,7 +5,8 @@
 //! stream is the controller's first sign of a crash, so a broken stream is reopened at once: first at the same controller,
 //! then at the one that is active by then. The heartbeats state how long that takes, and the controller waits accordingly.
 //!
-//! The heartbeats also name the leaders and followers that are overdue, as the second witness of a frozen broker.
+//! The heartbeats also name the leaders and followers that are overdue, as the second witness of a frozen broker. Before a planned
+//! change of leaders, the controller asks on this stream for a handover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +28,12 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::pace::{HeartbeatPace, INTERVAL_MIN};
-use super::successor;
+use super::{handover, successor};
 use crate::metadata::{
     ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, ELECTION_BACKOFF, MetadataCache,
     jittered, log_if_other_history, log_if_refused, log_reached, log_same_history, log_unreachable,
 };
-use odradek_broker_replica::PeerContacts;
+use odradek_broker_replica::{LeaderHandovers, PeerContacts, ReplicaManager};
 
 /// While a peer is silent, a controller that is silent for this time may have a successor.
 const SEARCH_AFTER: Duration = Duration::from_millis(500);
@@ -45,6 +46,9 @@ const OPEN_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 
 /// The attempts at a controller whose stream has broken, before another one is tried. A dead one refuses them at once.
 const REOPENINGS: u32 = 2;
+
+/// A handover names each of its partitions in about 30 bytes.
+const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Heartbeats that may wait for a slow stream.
 const OUTBOX: usize = 2;
@@ -96,7 +100,7 @@ impl Liveness {
         pace: HeartbeatPace,
         cache: &MetadataCache,
         controller_state: ActiveControllerState,
-        contacts: PeerContacts,
+        replicas: &ReplicaManager,
     ) -> Self {
         let (status_sender, status) = watch::channel(LifeStatus::default());
         let report = Arc::new(watch::Sender::new(HeartbeatReport::default()));
@@ -107,7 +111,8 @@ impl Liveness {
             incarnation,
             pace,
             cache: cache.clone(),
-            contacts,
+            contacts: replicas.contacts.clone(),
+            handovers: replicas.handovers.clone(),
             peers: PeerSilence::default(),
             interval: Duration::ZERO,
             published: cache.subscribe_published(),
@@ -165,6 +170,7 @@ struct LivenessStream {
     pace: HeartbeatPace,
     cache: MetadataCache,
     contacts: PeerContacts,
+    handovers: Arc<LeaderHandovers>,
     /// The result of the last look at `contacts`.
     peers: PeerSilence,
     /// The pause that the last heartbeat has stated.
@@ -290,7 +296,7 @@ impl LivenessStream {
         let (outbox, messages) = mpsc::channel(OUTBOX);
         self.look_at_peers();
         let _ = outbox.try_send(self.message());
-        let mut client = BrokerServiceClient::new(channel);
+        let mut client = BrokerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let timeout = timeout + self.world.dialers.controllers.extra_time();
         let began = self.world.instant();
         let opened = self.world.timeout(timeout, client.liveness(ReceiverStream::new(messages))).await;
@@ -321,7 +327,14 @@ impl LivenessStream {
             tokio::select! {
                 biased;
                 response = responses.message() => {
-                    let response = response?.ok_or(LivenessStreamEnd::Closed)?;
+                    let mut response = response?.ok_or(LivenessStreamEnd::Closed)?;
+                    if let Some(request) = response.handover.take() {
+                        let broker = self.incarnation.broker_id;
+                        // Not on this thread, because the lock of a partition may wait for its disk.
+                        let task = handover::run(self.handovers.clone(), request, broker, outbox.downgrade());
+                        self.world.spawn("handover", task);
+                        continue;
+                    }
                     heard_at = self.world.instant();
                     self.standbys.clear();
                     search = None;
@@ -425,6 +438,8 @@ impl LivenessStream {
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),
+            can_hand_over: true,
+            handed_over: 0,
         }
     }
 

@@ -3,6 +3,7 @@
 //! register -> fenced -> caught up -> unfenced -> (controlled shutdown) -> fenced -> unregistered or stopped. One incarnation
 //! of a broker id is alive at a time: the controller notifies an older one that it was replaced, and it ends.
 
+mod handover;
 mod liveness;
 mod pace;
 mod registration;

@@ -6,7 +6,10 @@ use std::io;
 use odradek_common::{ErrorCode, Uuid};
 use odradek_node::{Connection, grpc};
 use odradek_proto::admin::admin_service_client::AdminServiceClient;
-use odradek_proto::admin::{DecommissionBrokerRequest, DescribeDecommissionRequest, RecommissionBrokerRequest};
+use odradek_proto::admin::{
+    DecommissionBrokerRequest, DescribeDecommissionRequest, FenceBrokerRequest, RecommissionBrokerRequest,
+    UnfenceBrokerRequest,
+};
 use odradek_wire::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use odradek_wire::create_partitions_request::CreatePartitionsTopic;
 use odradek_wire::create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
@@ -205,6 +208,24 @@ impl Client {
             }
         }
         Err(last)
+    }
+
+    /// Fences a broker as an operator does, or ends that fencing.
+    pub async fn set_fenced(
+        &mut self,
+        controllers: usize,
+        broker_id: i32,
+        is_fenced: bool,
+    ) -> Result<(), tonic::Status> {
+        let broker_id = Some(broker_id);
+        let ask = |mut client: Admin| async move {
+            if is_fenced {
+                client.fence_broker(FenceBrokerRequest { broker_id, ..Default::default() }).await.map(drop)
+            } else {
+                client.unfence_broker(UnfenceBrokerRequest { broker_id, ..Default::default() }).await.map(drop)
+            }
+        };
+        self.ask_controller(controllers, ask).await
     }
 
     /// Decommissions a broker: the cluster moves its replicas away and then unregisters it.

@@ -27,6 +27,7 @@ mod controllers;
 mod directories;
 mod files;
 mod frozen;
+mod handovers;
 mod leaders;
 mod leadership;
 mod liveness;
@@ -63,6 +64,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         directories::SCRIPTS,
         files::SCRIPTS,
         frozen::SCRIPTS,
+        handovers::SCRIPTS,
         leaders::SCRIPTS,
         quorums::SCRIPTS,
         liveness::SCRIPTS,

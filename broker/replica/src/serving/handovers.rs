@@ -1,0 +1,86 @@
+//! The leaders' part in a planned change of leaders: they stop appending, and wait until their followers have all records.
+//!
+//! A produce request for a paused partition waits, and is not refused. A refusal could not name the new leader yet, so the client
+//! would back off for much longer than the change takes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use odradek_common::time::Instant;
+use odradek_common::{BrokerId, LeaderEpoch, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_node::World;
+use tokio::sync::watch;
+
+use crate::registry::PartitionRegistry;
+use crate::types::AppendEntry;
+
+/// Paused partitions are polled, so that the fetches of followers need no check for a handover.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A leadership that the controller is about to end.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionHandover {
+    pub partition: TopicIdPartition,
+    /// The last epoch in which this broker leads.
+    pub leader_epoch: LeaderEpoch,
+    pub successor: BrokerId,
+}
+
+/// The handovers of one broker.
+pub struct LeaderHandovers {
+    world: World,
+    registry: Arc<PartitionRegistry>,
+    applied: watch::Receiver<Option<Arc<Image>>>,
+    /// The [`Instant`] at which the last pause ends. Later requests need not look at their partitions.
+    last_pause_end: AtomicU64,
+}
+
+impl LeaderHandovers {
+    pub(crate) fn new(
+        world: World,
+        registry: Arc<PartitionRegistry>,
+        applied: watch::Receiver<Option<Arc<Image>>>,
+    ) -> Self {
+        Self { world, registry, applied, last_pause_end: AtomicU64::new(0) }
+    }
+
+    /// Pauses the partitions until their leaders change, for at most `pause_max`. Returns when their successors have all records, or
+    /// when the pause is over.
+    pub async fn hand_over(&self, mut partitions: Vec<PartitionHandover>, pause_max: Duration) {
+        let until = self.world.instant() + pause_max;
+        self.last_pause_end.fetch_max(until.0, Ordering::Release);
+        loop {
+            // A partition that is unknown here belongs to a topic that the next metadata creates.
+            partitions.retain(|handover| {
+                let partition = self.registry.get(handover.partition);
+                !partition
+                    .is_some_and(|partition| partition.hand_over(handover.leader_epoch, handover.successor, until))
+            });
+            if partitions.is_empty() || self.world.instant() >= until {
+                return;
+            }
+            self.world.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether a request that arrived at `received` has to wait for [`LeaderHandovers::resumed`].
+    #[inline]
+    pub fn is_paused(&self, entries: &[AppendEntry], received: Instant) -> bool {
+        received.0 < self.last_pause_end.load(Ordering::Acquire) && self.pause_end(entries).is_some()
+    }
+
+    /// Waits until the paused partitions of the entries have other leaders, or their present pauses are over.
+    pub async fn resumed(&self, entries: &[AppendEntry]) {
+        let Some(until) = self.pause_end(entries) else { return };
+        let mut applied = self.applied.clone();
+        let moved = async { while self.pause_end(entries).is_some() && applied.changed().await.is_ok() {} };
+        let _ = self.world.timeout(until.saturating_since(self.world.instant()), moved).await;
+    }
+
+    fn pause_end(&self, entries: &[AppendEntry]) -> Option<Instant> {
+        let now = self.world.instant();
+        entries.iter().filter_map(|entry| self.registry.get(entry.partition)?.pause_end(now)).max()
+    }
+}

@@ -1,0 +1,73 @@
+//! Leaders that pause before a planned change.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, TopicIdPartition};
+
+use super::cluster::{Cluster, LIMIT, batch, tp};
+use crate::{AppendEntry, Outcome, PartitionHandover};
+
+/// Broker 1 leads, and has acknowledged a record that its stopped follower lacks.
+async fn ahead_of_the_follower() -> (Cluster, TopicIdPartition) {
+    let mut cluster = Cluster::start(2, "").await;
+    let tp = tp(cluster.create_topic("t", &[&[1, 2]], &[]), 0);
+    cluster.until_leads(1, tp).await;
+    cluster.stop_broker(2, true).await;
+    assert_eq!(cluster.produced(1, tp, batch(&["early"]), 1).await.error, ErrorCode::None);
+    (cluster, tp)
+}
+
+fn handover(partition: TopicIdPartition, leader_epoch: i32) -> Vec<PartitionHandover> {
+    vec![PartitionHandover { partition, leader_epoch: LeaderEpoch(leader_epoch), successor: BrokerId(2) }]
+}
+
+fn is_paused(cluster: &Cluster, broker: i32, partition: TopicIdPartition) -> bool {
+    let entries = [AppendEntry::new(partition, batch(&["waiting"]))];
+    cluster.manager(broker).handovers.is_paused(&entries, cluster.world.instant())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_hands_over_when_its_successor_has_all_records_and_pauses_until_the_change() {
+    let (mut cluster, tp) = ahead_of_the_follower().await;
+    let handovers = cluster.manager(1).handovers.clone();
+    let mut handing_over = Box::pin(handovers.hand_over(handover(tp, 0), LIMIT * 2));
+    assert_eq!((&mut handing_over).now_or_never(), None);
+    let late = cluster.produce(1, tp, batch(&["has passed the check"]), 1);
+    assert!(matches!(late, Outcome::Waiting(_)), "acks=1 waits for the commit");
+    cluster.start_broker(2).await;
+    cluster.world.timeout(LIMIT, handing_over).await.expect("the follower catches up");
+    assert_eq!(cluster.manager(2).describe_partition(tp).expect("open").log_end.0, 2);
+    assert_eq!(late.wait().await.remove(0).error, ErrorCode::None);
+
+    let entries = [AppendEntry::new(tp, batch(&["waiting"]))];
+    let mut resumed = Box::pin(handovers.resumed(&entries));
+    assert_eq!((&mut resumed).now_or_never(), None);
+    cluster.elect(tp, 2, &[1, 2]);
+    cluster.world.timeout(LIMIT, resumed).await.expect("the change ends the pause");
+    cluster.elect(tp, 1, &[1, 2]);
+    cluster.until_leads(1, tp).await;
+    assert!(!is_paused(&cluster, 1, tp), "the pause belongs to the former epoch");
+    handovers.hand_over(handover(tp, 0), LIMIT).await;
+    assert!(!is_paused(&cluster, 1, tp), "so does a late request");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_appends_again_if_the_change_does_not_come() {
+    let (cluster, tp) = ahead_of_the_follower().await;
+    cluster.manager(1).handovers.hand_over(handover(tp, 0), Duration::from_millis(20)).await;
+    assert!(!is_paused(&cluster, 1, tp));
+    assert!(matches!(cluster.produce(1, tp, batch(&["later"]), 1), Outcome::Done(_)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leadership_that_is_handed_over_before_its_metadata_arrives_begins_paused() {
+    let mut cluster = Cluster::start(2, "").await;
+    let tp = tp(cluster.create_topic("t", &[&[2, 1]], &[]), 0);
+    cluster.until_log_ends(1, tp, 0).await;
+    cluster.manager(1).handovers.hand_over(handover(tp, 1), LIMIT * 2).await;
+    assert!(!is_paused(&cluster, 1, tp), "a follower refuses at once");
+    cluster.elect(tp, 1, &[1, 2]);
+    cluster.until_leads(1, tp).await;
+    assert!(is_paused(&cluster, 1, tp));
+}
