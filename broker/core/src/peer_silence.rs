@@ -54,6 +54,11 @@ impl FetchRhythm {
         self.is_awaited = false;
     }
 
+    /// Whether the peer is overdue for so long that it is no longer reported.
+    pub fn is_expired(&self, now: Instant) -> bool {
+        now >= self.overdue_at() + REPORTED_MAX
+    }
+
     fn overdue_at(&self) -> Instant {
         self.due + self.delays[0].min(self.delays[1]) + MARGIN
     }

@@ -2,7 +2,11 @@
 //!
 //! Fetchers and the connections of followers each note their fetches in a cell of their own, so that requests share no lock. The
 //! liveness stream reads all cells a few times a second.
+//!
+//! A follower is still awaited after its connection has ended. A killed broker that leads nothing has no other witness, and a new
+//! active controller needs one, because it has not seen that broker's liveness stream end.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,31 +14,67 @@ use odradek_broker_core::peer_silence::{FetchRhythm, PeerId, PeerSilence};
 use odradek_common::time::Instant;
 use parking_lot::Mutex;
 
-/// All open contacts of a broker. Cheap to clone.
+/// All contacts of a broker. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct PeerContacts(Arc<Mutex<Vec<ContactEntry>>>);
+pub struct PeerContacts(Arc<Mutex<ContactTable>>);
 
-type ContactEntry = (PeerId, Weak<Mutex<FetchRhythm>>);
+#[derive(Debug, Default)]
+struct ContactTable {
+    open: Vec<(PeerId, Weak<Mutex<FetchRhythm>>)>,
+    /// The last connection that each follower has closed, until it opens another one.
+    disconnected: BTreeMap<PeerId, FetchRhythm>,
+}
 
 /// One connection's contact with its peer, which ends when this is dropped.
 #[derive(Debug)]
 pub struct PeerContact {
     peer: PeerId,
     rhythm: Arc<Mutex<FetchRhythm>>,
+    /// Set if the peer is a follower.
+    awaited_in: Option<PeerContacts>,
 }
 
 impl PeerContacts {
+    /// For a connection on which this broker fetches.
     pub fn open(&self, peer: PeerId) -> PeerContact {
-        let contact = PeerContact { peer, rhythm: Arc::default() };
-        let mut all = self.0.lock();
-        all.retain(|(_, rhythm)| rhythm.strong_count() > 0);
-        all.push((peer, Arc::downgrade(&contact.rhythm)));
+        let contact = PeerContact { peer, rhythm: Arc::default(), awaited_in: None };
+        let mut table = self.0.lock();
+        table.open.retain(|(_, rhythm)| rhythm.strong_count() > 0);
+        table.open.push((peer, Arc::downgrade(&contact.rhythm)));
+        contact
+    }
+
+    /// For a connection on which the peer fetches.
+    pub fn open_for_follower(&self, follower: PeerId) -> PeerContact {
+        self.forget_disconnected(follower);
+        let mut contact = self.open(follower);
+        contact.awaited_in = Some(self.clone());
         contact
     }
 
     pub fn silence(&self, now: Instant) -> PeerSilence {
-        let all = self.0.lock();
-        PeerSilence::of(all.iter().filter_map(|(peer, rhythm)| Some((*peer, *rhythm.upgrade()?.lock()))), now)
+        let mut table = self.0.lock();
+        table.disconnected.retain(|_, rhythm| !rhythm.is_expired(now));
+        let open = table.open.iter().filter_map(|(peer, rhythm)| Some((*peer, *rhythm.upgrade()?.lock())));
+        PeerSilence::of(open.chain(table.disconnected.iter().map(|(peer, rhythm)| (*peer, *rhythm))), now)
+    }
+
+    pub fn is_disconnected(&self, follower: PeerId) -> bool {
+        self.0.lock().disconnected.contains_key(&follower)
+    }
+
+    /// Stops waiting for a follower that has closed its connection.
+    pub fn forget_disconnected(&self, follower: PeerId) {
+        self.0.lock().disconnected.remove(&follower);
+    }
+}
+
+impl Drop for PeerContact {
+    fn drop(&mut self) {
+        if let Some(contacts) = &self.awaited_in {
+            let rhythm = *self.rhythm.lock();
+            contacts.0.lock().disconnected.insert(self.peer, rhythm);
+        }
     }
 }
 
@@ -51,5 +91,32 @@ impl PeerContact {
     /// See [`FetchRhythm::on_response`].
     pub fn on_response(&self) {
         self.rhythm.lock().on_response();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::{BrokerEpoch, BrokerId};
+
+    use super::*;
+
+    #[test]
+    fn only_a_follower_is_awaited_after_its_connection_has_ended() {
+        let at = |seconds| Instant(0) + Duration::from_secs(seconds);
+        let leader = (BrokerId(1), BrokerEpoch(1));
+        let follower = (BrokerId(2), BrokerEpoch(2));
+        let contacts = PeerContacts::default();
+        contacts.open(leader).on_fetch(Duration::from_millis(500), at(1));
+        contacts.open_for_follower(follower).on_fetch(Duration::from_millis(500), at(1));
+        assert_eq!(contacts.silence(at(1)).silent, []);
+        assert_eq!(contacts.silence(at(2)).silent, [follower]);
+
+        let reconnected = contacts.open_for_follower(follower);
+        reconnected.on_fetch(Duration::from_millis(500), at(2));
+        assert_eq!(contacts.silence(at(2)).silent, []);
+        drop(reconnected);
+        assert_eq!(contacts.silence(at(3)).silent, [follower]);
+        assert_eq!(contacts.silence(at(8)).silent, []);
+        assert!(!contacts.is_disconnected(follower));
     }
 }

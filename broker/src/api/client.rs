@@ -104,7 +104,7 @@ impl Client {
     /// Notes a follower's fetch, so that the heartbeats report the follower if no further one comes.
     pub(super) fn on_follower_fetch(&mut self, api: &Api, follower: PeerId, wait_max: Duration) {
         self.contact.take_if(|contact| !contact.is_with(follower));
-        let contact = self.contact.get_or_insert_with(|| Box::new(api.replicas.contacts.open(follower)));
+        let contact = self.contact.get_or_insert_with(|| Box::new(api.replicas.contacts.open_for_follower(follower)));
         contact.on_fetch(wait_max, self.request_began);
     }
 

@@ -185,6 +185,23 @@ fn a_leader_that_dies_with_the_active_controller_is_reported_by_its_followers() 
 }
 
 #[test]
+fn a_follower_that_dies_with_the_active_controller_is_reported_by_its_leader() {
+    Spec::new(3, 3).set("broker.session.timeout.ms", 60_000).run(|cluster| {
+        let mut client = replicated(cluster, "together")?;
+        client.produce("together", 0, &values("before", 10, 100))?;
+        cluster.active_controller()?.kill()?;
+        cluster.broker(3).kill()?;
+        let is_witnessed =
+            |line: &str| line.contains("broker 3 is fenced") && line.contains("its replication with broker 1");
+        wait_for("the log names the leader as the witness", Duration::from_secs(30), || {
+            Ok(cluster.controllers().any(|controller| controller.log_text().lines().any(is_witnessed)).then_some(()))
+        })?;
+        ensure_eq!(client.produce("together", 0, &values("after", 10, 100))?, 10);
+        Ok(())
+    });
+}
+
+#[test]
 fn an_isolated_leader_acknowledges_nothing_and_is_truncated() {
     Spec::new(3, 3).proxied().run(|cluster| {
         let mut client = replicated(cluster, "isolated")?;

@@ -79,6 +79,11 @@ fn a_frozen_broker_is_replaced_within_a_second() {
 }
 
 #[test]
+fn a_broker_that_is_killed_with_the_active_controller_is_replaced_soon() {
+    play("killed-machine");
+}
+
+#[test]
 fn a_handover_that_cannot_end_delays_nothing_for_long() {
     play("stuck-handovers");
 }

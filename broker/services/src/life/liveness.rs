@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
-use odradek_broker_core::peer_silence::PeerSilence;
+use odradek_broker_core::peer_silence::{PeerId, PeerSilence};
 use odradek_common::config::HostPort;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
+use odradek_metadata::Image;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::{BoxFuture, TaskHandle};
 use odradek_node::{Backoff, World, grpc, log};
@@ -392,11 +393,27 @@ impl LivenessStream {
         let mut peers = self.contacts.silence(self.world.instant());
         if !peers.silent.is_empty() {
             let image = self.cache.image();
-            let serves = |id, epoch| image.broker(id).is_some_and(|broker| broker.epoch == epoch && !broker.fenced);
-            peers.silent.retain(|(id, epoch)| serves(*id, *epoch));
+            peers.silent.retain(|peer| self.is_awaited(*peer, &image));
         }
         let before = std::mem::replace(&mut self.peers, peers);
         before.silent.is_empty() && !self.peers.silent.is_empty()
+    }
+
+    /// Whether the silence of this peer is worth a report.
+    fn is_awaited(&self, peer: PeerId, image: &Image) -> bool {
+        let (id, epoch) = peer;
+        if !image.broker(id).is_some_and(|broker| broker.epoch == epoch && !broker.fenced) {
+            return false;
+        }
+        // A follower also closes its connection when it no longer has a partition of this leader.
+        let local = self.incarnation.broker_id;
+        if self.contacts.is_disconnected(peer)
+            && !image.partitions().any(|(_, _, partition)| partition.leader == local && partition.isr.contains(&id))
+        {
+            self.contacts.forget_disconnected(peer);
+            return false;
+        }
+        true
     }
 
     /// Whether this broker's workers make progress.

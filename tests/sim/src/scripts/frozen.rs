@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use odradek_test_disks::Crash;
+
 use super::membership::roles;
 use super::plain::create_assigned;
 use super::{PartitionLoad, PartitionWatcher, Script, broker, others};
@@ -14,6 +16,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 
 pub(super) const SCRIPTS: &[Script] = &[
     script("frozen-broker", "leaders and followers freeze or are cut off, also with a controller", frozen_broker),
+    script("killed-machine", "a follower or a leader is killed together with the active controller", killed_machine),
     script("single-signs", "pauses, slow disks and single cut links fence no broker", single_signs),
 ];
 
@@ -71,6 +74,21 @@ fn frozen_broker(cluster: &mut Cluster<'_>) {
         expect_replaced(cluster, &watcher, leader, limit);
         machine.iter().for_each(|node| cluster.resume(node));
         cluster.run_for(SECOND * 3);
+    }
+    load.finish(cluster);
+}
+
+/// The next controller has not seen the broker's stream end, so it needs a witness. The follower leads no partition.
+fn killed_machine(cluster: &mut Cluster<'_>) {
+    let (load, watcher) = start(cluster);
+    for is_leader in [false, true] {
+        let (leader, follower) = settle(cluster, &load, &watcher);
+        let id = if is_leader { leader } else { follower };
+        let [active, ..] = roles(cluster);
+        let machine = [active, broker(id)];
+        machine.iter().for_each(|node| cluster.kill(node, Crash::Process));
+        expect_replaced(cluster, &watcher, id, SECOND * 5 / 2);
+        machine.iter().for_each(|node| cluster.restart(node));
     }
     load.finish(cluster);
 }
