@@ -62,7 +62,7 @@ pub fn gap(a: &Args) -> Res<()> {
     one.0.entry("min-isr".into()).or_insert("2".into());
     let first_leader = create(&one, &topic)?.remove(0);
     say(&format!("LEADER {first_leader}"));
-    let frame = produce_frame(&topic, 0, &record_batch(1, |_| filler(100, 1)), -1, 1);
+    let frame = produce_frame(&topic, 0, &record_batch(1, |_| filler(100, 1)), a.num("acks", -1) as i16, 1);
     let mut until = Instant::now() + Duration::from_secs(a.num("seconds", 20) as u64);
     let mut acked = 0u64;
     let mut errors = 0u64;

@@ -40,8 +40,8 @@
 //!               names a leader for every partition, and each partition acknowledged one record with acks=all
 //!   sat ready   --bootstrap HOST:PORT --topic T[,T…] --partitions N [--seconds 60]
 //!               waits until all N partitions of each topic are led and answer
-//!   sat gap     --bootstrap H:P,H:P,… --topic T [--rf 3 --min-isr 2] [--seconds 20]
-//!               one record at a time, acks=all, to one partition; prints `LEADER host:port` first, so that a script can
+//!   sat gap     --bootstrap H:P,H:P,… --topic T [--rf 3 --min-isr 2] [--acks -1] [--seconds 20]
+//!               one record at a time to one partition; prints `LEADER host:port` first, so that a script can
 //!               kill it; then the longest time without an acknowledged record, and the moments of the leader's change.
 //!               While an answer is late, it asks the other brokers for a new leader
 //!               [--once 1]         ends soon after that change
