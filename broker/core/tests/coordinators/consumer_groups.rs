@@ -408,11 +408,10 @@ impl Bench {
                 generation_id: words.named_number("owned-in", -1),
                 ..Default::default()
             };
-            JoinGroupRequestProtocol {
-                name: name.into(),
-                metadata: encode_versioned(&subscription, 3).expect("encoded"),
-                ..Default::default()
-            }
+            // An offer without topics, such as `range:`, has no metadata at all.
+            let metadata =
+                if topics.is_empty() { Bytes::new() } else { encode_versioned(&subscription, 3).expect("encoded") };
+            JoinGroupRequestProtocol { name: name.into(), metadata, ..Default::default() }
         });
         let request = JoinGroupRequest {
             group_id: words.group(),

@@ -30,7 +30,8 @@ pub(in crate::group) struct ClassicJoin {
     pub is_downgrade: bool,
 }
 
-/// Decides upon a JoinGroup to a consumer group. The error comes with the member id for the response.
+/// Decides upon a JoinGroup to a consumer group. The error comes with the member id for the response, which is empty except with
+/// MEMBER_ID_REQUIRED, as in Kafka.
 pub(in crate::group) fn join(
     group: &ConsumerGroup,
     context: &ConsumerContext<'_>,
@@ -45,18 +46,22 @@ pub(in crate::group) fn join(
     } else {
         request.member_id.as_str().into()
     };
-    let refused = |error: ErrorCode| (error, Arc::from(request.member_id.as_str()));
+    let refused = |error: ErrorCode| (error, Arc::from(""));
     if context.config.migration == MigrationPolicy::Disabled {
         return Err(refused(ErrorCode::InconsistentGroupProtocol));
     }
     let instance_id = request.group_instance_id.as_deref();
     group.check_room(&member_id, instance_id, context.config.size_max).map_err(|refusal| refused(refusal.code))?;
-    let subscription =
-        read_subscription(group, request).ok_or_else(|| refused(ErrorCode::InconsistentGroupProtocol))?;
+    let offered = request.protocols.iter().map(|offer| offer.name.as_str());
+    if request.protocol_type != CONSUMER || !group.supports_any(offered) {
+        return Err(refused(ErrorCode::InconsistentGroupProtocol));
+    }
     if is_unknown && instance_id.is_none() && client.api_version >= KNOWN_MEMBER_ID {
         return Err((ErrorCode::MemberIdRequired, member_id));
     }
     let known = find_member(group, &member_id, request).map_err(refused)?;
+    // As in Kafka, a request that only obtains the member id needs no valid subscription.
+    let subscription = read_subscription(request).ok_or_else(|| refused(ErrorCode::InconsistentGroupProtocol))?;
     let info = updated_info(&known.member.info, client, request, &subscription);
     let is_downgrade = known.replaced.as_ref().is_some_and(|gone| {
         let member = ConsumerMember { info: info.clone(), ..known.member.clone() };
@@ -195,13 +200,9 @@ fn await_join(group: &mut ConsumerGroup, member: &Arc<str>, turn: &mut GroupTurn
     }
 }
 
-/// Reads the subscription from the first protocol that the member offers. `None`: it is not that of a consumer, or the other
-/// classic members have no protocol in common with this one.
-fn read_subscription(group: &ConsumerGroup, request: &JoinGroupRequest) -> Option<ConsumerProtocolSubscription> {
-    let offered = request.protocols.iter().map(|offer| offer.name.as_str());
-    let fits = request.protocol_type == CONSUMER && group.supports_any(offered);
-    let first = request.protocols.first().filter(|_| fits)?;
-    Some(subscription(&first.metadata).ok()?.1)
+/// Reads the subscription from the first protocol that the member offers. `None`: it is not that of a consumer.
+fn read_subscription(request: &JoinGroupRequest) -> Option<ConsumerProtocolSubscription> {
+    Some(subscription(&request.protocols.first()?.metadata).ok()?.1)
 }
 
 /// The member's facts, updated by its JoinGroup, which names no assignor and maybe no rack.
