@@ -51,6 +51,8 @@ impl Api {
         let outcome: HandlerOutcome<_> =
             self.groups.request(&group_id, GroupRequest::DeleteOffsets(image, request)).into();
         outcome.map(move |answer| match answer {
+            // An error of the whole request replaces those of its partitions.
+            Ok(GroupResponse::DeleteOffsets(response)) if response.error_code != ErrorCode::None.code() => response,
             Ok(GroupResponse::DeleteOffsets(mut response)) => {
                 for topic in refused {
                     match response.topics.iter_mut().find(|answered| answered.name == topic.name) {

@@ -370,6 +370,7 @@ fn deletes(pair: &mut Pair) -> anyhow::Result<()> {
     };
     for (case, group, topics) in [
         ("no group id", "", &[(TOPIC, &[0][..])][..]),
+        ("no group id, an unknown topic and partition", "", &[("never-grouped", &[0]), (TOPIC, &[9])]),
         ("no group", "none", &[(TOPIC, &[0])]),
         ("no group, an unknown topic", "none", &[("never-grouped", &[0])]),
         ("an unknown topic", "committed-9", &[("never-grouped", &[0, 1])]),
