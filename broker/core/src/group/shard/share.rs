@@ -86,6 +86,9 @@ impl GroupShard {
             group.waiting_since = decision.is_waiting.then(|| group.waiting_since.unwrap_or(turn.now.instant));
         }
         decision.causes.into_iter().for_each(|cause| self.journals.because(cause));
+        if let Some(epoch) = decision.rehashed {
+            turn.record(GroupRecord::Share(id.clone(), ShareRecord::Members(ConsumerRecord::Group(Some(epoch)))));
+        }
         write(id, decision.records, turn);
         Ok(decision.response)
     }

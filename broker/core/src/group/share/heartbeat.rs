@@ -1,7 +1,7 @@
 //! ShareGroupHeartbeat: the checks of a request, and the decision.
 //!
 //! Two rules shorten the time to a new member's first record. A member that waits for the state of partitions receives a short
-//! heartbeat interval. A member without partitions does not wait for `share.assignment.interval.ms`.
+//! heartbeat interval. A member without partitions does not wait for `share.assignment.interval.ms` once that state exists.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub(in crate::group) struct ShareHeartbeat<'a> {
 #[derive(Default)]
 pub(in crate::group) struct ShareDecision {
     pub records: Vec<ShareRecord>,
+    /// The group's epoch with a new hash. Unlike a new epoch in `records`, it is no rebalance.
+    pub rehashed: Option<GroupEpoch>,
     pub causes: Vec<Cause>,
     /// Some partitions that the group subscribes to have no state yet.
     pub is_waiting: bool,
@@ -117,6 +119,12 @@ impl ShareHeartbeat<'_> {
         if !has_new_topics && metadata_hash == members.metadata_hash() {
             return members.epoch();
         }
+        // As in Kafka, partitions that become ready need no further epoch while the present one has no assignment yet.
+        let is_unassigned_epoch = members.epoch() > members.target_epoch();
+        if is_unassigned_epoch && !has_new_topics && !decision.is_waiting && self.has_unassigned() {
+            decision.rehashed = Some(GroupEpoch { epoch: members.epoch(), metadata_hash });
+            return members.epoch();
+        }
         let epoch = members.epoch() + 1;
         let why = if members.member(&member.id).is_none() {
             format!("{} joins", member.id)
@@ -170,7 +178,8 @@ impl ShareHeartbeat<'_> {
         let timestamp = turn.wall().0;
         let mut own = members.target_of(member);
         own.retain(|id, _| self.topics.topic(*id).is_some_and(|topic| member.info.topics.contains(&topic.name)));
-        let is_due = own.is_empty() || members.is_assignment_due(timestamp, self.settings.assignment_interval_ms);
+        let skips_interval = own.is_empty() && !decision.is_waiting;
+        let is_due = skips_interval || members.is_assignment_due(timestamp, self.settings.assignment_interval_ms);
         if !is_due || epoch <= members.target_epoch() {
             return (members.target_epoch(), own);
         }
