@@ -90,7 +90,7 @@ impl GroupShard {
             turn.schedule(GroupTimer::FirstAssignment(id.clone()), delay);
         }
         match self.streams.get_mut(id) {
-            Some(group) => group.remember(request, &decision.response, &self.topics),
+            Some(group) => group.remember(request, &decision, &self.topics),
             // The records create the group, with the first epoch of its endpoints.
             None => decision.response.endpoint_information_epoch = 0,
         }

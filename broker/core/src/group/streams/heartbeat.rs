@@ -22,7 +22,7 @@ use crate::group::journal::{Cause, CauseKind, TOPICS_CHANGED};
 use crate::group::messages::{GroupClient, GroupRefusal};
 use crate::group::records::{
     AssignmentBasis, ConsumerRecord, GroupEpoch, MemberInfo, Partitions, StreamsRecord, StreamsTopology, TargetEpoch,
-    TaskSet,
+    TaskSet, without_epochs,
 };
 use crate::group::topics::GroupTopics;
 use crate::group::turn::GroupTurn;
@@ -50,6 +50,8 @@ pub(in crate::group) struct StreamsDecision {
     pub missing_topics: Vec<CreatableTopic>,
     /// What the assignment waits for.
     pub(super) delay: Option<&'static str>,
+    /// The member has reported other tasks than it is assigned, and the response does not correct that yet.
+    pub(super) is_correction_pending: bool,
     /// Why the topology has no tasks.
     pub(super) obstacle: Option<(StreamsStatus, String)>,
 }
@@ -91,7 +93,13 @@ impl StreamsHeartbeat<'_> {
             member.current = group.reconcile(&member, known.replaced.as_ref(), target_epoch, target, claimed)?;
             decision.write(group.members.record_step(&before.current, &member, turn));
         }
-        decision.response = self.response(before, &member, claimed, &topology, &decision);
+        // A member that has missed a response reports its former tasks, once. Nothing else would tell it the present ones.
+        let needs_correction = match claimed {
+            Some(claimed) => *claimed != without_epochs(&member.current.assigned),
+            None => group.pending_corrections.contains(&member.id),
+        };
+        decision.response = self.response(before, &member, needs_correction, &topology, &decision);
+        decision.is_correction_pending = needs_correction && decision.response.active_tasks.is_none();
         Ok(decision)
     }
 

@@ -18,14 +18,15 @@ mod reconcile;
 mod request;
 mod response;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_common::TopicId;
 use odradek_common::rng::Rng;
 use odradek_metadata::Topic;
-use odradek_wire::{Str, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
+use odradek_wire::{Str, StreamsGroupHeartbeatRequest};
 
+use self::heartbeat::StreamsDecision;
 pub(super) use self::heartbeat::StreamsHeartbeat;
 pub use self::layout::StreamsStatus;
 use self::layout::inputs;
@@ -53,6 +54,8 @@ pub struct StreamsGroup {
     readers: BTreeMap<Str, Arc<str>>,
     /// Soft: the last report of each member about its local state.
     progress: BTreeMap<Arc<str>, TaskProgress>,
+    /// Soft: the members that receive their tasks again when the delay of the assignment has ended.
+    pending_corrections: BTreeSet<Arc<str>>,
     /// Soft: changes with the tasks behind the members' endpoints.
     endpoint_epoch: i32,
     /// Soft: the member that has asked all others to stop. The request ends when the group is empty.
@@ -67,6 +70,7 @@ impl StreamsGroup {
             basis: AssignmentBasis::default(),
             readers: BTreeMap::new(),
             progress: BTreeMap::new(),
+            pending_corrections: BTreeSet::new(),
             endpoint_epoch: 0,
             shutdown_by: None,
         }
@@ -120,6 +124,7 @@ impl StreamsGroup {
         };
         if let ConsumerRecord::Member(id, None) = &record {
             self.progress.remove(id);
+            self.pending_corrections.remove(id);
             let had_endpoint = self.members.member(id).is_some_and(|member| member.info.streams.endpoint.is_some());
             self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(had_endpoint));
         }
@@ -128,6 +133,7 @@ impl StreamsGroup {
         if self.members.is_empty() {
             self.shutdown_by = None;
             self.progress.clear();
+            self.pending_corrections.clear();
         }
     }
 
@@ -157,10 +163,15 @@ impl StreamsGroup {
     pub(super) fn remember(
         &mut self,
         request: &StreamsGroupHeartbeatRequest,
-        response: &StreamsGroupHeartbeatResponse,
+        decision: &StreamsDecision,
         topics: &GroupTopics,
     ) {
-        self.endpoint_epoch = response.endpoint_information_epoch;
+        self.endpoint_epoch = decision.response.endpoint_information_epoch;
+        if decision.is_correction_pending {
+            self.pending_corrections.insert(request.member_id.as_str().into());
+        } else {
+            self.pending_corrections.remove(request.member_id.as_str());
+        }
         self.note_shutdown(request);
         if (request.task_offsets.is_some() || request.task_end_offsets.is_some())
             && let Some(topology) = &self.topology

@@ -6,7 +6,7 @@ use odradek_wire::{Str, StreamsGroupHeartbeatResponse};
 use super::heartbeat::{StreamsDecision, StreamsHeartbeat};
 use super::{StreamsMember, StreamsStatus};
 use crate::group::consumer::MemberChange;
-use crate::group::records::{Partitions, StreamsTopology, TaskSet, tasks_by_role, without_epochs};
+use crate::group::records::{StreamsTopology, tasks_by_role, without_epochs};
 
 /// Kafka 4.4 sends these two, and has no public config for them.
 const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;
@@ -20,7 +20,7 @@ impl StreamsHeartbeat<'_> {
         &self,
         before: &StreamsMember,
         member: &StreamsMember,
-        claimed: Option<&Partitions<TaskSet>>,
+        needs_correction: bool,
         topology: &StreamsTopology,
         decision: &StreamsDecision,
     ) -> StreamsGroupHeartbeatResponse {
@@ -28,8 +28,8 @@ impl StreamsHeartbeat<'_> {
         let own = &member.info.streams;
         let assigned = without_epochs(&member.current.assigned);
         let has_changed = member.current.assigned != before.current.assigned;
-        // A member that has missed a response reports its former tasks. Nothing else would tell it the present ones.
-        let has_tasks = request.member_epoch == 0 || has_changed || claimed.is_some_and(|claimed| *claimed != assigned);
+        // While an assignment is delayed, a client would take the repeated tasks for the result of that assignment.
+        let has_tasks = request.member_epoch == 0 || has_changed || (needs_correction && decision.delay.is_none());
         let tasks = tasks_by_role(&assigned, |subtopology_id, numbers| TaskIds {
             subtopology_id,
             partitions: numbers.iter().copied().collect(),
