@@ -48,6 +48,7 @@ impl Api {
                 let envelope = Envelope { version: 0, ..envelope };
                 return HandlerOutcome::Done(encode(envelope, &self.unsupported_version().into()));
             }
+            log_refused_write(&context, key, version);
             return refuse(client, &format_args!("{key} v{version} is not served"));
         };
         let audited = audit::kafka_change(&frame, (&context.identity, context.peer.ip()));
@@ -149,5 +150,23 @@ fn log_invalid(client: &Client, cause: &dyn std::fmt::Display) {
         event = "request.invalid", recurring = "", %peer, %client_id, %cause,
         remedy = "check the version and the security.protocol of this client",
         "connections are closed because of requests that this broker cannot serve"
+    );
+}
+
+/// Reports a client that keeps writing in a version that is not served. Some clients hide this failure from their application.
+fn log_refused_write(context: &RequestContext, key: ApiKey, version: i16) {
+    let (writes, remedy) = match key {
+        ApiKey::OffsetCommit => (
+            "offset commits",
+            "upgrade the client, or set Consumer.Offsets.Retention in sarama, which then uses OffsetCommit v2",
+        ),
+        ApiKey::Produce => ("produce requests", "upgrade the client, or set Version to 0.11 or later in sarama"),
+        ApiKey::TxnOffsetCommit => ("transactional offset commits", "let the client negotiate its API versions"),
+        _ => return,
+    };
+    let RequestContext { peer, client_id, .. } = context;
+    tracing::warn!(
+        event = "request.version_refused", recurring = %key, grace_ms = 3_000, %peer, %client_id, remedy,
+        "{writes} are refused, because {key} v{version} is not supported"
     );
 }

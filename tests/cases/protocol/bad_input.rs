@@ -243,6 +243,32 @@ fn many_idle_connections_do_no_harm(address: &str, witness: &mut Connection) -> 
 }
 
 #[test]
+fn the_status_names_a_client_whose_writes_are_refused_for_their_version() {
+    Spec::new(1, 1).run(|cluster| {
+        let expected = [
+            "OffsetCommit v1 is not supported",
+            "Consumer.Offsets.Retention",
+            "Produce v2 is not supported",
+            "last from client \"",
+        ];
+        let status = odradek_tests::wait_for("the status names the client", Duration::from_secs(60), || {
+            for (api_key, version) in [(8, 1), (0, 2)] {
+                let mut connection = Connection::open(&cluster.broker(1).address)?;
+                let request = connection.request(api_key, version);
+                connection.send(request)?;
+                connection.read_to_close(CLOSE_LIMIT)?;
+            }
+            let status = cluster.cli().run("status")?;
+            let text = status.text();
+            ensure!(expected.iter().all(|words| text.contains(words)), "{text}");
+            Ok(Some(status))
+        })?;
+        // Any client can cause this note, so it does not make the cluster unhealthy.
+        status.expect(0, "at 127.0.0.1").map(drop)
+    });
+}
+
+#[test]
 fn controllers_withstand_bad_bytes() {
     Spec::new(1, 1).run(|cluster| {
         let address = cluster.node("controller-1").address.clone();

@@ -1,5 +1,5 @@
 //! The lasting conditions in this process that its node reports for `odradek status`: of security, disks, twins, the object store, queues,
-//! mirrors and the schema registry.
+//! mirrors, the schema registry, and refused clients.
 //!
 //! Such a condition is an event at WARN or ERROR with `ongoing` or `recurring`, whose name begins with one of [`AREAS`]. It counts whatever the
 //! levels of the loggers are. Its `reason`, `cause` or `error` is shown to all who may describe the cluster.
@@ -16,7 +16,7 @@ use tracing_subscriber::layer::{Context, Layer};
 use super::SERVER_LOG;
 use super::clock::LogTime;
 use super::conditions::QUIET;
-use super::line::LogLine;
+use super::line::{LogLine, Quoted, cut};
 
 const AREAS: &[&str] = &[
     "audit.",
@@ -29,15 +29,19 @@ const AREAS: &[&str] = &[
     "registry.",
     "remote.",
     "replica.offline",
+    VERSION_REFUSED,
     "sasl.",
     "security.",
     "tls.",
 ];
 /// A peer causes these, and any stranger can. They say nothing about the node.
 const PEER_FAILURES: &[&str] =
-    &["sasl.login_failed", "sasl.password_refused", "sasl.session_expired", "tls.handshake_failed"];
-/// The addresses that one such condition names.
+    &[VERSION_REFUSED, "sasl.login_failed", "sasl.password_refused", "sasl.session_expired", "tls.handshake_failed"];
+/// The event of a client whose commits or produce requests keep being refused for their version.
+pub const VERSION_REFUSED: &str = "request.version_refused";
+/// The peers that one such condition names.
 const PEERS_MAX: usize = 3;
+const CLIENT_ID_BYTES_MAX: usize = 128;
 /// The conditions that a node reports. Each heartbeat of a broker carries them.
 pub const NODE_CONDITIONS_MAX: usize = 16;
 
@@ -89,14 +93,15 @@ struct OpenNodeCondition {
     message: String,
     remedy: String,
     count: u64,
-    /// The hosts of the last reports.
-    peers: Vec<String>,
+    /// The peers of the last reports, each with the time of its latest one.
+    peers: Vec<(String, Instant)>,
 }
 
 impl OpenNodeCondition {
     fn with_rate(&self, now: LogTime) -> String {
         let seconds = now.instant.saturating_since(self.since.instant).as_secs().max(1);
-        format!("{}: {} in {seconds} s, last from {}", self.message, self.count, self.peers.join(", "))
+        let peers = Vec::from_iter(self.peers.iter().map(|(name, _)| name.as_str()));
+        format!("{}: {} in {seconds} s, last from {}", self.message, self.count, peers.join(", "))
     }
 
     fn has_ended(&self, now: LogTime) -> bool {
@@ -114,10 +119,9 @@ impl OpenNodeConditions {
         let key = (line.event.clone(), report.subject.clone());
         let earlier = self.0.remove(&key).filter(|open| !open.has_ended(now));
         let (since, count, mut peers) = earlier.map_or((now, 1, Vec::new()), |it| (it.since, it.count + 1, it.peers));
-        if let Some(peer) = line.field("peer") {
-            let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
-            peers.retain(|known| known != host);
-            peers.insert(0, host.to_owned());
+        if let Some(name) = peer_name(line) {
+            peers.retain(|(known, at)| *known != name && now.instant < *at + QUIET);
+            peers.insert(0, (name, now.instant));
             peers.truncate(PEERS_MAX);
         }
         let recurred = report.is_recurring.then_some(now.instant);
@@ -143,6 +147,15 @@ impl OpenNodeConditions {
         });
         conditions.take(NODE_CONDITIONS_MAX).collect()
     }
+}
+
+/// The peer's host, with its client id if the line has one. The client chooses that id, so it is shortened and escaped.
+fn peer_name(line: &LogLine) -> Option<String> {
+    let peer = line.field("peer")?;
+    let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+    let Some(mut client_id) = line.field("client_id").map(str::to_owned) else { return Some(host.to_owned()) };
+    cut(&mut client_id, CLIENT_ID_BYTES_MAX);
+    Some(format!("client {} at {host}", Quoted(&client_id)))
 }
 
 #[cfg(test)]
@@ -183,6 +196,27 @@ mod tests {
         }
         let messages = Vec::from_iter(open.list(at(5)).into_iter().map(|condition| condition.message));
         assert_eq!(messages, ["it fails", "it fails: 3 in 5 s, last from 10.0.0.1, 10.0.0.2"]);
+    }
+
+    #[test]
+    fn only_a_few_recent_clients_are_named_and_their_ids_are_escaped() {
+        let mut open = OpenNodeConditions(BTreeMap::new());
+        let mut named_after = |client_id: &str, seconds| {
+            let mut line = LogLine::new(Level::WARN, VERSION_REFUSED, "refused");
+            line.add_text("peer", "h:5001");
+            line.add_text("client_id", client_id);
+            line.condition = Some(ConditionReport { subject: "".into(), is_recurring: true, grace: Duration::ZERO });
+            open.report(&line, at(seconds));
+            let [condition] = open.list(at(seconds)).try_into().expect("one condition");
+            condition.message.split_once("last from ").expect("peers").1.to_owned()
+        };
+        assert_eq!(named_after("a\"\n\u{1b}", 0), r#"client "a\"\n\u001b" at h"#);
+        for number in 0..100 {
+            let named = named_after(&format!("{number}{}", "x".repeat(30_000)), 1);
+            assert!(named.len() < PEERS_MAX * 2 * CLIENT_ID_BYTES_MAX, "{named}");
+        }
+        named_after("b", 9);
+        assert_eq!(named_after("c", 12), r#"client "c" at h, client "b" at h"#);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! `odradek status`, and the console's pages, alarms and metrics, all show this judgement.
 
 use odradek_client::text::{bytes, counted, some_of};
+use odradek_node::log::VERSION_REFUSED;
 use odradek_proto::admin::{BalanceFinding, Loss, OpenLosses};
 use serde::Serialize;
 
@@ -153,6 +154,13 @@ fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: i
     HealthFinding { kind, verdict, problem, next_command: next.into(), remedy: None, subject }
 }
 
+fn of_refusal(refusal: &NodeTrouble) -> HealthNote {
+    let NodeTrouble { node, event, message, remedy, .. } = refusal;
+    let text = format!("{} {}: {message}", node.kind, node.id);
+    let text = if event == VERSION_REFUSED { format!("{text}; {remedy}") } else { text };
+    HealthNote { kind: "refused", text, next_command: "odradek doctor client".to_owned() }
+}
+
 impl ClusterFacts {
     pub fn safety(&self) -> DataSafety {
         let has_loss = self.open_losses.is_some() || self.groups.iter().any(GroupLag::has_lost);
@@ -223,11 +231,11 @@ impl ClusterFacts {
             text: format!("stray logs use {}", bytes(strays)),
             next_command: "odradek broker strays".to_owned(),
         });
-        let refused = self.refused_peers.iter().take(REFUSALS_SHOWN).map(|refusal| HealthNote {
-            kind: "refused",
-            text: format!("{} {}: {}", refusal.node.kind, refusal.node.id, refusal.message),
-            next_command: "odradek doctor client".to_owned(),
-        });
+        // Failed logins must not displace the clients whose writes are refused.
+        let (versions, logins): (Vec<_>, Vec<_>) =
+            self.refused_peers.iter().partition(|refusal| refusal.event == VERSION_REFUSED);
+        let refused =
+            [versions, logins].into_iter().flat_map(|all| all.into_iter().take(REFUSALS_SHOWN)).map(of_refusal);
         of_balancer.chain(missed).chain(strays).chain(refused).collect()
     }
 

@@ -73,7 +73,7 @@ impl NodeTrouble {
         Self::chosen(conditions, |event| !is_peer_failure(event))
     }
 
-    /// The logins and handshakes that nodes have refused lately. They are no problem of those nodes.
+    /// The logins, handshakes and API versions that nodes have refused lately. They are no problem of those nodes.
     pub fn of_peers(conditions: &[NodeCondition]) -> Vec<Self> {
         Self::chosen(conditions, is_peer_failure)
     }
