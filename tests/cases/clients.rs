@@ -11,6 +11,7 @@ mod kafka_tool_set;
 mod kafka_tools;
 mod kafkajs;
 mod librdkafka;
+mod old_clients;
 mod python;
 mod registry;
 mod share_workers;

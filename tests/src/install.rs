@@ -22,9 +22,9 @@ const FURTHER_PROGRAMS: &str = "further programs";
 /// When the installation fails.
 pub fn install(project: &str) -> Option<PathBuf> {
     let need = match project {
-        "python" | "grpc" => "Python",
+        "python" | "python-old" | "grpc" => "Python",
         "node" | "node-registry" => "Node.js",
-        "go" => "Go",
+        "go" | "go-old" => "Go",
         "browser" => "a browser",
         "seaweedfs" => FURTHER_PROGRAMS,
         _ => "Java",
