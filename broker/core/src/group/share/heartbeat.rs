@@ -1,7 +1,7 @@
 //! ShareGroupHeartbeat: the checks of a request, and the decision.
 //!
 //! Two rules shorten the time to a new member's first record. A member that waits for the state of partitions receives a short
-//! heartbeat interval. A member without partitions does not wait for `share.assignment.interval.ms` once that state exists.
+//! heartbeat interval. A member without partitions does not wait for `share.assignment.interval.ms` if one of its topics has state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -178,7 +178,9 @@ impl ShareHeartbeat<'_> {
         let timestamp = turn.wall().0;
         let mut own = members.target_of(member);
         own.retain(|id, _| self.topics.topic(*id).is_some_and(|topic| member.info.topics.contains(&topic.name)));
-        let skips_interval = own.is_empty() && !decision.is_waiting;
+        let is_ready =
+            |name: &Arc<str>| self.topics.id(name).is_some_and(|id| self.group.topics.initialized_count(id) > 0);
+        let skips_interval = own.is_empty() && (!decision.is_waiting || member.info.topics.iter().any(is_ready));
         let is_due = skips_interval || members.is_assignment_due(timestamp, self.settings.assignment_interval_ms);
         if !is_due || epoch <= members.target_epoch() {
             return (members.target_epoch(), own);
