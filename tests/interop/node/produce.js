@@ -24,7 +24,10 @@ async function main(args) {
   const producer = kafka.producer({ idempotent, createPartitioner: Partitioners.DefaultPartitioner })
   await producer.connect()
   for (let first = 0; !existsSync(endFile); first += BATCH_RECORDS) {
-    const messages = Array.from({ length: BATCH_RECORDS }, (_, index) => ({ value: `${name}:${first + index}` }))
+    // One key keeps the call in one partition. A retry of KafkaJS skips every broker that has answered a part of the call,
+    // so it drops the records of a partition whose new leader is such a broker.
+    const key = String(first)
+    const messages = Array.from({ length: BATCH_RECORDS }, (_, index) => ({ key, value: `${name}:${first + index}` }))
     try {
       await producer.send({ topic, messages, acks: idempotent ? -1 : 1 })
       messages.forEach(({ value }) => console.log(`ACKED ${value}`))
