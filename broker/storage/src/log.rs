@@ -23,6 +23,7 @@ mod mirrored;
 pub(crate) mod moving;
 mod open;
 mod retention;
+mod retries;
 mod summary;
 mod swap;
 mod truncate;

@@ -5,8 +5,8 @@
 //! Java producer sends new ones to the new leader while it waits for the old one, and retries the old ones after any number of
 //! others. The last five batches before a leader change are therefore kept too (`ProducerEntry::leader_change_batches`).
 //!
-//! The last five batches are recognised by their sequences alone, as in Kafka, because some clients encode a retry with new
-//! timestamps. An older batch must also have the same checksum, because some clients reuse old sequences for new records.
+//! Some clients reuse old sequences for new records. A batch with the sequences of one of the last five is therefore a duplicate
+//! unless the log finds that its records differ (`log/retries.rs`). An older batch must have the same checksum.
 //!
 //! The state is derived from the batches in the log: leaders check a batch before they append it, followers and recovery replay.
 //! Only a leader's knowledge of the last marker of each producer ([`AppliedMarker`]) exists in memory alone. It is valid for one

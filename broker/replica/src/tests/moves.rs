@@ -66,7 +66,8 @@ async fn a_log_moves_while_records_are_acknowledged_and_followed() {
         produced += 1;
     }
     // The producer's state has moved along: the last batch again is a duplicate.
-    let again = cluster.produced(1, partition, idempotent_batch("during", 7, produced - 1), -1).await;
+    let last = if produced == 200 { "before" } else { "during" };
+    let again = cluster.produced(1, partition, idempotent_batch(last, 7, produced - 1), -1).await;
     assert_eq!((again.error, again.base_offset.0), (ErrorCode::None, i64::from(produced - 1)));
     let result = cluster.produced(1, partition, idempotent_batch("after", 7, produced), -1).await;
     assert_eq!(result.error, ErrorCode::None);

@@ -60,7 +60,7 @@ impl Log {
         now: Timestamp,
     ) -> Result<Placement, AppendError> {
         let CheckedBatch { header, records, .. } = batch;
-        if let Some(info) = self.find_duplicate(header, origin) {
+        if let Some(info) = self.find_duplicate(batch, origin) {
             return Ok(Placement::Duplicate(info));
         }
         let stamped = batch.stamped(&self.config, self.log_end, leader_epoch, now)?;
@@ -248,12 +248,15 @@ impl Log {
         }
     }
 
-    /// Finds the result of the first append of a duplicate, without checking its records again.
-    fn find_duplicate(&self, header: &BatchHeader, origin: AppendOrigin) -> Option<AppendInfo> {
+    /// Finds the result of the first append of a duplicate, without validating its records again. New records with the sequences
+    /// of an earlier batch are not a duplicate, and the sequence check refuses them.
+    fn find_duplicate(&self, batch: &CheckedBatch<'_>, origin: AppendOrigin) -> Option<AppendInfo> {
+        let header = &batch.header;
         if !header.has_producer() || !origin.is_client() {
             return None;
         }
-        self.producers.find_duplicate(header).map(|original| self.duplicate_of(header, original))
+        let original = self.producers.find_duplicate(header)?;
+        (!self.has_other_records(batch, original)).then(|| self.duplicate_of(header, original))
     }
 
     fn duplicate_of(&self, header: &BatchHeader, original: BatchMetadata) -> AppendInfo {

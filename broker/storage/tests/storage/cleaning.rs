@@ -654,7 +654,9 @@ impl World {
         }
         for (producer, batches) in &self.sequences {
             let Some((at, sequence, count)) = batches.last().copied() else { continue };
-            let again = send(log, *producer, sequence, &vec![("dup".to_owned(), None); count as usize]);
+            let sent = self.appended.iter().filter(|line| (at..at + i64::from(count)).contains(&line.0));
+            let sent = Vec::from_iter(sent.map(|(_, key, value)| (key.clone(), value.clone())));
+            let again = send(log, *producer, sequence, &sent);
             let again = again.expect("a duplicate");
             assert!(again.duplicate, "the last batch of {producer} at {at} is known");
             let beyond = send(log, *producer, sequence + count + 1, &[("gap".to_owned(), None)]);

@@ -17,6 +17,7 @@ mod model;
 mod moving;
 mod producers;
 mod recovery;
+mod retries;
 mod reuse;
 mod summaries;
 mod support;
