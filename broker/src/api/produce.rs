@@ -68,6 +68,9 @@ const TRANSACTION_REFUSAL: &str =
 
 const HELD_BACK: &str = "a batch has to wait until its producer repeats an earlier one that was refused";
 
+/// The start of the message for a batch that its transaction's coordinator did not accept.
+const COORDINATOR_RETURNED: &str = "the transaction's coordinator returned";
+
 /// How a produce request ends.
 pub enum ProduceOutcome {
     Response(ProduceResponse),
@@ -539,10 +542,20 @@ fn not_enlisted(error: ErrorCode, enlisting: Enlisting) -> AppendResult {
     };
     let message = match error {
         ErrorCode::InvalidTxnState => "the partition was not added to the transaction".to_owned(),
-        _ => format!("the transaction's coordinator returned {error}"),
+        _ => format!("{COORDINATOR_RETURNED} {error}"),
     };
+    if again && error != ErrorCode::ConcurrentTransactions {
+        tracing::info!(event = "transaction.produce_retried", recurring = %error, "producers have to retry: {message}");
+    }
     let error = if again { ErrorCode::NotEnoughReplicas } else { error };
     AppendResult { message: Some(message), ..AppendResult::failed(error) }
+}
+
+/// Whether NOT_ENOUGH_REPLICAS only asks the client to retry, and says nothing about the partition's replicas. This happens
+/// whenever a transaction coordinator moves. A batch that is held back repeats the error of an earlier one.
+pub(super) fn only_requests_retry(error: ErrorCode, message: Option<&str>) -> bool {
+    error == ErrorCode::NotEnoughReplicas
+        && message.is_some_and(|message| message.starts_with(COORDINATOR_RETURNED) || message == HELD_BACK)
 }
 
 impl ResponseDraft {
@@ -637,5 +650,27 @@ impl ResponseDraft {
                 ProduceOutcome::Close
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moving_coordinator_is_not_reported_as_missing_replicas() {
+        let enlisting = Enlisting::of_version(9, TRANSACTION_ABORTABLE);
+        for (error, expected) in [
+            (ErrorCode::NetworkException, true),
+            (ErrorCode::NotCoordinator, true),
+            (ErrorCode::CoordinatorLoadInProgress, true),
+            (ErrorCode::ConcurrentTransactions, true),
+            (ErrorCode::InvalidProducerEpoch, false),
+        ] {
+            let result = not_enlisted(error, enlisting);
+            assert_eq!(only_requests_retry(result.error, result.message.as_deref()), expected, "{error}");
+        }
+        assert!(only_requests_retry(ErrorCode::NotEnoughReplicas, Some(HELD_BACK)));
+        assert!(!only_requests_retry(ErrorCode::NotEnoughReplicas, Some("the ISR is too small")));
     }
 }

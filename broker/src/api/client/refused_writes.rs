@@ -5,6 +5,7 @@ use odradek_metadata::Image;
 use odradek_wire::produce_response::TopicProduceResponse;
 
 use super::RequestContext;
+use crate::api::produce::only_requests_retry;
 
 impl RequestContext {
     /// Logs the errors in the response to a produce request of this client.
@@ -12,6 +13,9 @@ impl RequestContext {
         for topic in topics {
             for response in topic.partition_responses.iter().filter(|response| response.error_code != 0) {
                 let error = ErrorCode::from_code(response.error_code);
+                if only_requests_retry(error, response.error_message.as_deref()) {
+                    continue;
+                }
                 let Some((grace_ms, remedy)) = grace_and_remedy(error) else { continue };
                 let name = match image.topic(topic.topic_id) {
                     Some(known) => known.name.to_string(),
