@@ -27,6 +27,7 @@ use odradek_metadata::{Image, ResourceType};
 use crate::access::Access;
 use crate::balance::BalanceState;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
+use crate::last_leader::LastLeaderWaits;
 use crate::liveness::{FenceReason, Liveness};
 use crate::losses::{IntactReplicas, LogEnds};
 use crate::mutations::MutationQuotas;
@@ -118,6 +119,11 @@ pub enum Event {
         topic: String,
         partition: PartitionIndex,
     },
+    /// The last leaders of these partitions have not returned in time, and another eligible leader replica is elected.
+    LastLeaderTimedOut {
+        successor: BrokerId,
+        partitions: usize,
+    },
     /// Leaders without room in their log directories were replaced.
     LeadersLeaveFullDirectories {
         partitions: usize,
@@ -185,6 +191,11 @@ impl fmt::Display for Event {
             Self::PartitionOffline { topic, partition } => {
                 write!(f, "{topic}-{partition} has no leader: no in-sync replica is available")
             }
+            Self::LastLeaderTimedOut { successor, partitions } => write!(
+                f,
+                "broker {successor} leads {partitions} partition(s) whose last leader has not returned in time; \
+                 records that were acknowledged with acks=1 may be lost"
+            ),
             Self::LeadersLeaveFullDirectories { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
             }
@@ -229,6 +240,7 @@ pub struct Decider {
     pub(crate) balance_from: Option<TopicIdPartition>,
     pub(crate) unclean_due: Instant,
     pub(crate) log_ends: LogEnds,
+    pub(crate) last_leader_waits: LastLeaderWaits,
     intact: IntactReplicas,
     pub(crate) full: FullDirectories,
     /// The metadata offset at which every leader had room, or no other member of its ISR had.
@@ -262,6 +274,7 @@ impl Decider {
             first_held: None,
             settings,
             replicas: ReplicaIndex::of(&image),
+            last_leader_waits: LastLeaderWaits::inherited(&image, now),
             overlay: image,
             liveness,
             balance_due,
@@ -315,6 +328,7 @@ impl Decider {
             replicas: self.replicas.clone(),
             liveness: self.liveness.clone(),
             log_ends: self.log_ends.clone(),
+            last_leader_waits: self.last_leader_waits.clone(),
             intact: self.intact.clone(),
             full: self.full.clone(),
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
@@ -337,6 +351,7 @@ impl Decider {
             offset: context.next_offset,
             time: context.now.wall,
             intact: self.intact.clone(),
+            last_leader_waits: self.last_leader_waits.clone(),
             confirms_loss: false,
             full: self.full.clone(),
             usage: self.balancer.reports.usage.clone(),
@@ -351,6 +366,7 @@ impl Decider {
             self.balancer.departures.clear();
         }
         self.intact = draft.intact;
+        self.last_leader_waits = draft.last_leader_waits;
         if !draft.records.is_empty() {
             optional_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
             self.replicas.commit(draft.replicas, &draft.image);
@@ -392,6 +408,7 @@ pub(crate) struct Draft {
     pub(crate) offset: i64,
     pub(crate) time: Timestamp,
     pub(crate) intact: IntactReplicas,
+    pub(crate) last_leader_waits: LastLeaderWaits,
     /// The caller has confirmed the losses of unclean elections in a preview.
     pub(crate) confirms_loss: bool,
     /// The directories without room.

@@ -203,10 +203,12 @@ impl Draft {
         let can_lead = |id: BrokerId| can_lead(image, partition, id);
         let has_room = |id: BrokerId| self.full.has_room(image, partition, id);
         let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
+        let awaits_last_leader = |id: BrokerId| self.last_leader_waits.holds_back(image, partition, id);
         let default_directory = |id: BrokerId| default_directory(image, id);
         let change = PartitionChange::new(partition, at, &can_lead, settings.min_insync_replicas, settings.elr_enabled)
             .has_room(&has_room)
             .is_furthest(&is_furthest)
+            .awaits_last_leader(&awaits_last_leader)
             .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
         self.note_election(at, elected);
@@ -249,6 +251,7 @@ impl Decider {
     pub(crate) fn run_due_elections(&mut self, context: &Context<'_>, draft: &mut Draft) {
         let now = context.now.instant;
         self.log_ends.forget_outdated(&draft.image);
+        draft.end_expired_last_leader_waits(now, &self.settings);
         if now >= self.unclean_due {
             self.unclean_due = now + UNCLEAN_ELECTION_INTERVAL;
             draft.elect_for_leaderless(&self.settings);
@@ -264,7 +267,8 @@ impl Decider {
 
     /// The time of the next regular election.
     pub(crate) fn elections_due(&self) -> Instant {
-        if self.settings.leader_rebalance_enable { self.balance_due.min(self.unclean_due) } else { self.unclean_due }
+        let due = self.last_leader_waits.next_deadline().map_or(self.unclean_due, |end| end.min(self.unclean_due));
+        if self.settings.leader_rebalance_enable { self.balance_due.min(due) } else { due }
     }
 }
 

@@ -82,7 +82,7 @@ impl Decider {
             if message.want_shutdown {
                 reply.should_shut_down = true;
             } else if !message.want_fence && !broker.fenced_by_operator && caught_up && log_dir_online {
-                draft.unfence(&broker, &self.settings);
+                draft.unfence(&broker, now, &self.settings);
                 self.continue_decommissions(&mut draft, context.now.instant);
             }
         } else if draft.image.broker(id).is_some_and(|broker| broker.fenced) {
@@ -220,14 +220,14 @@ impl Draft {
         self.leave_isrs(broker.id, settings);
     }
 
-    fn unfence(&mut self, broker: &BrokerRegistration, settings: &Settings) {
+    fn unfence(&mut self, broker: &BrokerRegistration, now: Instant, settings: &Settings) {
         assert!(!broker.fenced_by_operator, "no heartbeat ends the fencing by an operator");
         self.push(Kind::BrokerRegistrationChange(proto::BrokerRegistrationChangeRecord {
             fenced: Some(false),
             ..change_of(broker)
         }));
         self.event(Event::BrokerUnfenced { broker: broker.id });
-        self.elect_after_return(broker.id, settings);
+        self.elect_or_await_last_leaders(broker.id, now, settings);
     }
 
     fn begin_controlled_shutdown(&mut self, broker: &BrokerRegistration, settings: &Settings) {

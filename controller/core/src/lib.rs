@@ -11,6 +11,7 @@
 //! - `liveness`, `witnesses`: when a silent broker counts as dead
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`handover`]: which changes of leaders wait for the former leader
+//! - `last_leader`: the wait for the last leader after all replicas were stopped
 //! - [`balance`]: the moves that the cluster makes by itself
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
@@ -46,6 +47,7 @@ mod forwarded;
 pub mod guards;
 pub mod handover;
 pub mod heartbeat;
+mod last_leader;
 pub mod ledger;
 mod liveness;
 pub mod losses;
@@ -80,6 +82,7 @@ pub use odradek_common::ApiError;
 
 pub use decider::{Context, Decider, Decision, Event, RECORDS_PER_REQUEST_MAX};
 pub use forwarded::{FORWARDED_APIS, ForwardError, ForwardedApi, ForwardedRequest, decode, encode, forwarded_api};
+pub use last_leader::LAST_LEADER_TIMEOUT;
 pub use liveness::{FenceReason, StreamId, TICK_INTERVAL};
 pub use record_level::NEW_TOPIC_CONFIGS;
 pub use room::ROOM_HOLD;

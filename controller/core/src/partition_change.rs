@@ -7,8 +7,8 @@
 //! 1. A reassignment whose new replicas are all in sync completes.
 //! 2. Members that leave an ISR which is (or becomes) smaller than `min.insync.replicas` become eligible leader
 //!    replicas: the high watermark no longer advances, so they have all records below it.
-//! 3. A leader is elected: from the ISR; if that is empty, from the ELR; if both are empty, the last known leader, unless
-//!    another replica may have more ([`crate::losses`]); and only where configured, any replica.
+//! 3. A leader is elected: from the ISR; if that is empty, from the ELR, where the last leader takes precedence; if both are
+//!    empty, the last known leader, unless another replica may have more ([`crate::losses`]); and only where configured, any replica.
 //! 4. When a partition loses its last ISR member, its leader is remembered until there is a new one. If a reassignment removes that
 //!    replica meanwhile, or its log has lost records, a member of the ELR is remembered instead.
 
@@ -55,6 +55,7 @@ pub struct PartitionChange<'a> {
     can_lead: &'a dyn Fn(BrokerId) -> bool,
     has_room: &'a dyn Fn(BrokerId) -> bool,
     is_furthest: &'a dyn Fn(BrokerId) -> bool,
+    awaits_last_leader: &'a dyn Fn(BrokerId) -> bool,
     min_insync_replicas: usize,
     elr_enabled: bool,
     election: Election,
@@ -87,6 +88,7 @@ impl<'a> PartitionChange<'a> {
             can_lead,
             has_room: &|_| true,
             is_furthest: &|_| true,
+            awaits_last_leader: &|_| false,
             min_insync_replicas,
             elr_enabled,
             election: Election::Online,
@@ -115,6 +117,12 @@ impl<'a> PartitionChange<'a> {
     /// `is_furthest` says of the last known leader whether no other replica can have records that it lacks.
     pub fn is_furthest(mut self, is_furthest: &'a dyn Fn(BrokerId) -> bool) -> Self {
         self.is_furthest = is_furthest;
+        self
+    }
+
+    /// `awaits` says whether a member of the ELR still waits for the last leader. It counts only while that leader is in the ELR too.
+    pub fn awaits_last_leader(mut self, awaits: &'a dyn Fn(BrokerId) -> bool) -> Self {
+        self.awaits_last_leader = awaits;
         self
     }
 
@@ -265,11 +273,20 @@ impl<'a> PartitionChange<'a> {
     }
 
     fn find_leader(&self) -> (BrokerId, Elected) {
+        let last_leader = self.eligible_last_leader();
+        if let Some(leader) = last_leader
+            && (self.can_lead)(leader)
+        {
+            return (leader, Elected::Clean(leader));
+        }
+        // An unclean election must not pass over a member of the ELR, because it would then choose a replica with fewer records.
+        let may_wait = last_leader.is_some() && self.election != Election::Unclean;
+        let waits = |id: BrokerId| may_wait && (self.awaits_last_leader)(id);
         // If no replica has room, the current leader stays.
         let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && (self.has_room)(**id);
         let preferred = self.replicas.first().filter(is_wanted).copied();
         let candidates = preferred.into_iter().chain([self.partition.leader]).chain(self.replicas.iter().copied());
-        let mut able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id));
+        let mut able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id) && !waits(*id));
         if let Some(first) = able.next() {
             let with_room = std::iter::once(first).chain(able).find(|id| (self.has_room)(*id));
             let leader = with_room.unwrap_or(first);
@@ -286,6 +303,12 @@ impl<'a> PartitionChange<'a> {
             }
         }
         (BrokerId::NONE, Elected::NoLeader)
+    }
+
+    /// The last leader of an offline partition, if it is in the ELR. It may have records with `acks=1` that the other members lack.
+    fn eligible_last_leader(&self) -> Option<BrokerId> {
+        let [last] = self.partition.last_known_elr.as_slice() else { return None };
+        (!self.partition.has_leader() && self.isr.is_empty() && self.elr.contains(last)).then_some(*last)
     }
 
     /// The ELR counts only when the ISR is empty: otherwise the ISR may have newer records.

@@ -30,6 +30,8 @@ mod handover;
 mod histories;
 #[path = "main/large.rs"]
 mod large;
+#[path = "main/last_leader.rs"]
+mod last_leader;
 #[path = "main/ledger.rs"]
 mod ledger;
 #[path = "main/liveness.rs"]

@@ -96,3 +96,8 @@ fn redpanda_21_10_readers_of_committed_records_see_only_whole_transactions() {
 fn planned_changes_of_leaders_keep_records_with_acks_1() {
     play("planned-changes");
 }
+
+#[test]
+fn a_graceful_stop_of_all_replicas_keeps_records_with_acks_1() {
+    play("last-leader");
+}

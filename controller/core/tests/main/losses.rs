@@ -7,7 +7,7 @@ use odradek_controller_core::losses::{LogEnd, LogReport, ReportLogs};
 use crate::cluster::{Broker, Cluster, settings};
 
 /// Three brokers that have stopped in order, the third one last, with a topic on all of them.
-fn stopped(minimum: usize) -> (Cluster, Vec<Broker>) {
+pub fn stopped(minimum: usize) -> (Cluster, Vec<Broker>) {
     let mut cluster = Cluster::new(settings(&[&format!("min.insync.replicas={minimum}")]));
     let mut brokers: Vec<Broker> = (1..=3).map(|id| cluster.start(id)).collect();
     cluster.has_losses = true;

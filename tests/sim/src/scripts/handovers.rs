@@ -20,6 +20,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 
 pub(super) const SCRIPTS: &[Script] = &[
     script("planned-changes", "each kind of planned change replaces a leader that is ahead", planned_changes),
+    script("last-leader", "all replicas stop gracefully, and the last leader returns last", last_leader),
     script("stuck-handovers", "a handover that cannot end meets a crash, and loses its controllers", stuck_handovers),
 ];
 
@@ -123,6 +124,27 @@ fn planned_changes(cluster: &mut Cluster<'_>) {
 
     reassign(cluster, vec![4, 1, 3]);
     settle(cluster, 4);
+
+    producer.check_kept(cluster);
+    cluster.history.stop.store(true, Ordering::Relaxed);
+}
+
+/// The last leader acknowledges records alone. Broker 2 is eligible too, and returns before it.
+fn last_leader(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    watcher.until_in_sync(cluster, 3);
+    let producer = EagerProducer::start(cluster);
+    for id in 1..=3 {
+        producer.until_acknowledged(cluster, 30);
+        cluster.shut_down(&broker(id), SECOND * 30);
+    }
+    for id in 1..=3 {
+        cluster.run_for(SECOND);
+        cluster.restart(&broker(id));
+    }
+    cluster.await_full_isr(super::LONG);
+    producer.until_acknowledged(cluster, 30);
 
     producer.check_kept(cluster);
     cluster.history.stop.store(true, Ordering::Relaxed);
