@@ -266,7 +266,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The balancer needs a person, or a whole rack is down.
+          summary: The balancer needs operator action, or a whole rack is down.
           action: >-
             Run `odradek balance`, and follow its next command. Lost replicas may stay missing meanwhile.
 

@@ -187,7 +187,7 @@ impl<'a> PortConversation<'a> {
             if self.connection.identity.is_none() {
                 tracing::warn!(
                     event = "listener.unauthenticated", recurring = "request", %peer,
-                    reason = "the peer sent a request without a login or a sufficient certificate",
+                    reason = "the peer sent a request without authenticating by SASL or a sufficient certificate",
                     "the controller closed a connection that was not authenticated"
                 );
                 audited(port, peer, "").refused("", "the peer sent a request without authenticating");

@@ -89,7 +89,7 @@ fn the_alarm_fires_until_a_broker_returns(cluster: &Cluster) -> Result<()> {
     let console = Console::start(cluster, &["--interval", "200ms"])?;
     let form = console.get(&url("/alarms/save-rule", &[("rule", "balance")]))?;
     console.confirm(&console.submit(&form, "Preview", &[("for", "0s")])?, "")?;
-    let page = console.wait_for("/alarms", "has a balancer that needs a person")?;
+    let page = console.wait_for("/alarms", "has a balancer that needs operator action")?;
     ensure!(page.headline().contains("balancer"), "{page}");
     cluster.broker(1).start()?;
     console.wait_for("/alarms", "No alarm is firing").map(drop)

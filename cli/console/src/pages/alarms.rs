@@ -124,7 +124,7 @@ async fn show(v: &Visit) -> PageResult {
     Ok(Page::new(v.t("Alarms", "告警"), headline).lead(lead(v, &view)).body(html! {
         (visibility::notice(v))
         @for problem in &view.problems { (ui::notice(Tone::Bad, ui::message(problem))) }
-        @if !concerns.is_empty() { (ui::section(v.t("Needs a person", "需要处理"), "", ui::attention(concerns))) }
+        @if !concerns.is_empty() { (ui::section(v.t("Needs attention", "需要处理"), "", ui::attention(concerns))) }
         (silences::section(v, &view))
         (rules::section(v, &standings))
         (channels::section(v, &view))

@@ -75,7 +75,7 @@ async fn list(v: &Visit) -> PageResult {
     Ok(Page::new(v.t("Transactions", "事务"), headline(v, &snapshot)).lead(lead).body(html! {
         (tabs(v, "/transactions"))
         @if let Some(gap) = gap { (ui::notice(Tone::Warn, ui::message(&gap.message))) }
-        @if !concerns.is_empty() { (ui::section(v.t("Needs a person", "需要处理"), "", ui::attention(concerns))) }
+        @if !concerns.is_empty() { (ui::section(v.t("Needs attention", "需要处理"), "", ui::attention(concerns))) }
         (table.render())
     }))
 }

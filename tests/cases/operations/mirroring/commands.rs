@@ -89,7 +89,7 @@ fn a_stop_reaches_every_watcher(cli: &Cli, console: &Console, source: &Cluster) 
     wait_for("a stop", LIMIT, || cli.says("mirror status m -o tsv", 1, "audit\tstopped").map(Some))?;
     console.wait_for("/metrics", r#"odradek_health{check="mirrors",verdict="bad"} 1"#)?;
     console.wait_for("/alarms/history", "firing")?;
-    console.follow(&console.wait_for("/", "mirror needs you")?, "Details")?.expect("audit stopped")?;
+    console.follow(&console.wait_for("/", "mirror needs attention")?, "Details")?.expect("audit stopped")?;
 
     cli.says("mirror failover m --topics audit --execute", 0, "has failed over 1 topic")?;
     console.wait_for("/alarms/history", "resolved").map(drop)

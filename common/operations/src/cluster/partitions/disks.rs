@@ -105,7 +105,7 @@ pub async fn check_directories(client: &Client, moves: &mut [DiskMove]) -> Resul
             let is_offline = of_broker().any(|dir| Path::new(&dir.path) == Path::new(directory));
             return Err(ClientError::failed(format!(
                 "{directory} is {} log directory of broker {broker}, so nothing is moved; choose one of {}",
-                if is_offline { "an offline" } else { "no" },
+                if is_offline { "an offline" } else { "not a" },
                 Vec::from_iter(usable().map(|dir| dir.path.as_str())).join(", ")
             )));
         };
