@@ -123,13 +123,19 @@ enum Role {
         epoch: LeaderEpoch,
     },
     /// The log cannot be used: its directory is offline or was full when it was to be opened, or it is damaged.
-    Offline(String),
+    Offline(Box<PartitionError>),
     /// Deleted, or, with `is_moved`, no longer assigned to this broker.
     Gone {
         is_moved: bool,
         /// A record that this broker has replayed says so, and no mere snapshot.
         is_replayed: bool,
     },
+}
+
+impl Role {
+    fn offline(reason: impl Into<String>) -> Self {
+        Self::Offline(Box::new(PartitionError::new(ErrorCode::KafkaStorageError, reason)))
+    }
 }
 
 /// The mutable state of a partition, under its lock.
@@ -195,7 +201,7 @@ pub(super) struct Partition {
     inner: Mutex<PartitionState>,
     end_is_free: Condvar,
     /// The copy that is being made in another log directory. Locked after `inner`.
-    future: Mutex<Option<moving::LogCopy>>,
+    future: Mutex<Option<Box<moving::LogCopy>>>,
     /// Whether there is a copy. Changed with `future` locked.
     is_moving: AtomicBool,
     /// Whether a full backup of the log is being uploaded.
@@ -292,7 +298,7 @@ impl PartitionState {
     /// Why this replica does not serve as a leader.
     fn refusal(&self) -> PartitionError {
         match &self.role {
-            Role::Offline(reason) => PartitionError::new(ErrorCode::KafkaStorageError, reason.clone()),
+            Role::Offline(error) => PartitionError::clone(error),
             Role::Gone { is_moved: false, .. } => ErrorCode::UnknownTopicOrPartition.into(),
             Role::Opening => {
                 PartitionError::new(ErrorCode::NotLeaderOrFollower, "the partition's log is being opened: try again")

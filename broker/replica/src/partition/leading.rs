@@ -62,7 +62,7 @@ impl Partition {
     pub(crate) fn try_problems(&self, now: Instant, lag: Duration, mut found: impl FnMut(ReplicaProblem<'_>)) -> bool {
         let Some(inner) = self.inner.try_lock() else { return false };
         match &inner.role {
-            Role::Offline(cause) => found(ReplicaProblem::Offline { cause }),
+            Role::Offline(error) => found(ReplicaProblem::Offline { cause: &error.message }),
             Role::Leader(leader) => {
                 for follower in leader.lagging_followers(now, lag) {
                     found(ReplicaProblem::LaggingFollower { follower, is_in_isr: leader.isr().contains(&follower) });

@@ -134,7 +134,7 @@ impl Partition {
             None => Ok(None),
         };
         let wake = inner.drain(ErrorCode::NotLeaderOrFollower);
-        inner.role = Role::Offline("the broker is shutting down".to_owned());
+        inner.role = Role::offline("the broker is shutting down");
         drop(inner);
         wake.fire();
         result
@@ -144,7 +144,7 @@ impl Partition {
 impl PartitionState {
     pub(super) fn go_offline(&mut self, reason: String) -> PartitionEffects {
         let wake = self.drain(ErrorCode::KafkaStorageError);
-        self.role = Role::Offline(reason);
+        self.role = Role::offline(reason);
         PartitionEffects { wake, ..PartitionEffects::default() }
     }
 

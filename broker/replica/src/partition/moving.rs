@@ -64,7 +64,7 @@ pub(crate) enum SwapOutcome {
 
 /// A copy of the log, in the log directory that it is to move to.
 pub(super) struct LogCopy {
-    log: Box<Log>,
+    log: Log,
     /// The log's directory names this copy: the copy has nothing that the log did not have at the same time.
     is_named: bool,
 }
@@ -117,7 +117,7 @@ impl Partition {
         if matches!(inner.role, Role::Gone { .. }) || future.is_some() {
             return Err(Box::new(log));
         }
-        *future = Some(LogCopy { log: Box::new(log), is_named: false });
+        *future = Some(Box::new(LogCopy { log, is_named: false }));
         self.is_moving.store(true, Ordering::Release);
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Partition {
         let copy = future.take_if(|copy| is_meant(&copy.log))?;
         self.is_moving.store(false, Ordering::Release);
         self.set_arriving(None);
-        Some(*copy.log)
+        Some(copy.log)
     }
 
     /// Whether a copy of the log is made. It changes under the partition's lock, but for the end.
@@ -264,7 +264,7 @@ impl Partition {
                 self.save(&future.log);
                 self.set_arriving(None);
                 self.is_moving.store(false, Ordering::Release);
-                inner.log = Some(*future.log);
+                inner.log = Some(future.log);
                 Ok(SwapOutcome::Done { from, to, deleted })
             }
             Err((current, error)) => {
