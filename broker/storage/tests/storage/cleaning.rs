@@ -606,6 +606,12 @@ impl World {
     }
 
     fn open(&mut self) {
+        self.load().expect("the directory is online");
+        self.check();
+    }
+
+    /// Fails if a write has taken the directory offline.
+    fn load(&mut self) -> Result<(), Box<dyn Error>> {
         let settings =
             LogDirsConfig { dirs: vec!["/logs".into()], node_id: BrokerId(1), cluster_id: None, open_files_max: 64 };
         let dirs = LogDirs::open(Arc::new(self.fs.clone()), &settings, &mut self.rng).expect("the directory opens");
@@ -622,8 +628,9 @@ impl World {
         if self.cleaned_to.is_some_and(|to| to > log.log_end()) {
             self.cleaned_to = None;
         }
+        log.log_dir().check()?;
         self.log = Some((dirs, log));
-        self.check();
+        Ok(())
     }
 
     /// All records were appended, unchanged and in order. The latest value of each key exists. Producers can continue.
@@ -699,7 +706,8 @@ impl World {
                 dirs.write_checkpoints(log.log_dir(), &[log.checkpoint()])?;
                 dirs.write_clean_shutdown(log.log_dir(), 7)?;
                 self.log = None;
-                self.open();
+                self.load()?;
+                self.check();
             }
             _ => {
                 self.now += self.rng.below(800) as i64;

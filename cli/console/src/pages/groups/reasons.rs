@@ -496,7 +496,12 @@ mod tests {
                 "很慢",
                 "2,900",
             ),
-            (LagReason::RebalanceLoop { count: 9, since_ms: 0, member: Some(member) }, "again", "反复", "billing-7"),
+            (
+                LagReason::RebalanceLoop { count: 9, since_ms: 0, member: Some(member) },
+                "repeatedly",
+                "反复",
+                "billing-7",
+            ),
             (LagReason::OpenTransaction(open), "a transaction is open", "事务", "pay-3"),
             (
                 LagReason::Unavailable { partition: 41, error: "LEADER_NOT_AVAILABLE".to_owned() },
