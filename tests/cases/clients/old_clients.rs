@@ -50,6 +50,8 @@ fn a_rolling_restart_loses_no_record_of_old_clients() {
     let commands = PRODUCERS.iter().map(|(client, _)| command_of(client));
     let Some(commands) = commands.collect::<Option<Vec<_>>>() else { return };
     let spec = Spec::new(1, 3).set("min.insync.replicas", 2).set("transaction.state.log.num.partitions", PARTITIONS);
+    // The product's default, which other cases switch off. aiokafka's transactions depend on it.
+    let spec = spec.set("odradek.controlled.shutdown.linger.ms", 2_000);
     spec.run(|cluster| {
         let files = tempfile::tempdir()?;
         let end_file = files.path().join("end");
