@@ -379,7 +379,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "sled",
         "[sled, segments]",
         "The storage engine for the controllers' Raft log: sled, or segments, which are files of Odradek's own format. \
-         It cannot change while a log exists.",
+         It applies only to a new log: an existing log stays in its format.",
     ),
     own(
         "odradek.registry.generation",

@@ -70,6 +70,11 @@ impl Recovered {
     pub fn promise(&self) -> LogPromise {
         promise(self.vote.as_ref(), self.last.as_ref())
     }
+
+    /// Whether the store has never held a vote or an entry.
+    pub fn is_empty(&self) -> bool {
+        self.vote.is_none() && self.last.is_none()
+    }
 }
 
 fn promise(vote: Option<&Vote>, last: Option<&LogId>) -> LogPromise {

@@ -23,6 +23,7 @@ mod sled_watcher;
 pub mod snapshot;
 pub mod starts_file;
 pub mod state_machine;
+mod store_choice;
 mod survey;
 pub mod tick_control;
 pub mod types;
@@ -45,7 +46,7 @@ use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 
 use formation::Formation;
-use log_store::{LogChange, LogStore, RaftLog, Recovered};
+use log_store::{LogChange, LogStore, RaftLog};
 use roster::QuorumRoster;
 use seat::QuorumSeat;
 use state_machine::StateMachine;
@@ -83,6 +84,7 @@ pub struct RaftOptions {
     pub has_first_users: bool,
     /// Formatted. Holds `raft-log/`, `raft-segments/` and `snapshots/`.
     pub dir: PathBuf,
+    /// The store of a new log. An existing log stays in its own.
     pub store: LogStoreKind,
     /// The size of sled's page cache.
     pub cache_bytes: u64,
@@ -159,24 +161,6 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
     )
 }
 
-fn open_store(
-    world: &World,
-    dir: &Path,
-    kind: LogStoreKind,
-    cache_bytes: u64,
-) -> io::Result<(Arc<dyn LogStore>, Recovered)> {
-    Ok(match kind {
-        LogStoreKind::Sled => {
-            let (store, recovered) = sled_store::SledStore::open(world.fs.clone(), &dir.join("raft-log"), cache_bytes)?;
-            (Arc::new(store), recovered)
-        }
-        LogStoreKind::Segments => {
-            let (store, recovered) = segment_store::SegmentStore::open(world.fs.clone(), &dir.join("raft-segments"))?;
-            (Arc::new(store), recovered)
-        }
-    })
-}
-
 /// Adds the directory to the errors of a store. The system reports a full disk without a path.
 struct LocatedStore {
     store: Arc<dyn LogStore>,
@@ -209,15 +193,12 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     let (store, recovered) = world
         .on_disk({
             let world = world.clone();
-            let dir = options.dir.clone();
-            let kind = options.store;
-            let cache_bytes = options.cache_bytes;
-            move || open_store(&world, &dir, kind, cache_bytes)
+            let options = options.clone();
+            move || store_choice::open_to_run(&world.fs, &options)
         })
         .await
         .with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
-    let is_empty = recovered.vote.is_none() && recovered.last.is_none();
-    let seat = Arc::new(QuorumSeat::open(&world, &options, is_empty).await?);
+    let seat = Arc::new(QuorumSeat::open(&world, &options, recovered.is_empty()).await?);
     recovery::take_effect(&world, &options, &seat).await?;
     let roster = Arc::new(QuorumRoster::new(options.node_id, options.voters.clone()));
     let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });

@@ -25,7 +25,7 @@ use super::seat::QuorumSeat;
 use super::starts_file::StartsFile;
 use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, StoredMembership, Vote, log_id};
-use super::{RaftOptions, convert, formation, network, open_store, snapshot};
+use super::{RaftOptions, convert, formation, network, snapshot, store_choice};
 use crate::history::MetadataHistory;
 
 /// More than the elections that a surviving controller can have missed. Brokers use the term as the controller epoch.
@@ -65,7 +65,7 @@ impl SurvivingLog {
         let (options, _, lock) = open_directory(world, config, options).await?;
         let inner = world.clone();
         let at = options.clone();
-        let opened = world.on_disk(move || open_store(&inner, &at.dir, at.store, at.cache_bytes)).await;
+        let opened = world.on_disk(move || store_choice::open(&inner.fs, &at)).await;
         let (store, stored) =
             opened.with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
         let mut machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;

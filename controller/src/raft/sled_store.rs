@@ -41,7 +41,7 @@ use super::types::{Entry, LogId};
 const FORMAT_VERSION: u32 = 1;
 const CHUNK_BYTES_MAX: usize = 4 * 1024;
 /// An empty file. It exists once all of sled's files are durable.
-const COMPLETE: &str = "complete";
+pub(super) const COMPLETE: &str = "complete";
 const HEAD_BYTES: usize = 6;
 /// A smaller file is not rewritten, because the log soon grows to this size again.
 const SHRINK_ABOVE_BYTES: u64 = 32 * 1024 * 1024;
