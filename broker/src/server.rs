@@ -175,7 +175,7 @@ async fn join(
     let request = life::request(config, &cluster_id, incarnation, endpoints, &directory_ids, previous);
     let epoch = tokio::select! {
         biased;
-        registered = life::register(world, &controller, config, request) => registered?,
+        registered = life::register(world, &controller, config, &dirs, request) => registered?,
         () = shutdown.wait() => return Ok(None),
     };
     broker_epoch.set(epoch);
@@ -352,9 +352,10 @@ async fn open_logs(
         if on_disk.epoch_of_last_stop().is_some() {
             on_disk.accept_copied_files();
         }
-        (on_disk.files_id(), on_disk.has_copied_files(odradek_metadata::broker_copy::FILE_NAME))
+        let is_copy = on_disk.has_copied_files(odradek_metadata::broker_copy::FILE_NAME);
+        (on_disk.files_id(), on_disk.refused_files_id(), is_copy || !on_disk.has_kept_page_cache())
     };
-    let (files_id, has_copied_files) = world.on_disk(files).await;
+    let (files_id, refused_files_id, may_lack_writes) = world.on_disk(files).await;
     let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests), store);
     let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
     controller.history.start_at(position);
@@ -362,7 +363,14 @@ async fn open_logs(
     let stored_offset = position.map_or(0, |position| position.offset);
     let on_disk = dirs.clone();
     let has_schemas = world.on_disk(move || may_have_seen_schemas(&on_disk)).await;
-    let previous =
-        LastStop { epoch, has_lost: dirs.has_lost(), has_schemas, files_id, has_copied_files, stored_offset };
+    let previous = LastStop {
+        epoch,
+        has_lost: dirs.has_lost(),
+        has_schemas,
+        files_id,
+        refused_files_id,
+        may_lack_writes,
+        stored_offset,
+    };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })
 }

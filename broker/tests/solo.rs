@@ -190,7 +190,8 @@ impl BrokerService for Service {
             log_dirs: request.log_dirs.iter().map(|id| uuid(id)).collect(),
             previous_broker_epoch: BrokerEpoch(request.previous_broker_epoch),
             files_id: request.files_id,
-            has_copied_files: request.has_copied_files,
+            refused_files_id: Some(request.refused_files_id).filter(|id| *id != 0),
+            may_lack_writes: request.has_copied_files,
             stored_offset: request.stored_offset,
             is_old_address_served: false,
         };

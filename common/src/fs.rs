@@ -15,6 +15,7 @@ use crate::Uuid;
 use crate::time::Timestamp;
 
 mod cache_budget;
+mod cache_mark;
 mod cached_pages;
 mod kernel;
 mod layer;
@@ -210,6 +211,15 @@ pub trait File: Send + Sync + Debug {
     /// Time of the last write, if known.
     fn modified(&self) -> Option<Timestamp> {
         None
+    }
+    /// Sets or removes a mark that only the kernel's memory holds. It outlasts the process, but neither a reboot nor an unmount.
+    /// The kernel may also drop it while nobody has the file open. The call does not touch the disk.
+    fn set_cache_mark(&self, _is_set: bool) -> io::Result<()> {
+        Ok(())
+    }
+    /// Whether the file has the mark of [`File::set_cache_mark`]. `false` if unknown.
+    fn has_cache_mark(&self) -> bool {
+        false
     }
 
     /// Fills the whole buffer or fails with `UnexpectedEof`.

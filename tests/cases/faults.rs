@@ -6,6 +6,7 @@ pub mod disks;
 mod distance;
 mod failover;
 mod flush;
+mod identities;
 mod linger;
 mod loss;
 mod many_partitions;

@@ -1,4 +1,4 @@
-//! A disk small enough to be filled, and copies of files.
+//! A disk small enough to be filled, one that can be mounted again, and copies of files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -81,5 +81,49 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily: a broker that is about to be killed may still have files open there.
         let _ = Command::new("umount").arg("-l").arg(&self.path).output();
+    }
+}
+
+/// An ext4 file system in a file, mounted until this is dropped.
+#[derive(Debug)]
+pub struct ImageDisk {
+    dir: tempfile::TempDir,
+}
+
+impl ImageDisk {
+    /// `options` are those of `mkfs.ext4`. `None`, reported as skipped, if mounting is not permitted.
+    pub fn new(options: &[&str]) -> Option<Self> {
+        let mut disk = None;
+        let is_mounted = is_permitted(|| {
+            let disk = disk.insert(Self { dir: tempfile::tempdir()? });
+            std::fs::create_dir(disk.path())?;
+            std::fs::File::create(disk.dir.path().join("image"))?.set_len(4 << 30)?;
+            disk.run("mkfs.ext4", &[options, &["-q", "-J", "size=4", "-N", "4096", "image"]].concat())?;
+            disk.run("mount", &["-o", "loop", "image", "mounted"])
+        });
+        disk.filter(|_| is_mounted)
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.dir.path().join("mounted")
+    }
+
+    /// Unmounts the file system, and mounts it again.
+    pub fn remount(&self) -> anyhow::Result<()> {
+        self.run("umount", &["mounted"])?;
+        self.run("mount", &["-o", "loop", "image", "mounted"])
+    }
+
+    fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+        let output =
+            Command::new(program).args(arguments).current_dir(&self.dir).output().context(program.to_owned())?;
+        ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+}
+
+impl Drop for ImageDisk {
+    fn drop(&mut self) {
+        let _ = self.run("umount", &["-l", "mounted"]);
     }
 }

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
 use odradek_common::Uuid;
-use odradek_common::fs::{DiskSpace, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
+use odradek_common::fs::{DiskSpace, File, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
 use odradek_common::meta_properties;
 use parking_lot::{Mutex, MutexGuard};
 use thread_local::ThreadLocal;
@@ -64,6 +64,8 @@ pub struct LogDir {
     /// The bytes that each thread has yet to subtract from `left`.
     written: ThreadLocal<CachePadded<AtomicI64>>,
     on_failure: OnceLock<FailureHook>,
+    /// The file whose mark tells the next process that this one's writes are safe in the page cache.
+    pub(crate) cache_mark: OnceLock<Arc<dyn File>>,
     /// Operations on the directory hang at the moment.
     is_still: AtomicBool,
     is_cordoned: AtomicBool,
@@ -118,6 +120,7 @@ impl LogDir {
             gap: AtomicI64::new(0),
             written: ThreadLocal::new(),
             on_failure: OnceLock::new(),
+            cache_mark: OnceLock::new(),
             is_still: AtomicBool::new(false),
             is_cordoned: AtomicBool::new(false),
             is_filling: AtomicBool::new(false),
@@ -295,6 +298,13 @@ impl LogDir {
         let failure = self.error(operation, path, error);
         if error.kind() == io::ErrorKind::WouldBlock || failure.lacks_descriptor {
             return failure;
+        }
+        if operation == SYNCING
+            && !failure.is_of_partition()
+            && let Some(file) = self.cache_mark.get()
+        {
+            // The kernel has given up the pages that it could not write. The call succeeds wherever the mark could be set.
+            let _ = file.set_cache_mark(false);
         }
         if failure.is_of_partition() {
             self.suspect(&failure);

@@ -5,6 +5,7 @@
 
 mod checkpointing;
 mod found;
+mod identity;
 mod kept;
 mod strays;
 mod summaries;
@@ -211,36 +212,6 @@ impl LogDirs {
 
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
-    }
-
-    /// Whether a copy was put back into the directories. It looks at their high watermarks and at the file of this name. Call it
-    /// before either is written.
-    pub fn has_copied_files(&self, name: &str) -> bool {
-        let mut files =
-            self.online().flat_map(|dir| [crate::checkpoints::HIGH_WATERMARKS, name].map(|name| dir.path.join(name)));
-        files.any(|file| self.fs.is_copy(&file).unwrap_or(false))
-    }
-
-    /// After a clean stop, a copy is whole. Its high watermarks are written anew, or an idle broker's next crash would take them for
-    /// a copy that was put back.
-    pub fn accept_copied_files(&self) {
-        for file in self.online().map(|dir| dir.path.join(crate::checkpoints::HIGH_WATERMARKS)) {
-            if self.fs.is_copy(&file).unwrap_or(false) {
-                // A failure costs at most a false entry in the ledger.
-                let read = odradek_common::fs::read_file(&*self.fs, &file, u64::from(u32::MAX));
-                let _ = read.and_then(|bytes| odradek_common::fs::write_file_atomically(&*self.fs, &file, &bytes));
-            }
-        }
-    }
-
-    /// Names the files of the online directories during this boot of the machine. A copy of them has another number. 0: unknown.
-    pub fn files_id(&self) -> u64 {
-        let of_dir = |dir: &Arc<LogDir>| {
-            self.fs.identity(&dir.path.join(odradek_common::meta_properties::FILE_NAME)).unwrap_or(0)
-        };
-        let mut ids: Vec<u64> = self.online().map(of_dir).collect();
-        ids.sort_unstable();
-        if ids.contains(&0) { 0 } else { odradek_common::rng::mix(ids) }
     }
 
     pub fn fs(&self) -> &Arc<dyn Fs> {

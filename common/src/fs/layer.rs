@@ -85,6 +85,8 @@ layer! {
         fn growth_step(&self) -> u64;
         fn disk(&self) -> Option<Uuid>;
         fn modified(&self) -> Option<Timestamp>;
+        fn set_cache_mark(&self, is_set: bool) -> io::Result<()>;
+        fn has_cache_mark(&self) -> bool;
     }
     own {
         fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> { FileLayer::read_at(self, buffer, offset) }

@@ -10,7 +10,8 @@ use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
 use super::writeback::WrittenRange;
 use super::{
-    Advice, DirEntry, DiskSpace, FOLIO_BYTES, File, Fs, OpenMode, WholeFs, cache_budget, cached_pages, kernel, pipes,
+    Advice, DirEntry, DiskSpace, FOLIO_BYTES, File, Fs, OpenMode, WholeFs, cache_budget, cache_mark, cached_pages,
+    kernel, pipes,
 };
 use crate::time::Timestamp;
 
@@ -94,7 +95,11 @@ impl Fs for RealFs {
             let entry = entry?;
             // Odradek creates only names in UTF-8.
             if let Ok(name) = entry.file_name().into_string() {
-                let kind = entry.file_type()?;
+                let kind = match entry.file_type() {
+                    // Where listings have no types, as on XFS with `ftype=0`, this looks up a name that may be gone by now.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    kind => kind?,
+                };
                 // A dangling link is not a directory.
                 let is_dir = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
                 entries.push(DirEntry { name, is_dir });
@@ -343,6 +348,14 @@ impl File for RealFile {
     fn modified(&self) -> Option<Timestamp> {
         let since = self.0.metadata().ok()?.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
         i64::try_from(since.as_millis()).ok().map(Timestamp)
+    }
+
+    fn set_cache_mark(&self, is_set: bool) -> io::Result<()> {
+        cache_mark::set(&self.0, is_set)
+    }
+
+    fn has_cache_mark(&self) -> bool {
+        cache_mark::is_set(&self.0)
     }
 }
 

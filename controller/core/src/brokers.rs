@@ -31,8 +31,10 @@ pub struct RegisterBroker {
     pub has_remote_storage: bool,
     /// As in [`odradek_metadata::BrokerPast`].
     pub files_id: u64,
-    /// Files in the log directories show that they were put back from a copy.
-    pub has_copied_files: bool,
+    /// The `files_id` with which these directories were refused since their last registration, perhaps before a reboot.
+    pub refused_files_id: Option<u64>,
+    /// The files were put back from a copy, or their page cache may not have survived.
+    pub may_lack_writes: bool,
     /// The offset of the metadata that the log directories had at the start.
     pub stored_offset: i64,
     /// A process accepts connections at the address of the present registration, which is none of `endpoints`.

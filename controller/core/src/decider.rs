@@ -144,6 +144,11 @@ pub enum Event {
         broker: BrokerId,
         address: String,
     },
+    /// A second process wants the id of a broker, and its directories were in use later than those with which that one started.
+    NewerDirectoriesRefused {
+        broker: BrokerId,
+        address: String,
+    },
     /// Its last replica has moved away, and it was unregistered.
     BrokerDecommissioned {
         broker: BrokerId,
@@ -211,6 +216,11 @@ impl fmt::Display for Event {
                     "broker {broker} has a twin: a second process with the same broker id, at {address}, is refused"
                 )
             }
+            Self::NewerDirectoriesRefused { broker, address } => write!(
+                f,
+                "broker {broker} may run on an outdated copy: a second process with the same broker id, at {address}, is \
+                 refused, but its log directories were in use later than those from which the registered one started"
+            ),
             Self::BrokerDecommissioned { broker } => {
                 write!(f, "broker {broker} is decommissioned: it holds no replica any more and is unregistered")
             }

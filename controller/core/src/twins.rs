@@ -3,7 +3,7 @@
 //! A directory id proves nothing by itself, because a clone of a machine has it too. The old process is known to be gone if the new
 //! one holds the locks of the same files, or has the mark of its clean stop. A process on a copy waits until nothing suggests that
 //! the old one runs. A copy that has run beside its original is a *twin*. It stays refused, or it would take over at the original's
-//! next restart.
+//! next restart. Its directories remember the refusal, because a reboot changes the id of their files.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl RegisterBroker {
     /// Whether the process has all that the registered one has written. A volume that was rolled back keeps the id of its files.
     pub(crate) fn has_files_of(&self, existing: &BrokerRegistration) -> bool {
         let is_same = self.files_id != 0 && self.files_id == existing.past.files_id;
-        is_same && !self.has_copied_files && !self.predates_stop_of(existing)
+        is_same && !self.may_lack_writes && !self.predates_stop_of(existing)
     }
 
     /// Whether the directories are older than the planned stop of the registered process.
@@ -58,6 +58,11 @@ impl RegisterBroker {
             .past
             .stored_offset
             .is_some_and(|theirs| theirs < self.stored_offset && self.stored_offset < existing.epoch.0)
+    }
+
+    /// The id by which the directories are listed as a twin.
+    fn twin_id(&self) -> u64 {
+        self.refused_files_id.unwrap_or(self.files_id)
     }
 
     /// Whether the process has no listener at the registered broker's first address.
@@ -85,8 +90,14 @@ impl Decider {
                 "Another broker is registered with id {id} and is alive. Give this one another node.id, or stop the other."
             )
         };
-        if existing.past.twins.contains(&request.files_id) {
-            draft.note_twin(request);
+        // A copy may have been refused too briefly to be listed. It then shows by lacking the original's later stop.
+        let is_outdated_rival = may_be_copy
+            && request.refused_files_id.is_some()
+            && request.predates_stop_of(existing)
+            && !request.may_be_displaced_by(existing);
+        if is_outdated_rival || [request.files_id, request.twin_id()].iter().any(|id| existing.past.twins.contains(id))
+        {
+            draft.note_twin(existing, request);
             return taken(format!(
                 "These log directories of broker {id} were in use at the same time as the registered ones. If these \
                  are a copy, give this broker new ones and another node.id. If these are the right ones, stop the \
@@ -95,9 +106,9 @@ impl Decider {
         }
         if self.liveness.is_connected(id, now) {
             if self.liveness.overlap(id, request.incarnation, now) >= OVERLAP_MIN {
-                draft.note_twin(request);
+                draft.note_twin(existing, request);
                 if may_be_copy && !request.may_be_displaced_by(existing) && existing.past.twins.len() < TWINS_MAX {
-                    let twin = Some(request.files_id);
+                    let twin = Some(request.twin_id());
                     let change = proto::BrokerRegistrationChangeRecord { twin, ..change_of(existing) };
                     draft.push(Kind::BrokerRegistrationChange(change));
                 }
@@ -113,7 +124,7 @@ impl Decider {
         if request.is_elsewhere_than(existing)
             && (request.predates_stop_of(existing) || !existing.past.twins.is_empty())
         {
-            draft.note_twin(request);
+            draft.note_twin(existing, request);
             return taken(format!(
                 "This is a copy of the directories of broker {id} at another address, and may be outdated: it lacks \
                  the marker of that broker's last shutdown. Start the original. If it is permanently lost, run \
@@ -121,7 +132,7 @@ impl Decider {
             ));
         }
         if request.is_old_address_served {
-            draft.note_twin(request);
+            draft.note_twin(existing, request);
             return taken(format!(
                 "A process still listens at the address of broker {id}, and this is a copy of its directories. Stop that process, or \
                  run `odradek broker unregister {id}` if it is not that broker."
@@ -141,8 +152,14 @@ impl Decider {
 }
 
 impl Draft {
-    fn note_twin(&mut self, request: &RegisterBroker) {
+    fn note_twin(&mut self, existing: &BrokerRegistration, request: &RegisterBroker) {
+        let broker = existing.id;
         let address = request.endpoints.first().map(ToString::to_string).unwrap_or_default();
-        self.event(Event::TwinRefused { broker: request.broker_id, address });
+        let is_listed = existing.past.twins.contains(&request.twin_id());
+        if !is_listed && request.shares_directory_with(existing) && request.may_be_displaced_by(existing) {
+            self.event(Event::NewerDirectoriesRefused { broker, address });
+        } else {
+            self.event(Event::TwinRefused { broker, address });
+        }
     }
 }

@@ -62,7 +62,8 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
         previous_broker_epoch: BrokerEpoch(previous),
         has_remote_storage: request.has_remote_storage,
         files_id: request.files_id,
-        has_copied_files: request.has_copied_files,
+        refused_files_id: Some(request.refused_files_id).filter(|id| *id != 0),
+        may_lack_writes: request.has_copied_files,
         stored_offset: request.stored_offset,
         is_old_address_served: false,
     })

@@ -39,6 +39,11 @@ pub fn log_decision(events: &[Event]) {
                 remedy = "stop the process on the copy, and give it new log directories and another node.id; keep the old ones while `odradek loss list` shows data loss",
                 "{event}"
             ),
+            Event::NewerDirectoriesRefused { broker, .. } => tracing::error!(
+                event = "broker.twin", recurring = %broker,
+                remedy = "keep the log directories of both; if the refused process is the original, stop the registered one, run `odradek broker unregister`, and start the original",
+                "{event}"
+            ),
             Event::BrokerRegistered { .. } => tracing::info!(event = "broker.registered", "{event}"),
             Event::BrokerUnfenced { .. } | Event::FencingLifted { .. } => {
                 tracing::info!(event = "broker.unfenced", "{event}")

@@ -20,18 +20,18 @@ use crate::values;
 const LIMIT: Duration = Duration::from_secs(60);
 const SAFE: &str = "all data is safe";
 
-fn write(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result<Vec<Vec<u8>>> {
+pub(super) fn write(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result<Vec<Vec<u8>>> {
     let written = values(prefix, count, 20);
     cluster.client().produce("t", 0, &written)?;
     Ok(written)
 }
 
-fn await_status(cluster: &Cluster, code: i32, words: &str) -> anyhow::Result<String> {
+pub(super) fn await_status(cluster: &Cluster, code: i32, words: &str) -> anyhow::Result<String> {
     wait_for(&format!("status says {words}"), LIMIT, || cluster.cli().run("status")?.expect(code, words).map(Some))
 }
 
 /// Each entry as its cause, its two offsets, and whether it is acknowledged.
-fn await_ledger(cluster: &Cluster, expected: &Value) -> anyhow::Result<()> {
+pub(super) fn await_ledger(cluster: &Cluster, expected: &Value) -> anyhow::Result<()> {
     wait_for("the ledger is complete", LIMIT, || {
         let listed = cluster.cli().json("loss list --all")?;
         let losses = listed["losses"].as_array().context("losses")?.iter();

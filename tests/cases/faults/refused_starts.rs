@@ -15,7 +15,7 @@ use odradek_tests::{Cluster, Spec};
 const EXIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs `command`, which must fail by itself, with all of `words` (lower case) in what it prints.
-fn refused(what: &str, command: Command, words: &[&str]) -> anyhow::Result<()> {
+pub(super) fn refused(what: &str, command: Command, words: &[&str]) -> anyhow::Result<()> {
     let finished = run(command, EXIT_LIMIT).with_context(|| what.to_owned())?;
     ensure!(!finished.status.success(), "{what}: it ended with success:\n{}", finished.output);
     ensure!(finished.status.code().is_some(), "{what}: it died of a signal: {}", finished.status);

@@ -52,6 +52,8 @@ pub enum Crash {
     PowerLosesAll,
     /// The power fails: any part of what was not synced may have reached the disk.
     PowerTears,
+    /// The file system shuts down and is mounted again: everything that was not synced is lost, but the machine has not rebooted.
+    Remount,
 }
 
 /// A file system in memory. Clones share it.
@@ -87,11 +89,13 @@ impl MemFs {
         if crash == Crash::Process {
             return;
         }
-        state.identity = None;
+        if crash != Crash::Remount {
+            state.identity = None;
+        }
         let pending = std::mem::take(&mut state.pending_names);
         let kept = match crash {
             Crash::PowerTears => rng.below(pending.len() as u64 + 1) as usize,
-            Crash::Process | Crash::PowerLosesAll => 0,
+            Crash::Process | Crash::PowerLosesAll | Crash::Remount => 0,
         };
         for change in pending.iter().take(kept) {
             change.apply(&mut state.durable_names);
@@ -103,6 +107,7 @@ impl MemFs {
                 }
             }
             inode.content = inode.durable.clone();
+            inode.has_cache_mark = false;
         }
         state.names = state.durable_names.clone();
         let linked: BTreeSet<u64> =
@@ -147,7 +152,7 @@ impl MemFs {
         let inodes = state.inodes.iter().map(|(id, inode)| {
             let content = inode.content.clone();
             let durable = inode.content.clone();
-            (*id, Inode { content, durable, pending: Vec::new(), modified: inode.modified })
+            (*id, Inode { content, durable, modified: inode.modified, ..Inode::default() })
         });
         let names = state.names.clone();
         let durable_names = state.names.clone();
@@ -468,6 +473,20 @@ impl File for MemFile {
 
     fn modified(&self) -> Option<Timestamp> {
         self.fs.state.lock().inodes.get(&self.id)?.modified
+    }
+
+    fn set_cache_mark(&self, is_set: bool) -> io::Result<()> {
+        let state = &mut *self.fs.state.lock();
+        if state.life == self.life
+            && let Some(inode) = state.inodes.get_mut(&self.id)
+        {
+            inode.has_cache_mark = is_set;
+        }
+        Ok(())
+    }
+
+    fn has_cache_mark(&self) -> bool {
+        self.fs.state.lock().inodes.get(&self.id).is_some_and(|inode| inode.has_cache_mark)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -38,6 +38,7 @@ pub struct Inode {
     /// Changes since the last sync, oldest first.
     pub pending: Vec<ContentChange>,
     pub modified: Option<Timestamp>,
+    pub has_cache_mark: bool,
 }
 
 #[derive(Default)]

@@ -1,7 +1,9 @@
 //! Registration with the active controller (KIP-631).
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_storage::LogDirs;
 use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::LogPosition;
@@ -42,11 +44,12 @@ pub enum RegistrationError {
     Controller { id: BrokerId, cause: ControllerError },
 }
 
-/// Registers and returns the broker's epoch.
+/// Registers and returns the broker's epoch. The directories remember the outcome for the next process.
 pub async fn register(
     world: &World,
     controller: &ControllerClient,
     config: &BrokerConfig,
+    dirs: &Arc<LogDirs>,
     request: RegisterBrokerRequest,
 ) -> Result<BrokerEpoch, RegistrationError> {
     let id = config.node_id;
@@ -54,6 +57,7 @@ pub async fn register(
     let duplicate_until = world.instant() + timeout;
     let deadline = world.instant() + config.life.registration_timeout;
     let mut backoff = ELECTION_BACKOFF;
+    let mut is_refusal_stored = request.refused_files_id != 0;
     loop {
         let response = match controller.register(request.clone(), config.life.registration_timeout).await {
             Ok(response) => response,
@@ -64,6 +68,12 @@ pub async fn register(
         };
         let code = i16::try_from(response.error_code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code);
         let message = response.error_message;
+        if code == ErrorCode::DuplicateBrokerRegistration && !is_refusal_stored {
+            let dirs = dirs.clone();
+            let files_id = request.files_id;
+            world.on_disk(move || dirs.note_refusal(files_id)).await;
+            is_refusal_stored = true;
+        }
         // Each new active controller needs a few seconds to tell whether the last process runs.
         let retried_until =
             if code == ErrorCode::BrokerNotAvailable { deadline.max(duplicate_until) } else { duplicate_until };
@@ -71,6 +81,8 @@ pub async fn register(
             ErrorCode::None => {
                 let position = response.position.map_or(LogPosition::unknown(response.broker_epoch), Into::into);
                 controller.history.start_at(Some(position));
+                let dirs = dirs.clone();
+                world.on_disk(move || dirs.note_registration()).await;
                 return Ok(BrokerEpoch(response.broker_epoch));
             }
             ErrorCode::DuplicateBrokerRegistration | ErrorCode::BrokerNotAvailable
@@ -100,7 +112,9 @@ pub struct LastStop {
     pub has_schemas: bool,
     /// As in the request.
     pub files_id: u64,
-    pub has_copied_files: bool,
+    pub refused_files_id: Option<u64>,
+    /// The files were put back from a copy, or their page cache may not have survived.
+    pub may_lack_writes: bool,
     pub stored_offset: i64,
 }
 
@@ -130,7 +144,8 @@ pub fn request(
         has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),
         files_id: previous.files_id,
-        has_copied_files: previous.has_copied_files,
+        refused_files_id: previous.refused_files_id.unwrap_or(0),
+        has_copied_files: previous.may_lack_writes,
         stored_offset: previous.stored_offset,
         // A controller without reports of single logs reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },

@@ -94,11 +94,12 @@ fn a_killed_process_loses_nothing_and_other_files_may_have() {
     let (mut cluster, mut broker) = with_topic();
     cluster.has_losses = true;
     // The first process has told no id of its files.
-    for (files_id, open) in [(5, 1), (5, 0), (6, 1)] {
+    for (files_id, is_remounted, open) in [(5, false, 1), (5, false, 0), (5, true, 1), (6, false, 1)] {
         cluster.kill(&broker);
         cluster.pass(std::time::Duration::from_secs(30), &mut []);
         let mut request = cluster.registration(1);
         request.files_id = files_id;
+        request.may_lack_writes = is_remounted;
         broker.epoch = cluster.register(&request).expect("registered");
         broker.incarnation = request.incarnation;
         cluster.reconnect(&mut broker);

@@ -9,7 +9,7 @@ use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::heartbeat::Heartbeat;
 use odradek_metadata::FeatureRange;
 
-use crate::cluster::{Cluster, code, settings};
+use crate::cluster::{Broker, Cluster, code, settings};
 
 #[test]
 fn a_registration_is_fenced_and_has_its_offset_as_epoch() {
@@ -251,4 +251,64 @@ fn a_failed_directory_takes_its_partitions_out_of_the_isrs() {
     // What is told only after the failure counts all the same.
     assign(&mut cluster, 3, vec![(c, first)]);
     assert_eq!(cluster.state("c"), "leader 1 isr [1] elr [3]");
+}
+
+/// Starts broker 1 again, with the files 5. Returns it, and a request from a copy of its directories at its address.
+fn with_copy() -> (Cluster, Broker, RegisterBroker) {
+    let (mut cluster, mut brokers) = Cluster::with_brokers(1);
+    let mut broker = brokers.remove(0);
+    cluster.kill(&broker);
+    cluster.pass(Duration::from_secs(30), &mut []);
+    let request = RegisterBroker { files_id: 5, previous_broker_epoch: broker.epoch, ..cluster.registration(1) };
+    broker.epoch = cluster.register(&request).expect("registered");
+    broker.incarnation = request.incarnation;
+    cluster.reconnect(&mut broker);
+    let copy = RegisterBroker { files_id: 6, stored_offset: cluster.image.offset(), ..cluster.registration(1) };
+    (cluster, broker, copy)
+}
+
+#[test]
+fn a_refused_copy_stays_refused_after_a_reboot_until_the_broker_is_unregistered() {
+    // A copy that was refused only once is not listed as a twin.
+    for (refusals, is_planned) in [(3, true), (3, false), (1, true)] {
+        let (mut cluster, mut original, copy) = with_copy();
+        for _ in 0..refusals {
+            assert_eq!(code(cluster.register(&copy)), ErrorCode::DuplicateBrokerRegistration);
+            cluster.pass(Duration::from_secs(1), &mut [&mut original]);
+        }
+        if is_planned {
+            cluster.ask_to_shut_down(&original);
+        }
+        cluster.kill(&original);
+        cluster.pass(Duration::from_secs(30), &mut []);
+        let rebooted = RegisterBroker { files_id: 7, refused_files_id: Some(6), ..copy };
+        let refused = code(cluster.register(&rebooted));
+        assert_eq!(refused, ErrorCode::DuplicateBrokerRegistration, "{refusals} refusals, planned: {is_planned}");
+        cluster.run(|decider, context| decider.unregister_broker(context, original.id)).expect("registered");
+        cluster.register(&rebooted).expect("the operator has chosen the copy");
+    }
+}
+
+#[test]
+fn an_original_that_a_copy_has_displaced_is_not_called_the_twin() {
+    let (mut cluster, mut broker, copy) = with_copy();
+    cluster.ask_to_shut_down(&broker);
+    cluster.kill(&broker);
+    cluster.pass(Duration::from_secs(30), &mut []);
+    let original = RegisterBroker {
+        files_id: 8,
+        previous_broker_epoch: broker.epoch,
+        stored_offset: cluster.image.offset(),
+        ..cluster.registration(1)
+    };
+    // Never refused, it looks like a broker that was restored from a snapshot.
+    broker.epoch = cluster.register(&copy).expect("registered");
+    broker.incarnation = copy.incarnation;
+    cluster.reconnect(&mut broker);
+    for _ in 0..3 {
+        cluster.pass(Duration::from_secs(1), &mut [&mut broker]);
+        assert_eq!(code(cluster.register(&original)), ErrorCode::DuplicateBrokerRegistration);
+    }
+    assert!(matches!(cluster.events.last(), Some(Event::NewerDirectoriesRefused { .. })), "{:?}", cluster.events);
+    assert!(cluster.image.broker(broker.id).expect("registered").past.twins.is_empty());
 }

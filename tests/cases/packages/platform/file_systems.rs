@@ -10,6 +10,7 @@ use anyhow::ensure;
 use odradek_common::fs::{Advice, File, Fs, OpenMode, RealFs};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{Node, free_port};
+use odradek_tests::disk::ImageDisk;
 use odradek_tests::install::{is_permitted, tool};
 use odradek_tests::process::{Process, run, run_ok};
 use odradek_tests::{Spec, wait_for};
@@ -168,4 +169,19 @@ fn data_on_xfs_stays_cached_while_a_writer_holds_the_inode() -> anyhow::Result<(
     })?;
     ensure!(cold == 0, "{cold} checks found cached data cold");
     wait_for("the eviction", LIMIT, || Ok(turns_cold(&*file)?.then_some(())))
+}
+
+#[test]
+fn a_listing_without_file_types_skips_files_that_are_removed_meanwhile() -> anyhow::Result<()> {
+    let Some(disk) = ImageDisk::new(&["-O", "^filetype"]) else { return Ok(()) };
+    let dir = disk.path();
+    let files = Vec::from_iter((0..2_000).map(|n| dir.join(n.to_string())));
+    files.iter().try_for_each(|file| fs::write(file, ""))?;
+    std::thread::scope(|scope| -> anyhow::Result<()> {
+        let remover = scope.spawn(|| files.iter().try_for_each(fs::remove_file));
+        while !remover.is_finished() {
+            RealFs.read_dir(&dir)?;
+        }
+        Ok(remover.join().expect("no panic")?)
+    })
 }

@@ -1,0 +1,111 @@
+//! The evidence by which the controllers tell a restarted broker from a copy of it, and a killed process from lost writes
+//! (`docs/decisions/0036-losses.md`). Read it before the registration.
+
+use std::io;
+use std::sync::Arc;
+
+use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
+
+use super::LogDirs;
+use crate::log_dir::LogDir;
+
+/// An empty file. It has a mark in the kernel's memory while the page cache holds all writes since the last registration.
+const CACHE_MARK: &str = "page-cache-mark";
+/// The `files_id` of the first refusal since the last registration, as 16 hexadecimal digits and a line feed.
+const REFUSAL: &str = "registration-refused";
+const REFUSAL_BYTES_MAX: u64 = 64;
+
+impl LogDirs {
+    /// Whether a copy was put back into the directories. It looks at their high watermarks and at the file of this name. Call it
+    /// before either is written.
+    pub fn has_copied_files(&self, name: &str) -> bool {
+        let mut files =
+            self.online().flat_map(|dir| [crate::checkpoints::HIGH_WATERMARKS, name].map(|name| dir.path.join(name)));
+        files.any(|file| self.fs.is_copy(&file).unwrap_or(false))
+    }
+
+    /// After a clean stop, a copy is whole. Its high watermarks are written anew, or an idle broker's next crash would take them for
+    /// a copy that was put back.
+    pub fn accept_copied_files(&self) {
+        for file in self.online().map(|dir| dir.path.join(crate::checkpoints::HIGH_WATERMARKS)) {
+            if self.fs.is_copy(&file).unwrap_or(false) {
+                // A failure costs at most a false entry in the ledger.
+                let read = read_file(&*self.fs, &file, u64::from(u32::MAX));
+                let _ = read.and_then(|bytes| write_file_atomically(&*self.fs, &file, &bytes));
+            }
+        }
+    }
+
+    /// Names the files of the online directories during this boot of the machine. A copy of them has another number. 0: unknown.
+    pub fn files_id(&self) -> u64 {
+        let of_dir = |dir: &Arc<LogDir>| {
+            self.fs.identity(&dir.path.join(odradek_common::meta_properties::FILE_NAME)).unwrap_or(0)
+        };
+        let mut ids: Vec<u64> = self.online().map(of_dir).collect();
+        ids.sort_unstable();
+        if ids.contains(&0) { 0 } else { odradek_common::rng::mix(ids) }
+    }
+
+    /// Whether the writes of the last registered process are known to have survived it, even those that it did not sync. An
+    /// unchanged [`LogDirs::files_id`] does not prove that, because a file system may fail and be mounted again without a reboot.
+    pub fn has_kept_page_cache(&self) -> bool {
+        let mut files = self.online().map(|dir| self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Read));
+        files.all(|file| file.is_ok_and(|file| file.has_cache_mark()))
+    }
+
+    /// The `files_id` with which these directories were refused as a duplicate, perhaps before a reboot. `None` if they have
+    /// been registered since.
+    pub fn refused_files_id(&self) -> Option<u64> {
+        self.online().find_map(|dir| {
+            let bytes = read_file(&*self.fs, &dir.path.join(REFUSAL), REFUSAL_BYTES_MAX).ok()?;
+            u64::from_str_radix(str::from_utf8(&bytes).ok()?.trim_end(), 16).ok()
+        })
+    }
+
+    /// Stores a refusal for [`LogDirs::refused_files_id`], in as many directories as possible.
+    pub fn note_refusal(&self, files_id: u64) {
+        let text = format!("{files_id:016x}\n");
+        for dir in self.online() {
+            if let Err(error) = write_file_atomically(&*self.fs, &dir.path.join(REFUSAL), text.as_bytes()) {
+                warn_unmarked(dir, REFUSAL, &error);
+            }
+        }
+    }
+
+    /// Call this once the controllers have registered the process, and no earlier: a process that dies before they have
+    /// learned of lost writes must leave the evidence to the next one.
+    pub fn note_registration(&self) {
+        for dir in self.online() {
+            if let Err(error) = self.forget_refusal(dir) {
+                warn_unmarked(dir, REFUSAL, &error);
+            }
+            if let Err(error) = self.mark_page_cache(dir) {
+                warn_unmarked(dir, CACHE_MARK, &error);
+            }
+        }
+    }
+
+    fn forget_refusal(&self, dir: &LogDir) -> io::Result<()> {
+        let path = dir.path.join(REFUSAL);
+        if self.fs.exists(&path)? {
+            self.fs.remove_file(&path)?;
+            self.fs.sync_dir(&dir.path)?;
+        }
+        Ok(())
+    }
+
+    /// The file stays open, so that the kernel keeps its mark.
+    fn mark_page_cache(&self, dir: &LogDir) -> io::Result<()> {
+        let file = self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Create)?;
+        dir.cache_mark.get_or_init(|| file).set_cache_mark(true)
+    }
+}
+
+fn warn_unmarked(dir: &LogDir, name: &str, error: &io::Error) {
+    tracing::warn!(
+        event = "disk.not_marked", %error,
+        remedy = "check the free space of the disk, and that the broker's user owns the file",
+        "{} cannot be updated; the controllers may misjudge this broker's next start",
+        dir.path.join(name).display()
+    );
+}
