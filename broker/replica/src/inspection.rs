@@ -14,4 +14,3 @@ mod unserved;
 mod usage;
 
 pub use describing::{FutureDescription, LogDirDescription};
-pub use unserved::absolute;

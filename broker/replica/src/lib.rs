@@ -4,11 +4,13 @@
 //! owner has its own state, gets what it needs in its constructor, and does not see the manager. Modules further down use those
 //! above them, and never the other way:
 //!
-//! - `types` has the requests and their results, `controller` the requests to the controller. `traffic` counts bytes for metrics,
+//! - `requests` has the requests and their results, `controller` the requests to the controller. `traffic` counts bytes for metrics,
 //!   `throttle` bounds how fast moved replicas are fetched, and `cold_readers` looks after readers far behind a log's end.
+//!   `large_appends` keeps appends that take long off the threads that serve.
 //! - `partition` is one log with its role behind one lock, with the requests that wait on it.
 //! - `registry` has all partitions, the published metadata and this broker's epoch; `config` the configs of their logs;
 //!   `background` the tasks that run as long as the broker.
+//! - `ledger` reports lost records to the controller. Findings wait for it in `pending_losses`.
 //! - `logs` has the logs on disk, from their loading to their removal.
 //! - `following` copies records from leaders.
 //! - `remote` uploads segments to tiered storage, and reads them there.
@@ -38,17 +40,21 @@ mod contacts;
 mod controller;
 mod following;
 mod inspection;
+mod large_appends;
+mod last_moment;
+mod ledger;
 mod logs;
 mod manager;
 mod opening;
 mod partition;
+mod pending_losses;
 mod registry;
 mod remote;
+mod requests;
 mod serving;
 mod standing_timer;
 mod throttle;
 mod traffic;
-mod types;
 mod upkeep;
 
 pub use cold_readers::ColdStream;
@@ -56,17 +62,18 @@ pub use config::VERIFICATION_LASTS;
 pub use contacts::{PeerContact, PeerContacts};
 pub use controller::{ControllerChannel, HeadChange, IsrChange, IsrChangeResult, LogReport, RemoteCommit};
 pub use following::LostLeaders;
-pub use inspection::{FutureDescription, LogDirDescription, absolute};
+pub use inspection::{FutureDescription, LogDirDescription};
+pub use ledger::absolute;
 pub use manager::ReplicaManager;
 pub use odradek_broker_core::partition::{EpochEnd, Isolation, IsrCommitted, IsrMember, IsrProposal, Reader};
 pub use odradek_broker_storage::{ActiveProducer, AppendOrigin, UnverifiedBatch};
-pub use partition::ReadableOffsets;
+pub use partition::{FetchResult, ReadableOffsets, ReplicaDescription};
+pub use requests::{
+    AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FileRange,
+    ListedOffset, Outcome, PartitionError, timestamp,
+};
 pub use serving::{
     FetchSessions, FetchSet, HeldSession, LeaderHandovers, PartitionHandover, SessionResult, SharedSession,
-};
-pub use types::{
-    AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FetchResult,
-    FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,
 };
 
 // The tests of `odradek-broker-services` include files of `tests`, so these name this crate as another crate does.

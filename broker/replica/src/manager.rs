@@ -24,27 +24,24 @@ use super::config::ReplicaConfigs;
 use super::contacts::PeerContacts;
 use super::controller::ControllerChannel;
 use super::following::{FetcherContext, Fetchers, LostLeaders};
+use super::large_appends::{LargeAppends, RecentAppends};
+use super::ledger::{LedgerReporter, first_lost};
 use super::logs::{
     DirectoryCheckpoints, FoundLogs, FreedPartitions, LogCloser, LogDeletion, LogFlusher, LogStore, ReplicaDirectories,
 };
 use super::opening::LogOpener;
 use super::opening::file_checks::FileChecks;
 use super::opening::losses::LossReporter;
-use super::partition::OldestUnread;
+use super::partition::{FetchResult, OldestUnread};
 use super::registry::PartitionRegistry;
 use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
-use super::serving::{
-    Appends, FetchSet, IsrSender, LargeAppends, LeaderHandovers, Reads, ReadsByThread, RecentAppends, SessionResult,
-};
+use super::requests::{AppendEntry, AppendResult, FetchEntry, FetchParams, ListedOffset, Outcome, PartitionError};
+use super::serving::{Appends, FetchSet, IsrSender, LeaderHandovers, Reads, ReadsByThread, SessionResult};
 use super::throttle::Quotas;
-use super::types::{
-    AppendEntry, AppendResult, FetchEntry, FetchParams, FetchResult, ListedOffset, Outcome, PartitionError,
-};
 use super::upkeep::Upkeep;
 use super::upkeep::cleaner::LogCleaner;
 use super::upkeep::disks::DiskWatcher;
 use super::upkeep::kept_review::KeptLogReview;
-use super::upkeep::ledger::{LedgerReporter, first_lost};
 use super::upkeep::moves::LogMoves;
 use super::upkeep::retention::Retention;
 
@@ -205,7 +202,8 @@ impl ReplicaManager {
         };
         let remote = remote_store.map(|store| Arc::new(RemoteTier::new(remote_context.clone(), store)));
         if let Some(remote) = &remote {
-            deletion.tier.get_or_init(|| Arc::downgrade(remote));
+            let store = Arc::downgrade(remote);
+            deletion.tier.get_or_init(|| store);
         }
         tasks.spawn("remote restarts", RemoteRestarts { context: remote_context, tier: remote.clone() }.run());
 

@@ -49,12 +49,12 @@ use self::waiting::{
     DELETIONS_WAITING_MAX, DeleteWaiter, LazyJoin, PRODUCES_WAITING_MAX, ProduceWaiter, ProduceWaiterId, Wake,
 };
 use super::cold_readers::{self, ColdReaders, ColdStream};
+use super::requests::{
+    AnswerRoom, AppendResult, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FileRange, ListedOffset,
+    PartitionError, timestamp,
+};
 use super::throttle::Throttled;
 use super::traffic::{TopicCount, TopicTraffic};
-use super::types::{
-    AnswerRoom, AppendResult, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FetchResult, FileRange,
-    ListedOffset, PartitionError, ReplicaDescription, timestamp,
-};
 
 mod appending;
 mod awaited;
@@ -63,6 +63,8 @@ mod checkpoints;
 mod cleaning;
 mod configs;
 mod coordinated;
+mod description;
+mod fetch_result;
 pub(super) mod flush_state;
 mod flushing;
 mod following;
@@ -90,6 +92,9 @@ use appending::check_room;
 pub(super) use appending::{Append, AppendOutcome, LARGE_BYTES, NoRoom, ProducePart};
 pub(super) use configs::PartitionConfig;
 pub use coordinated::ReadableOffsets;
+pub use description::ReplicaDescription;
+pub(super) use description::ReplicaProblem;
+pub use fetch_result::FetchResult;
 use flushing::flush_within;
 pub(super) use following::{Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, MovedBack};
 use following::{common_end, position};

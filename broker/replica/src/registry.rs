@@ -19,10 +19,10 @@ use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
 use parking_lot::Mutex;
 
-use super::partition::{Partition, PartitionContext};
+use super::partition::{FetchResult, Partition, PartitionContext};
+use super::pending_losses::PendingLosses;
+use super::requests::{CurrentLeader, PartitionError};
 use super::traffic::{ReplicaCounters, TrafficLedger};
-use super::types::{CurrentLeader, FetchResult, PartitionError};
-use super::upkeep::ledger::PendingLosses;
 use odradek_node::thread_copies::ThreadCopies;
 
 /// Partitions that a task visits without a break: some tens of microseconds.

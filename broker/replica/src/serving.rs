@@ -1,7 +1,6 @@
 //! Requests to the leaders on this broker, each over many partitions.
 //!
-//! - `appends` serves producers. `large_appends` keeps appends that take long off the threads that serve, and `deleted_names`
-//!   decides whether a producer may continue its sequence in a new topic.
+//! - `appends` serves producers. `deleted_names` decides whether a producer may continue its sequence in a new topic.
 //! - `reads` serves consumers and followers; `fetch_set` has the partitions of a fetch.
 //! - `delete_records` moves the starts of logs, and `coordinated` serves the coordinators.
 //! - `consuming` serves the parts of this broker that read as a consumer does.
@@ -17,15 +16,12 @@ mod fetch_sessions;
 mod fetch_set;
 mod handovers;
 mod isr;
-mod large_appends;
-mod last_moment;
 mod offsets;
 mod reads;
 
-pub use appends::{Appends, RecentAppends};
+pub use appends::Appends;
 pub use fetch_sessions::{FetchSessions, HeldSession, SharedSession};
 pub use fetch_set::FetchSet;
 pub use handovers::{LeaderHandovers, PartitionHandover};
 pub use isr::IsrSender;
-pub use large_appends::LargeAppends;
 pub use reads::{Reads, ReadsByThread, SessionResult};

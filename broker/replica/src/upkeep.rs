@@ -9,7 +9,6 @@
 pub(super) mod cleaner;
 pub(super) mod disks;
 pub(super) mod kept_review;
-pub(super) mod ledger;
 pub(super) mod moves;
 pub(super) mod retention;
 pub(super) mod write_back;

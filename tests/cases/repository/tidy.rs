@@ -861,6 +861,25 @@ fn modules_import_only_what_the_architecture_allows() {
 }
 
 #[test]
+fn the_modules_of_the_replicas_import_in_one_direction() {
+    let top = "broker/replica/src";
+    let mut imports = imports(top);
+    // The files at the top name each other through `super`.
+    for (path, text) in rust_sources(top).into_iter().filter(|(path, _)| path.parent() == Some(Path::new(top))) {
+        let module = path.file_stem().expect("a name").to_string_lossy().into_owned();
+        let lines: Vec<&str> = product_lines(&text).map(|(_, line)| line).collect();
+        let mut names = names_of_this_crate(&lines.join("\n").replace("super::", "crate::"));
+        names.retain(|name| *name != module && imports.contains_key(name));
+        imports.entry(module).and_modify(|known| known.extend(names));
+    }
+    while let Some(lowest) = imports.iter().find(|(_, names)| names.is_empty()).map(|(module, _)| module.clone()) {
+        imports.remove(&lowest);
+        imports.values_mut().for_each(|names| _ = names.remove(&lowest));
+    }
+    assert!(imports.is_empty(), "these modules are part of a cycle, or import one: {imports:?}");
+}
+
+#[test]
 fn raft_and_its_storage_are_known_to_their_module_alone() {
     let raft_only = ["controller/src/raft", "controller/src/decider"];
     let mut problems = occurrences("controller/src", &["openraft::"], &raft_only);

@@ -11,7 +11,7 @@ use odradek_broker_core::fetch_window::BACKLOG_BYTES;
 use odradek_common::Offset;
 use odradek_common::time::Instant;
 
-use crate::serving::RecentAppends;
+use crate::large_appends::RecentAppends;
 
 /// The size of a near leader's response while the broker is busy. Its transfer takes some milliseconds.
 pub const PIECE_BYTES: u32 = 1 << 20;

@@ -49,10 +49,10 @@ use super::restart_requests::RestartRequests;
 use super::source::{MirrorSource, SOURCE_BACKOFF};
 use crate::background::BackgroundTasks;
 use crate::contacts::PeerContacts;
+use crate::large_appends::{LargeAppends, RecentAppends};
 use crate::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
 use crate::partition::{Partition, PartitionEffects};
 use crate::registry::PartitionRegistry;
-use crate::serving::{LargeAppends, RecentAppends};
 use crate::throttle::{Quotas, ReplicationSide};
 
 /// Identifies a fetcher.

@@ -7,7 +7,7 @@ use odradek_common::TopicIdPartition;
 use odradek_common::fs::DiskSpace;
 
 use crate::ReplicaManager;
-use crate::types::ReplicaDescription;
+use crate::partition::ReplicaDescription;
 
 /// One of `log.dirs`, with the replicas in it.
 #[derive(Clone, PartialEq, Eq, Debug)]

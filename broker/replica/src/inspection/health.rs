@@ -12,8 +12,7 @@ use odradek_common::{BrokerId, Uuid};
 use odradek_node::log::{self, LogWatch};
 
 use crate::ReplicaManager;
-use crate::partition::Partition;
-use crate::types::ReplicaProblem;
+use crate::partition::{Partition, ReplicaProblem};
 
 /// A follower is logged after this time, long before the default of `replica.lag.time.max.ms` removes it from the ISR.
 const LAG_LOGGED: Duration = Duration::from_secs(4);

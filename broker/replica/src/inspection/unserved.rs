@@ -1,7 +1,7 @@
 //! Operators' requests about the logs that are no replicas: those of deleted topics, and strays.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use odradek_broker_storage::StrayLog;
@@ -9,6 +9,7 @@ use odradek_metadata::Image;
 use odradek_node::unserved::{StrayDescription, StrayStanding, UnservedLogs};
 
 use crate::ReplicaManager;
+use crate::ledger::absolute;
 
 /// The longest wait for logs that are being renamed. One that cannot be renamed is tried again for ever.
 const DEPARTURES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,11 +61,6 @@ impl ReplicaManager {
         };
         paths.into_iter().filter_map(failure).collect()
     }
-}
-
-/// A path as operators see it.
-pub fn absolute(path: &Path) -> String {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
 }
 
 fn description(stray: &StrayLog, image: &Image) -> StrayDescription {

@@ -16,7 +16,7 @@ use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
 use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicId, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::Image;
-use odradek_node::world::{DiskWork, Lane};
+use odradek_node::world::{BoxFuture, DiskWork, Lane};
 use odradek_node::{Backoff, World};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -25,7 +25,12 @@ use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
 use crate::partition::{Partition, log_reach};
 use crate::registry::PartitionRegistry;
-use crate::remote::RemoteTier;
+
+/// The object store, as far as the removal of a log needs it.
+pub trait UploadedRecords: Send + Sync {
+    /// Whether the store has just shown all uploaded records among these offsets.
+    fn has_uploaded(self: Arc<Self>, id: TopicIdPartition, offsets: Range<Offset>) -> BoxFuture<bool>;
+}
 
 /// Moved logs whose objects are read at the same time.
 const STORE_CHECKS_AT_ONCE: usize = 32;
@@ -42,7 +47,7 @@ pub struct LogDeletion {
     found: Arc<FoundLogs>,
     pub kept: Arc<KeptLogs>,
     /// Unset on a broker without a store.
-    pub tier: OnceLock<Weak<RemoteTier>>,
+    pub tier: OnceLock<Weak<dyn UploadedRecords>>,
     /// Names of partitions whose logs are on their way out. Bounded by the number of replicas.
     taken_names: Mutex<HashMap<LogName, TakenName>>,
     freed: mpsc::UnboundedSender<Vec<Arc<Partition>>>,
@@ -275,7 +280,7 @@ impl LogDeletion {
     /// A moved log is set aside if the store lacks one of its uploaded records, or does not answer.
     fn delete_after_store_check(self: &Arc<Self>, moved: Vec<DepartedLog>) {
         let deletion = Arc::downgrade(self);
-        let tier = self.tier.get().cloned().unwrap_or_default();
+        let tier = self.tier.get().cloned();
         let world = self.world.clone();
         self.world.spawn("store checks of moved logs", async move {
             let deadline = world.instant() + STORE_CHECK_TIMEOUT;
@@ -446,10 +451,15 @@ impl LogDeletion {
     }
 }
 
-async fn check_store(world: &World, tier: &Weak<RemoteTier>, mut moved: DepartedLog, deadline: Instant) -> DepartedLog {
+async fn check_store(
+    world: &World,
+    tier: &Option<Weak<dyn UploadedRecords>>,
+    mut moved: DepartedLog,
+    deadline: Instant,
+) -> DepartedLog {
     let mut backoff = Backoff::PEER;
     loop {
-        moved.has_seen_move = match tier.upgrade() {
+        moved.has_seen_move = match tier.as_ref().and_then(Weak::upgrade) {
             Some(tier) => tier.has_uploaded(moved.id, moved.offsets()).await,
             None => false,
         };

@@ -13,7 +13,7 @@ use odradek_node::world::{DiskWork, Lane};
 
 use super::LogOpener;
 use crate::partition::Partition;
-use crate::types::AppendEntry;
+use crate::requests::AppendEntry;
 
 /// Before each pass. The first leaves the disk to replicas that catch up.
 const PASS_INTERVAL: Duration = Duration::from_secs(10);

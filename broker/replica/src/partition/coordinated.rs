@@ -5,7 +5,7 @@ use odradek_common::{LeaderEpoch, Offset, VerificationGuard};
 use tokio::sync::watch;
 
 use super::{Partition, PartitionContext, Reader, Role};
-use crate::types::PartitionError;
+use crate::requests::PartitionError;
 
 /// The offsets that one kind of reader may read at a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 
 use super::*;
-use crate::types::ReplicaProblem;
 
 impl Partition {
     /// Metadata has changed the partition.

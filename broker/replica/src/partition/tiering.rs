@@ -9,7 +9,7 @@ use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 
 use super::*;
-use crate::types::RemoteRead;
+use crate::requests::RemoteRead;
 
 /// The configs of a topic with `remote.storage.enable`. `-1`: no limit.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use odradek_node::World;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::types::{AppendResult, DeletedRecords, Outcome};
+use crate::requests::{AppendResult, DeletedRecords, Outcome};
 
 /// Produces that may wait on one partition. The limits on connections and their requests in flight are reached long
 /// before; this is the last resort.

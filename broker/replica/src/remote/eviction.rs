@@ -14,11 +14,12 @@ use odradek_broker_core::tiering::evidence;
 use odradek_common::remote::RemoteHead;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, TopicIdPartition};
-use odradek_node::world::DiskWork;
+use odradek_node::world::{BoxFuture, DiskWork};
 use odradek_remote::ObjectKind;
 
 use super::bucket::StoreAccess;
 use super::{RemoteError, RemoteTier};
+use crate::logs::UploadedRecords;
 
 const PARTITIONS_AT_ONCE: usize = 32;
 /// For a partition whose check has failed. The next round of retention may be minutes away.
@@ -78,14 +79,6 @@ impl RemoteTier {
         Err(id)
     }
 
-    /// Whether the store has just shown all uploaded records among these offsets.
-    pub async fn has_uploaded(&self, id: TopicIdPartition, offsets: Range<Offset>) -> bool {
-        let Some((head, offsets)) = log_fate::uploaded(id, offsets, &self.context.registry.image()) else {
-            return true;
-        };
-        self.stored_end(id, &head, offsets.clone()).await.is_ok_and(|end| end == offsets.end)
-    }
-
     /// Reads the objects of these offsets, and returns the end of those that are there. Has a leader repair the others.
     pub(super) async fn stored_end(
         &self,
@@ -108,5 +101,16 @@ impl RemoteTier {
             self.schedule.check_objects(id, damaged);
         }
         Ok(end)
+    }
+}
+
+impl UploadedRecords for RemoteTier {
+    fn has_uploaded(self: Arc<Self>, id: TopicIdPartition, offsets: Range<Offset>) -> BoxFuture<bool> {
+        Box::pin(async move {
+            let Some((head, offsets)) = log_fate::uploaded(id, offsets, &self.context.registry.image()) else {
+                return true;
+            };
+            self.stored_end(id, &head, offsets.clone()).await.is_ok_and(|end| end == offsets.end)
+        })
     }
 }

@@ -25,8 +25,8 @@ use super::RemoteError;
 use super::bucket::Bucket;
 use super::cache::{CacheLimits, CacheUse, DownloadCache, Downloads};
 use super::schedule::TierSchedule;
-use crate::types::{AnswerRoom, FileRange};
-use crate::upkeep::ledger::PendingLosses;
+use crate::pending_losses::PendingLosses;
+use crate::requests::{AnswerRoom, FileRange};
 
 /// For manifests, for pages and for footers, each.
 const INDEX_LIMITS: CacheLimits = CacheLimits { bytes: 4 << 20, entries: 2_048, downloads: 32 };

@@ -1,59 +1,23 @@
 //! Appends of records over many partitions, and where they are made: in place, or on the disk pool.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crossbeam_utils::CachePadded;
 use odradek_broker_storage::{AppendOrigin, FirstSequence};
-use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use smallvec::SmallVec;
-use thread_local::ThreadLocal;
 
 use super::deleted_names::DeletedNames;
-use super::large_appends::{LargeAppends, largest_bytes};
-use super::last_moment::LastMoment;
+use crate::large_appends::{LargeAppends, RecentAppends, largest_bytes};
 use crate::logs::LogFlusher;
 use crate::partition::waiting::{LazyJoin, ProduceWaiterId};
 use crate::partition::{Append, AppendOutcome, Partition, ProducePart};
 use crate::registry::{PartitionRegistry, absent};
-use crate::types::{AppendEntry, AppendResult, Outcome};
+use crate::requests::{AppendEntry, AppendResult, Outcome};
 use odradek_node::thread_copies::ThreadCopies;
-
-/// The broker counts as busy for this long after the last append that a client or an acknowledgement waits for.
-const BUSY_FOR: Duration = Duration::from_millis(100);
-
-/// The appends that a client or an acknowledgement waits for.
-#[derive(Debug, Default)]
-pub struct RecentAppends {
-    last: LastMoment,
-    /// The nanoseconds that they have taken. Each thread writes only its own sum.
-    work: ThreadLocal<CachePadded<AtomicU64>>,
-}
-
-impl RecentAppends {
-    pub fn note(&self, now: Instant) {
-        self.last.note(now);
-    }
-
-    pub fn is_busy(&self, now: Instant) -> bool {
-        self.last.is_within(BUSY_FOR, now)
-    }
-
-    pub fn add_work(&self, time: Duration) {
-        let sum = self.work.get_or_default();
-        sum.store(sum.load(Ordering::Relaxed).wrapping_add(time.as_nanos() as u64), Ordering::Relaxed);
-    }
-
-    /// The time that all of them have taken.
-    pub fn work(&self) -> Duration {
-        self.work.iter().map(|sum| Duration::from_nanos(sum.load(Ordering::Relaxed))).sum()
-    }
-}
 
 pub struct Appends {
     world: World,

@@ -4,9 +4,9 @@ use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
 use crate::ReplicaManager;
-use crate::partition::ReadableOffsets;
+use crate::partition::{FetchResult, ReadableOffsets};
+use crate::requests::{FetchEntry, FetchParams, PartitionError};
 use crate::traffic::Recipient;
-use crate::types::{FetchEntry, FetchParams, FetchResult, PartitionError};
 
 impl ReplicaManager {
     pub fn leader_bounds(&self, id: TopicIdPartition, isolation: Isolation) -> Result<ReadableOffsets, PartitionError> {

@@ -10,7 +10,8 @@ use tokio::sync::watch;
 
 use super::reads::COLD_ROUNDS_MAX;
 use crate::ReplicaManager;
-use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, PartitionError};
+use crate::partition::FetchResult;
+use crate::requests::{AnswerRoom, FetchEntry, FetchParams, PartitionError};
 
 impl ReplicaManager {
     /// Appends one batch as the leader of `epoch` and answers its first offset. With an error nothing was appended.

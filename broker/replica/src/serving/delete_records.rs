@@ -12,7 +12,7 @@ use odradek_common::{ErrorCode, Offset, TopicIdPartition};
 use crate::ReplicaManager;
 use crate::partition::Partition;
 use crate::partition::waiting::{DeleteWaiter, Join};
-use crate::types::{DeletedRecords, Outcome};
+use crate::requests::{DeletedRecords, Outcome};
 
 /// Takes the waiters of a deletion back when it is dropped.
 #[derive(Debug, Default)]

@@ -29,8 +29,8 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::partition::Partition;
 use crate::partition::subscribers::Notifications;
 use crate::registry::PartitionRegistry;
+use crate::requests::FetchEntry;
 use crate::standing_timer::StandingTimer;
-use crate::types::FetchEntry;
 
 /// A shared handle of the set that this module describes.
 #[derive(Clone, Debug, Default)]

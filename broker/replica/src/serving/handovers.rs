@@ -14,7 +14,7 @@ use odradek_node::World;
 use tokio::sync::watch;
 
 use crate::registry::PartitionRegistry;
-use crate::types::AppendEntry;
+use crate::requests::AppendEntry;
 
 /// Paused partitions are polled, so that the fetches of followers need no check for a handover.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);

@@ -9,9 +9,9 @@ use odradek_common::ErrorCode;
 use odradek_node::{Backoff, World};
 
 use crate::controller::{ControllerChannel, IsrChange, IsrChangeResult};
+use crate::ledger::LedgerReporter;
 use crate::logs::LogFlusher;
 use crate::registry::PartitionRegistry;
-use crate::upkeep::ledger::LedgerReporter;
 
 /// Sends the proposals that changes of partitions have left with the [`LogFlusher`].
 pub struct IsrSender {

@@ -13,7 +13,7 @@ use odradek_node::world::DiskWork;
 use crate::ReplicaManager;
 use crate::partition::{OldestUnread, Partition};
 use crate::remote::{RemoteError, RemoteReader};
-use crate::types::{ListedOffset, PartitionError, timestamp};
+use crate::requests::{ListedOffset, PartitionError, timestamp};
 
 /// One ListOffsets of one partition.
 struct OffsetLookup {

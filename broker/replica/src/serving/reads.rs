@@ -19,12 +19,12 @@ use super::fetch_set::{FetchSet, FetchedPartition};
 use crate::following::Fetchers;
 use crate::logs::LogFlusher;
 use crate::partition::subscribers::Subscription;
-use crate::partition::{Partition, PartitionContext, PartitionRead};
+use crate::partition::{FetchResult, Partition, PartitionContext, PartitionRead};
 use crate::registry::{PartitionRegistry, absent_result};
 use crate::remote::RemoteReader;
+use crate::requests::{AnswerRoom, FetchEntry, FetchParams, Outcome};
 use crate::standing_timer::StandingTimer;
 use crate::throttle::{Quotas, ReplicationSide};
-use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
 
 /// How often a look-up is repeated after missing pages were loaded: an index, the batches that it points to, and the
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it

@@ -25,8 +25,8 @@ use crate::config::ReplicaConfigs;
 use crate::logs::{DirectoryCheckpoints, ReplicaDirectories, remove_later};
 use crate::partition::{CopyError, Partition, SwapOutcome};
 use crate::registry::PartitionRegistry;
+use crate::requests::PartitionError;
 use crate::throttle::Quotas;
-use crate::types::PartitionError;
 
 /// Between two looks at moves of which none can go on.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);

@@ -18,8 +18,8 @@ use crate::following::truncation::cut_logs;
 use crate::partition::{
     Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects, RefusedFetch,
 };
+use crate::requests::timestamp;
 use crate::throttle::ReplicationSide;
-use crate::types::timestamp;
 
 /// The work left for a partition after its part of a response.
 enum FollowUp {

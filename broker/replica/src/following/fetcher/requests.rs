@@ -18,7 +18,7 @@ use super::{FetcherContext, FetcherId};
 use crate::following::followed::FetchTarget;
 use crate::following::source::trouble::SourceTrouble;
 use crate::partition::{Partition, RestartPoint};
-use crate::types::timestamp;
+use crate::requests::timestamp;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
 /// ignore the high watermark.

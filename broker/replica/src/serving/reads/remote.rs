@@ -13,10 +13,10 @@ use odradek_common::remote::RemoteHead;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
 use super::{COLD_ROUNDS_MAX, Fetch, Reads, fail, warm};
-use crate::partition::{Partition, PartitionRead};
+use crate::partition::{FetchResult, Partition, PartitionRead};
 use crate::remote::{RemoteError, RemotePlace, RemoteReader};
+use crate::requests::{AnswerRoom, FetchEntry, FetchParams, RemoteRead};
 use crate::traffic::Recipient;
-use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, RemoteRead};
 
 type PlaceSearch<'a> = Pin<Box<dyn Future<Output = Result<Option<RemotePlace>, RemoteError>> + Send + 'a>>;
 

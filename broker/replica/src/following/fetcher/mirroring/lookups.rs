@@ -37,7 +37,7 @@ use crate::following::source::SOURCE_TIMEOUT;
 use crate::following::source::routing::SourceMetadata;
 use crate::following::source::trouble::SourceTrouble;
 use crate::partition::Partition;
-use crate::types::timestamp;
+use crate::requests::timestamp;
 
 const CONSUMER_REPLICA_ID: i32 = -1;
 /// The limits of a response with batches to compare.

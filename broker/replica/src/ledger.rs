@@ -5,37 +5,27 @@
 //! the next reader or the next round. The controller ignores what it knows.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::{LogDirs, StrayLog};
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::Image;
-use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy};
+use odradek_metadata::losses::{Loss, LossCause, LossCopy};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
-use parking_lot::Mutex;
 
 use crate::controller::ControllerChannel;
-use crate::inspection::absolute;
 use crate::registry::PartitionRegistry;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Losses in one request: a decision of the controller stays small.
 const REPORTED_AT_ONCE: usize = 1_000;
 
-/// Findings that wait for their report. More than the ledger holds would only be counted there.
-#[derive(Debug, Default)]
-pub struct PendingLosses(Mutex<Vec<Loss>>);
-
-impl PendingLosses {
-    pub fn add(&self, loss: Loss) {
-        let mut pending = self.0.lock();
-        if pending.len() < LOSSES_MAX && !pending.contains(&loss) {
-            pending.push(loss);
-        }
-    }
+/// A path as operators see it.
+pub fn absolute(path: &Path) -> String {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
 }
 
 /// The first offset that an election has lost. `None` unless this broker leads the partition.
@@ -86,7 +76,7 @@ impl LedgerReporter {
             });
             let (paths, of_tails): (Vec<_>, Vec<_>) = of_strays.unzip();
             self.report_skipped().await;
-            let found = std::mem::take(&mut *self.registry.losses.0.lock());
+            let found = self.registry.losses.take();
             if self.send(&[self.of_elections(&image), of_tails, found.clone()].concat()).await {
                 reported.extend(paths);
             } else {

@@ -7,14 +7,16 @@
 //! while. On a disk that keeps up they are written in place, since the detour over another thread costs as much as the
 //! write. They are also written in place while no client sends small batches, as no client would gain by the detour.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use odradek_common::time::Instant;
+use thread_local::ThreadLocal;
 
-use super::last_moment::LastMoment;
+use crate::last_moment::LastMoment;
 use crate::partition::LARGE_BYTES;
-use crate::types::AppendEntry;
+use crate::requests::AppendEntry;
 
 /// A batch of more bytes is large while the disk blocks writers.
 const LARGE_BYTES_ON_SLOW_DISK: usize = 16 * 1024;
@@ -24,6 +26,37 @@ const BLOCKED: Duration = Duration::from_millis(10);
 const SLOW_FOR: Duration = Duration::from_secs(15);
 /// Clients that send small batches send another one within this time.
 const SMALL_BATCHES_LAST: Duration = Duration::from_secs(2);
+
+/// The broker counts as busy for this long after the last append that a client or an acknowledgement waits for.
+const BUSY_FOR: Duration = Duration::from_millis(100);
+
+/// The appends that a client or an acknowledgement waits for.
+#[derive(Debug, Default)]
+pub struct RecentAppends {
+    last: LastMoment,
+    /// The nanoseconds that they have taken. Each thread writes only its own sum.
+    work: ThreadLocal<CachePadded<AtomicU64>>,
+}
+
+impl RecentAppends {
+    pub fn note(&self, now: Instant) {
+        self.last.note(now);
+    }
+
+    pub fn is_busy(&self, now: Instant) -> bool {
+        self.last.is_within(BUSY_FOR, now)
+    }
+
+    pub fn add_work(&self, time: Duration) {
+        let sum = self.work.get_or_default();
+        sum.store(sum.load(Ordering::Relaxed).wrapping_add(time.as_nanos() as u64), Ordering::Relaxed);
+    }
+
+    /// The time that all of them have taken.
+    pub fn work(&self) -> Duration {
+        self.work.iter().map(|sum| Duration::from_nanos(sum.load(Ordering::Relaxed))).sum()
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct LargeAppends {

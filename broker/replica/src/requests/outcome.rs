@@ -1,0 +1,33 @@
+//! The result of a request that may have to wait.
+
+use odradek_node::world::BoxFuture;
+
+/// A result that is ready or still to come. Either way the request has been carried out when this is returned (its
+/// records are appended, its partitions read), so the connection's next request may start.
+pub enum Outcome<T> {
+    Done(T),
+    Waiting(BoxFuture<T>),
+}
+
+impl<T> Outcome<T> {
+    /// Waits for the result.
+    pub async fn wait(self) -> T {
+        match self {
+            Self::Done(value) => value,
+            Self::Waiting(future) => future.await,
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        matches!(self, Self::Done(_))
+    }
+}
+
+impl<T: Send + 'static> Outcome<T> {
+    pub fn map<U: Send + 'static>(self, change: impl FnOnce(T) -> U + Send + 'static) -> Outcome<U> {
+        match self {
+            Self::Done(value) => Outcome::Done(change(value)),
+            Self::Waiting(future) => Outcome::Waiting(Box::pin(async move { change(future.await) })),
+        }
+    }
+}
