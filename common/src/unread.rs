@@ -3,6 +3,8 @@
 //! Producers choose timestamps, so a timestamp may be missing or ahead. An observer that reads the log's end repeatedly knows for
 //! itself how long a record has waited. The brokers' metrics and `insight::lag` of the client both use this module. It reads no clock.
 
+use std::ops::Range;
+
 /// A group without members and commits for this long is taken to be stopped on purpose.
 pub const ABANDONED_MS: i64 = 3_600_000;
 
@@ -35,6 +37,58 @@ impl ReadPosition {
             None | Some((1.., 1)) => 0,
             Some((_, gap)) => gap.max(0),
         }
+    }
+}
+
+/// What a replica knows of the offsets whose deletion costs no reader a record. The default knows of none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HarmlessDeletions {
+    /// A client has asked for the deletion of all offsets before this one.
+    requested_end: i64,
+    /// The last run of offsets with only markers and aborted records that retention has deleted.
+    empty_start: i64,
+    empty_end: i64,
+}
+
+impl HarmlessDeletions {
+    pub fn note_request(&mut self, end: i64) {
+        self.requested_end = self.requested_end.max(end);
+    }
+
+    /// These offsets have only markers and aborted records.
+    pub fn note_empty(&mut self, offsets: Range<i64>) {
+        if offsets.is_empty() {
+            return;
+        }
+        if !(self.empty_start..=self.empty_end).contains(&offsets.start) {
+            self.empty_start = offsets.start;
+        }
+        self.empty_end = offsets.end;
+    }
+
+    pub fn numbers(self) -> [i64; 3] {
+        [self.requested_end, self.empty_start, self.empty_end]
+    }
+
+    /// `None` for too few numbers, as from a broker that keeps none.
+    pub fn of_numbers(numbers: &[i64]) -> Option<Self> {
+        let [requested_end, empty_start, empty_end] = *numbers.first_chunk()?;
+        Some(Self { requested_end, empty_start, empty_end })
+    }
+
+    /// The first offset from `from` on whose deletion a reader may miss. A request counts once the log's start has followed it.
+    pub fn first_due(self, from: i64, log_start: i64) -> i64 {
+        let from = from.max(self.requested_end.min(log_start));
+        if (self.empty_start..self.empty_end).contains(&from) { self.empty_end } else { from }
+    }
+
+    /// The offsets with records that a reader at `from` has missed, if all before `end` are deleted.
+    pub fn missed(self, from: i64, end: i64) -> Range<i64> {
+        let from = self.first_due(from, end);
+        if (ReadPosition { committed: Some(from), log_start: end, log_end: end }).lost() == 0 {
+            return from..from;
+        }
+        from..if (self.empty_start..=self.empty_end).contains(&end) { self.empty_start } else { end }
     }
 }
 
@@ -172,6 +226,27 @@ mod tests {
         check(&[(Some(5), 0, 99, Some(600)), (Some(5), 0, 99, Some(0)), (Some(5), 99, 99, None)], "600 660.. 720..");
         let lost = |committed, log_start| ReadPosition { committed, log_start, log_end: 10_000 }.lost();
         assert_eq!([lost(Some(100), 10_000), lost(Some(0), 1), lost(Some(8), 9), lost(None, 9)], [9_900, 1, 0, 0]);
+    }
+
+    #[test]
+    fn only_records_that_retention_has_deleted_are_missed() {
+        for (what, requested_end, empty, expected) in [
+            ("nothing is known", 0, vec![], 100..200),
+            ("an aborted transaction", 0, vec![(100, 200)], 200..200),
+            ("two rounds of markers", 0, vec![(90, 150), (150, 200), (300, 300)], 200..200),
+            ("records between markers", 0, vec![(90, 150), (160, 200)], 100..160),
+            ("one record before its marker", 0, vec![(101, 200)], 100..101),
+            ("records after markers", 0, vec![(100, 150)], 150..200),
+            ("a request", 200, vec![], 200..200),
+            ("a request that has not taken effect yet", 900, vec![], 200..200),
+            ("retention after a request", 120, vec![], 120..200),
+        ] {
+            let mut known = HarmlessDeletions::default();
+            known.note_request(requested_end);
+            empty.into_iter().for_each(|(start, end)| known.note_empty(start..end));
+            assert_eq!(known.missed(100, 200), expected, "{what}");
+            assert_eq!(HarmlessDeletions::of_numbers(&known.numbers()), Some(known));
+        }
     }
 
     #[test]

@@ -104,6 +104,7 @@ fn to_proto(history: RebalanceHistory) -> proto::GroupHistory {
         dropped: history.dropped,
         rebalances: rebalances.collect(),
         committed_ms: history.committed_ms,
+        ..Default::default()
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use odradek_common::time::Timestamp;
-use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_common::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
 pub use odradek_proto::metadata::{LossCause, LossCopy};
 use odradek_proto::metadata::{LossRecord, record::Kind};
 
@@ -37,6 +37,8 @@ pub struct Loss {
     pub count: u32,
     pub copies: Vec<LossCopy>,
     pub is_acknowledged: bool,
+    /// The replicas that had every committed record at an unclean election, and have lost no file since.
+    pub witnesses: Vec<BrokerId>,
 }
 
 impl Loss {
@@ -60,6 +62,7 @@ impl Loss {
             count: 1,
             copies: Vec::new(),
             is_acknowledged: false,
+            witnesses: Vec::new(),
         }
     }
 
@@ -70,6 +73,11 @@ impl Loss {
     /// Whether the partition went on with a log that may lack committed records.
     pub fn is_of_election(&self) -> bool {
         matches!(self.cause, LossCause::UncleanElection | LossCause::LostReplicas)
+    }
+
+    /// Whether a witness has shown that the election lost nothing. Such an entry has an empty range, and counts as acknowledged.
+    pub fn is_resolved(&self) -> bool {
+        self.is_of_election() && self.is_acknowledged && self.from.is_some() && self.from == self.to
     }
 
     /// Whether it names records that this group has missed. The ledger cuts a long name.
@@ -99,6 +107,7 @@ impl From<&Loss> for LossRecord {
             count: loss.count,
             copies: loss.copies.clone(),
             is_acknowledged: loss.is_acknowledged,
+            witnesses: loss.witnesses.iter().map(|id| id.0).collect(),
         }
     }
 }
@@ -123,6 +132,7 @@ impl TryFrom<&LossRecord> for Loss {
             count: record.count,
             copies: record.copies.clone(),
             is_acknowledged: record.is_acknowledged,
+            witnesses: record.witnesses.iter().copied().map(BrokerId).collect(),
         })
     }
 }

@@ -19,6 +19,10 @@ pub const OLDEST_UNREAD_OFFSETS_MAX: usize = 1_000;
 /// In a partition of ListOffsets. The request has offsets. The response has, for each, the first offset from there on that a client has
 /// recently asked for after its deletion, or [`ALL_READ`].
 pub const REFUSED_READS: u32 = 10_090;
+/// In a partition of ListOffsets, without content. The response has the numbers of `odradek_common::unread::HarmlessDeletions`.
+pub const HARMLESS_DELETIONS: u32 = 10_091;
+/// In an offset's record of `__consumer_offsets`: one number, the first offset after the commit whose deletion the group may miss.
+pub const OFFSET_FIRST_DUE: u32 = 10_092;
 /// In DescribeGroups. The response has, in each group, a field with the same tag and the group's history, as
 /// `odradek.admin.v2.GroupHistory`, also for groups that do not use the classic protocol.
 pub const HISTORY: u32 = 10_002;

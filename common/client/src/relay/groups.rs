@@ -162,6 +162,7 @@ impl CoordinatedGroup {
                 members: members.len() as i32,
                 delayed: None,
                 queue: None,
+                uncommitted: None,
                 error: outcome(&end).0,
             }
         });

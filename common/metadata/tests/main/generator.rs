@@ -118,6 +118,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
             from_offset: (small(3) == 0).then_some(number.into()),
             count: small(7),
             is_acknowledged: small(8) == 0,
+            witnesses: vec![2; usize::from(number % 2 == 0)],
             ..Default::default()
         }))),
         (8, _) => config(4, if small(2) == 0 { "" } else { "1" }, "num.io.threads", (small(3) > 0).then_some("9")),
