@@ -131,6 +131,32 @@ bugs! {
     RemoteStartReset = "remote-start-reset", noticed by "tiered-failover";
     /// A tiered segment lacks the aborted transactions whose markers are in later segments (KAFKA-17801).
     RemoteAbortMissing = "remote-abort-missing", noticed by "tiered-aborts";
+    /// Batches that come from the disk are sent without a check.
+    UncheckedBytesServed = "unchecked-bytes-served", noticed by "unchecked-bytes-served";
+    /// A repair takes batches from a replica that is not in sync, whatever their history.
+    StaleReplicaRepairs = "stale-replica-repairs", noticed by "stale-replica-repairs";
+    /// A repair copies batches that are damaged on its source too.
+    DamagedSourceCopied = "damaged-source-copied", noticed by "damaged-source-copied";
+    /// A damaged compacted replica gives up its log before its leader has checked its own.
+    CopyFromUncheckedLeader = "copy-from-unchecked-leader", noticed by "copy-from-unchecked-leader";
+    /// A replica with damage anywhere counts as lacking all records.
+    MarkedPeerDenies = "marked-peer-denies", noticed by "marked-peer-denies";
+    /// A repair puts another replica's batches into a compacted log.
+    CompactedLogSpliced = "compacted-log-spliced", noticed by "compacted-log-spliced";
+    /// A repair asks for offsets that an in-sync replica has already deleted.
+    RepairUndoesDeletion = "repair-undoes-deletion", noticed by "repair-undoes-deletion";
+    /// A replica that does not answer counts as lacking the records.
+    SilenceIsDenial = "silence-is-denial", noticed by "silence-is-denial";
+    /// Damaged offsets that no replica has are given up without an entry in the ledger.
+    SkippedBeforeLedger = "skipped-before-ledger", noticed by "skipped-before-ledger";
+    /// A repaired segment replaces the damaged one before it is durable.
+    RepairNotSynced = "repair-not-synced", noticed by "repair-not-synced";
+    /// A repaired segment is put into a log that was cut meanwhile, or whose retention has removed the segment.
+    RepairOfChangedLog = "repair-of-changed-log", noticed by "repair-of-changed-log";
+    /// A broker repairs any number of partitions of one directory in a day.
+    RepairsUnlimited = "repairs-unlimited", noticed by "repairs-unlimited";
+    /// A repair begins on a disk that has no room for the new segment.
+    RepairWithoutRoom = "repair-without-room", noticed by "repair-without-room";
     /// An acknowledgement of a share group is answered before its state is committed.
     AcceptanceAnsweredEarly = "acceptance-answered-early", noticed by "queues";
     /// The start offset of a share partition passes a record whose delivery is not finished.

@@ -515,6 +515,28 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          file:///DIRECTORY. All brokers need the same store, and remote.log.storage.system.enable.",
     ),
     own(
+        "odradek.repair.partitions.per.day",
+        ConfigType::Int,
+        "10",
+        "[0,...]",
+        "The number of partitions per log directory that a broker repairs from other replicas within a day. Further corrupt \
+         replicas are only marked, and the disk is reported as failing. 0 disables repairs.",
+    ),
+    own(
+        "odradek.scrub.bytes.per.second",
+        ConfigType::Long,
+        "8388608",
+        "[1024,...]",
+        "The rate at which the scrub reads each log directory.",
+    ),
+    own(
+        "odradek.scrub.interval.ms",
+        ConfigType::Long,
+        "604800000",
+        "[0,...]",
+        "How often a broker starts to read all files of a log directory to find corruption. 0 disables the scrub.",
+    ),
+    own(
         "odradek.topic.undelete.ms",
         ConfigType::Long,
         "86400000",

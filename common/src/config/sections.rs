@@ -99,6 +99,10 @@ settings! {
         retention_check_interval: Duration = "log.retention.check.interval.ms",
         /// How long deletions ignore a large jump of the wall clock.
         clock_doubt: Duration = "odradek.clock.doubt.ms",
+        /// Zero: there is no scrub.
+        scrub_interval: Duration = "odradek.scrub.interval.ms",
+        scrub_bytes_per_second: u64 = "odradek.scrub.bytes.per.second",
+        repaired_partitions_per_day: usize = "odradek.repair.partitions.per.day",
         recovery_point_checkpoint_interval: Duration = "log.flush.offset.checkpoint.interval.ms",
         start_offset_checkpoint_interval: Duration = "log.flush.start.offset.checkpoint.interval.ms",
         /// Interval between checks of `flush.ms`.

@@ -102,6 +102,16 @@ pub const START_PRODUCERS: u32 = 10_080;
 /// In a partition of ListOffsets, from a follower: an offset. The response has the header of the leader's local batch at that offset
 /// or of the next one, unless it has none.
 pub const BATCH_HEADER: u32 = 10_081;
+/// In a Fetch without topics, between brokers: the offsets that a damaged replica asks another one for. The response has that
+/// replica's state. `odradek_broker_replica` defines both, as numbers.
+pub const REPAIR_QUERY: u32 = 10_083;
+
+/// In the response to [`REPAIR_QUERY`]: the intact batches from the first requested offset on.
+pub const REPAIR_BATCHES: u32 = 10_084;
+
+/// In the response to [`REPAIR_QUERY`]: the headers of the intact batches just before and after the requested offsets.
+pub const REPAIR_NEIGHBOURS: u32 = 10_085;
+
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
 /// In DescribeCluster, to a broker. The response has the URL of that broker's schema registry, if it serves one.
