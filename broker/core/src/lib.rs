@@ -6,6 +6,7 @@
 //! - [`deletion_clock`]: the time by which old data is deleted, which ignores a jump of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
 //! - [`log_fate`]: whether a log without a partition is erased, kept or set aside, and whether a stray is taken back.
+//! - [`reconcile`]: which records a replica truncates, erases or sets aside in order to agree with its leader.
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
@@ -39,6 +40,7 @@ pub mod missed_records;
 pub mod partition;
 pub mod peer_silence;
 pub mod purgatory;
+pub mod reconcile;
 mod repeats;
 pub mod replication_quota;
 pub mod share;

@@ -3,18 +3,16 @@
 //! A log is erased only for a decision that this broker has seen: the deletion of its topic id, or the record that has moved its
 //! replica away. The absence of a topic or of a replica is no decision, because the metadata may be older than the log.
 //!
-//! A cut and a move destroy records only if the leader's log has them, or if they were never committed. The ledger of losses says
-//! where that is in doubt.
+//! A move destroys records only if the leader's log has them, or if they were never committed. The ledger of losses says where that
+//! is in doubt. `reconcile` decides about the records of a log that stays in use.
 
 use std::ops::Range;
 
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
-use odradek_metadata::losses::{Loss, LossCause};
+use odradek_metadata::losses::{Loss, LossCause, LossLedger};
 use odradek_metadata::{Image, PartitionRegistration};
-
-use crate::partition::follower::may_be_forked;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFate {
@@ -56,19 +54,23 @@ impl LogReach {
         Self { last_epoch: LeaderEpoch::NONE, high_watermark: Offset::ZERO, end: Offset(i64::MAX) };
 }
 
-/// The elections after the log's last record that may have lost committed records.
-fn later_elections(id: TopicIdPartition, log: LogReach, image: &Image) -> impl Iterator<Item = &Loss> {
-    let known = image.losses().of_partition(id);
-    known
-        .filter(move |loss| loss.is_of_election() && loss.leader_epoch > log.last_epoch)
-        .chain(image.losses().overflow())
+/// The elections after a record of this epoch that may have lost committed records.
+pub(crate) fn later_elections(
+    id: TopicIdPartition,
+    last_epoch: LeaderEpoch,
+    ledger: &LossLedger,
+) -> impl Iterator<Item = &Loss> {
+    let known = ledger.of_partition(id);
+    known.filter(move |loss| loss.is_of_election() && loss.leader_epoch > last_epoch).chain(ledger.overflow())
 }
 
 /// Whether a log may have records that the ledger counts as lost. A move sets such a log aside.
 pub fn may_have_lost_records(id: TopicIdPartition, log: LogReach, image: &Image) -> bool {
     let damaged =
         image.losses().of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged);
-    later_elections(id, log, image).chain(damaged).any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
+    later_elections(id, log.last_epoch, image.losses())
+        .chain(damaged)
+        .any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
 }
 
 /// Those of a log's offsets that the partition's head has, with that head. The new replicas of a move may lack these records, so the
@@ -77,69 +79,6 @@ pub fn uploaded(id: TopicIdPartition, log: Range<Offset>, image: &Image) -> Opti
     let head = image.existing_or_kept_topic(id.topic_id)?.partition(id.partition)?.remote.as_deref()?;
     let offsets = log.start.max(head.start)..log.end.min(head.end);
     (head.kind == RemoteHeadKind::Tier && !offsets.is_empty()).then_some((*head, offsets))
-}
-
-/// The log start that a follower takes from its leader. A leader that has lost its first segments starts later without a request.
-pub fn followed_start(id: TopicIdPartition, own: Offset, leader: Offset, image: &Image) -> Offset {
-    let damaged = image
-        .losses()
-        .of_partition(id)
-        .filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged && loss.to == Some(leader));
-    damaged.filter_map(|loss| loss.from).fold(leader, Offset::min).max(own)
-}
-
-/// Whether a follower that cuts its log at `offset` keeps the records behind it. Its high watermark lags, so after an unclean
-/// election or a recovery of the quorum the records above it may be committed too.
-pub fn keeps_tail(id: TopicIdPartition, log: LogReach, offset: Offset, image: &Image) -> bool {
-    let may_be_committed = offset < log.high_watermark
-        || is_from_before_recovery(id, log, image)
-        || later_elections(id, log, image).next().is_some();
-    offset < log.end && may_be_committed && !active(Bug::NameProvesLog)
-}
-
-fn is_from_before_recovery(id: TopicIdPartition, log: LogReach, image: &Image) -> bool {
-    // A mirrored log has the epochs of its source.
-    let partition = image
-        .topic(id.topic_id)
-        .filter(|topic| topic.mirrored().is_none())
-        .and_then(|topic| topic.partition(id.partition));
-    partition.is_some_and(|partition| may_be_forked(log.last_epoch, partition.leader_epoch))
-}
-
-/// How a log compares with the store, before its replica starts anew after the uploaded records.
-#[derive(Clone, Copy, Debug)]
-pub struct StoreComparison {
-    pub head: RemoteHead,
-    /// The store may lack the log's record at this offset.
-    pub unstored: Option<Offset>,
-    /// The log has the head's last offset, with another epoch.
-    pub contradicts_head: bool,
-}
-
-/// The offsets that such a replica keeps as a tail. After an unclean election or a recovery, the store may have other records at
-/// the offsets of its committed ones.
-pub fn kept_at_head(
-    id: TopicIdPartition,
-    log: LogReach,
-    store: StoreComparison,
-    image: &Image,
-) -> Option<Range<Offset>> {
-    let head = store.head;
-    let elections = later_elections(id, log, image).map(|loss| {
-        // An election loses nothing that was uploaded before it.
-        let first = if head.last_epoch < loss.leader_epoch { head.end } else { head.start };
-        loss.from.map_or(first, |from| from.max(first))
-    });
-    let has_lost_committed = store.contradicts_head && log.high_watermark >= head.end;
-    let replaced = if is_from_before_recovery(id, log, image) {
-        Some(head.start)
-    } else {
-        elections.min().filter(|from| *from < log.end).or(has_lost_committed.then_some(head.start))
-    };
-    // The rest was never committed, and the ledger would take a tail that ends after the head for a loss.
-    let end = if store.contradicts_head && replaced.is_none() { head.end } else { log.end };
-    let start = replaced.into_iter().chain(store.unstored).min()?;
-    (start < end).then_some(start..end)
 }
 
 /// A stray with the id of a partition that has no other log on this broker.
@@ -209,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_may_be_committed_survive_a_cut_and_a_move() {
+    fn records_that_may_be_committed_survive_a_move() {
         let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
         let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
         let election = |epoch, from: Option<i64>| Loss {
@@ -217,82 +156,19 @@ mod tests {
             from: from.map(Offset),
             ..Loss::new(LossCause::UncleanElection, at)
         };
-        for (what, loss, cut, expected) in [
-            ("an ordinary failover", None, 100, (false, false)),
-            ("below the high watermark", None, 99, (true, false)),
-            ("after an unclean election", Some(election(5, Some(110))), 110, (true, true)),
-            ("whose leader has not reported", Some(election(5, None)), 110, (true, true)),
-            ("whose leader had all", Some(election(5, Some(120))), 120, (false, false)),
-            ("long after one", Some(election(4, Some(10))), 110, (false, false)),
-            ("beside a damaged replica", Some(Loss::new(LossCause::DamagedSegment, at)), 110, (false, true)),
-            ("beside a full ledger", Some(Loss::new(LossCause::Overflow, Loss::NO_PARTITION)), 110, (true, true)),
+        for (what, loss, expected) in [
+            ("an ordinary failover", None, false),
+            ("after an unclean election", Some(election(5, Some(110))), true),
+            ("whose leader has not reported", Some(election(5, None)), true),
+            ("whose leader had all", Some(election(5, Some(120))), false),
+            ("long after one", Some(election(4, Some(10))), false),
+            ("beside a damaged replica", Some(Loss::new(LossCause::DamagedSegment, at)), true),
+            ("beside a full ledger", Some(Loss::new(LossCause::Overflow, Loss::NO_PARTITION)), true),
         ] {
             let mut image = Image::new();
             let records = Vec::from_iter(loss.map(|loss| Record { kind: Some(loss.record()) }));
             image.apply_records(&records, 1).expect("they fit");
-            let found = (keeps_tail(at, log, Offset(cut), &image), may_have_lost_records(at, log, &image));
-            assert_eq!(found, expected, "{what}");
-        }
-    }
-
-    #[test]
-    fn a_cut_after_a_recovery_keeps_the_records_above_the_high_watermark() {
-        let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
-        let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
-        for (leader_epoch, expected) in [(5, false), (odradek_metadata::RECOVERY_EPOCH_GAP, true)] {
-            let topic = proto::TopicRecord { name: "t".to_owned(), topic_id: vec![7; 16] };
-            let partition =
-                proto::PartitionRecord { topic_id: vec![7; 16], replicas: vec![1], leader_epoch, ..Default::default() };
-            let records = [Kind::Topic(topic), Kind::Partition(partition)].map(|kind| Record { kind: Some(kind) });
-            let mut image = Image::new();
-            image.apply_records(&records, 1).expect("they fit");
-            assert_eq!(keeps_tail(at, log, Offset(110), &image), expected, "{leader_epoch}");
-        }
-    }
-
-    #[test]
-    fn a_start_at_the_head_keeps_what_the_store_lacks_or_has_replaced() {
-        let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
-        let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
-        let election = |from: Option<i64>| {
-            let loss = Loss::new(LossCause::UncleanElection, at);
-            vec![Loss { leader_epoch: LeaderEpoch(5), from: from.map(Offset), ..loss }.record()]
-        };
-        let leader_epoch = odradek_metadata::RECOVERY_EPOCH_GAP;
-        let recovery = vec![
-            Kind::Topic(proto::TopicRecord { name: "t".to_owned(), topic_id: vec![7; 16] }),
-            Kind::Partition(proto::PartitionRecord {
-                topic_id: vec![7; 16],
-                replicas: vec![1],
-                leader_epoch,
-                ..Default::default()
-            }),
-        ];
-        for (what, records, head_end, head_epoch, unstored, expected) in [
-            ("behind", vec![], 200, 5, None, None),
-            ("behind, without the store", vec![], 200, 5, Some(50), Some(50..120)),
-            ("an outdated head", vec![], 110, 4, Some(50), Some(50..120)),
-            ("uncommitted records", vec![], 110, 5, None, None),
-            ("those without the store", vec![], 110, 5, Some(50), Some(50..110)),
-            ("below the high watermark", vec![], 100, 5, None, Some(10..120)),
-            ("an unclean election", election(Some(90)), 110, 5, None, Some(90..120)),
-            ("long after it", election(Some(90)), 200, 5, None, Some(90..120)),
-            ("whose leader had all", election(Some(120)), 200, 5, None, None),
-            ("whose leader has not reported", election(None), 200, 5, None, Some(10..120)),
-            ("after the upload", election(None), 200, 4, None, None),
-            ("a recovery", recovery, 200, leader_epoch, None, Some(10..120)),
-        ] {
-            let mut image = Image::new();
-            let records = Vec::from_iter(records.into_iter().map(|kind| Record { kind: Some(kind) }));
-            image.apply_records(&records, 1).expect("they fit");
-            let head = RemoteHead {
-                end: Offset(head_end),
-                last_epoch: LeaderEpoch(head_epoch),
-                ..RemoteHead::empty(1, Offset(10))
-            };
-            let contradicts_head = head.end <= log.end && head.last_epoch != log.last_epoch;
-            let store = StoreComparison { head, unstored: unstored.map(Offset), contradicts_head };
-            assert_eq!(kept_at_head(at, log, store, &image).map(|kept| kept.start.0..kept.end.0), expected, "{what}");
+            assert_eq!(may_have_lost_records(at, log, &image), expected, "{what}");
         }
     }
 

@@ -5,7 +5,9 @@
 
 pub mod evidence;
 
-use odradek_common::remote::RemoteHead;
+use std::ops::Range;
+
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
 /// The first offset that a reader can get from either tier.
@@ -17,11 +19,14 @@ pub fn log_start(head: Option<&RemoteHead>, local_start: Offset) -> Offset {
     }
 }
 
-/// Whether a local log continues the records of the head. `epoch_before_end` is the log's epoch of the offset before the head's end;
-/// `None` if it does not have that offset. Two logs with the same epoch at one offset are equal up to there.
-pub fn continues(head: &RemoteHead, log_end: Offset, epoch_before_end: Option<LeaderEpoch>) -> bool {
-    let is_known = head.last_epoch != LeaderEpoch::NONE;
-    log_end >= head.end && !epoch_before_end.is_some_and(|epoch| is_known && epoch != head.last_epoch)
+/// Whether a local log with these offsets continues the records of the head. Two logs with the same epoch at one offset are equal up to
+/// there.
+pub fn continues(head: &RemoteHead, log: Range<Offset>, epoch_at: impl Fn(Offset) -> Option<LeaderEpoch>) -> bool {
+    let last = head.end.plus(-1);
+    // Nothing else is written to a log before it has all of a restored backup.
+    let is_comparable =
+        last >= log.start && head.kind != RemoteHeadKind::Refill && head.last_epoch != LeaderEpoch::NONE;
+    log.end >= head.end && !(is_comparable && epoch_at(last).is_some_and(|epoch| epoch != head.last_epoch))
 }
 
 /// Whether a leader can compare a follower's history with its own. It forgets the epochs of deleted segments, and a follower with an
@@ -96,7 +101,9 @@ mod tests {
 
     #[test]
     fn a_short_log_or_another_epoch_contradicts_the_head() {
-        let check = |log_end, epoch: Option<i32>| continues(&head(0, 10), Offset(log_end), epoch.map(LeaderEpoch));
+        let check = |log_end, epoch: Option<i32>| {
+            continues(&head(0, 10), Offset::ZERO..Offset(log_end), |_| epoch.map(LeaderEpoch))
+        };
         assert_eq!([check(10, Some(3)), check(10, None), check(30, Some(3))], [true; 3]);
         assert_eq!([check(9, None), check(30, Some(2)), check(30, Some(4))], [false; 3]);
     }

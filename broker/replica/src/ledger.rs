@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::reconcile::loss_of_tail;
 use odradek_broker_storage::{LogDirs, StrayLog};
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::Image;
@@ -119,9 +120,9 @@ impl LedgerReporter {
         // Damage is a loss only if no other replica was complete, and then the ledger has an entry.
         let cause = if tail.is_damaged { LossCause::LostReplicas } else { LossCause::Cut };
         Some(Loss {
-            leader_epoch: LeaderEpoch(tail.last_epoch.0.saturating_add(1)),
+            cause,
             copies: vec![LossCopy { broker_id: self.registry.local().0, path: absolute(&stray.place.path) }],
-            ..Loss::of_range(cause, at, tail.offsets.clone())
+            ..loss_of_tail(at, tail.offsets.clone(), tail.last_epoch)
         })
     }
 

@@ -28,6 +28,7 @@ use odradek_broker_core::partition::{
     Reader, check_leader_epoch,
 };
 use odradek_broker_core::purgatory::OffsetWaiters;
+use odradek_broker_core::reconcile::{CutReason, StoreEvidence, Upstream};
 use odradek_broker_storage::{
     ActiveProducer, AppendOrigin, CheckpointOffsets, EpochEndOffset, FlushJob, Log, LogConfig, LogDir, LogError,
     PartitionCheckpoint, ReadOutcome, ReadSlice, Room, StorageError,
@@ -84,6 +85,7 @@ mod retention;
 mod sampling;
 pub(super) mod subscribers;
 mod tiering;
+mod truncating;
 mod unchecked;
 mod unread;
 pub(super) mod waiting;
@@ -96,8 +98,8 @@ pub use description::ReplicaDescription;
 pub(super) use description::ReplicaProblem;
 pub use fetch_result::FetchResult;
 use flushing::flush_within;
-pub(super) use following::{Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, MovedBack};
-use following::{common_end, position};
+pub(super) use following::{FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds};
+use following::{FollowerState, position};
 use log_end::LogEnd;
 pub(super) use mirror_sample::MirrorSample;
 use mirroring::PartitionMirror;
@@ -105,7 +107,9 @@ pub(super) use moving::{CopyError, SwapOutcome};
 pub(super) use reaching::{log_reach, reach};
 pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
-pub(super) use tiering::{HeadCut, LedTiers, RefusedFetch, RemoteRestart, RestartPoint, TieringConfig};
+pub(super) use tiering::{LedTiers, RefusedFetch, RemoteRestart, RestartPoint, TieringConfig};
+pub(super) use truncating::{Cut, MovedBack};
+use truncating::{apply_plan, cut_future};
 pub use unread::OldestUnread;
 
 /// The facts about the broker and the cluster that operations on a partition need.
@@ -123,10 +127,7 @@ enum Role {
     /// The log is being opened. The metadata is applied when it is open.
     Opening,
     Leader(Box<LeaderState>),
-    Follower {
-        leader: BrokerId,
-        epoch: LeaderEpoch,
-    },
+    Follower(FollowerState),
     /// The log cannot be used: its directory is offline or was full when it was to be opened, or it is damaged.
     Offline(Box<PartitionError>),
     /// Deleted, or, with `is_moved`, no longer assigned to this broker.
@@ -159,8 +160,6 @@ struct PartitionState {
     cold_readers: Option<Box<ColdReaders>>,
     /// Bytes appended since the start of the process, by which fetches count.
     appended_bytes: u64,
-    /// As a follower: the high watermark in the leader's last response, for metrics.
-    leader_high_watermark: Offset,
     /// The high watermark for the coordinator of this partition, while this replica leads.
     commits: Option<watch::Sender<Offset>>,
     /// The disk was full when a truncation had to write the recovery points. Nothing is appended before they are
@@ -254,7 +253,6 @@ impl Partition {
             subscribers: Subscribers::default(),
             cold_readers: None,
             appended_bytes: 0,
-            leader_high_watermark: Offset::ZERO,
             commits: None,
             checkpoint_owed: false,
             restored_epoch: None,
@@ -322,7 +320,7 @@ impl PartitionState {
     fn fenced_epoch(&self, requested: LeaderEpoch) -> Result<LeaderEpoch, PartitionError> {
         let current = match &self.role {
             Role::Leader(leader) => leader.leader_epoch(),
-            Role::Follower { epoch, .. } => *epoch,
+            Role::Follower(follower) => follower.following.epoch,
             _ => return Err(self.refusal()),
         };
         let checked = check_leader_epoch(requested, current).map_err(|error| PartitionError {

@@ -593,7 +593,8 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("missed_records", &[]),
             ("tiering", &[]),
             ("partition", &[]),
-            ("log_fate", &["partition"]),
+            ("log_fate", &[]),
+            ("reconcile", &["log_fate", "partition", "tiering"]),
             ("mirror_source", &["partition"]),
             ("peer_silence", &[]),
             ("purgatory", &[]),
@@ -877,6 +878,14 @@ fn the_modules_of_the_replicas_import_in_one_direction() {
         imports.values_mut().for_each(|names| _ = names.remove(&lowest));
     }
     assert!(imports.is_empty(), "these modules are part of a cycle, or import one: {imports:?}");
+}
+
+#[test]
+fn a_replica_truncates_only_by_a_plan() {
+    let words =
+        [".truncate_to(", ".truncate_keeping_tail(", ".truncate_fully_and_start_at(", ".restart_with_producers("];
+    let problems = occurrences("broker/replica/src", &words, &["broker/replica/src/partition/truncating.rs"]);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]

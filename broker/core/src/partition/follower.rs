@@ -7,7 +7,6 @@
 //! truncates to the high watermark, which lags and may lie below committed records.
 
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
-use odradek_metadata::RECOVERY_EPOCH_GAP;
 use odradek_records::BatchHeader;
 
 /// A leader epoch and the offset at which the next one begins (or the log ends).
@@ -57,12 +56,6 @@ pub fn truncation(leader: EpochEnd, own: Option<EpochEnd>, log_end: Offset) -> O
         Some(own) => own.end.min(log_end),
         None => leader.end.min(log_end),
     }
-}
-
-/// Whether the quorum may have been recovered since a follower's last record. Equal epochs then do not prove equal records. The
-/// follower may have seen elections that the recovery has missed.
-pub fn may_be_forked(last_epoch: LeaderEpoch, leader_epoch: LeaderEpoch) -> bool {
-    last_epoch != LeaderEpoch::NONE && leader_epoch.0.saturating_sub(last_epoch.0) >= RECOVERY_EPOCH_GAP / 2
 }
 
 /// Whether the epoch of a follower's `last` batch belongs to another history. `of_leader` is the batch in its place, or the next one.

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use odradek_broker_core::reconcile::Upstream;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, TopicIdPartition};
@@ -181,12 +182,12 @@ impl Fetchers {
     /// As [`Fetchers::refetch`]. The partition goes to `extra` if that is an extra fetcher which fits its role.
     fn assign(self: &Arc<Self>, map: &mut FetcherMap, partition: &Arc<Partition>, extra: Option<FetcherId>) {
         let local = self.context.registry.local();
-        let followed = partition.following(local).map(|(following, position)| {
-            let leader = following.leader;
+        let followed = partition.following().and_then(|(following, position)| {
+            let Upstream::Leader(leader) = following.upstream else { return None };
             let is_catching_up = !partition.is_in_sync(local);
             let extra = extra.filter(|id| id.is_extra && id.leader == leader && id.is_catching_up == is_catching_up);
             let regular = FetcherId { is_catching_up, ..FetcherId::regular(leader, self.index(partition.id)) };
-            (extra.unwrap_or(regular), FetchTarget { following, position, source_epoch: None })
+            Some((extra.unwrap_or(regular), FetchTarget { following, position, source_epoch: None }))
         });
         let wanted = self.route(map, partition).or(followed);
         if let Some(old) = map.assigned.get(&partition.id).copied()

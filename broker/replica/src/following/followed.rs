@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_broker_core::fetch_session::{ClientPartition, FetchSessionClient, HIGH_WATERMARK_UNWANTED};
-use odradek_broker_core::partition::{EpochEnd, follower};
+use odradek_broker_core::partition::EpochEnd;
+use odradek_broker_core::reconcile::has_epoch_gap;
 use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::Backoff;
@@ -60,7 +61,7 @@ impl FollowedPartition {
     }
 
     fn needs_check(&self) -> bool {
-        let may_be_forked = follower::may_be_forked(self.position.last_epoch, self.following.epoch);
+        let may_be_forked = has_epoch_gap(self.position.last_epoch, self.following.epoch);
         !self.is_checked && (self.source_epoch.is_some() || may_be_forked)
     }
 }

@@ -52,7 +52,7 @@ impl Partition {
     /// Notes a read that makes a consumer wait at a follower. Returns whether the fetcher must tell the leader now. Without
     /// records above the high watermark it need not: the next records end its poll anyway.
     pub(super) fn note_waiting(&self, inner: &PartitionState, params: &FetchParams, read: usize, now: Instant) -> bool {
-        let (Role::Follower { .. }, Reader::Client(_), Some(log)) = (&inner.role, params.reader, &inner.log) else {
+        let (Role::Follower(_), Reader::Client(_), Some(log)) = (&inner.role, params.reader, &inner.log) else {
             return false;
         };
         let waits = (read as u64) < params.bytes_min.max(1);

@@ -65,7 +65,8 @@ impl Partition {
     pub fn charge_fetched(&self, bytes: u64) -> u64 {
         let mut inner = self.inner.lock();
         let Some(log_end) = inner.log.as_ref().map(Log::log_end) else { return bytes };
-        let high_watermark = u64::try_from(inner.leader_high_watermark.0).unwrap_or(0);
+        let Role::Follower(follower) = inner.role else { return bytes };
+        let high_watermark = u64::try_from(follower.leader_high_watermark.0).unwrap_or(0);
         let credit = inner.move_credit.get_or_insert_default();
         credit.inflow.advance(high_watermark);
         let before = credit.log_end.replace(log_end).unwrap_or(log_end);

@@ -113,7 +113,7 @@ impl Partition {
     fn with_compacted_log<T>(&self, work: impl FnOnce(&mut Log) -> Result<T, CleanError>) -> Result<T, CleanError> {
         let mut guard = self.lock_end();
         let inner = &mut *guard;
-        let serves = matches!(inner.role, Role::Leader(_) | Role::Follower { .. }) && inner.config.log.cleanup_compact;
+        let serves = matches!(inner.role, Role::Leader(_) | Role::Follower(_)) && inner.config.log.cleanup_compact;
         let Some(log) = inner.log.as_mut().filter(|_| serves) else { return Err(CleanError::Superseded) };
         let result = work(log);
         self.save(log);

@@ -16,7 +16,7 @@ impl Partition {
     pub fn owes_flush(&self) -> bool {
         let inner = self.inner.lock();
         let has_unflushed = inner.log.as_ref().is_some_and(|log| log.recovery_point() < log.log_end());
-        let serves = matches!(inner.role, Role::Leader(_) | Role::Follower { .. });
+        let serves = matches!(inner.role, Role::Leader(_) | Role::Follower(_));
         serves && inner.config.is_durable() && has_unflushed
     }
 

@@ -1,16 +1,29 @@
-//! The partition as a follower: it appends the leader's records, and truncates its log where the two histories diverge.
+//! The partition as a follower: it appends the records of its upstream.
 
-use odradek_broker_core::log_fate;
 use odradek_broker_storage::{AppendError, ReplicatedBatches, WrittenAhead};
 use odradek_records::{BatchHeader, HEADER_BYTES};
 
 use super::*;
 
-/// The leader that a partition follows.
+/// Whom a partition follows, and in which of this cluster's leader epochs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Following {
-    pub leader: BrokerId,
+    pub upstream: Upstream,
     pub epoch: LeaderEpoch,
+}
+
+impl Following {
+    pub fn is_source(self) -> bool {
+        self.upstream == Upstream::Source
+    }
+}
+
+/// The state that only a follower has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FollowerState {
+    pub following: Following,
+    /// From the leader's last response.
+    pub leader_high_watermark: Offset,
 }
 
 /// The position that a fetcher sends to the leader.
@@ -39,15 +52,6 @@ impl FetchedFrom {
         let is_emptied = position.log_start == position.log_end && log.first_own_epoch() == Some(Log::NO_OWN_EPOCH);
         position.log_end == self.fetch_offset && (position.last_epoch == self.last_epoch || is_emptied)
     }
-}
-
-/// The checkpoints that a truncation has moved back. They must be on disk before the next append.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct MovedBack {
-    pub recovery_point: bool,
-    pub cleaned_to: bool,
-    /// A start would take a log that ends below it for one that has lost records.
-    pub high_watermark: bool,
 }
 
 /// Why fetched records were not appended.
@@ -80,28 +84,13 @@ impl FollowError {
     }
 }
 
-/// How a follower's log is to be cut.
-#[derive(Clone, Debug)]
-pub(crate) enum Cut {
-    /// At the end of the common history; `leader` is the diverging epoch in the response to a fetch from
-    /// `fetched_from`.
-    Diverging { fetched_from: FetchedFrom, leader: EpochEnd },
-    /// After an unclean election left the leader with a shorter log.
-    To(Offset),
-    /// Completely, as the leader has deleted all of these records.
-    StartAt(Offset),
-    /// Completely, as its records are in tiered storage.
-    AtHead(Box<HeadCut>),
-}
-
 impl Partition {
     /// The leader that it follows; `None` when it leads, has no leader, has no open log, or is cutting it.
-    pub fn following(&self, local: BrokerId) -> Option<(Following, FetchPosition)> {
+    pub fn following(&self) -> Option<(Following, FetchPosition)> {
         let inner = self.inner.lock();
-        let Role::Follower { leader, epoch } = inner.role else { return None };
+        let following = inner.following().filter(|it| matches!(it.upstream, Upstream::Leader(_)))?;
         let log = inner.log.as_ref().filter(|_| !inner.is_being_cut())?;
-        let following = Following { leader, epoch };
-        (leader != BrokerId::NONE && leader != local).then(|| (following, position(log, inner.config.is_durable())))
+        Some((following, position(log, inner.config.is_durable())))
     }
 
     /// The stored header of the batch at `offset`, or of the next one. `None` unless the batch matches its checksum, because damage
@@ -112,15 +101,6 @@ impl Partition {
         slice.file?.read_exact_at(&mut batch, slice.position).ok()?;
         BatchHeader::parse(&batch).ok()?.check_crc(&batch).ok()?;
         batch.first_chunk().copied()
-    }
-
-    /// The cut that removes all records of the last epoch. `None`: the log has changed, and has none.
-    pub fn cut_of_last_epoch(&self, fetched_from: FetchedFrom) -> Option<Cut> {
-        let inner = self.inner.lock();
-        let log = inner.log.as_ref()?;
-        let entry = log.epoch_entries().iter().rfind(|entry| entry.epoch == fetched_from.last_epoch)?;
-        let leader = EpochEnd { epoch: entry.epoch, end: entry.start.max(log.log_start()) };
-        Some(Cut::Diverging { fetched_from, leader })
     }
 
     /// Appends the leader's records, and adopts its high watermark and log start. Call it on the disk pool for a large
@@ -150,7 +130,9 @@ impl Partition {
         self.awaited_at.review(context.now.instant, || guard.subscribers.has_waiting_client());
         let is_written = written.is_some();
         let appended_before = guard.appended_bytes;
-        guard.leader_high_watermark = leader.high_watermark;
+        if let Role::Follower(follower) = &mut guard.role {
+            follower.leader_high_watermark = leader.high_watermark;
+        }
         let result = match batches {
             _ if !guard.log.as_ref().is_some_and(|log| fetched_from.is_current(log)) => Err(FollowError::Superseded),
             Ok(batches) if following.is_source() => {
@@ -203,128 +185,6 @@ impl Partition {
         self.free_end(&mut guard);
         Ok((guard, written.is_ok().then_some(ahead)))
     }
-
-    /// Cuts the log without the partition's lock: on a copy, which then replaces it. `checkpoint` writes the
-    /// offsets that have moved back, before the next append. `Superseded`: metadata has
-    /// changed meanwhile, and must be applied again. Call it on the disk pool.
-    pub fn cut(
-        &self,
-        following: Following,
-        cut: Cut,
-        checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
-        image: &Image,
-        now: Timestamp,
-    ) -> Result<FetchPosition, FollowError> {
-        let mut guard = self.lock_end();
-        let mut log = guard.follower_log(following)?.0.clone();
-        let cut = guard.plan_cut(following, cut)?;
-        guard.end = LogEnd::Cut { has_new_metadata: false };
-        drop(guard);
-        let result = self.cut_copy(&mut log, cut, checkpoint, image, now);
-        let mut guard = self.inner.lock();
-        let inner = &mut *guard;
-        let end = self.free_end(inner);
-        if inner.log.is_none() {
-            return Err(FollowError::Superseded);
-        }
-        log.set_config(inner.config.log.clone());
-        self.save(&log);
-        let position = position(&log, inner.config.is_durable() && !following.is_source());
-        inner.log = Some(log);
-        inner.on_leader_cut();
-        let result = match result {
-            Ok(is_owed) => {
-                inner.checkpoint_owed |= is_owed;
-                Ok(position)
-            }
-            Err(error) => Err(inner.on_follow_error(error)),
-        };
-        // A reader that waits may be beyond the log's end now.
-        let wake = Wake { fetches: inner.notify(PartitionEvent::Role), ..Wake::default() };
-        drop(guard);
-        wake.fire();
-        if end == (LogEnd::Cut { has_new_metadata: true }) { Err(FollowError::Superseded) } else { result }
-    }
-
-    /// Returns whether the checkpoint is owed.
-    fn cut_copy(
-        &self,
-        log: &mut Log,
-        cut: Cut,
-        checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
-        image: &Image,
-        now: Timestamp,
-    ) -> Result<bool, FollowError> {
-        let truncate = |log: &mut Log, to| {
-            if log_fate::keeps_tail(self.id, log_reach(log), to, image) {
-                log.truncate_keeping_tail(to, now)
-            } else {
-                log.truncate_to(to, now)
-            }
-        };
-        let recovery_point = log.recovery_point();
-        let cleaned_to = log.cleaned_to();
-        let high_watermark = log.high_watermark();
-        let from = log.log_end();
-        match cut {
-            Cut::Diverging { fetched_from, .. } if !fetched_from.is_current(log) => return Ok(false),
-            Cut::Diverging { leader, .. } => {
-                let to = common_end(log, leader);
-                tracing::info!(
-                    event = "log.truncated", partition = %self.name, %from, %to, leader_epoch = %leader.epoch,
-                    leader_end = %leader.end,
-                    "truncating to the offset where the log diverges from the leader"
-                );
-                truncate(log, to)?;
-            }
-            Cut::To(to) => {
-                tracing::warn!(
-                    event = "log.truncated", partition = %self.name, %from, %to,
-                    "the leader's log is shorter"
-                );
-                truncate(log, to)?;
-            }
-            // Most mirrors begin like this.
-            Cut::StartAt(to) if from == Offset::ZERO && log.first_own_epoch().is_some() => {
-                log.truncate_fully_and_start_at(to, now)?;
-            }
-            Cut::StartAt(to) => {
-                tracing::warn!(
-                    event = "log.truncated", partition = %self.name, %from, %to,
-                    "starting at the leader's log start"
-                );
-                log.truncate_fully_and_start_at(to, now)?;
-            }
-            Cut::AtHead(cut) if !cut.applies_to(log) => return Ok(false),
-            Cut::AtHead(cut) => {
-                let to = cut.at.offset;
-                tracing::info!(
-                    event = "log.truncated", partition = %self.name, %from, %to,
-                    "starting after records that are in the store"
-                );
-                if let Some(kept) = log_fate::kept_at_head(self.id, log_reach(log), cut.compare(log), image) {
-                    if kept.end < from {
-                        log.truncate_to(kept.end, now)?;
-                    }
-                    log.truncate_keeping_tail(kept.start.max(log.log_start()), now)?;
-                }
-                log.restart_with_producers(to, &cut.at.producers, now)?;
-            }
-        }
-        self.save(log);
-        let moved = MovedBack {
-            recovery_point: log.recovery_point() < recovery_point,
-            cleaned_to: log.cleaned_to() < cleaned_to,
-            high_watermark: log.high_watermark() < high_watermark,
-        };
-        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark {
-            return Ok(false);
-        }
-        match checkpoint(log.log_dir(), moved) {
-            Err(error) if error.is_full() => Ok(true),
-            result => result.map(|()| false).map_err(FollowError::from),
-        }
-    }
 }
 
 /// The leader's offsets that come with its records.
@@ -335,10 +195,17 @@ pub(crate) struct LeaderBounds {
 }
 
 impl PartitionState {
+    /// `None` unless this replica is a follower.
+    pub(super) fn following(&self) -> Option<Following> {
+        if let Role::Follower(follower) = &self.role { Some(follower.following) } else { None }
+    }
+
     pub(super) fn follower_log(&mut self, following: Following) -> Result<(&mut Log, LeaderEpoch), FollowError> {
         let followed = match &self.role {
-            Role::Follower { leader, epoch } => Following { leader: *leader, epoch: *epoch },
-            Role::Leader(leader) if self.is_mirrored() => Following::source(leader.leader_epoch()),
+            Role::Follower(follower) => follower.following,
+            Role::Leader(leader) if self.is_mirrored() => {
+                Following { upstream: Upstream::Source, epoch: leader.leader_epoch() }
+            }
             _ => return Err(FollowError::Superseded),
         };
         let log = self.log.as_mut().filter(|_| followed == following).ok_or(FollowError::Superseded)?;
@@ -392,25 +259,15 @@ impl PartitionState {
         let (log, _) = self.follower_log(following)?;
         if leader.log_start > log.log_start()
             && leader.log_start <= mark
-            && let start = log_fate::followed_start(id, log.log_start(), leader.log_start, context.image)
-            && start > log.log_start()
+            && let Some(plan) = self.plan(id, following, CutReason::DeletedBefore(leader.log_start), context.image)?
         {
-            let moved = log.delete_records_before(start);
-            if let Err(error) = moved {
-                return Err(self.on_follow_error(error.into()));
-            }
+            let moved = apply_plan(self.follower_log(following)?.0, &plan, &[], context.now.wall);
+            moved.map_err(|error| self.on_follow_error(error.into()))?;
             self.notify_quietly();
         }
         let (log, _) = self.follower_log(following)?;
         Ok((position(log, is_durable), effects))
     }
-}
-
-/// The offset to which a log is cut, if another history diverges from it at `other`.
-pub(super) fn common_end(log: &Log, other: EpochEnd) -> Offset {
-    let own = log.leader_epoch_end_offset(other.epoch);
-    let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
-    follower::truncation(other, own, log.log_end())
 }
 
 pub(super) fn position(log: &Log, is_durable: bool) -> FetchPosition {

@@ -33,7 +33,7 @@ impl Partition {
             return PartitionEffects::default();
         }
         match inner.role {
-            Role::Leader(_) | Role::Follower { .. } => {
+            Role::Leader(_) | Role::Follower(_) => {
                 let mut effects = inner.assume_role(&self.name, context);
                 // A replica that a deletion waited for may have been removed.
                 inner.complete_deletions(context, &mut effects);
@@ -67,7 +67,7 @@ impl Partition {
                     found(ReplicaProblem::LaggingFollower { follower, is_in_isr: leader.isr().contains(&follower) });
                 }
             }
-            Role::Opening | Role::Follower { .. } | Role::Gone { .. } => {}
+            Role::Opening | Role::Follower(_) | Role::Gone { .. } => {}
         }
         true
     }
@@ -115,17 +115,20 @@ impl PartitionState {
             self.follow_head_start();
         }
         let is_behind_head = !continues_head || (registration.leader == context.local && self.lacks_outcomes());
-        // A new leader that is behind its head counts as a follower of itself until it has started there.
+        // A new leader that is behind its head follows the store until it has started there.
         if registration.leader != context.local || is_behind_head {
-            let leader = registration.leader;
-            let epoch = registration.leader_epoch;
-            let is_known =
-                matches!(&self.role, Role::Follower { leader: of, epoch: at } if (*of, *at) == (leader, epoch));
-            let wake = if is_known { Wake::default() } else { self.drain(ErrorCode::NotLeaderOrFollower) };
-            if let (true, Some(log)) = (active(Bug::TruncationToHighWatermark), &mut self.log) {
-                let _ = log.truncate_to(log.high_watermark(), context.now.wall);
+            let upstream = match registration.leader {
+                BrokerId::NONE => Upstream::Nobody,
+                leader if leader == context.local => Upstream::Store,
+                leader => Upstream::Leader(leader),
+            };
+            let following = Following { upstream, epoch: registration.leader_epoch };
+            let mut wake = Wake::default();
+            if self.following() != Some(following) {
+                wake = self.drain(ErrorCode::NotLeaderOrFollower);
+                self.role = Role::Follower(FollowerState { following, leader_high_watermark: Offset::ZERO });
             }
-            self.role = Role::Follower { leader, epoch };
+            self.truncate_as_before_epochs(context.now.wall);
             return PartitionEffects { wake, is_behind_head, ..PartitionEffects::default() };
         }
         let Some(log) = &mut self.log else { return PartitionEffects::default() };

@@ -215,7 +215,7 @@ impl Partition {
     pub fn active_producers(&self) -> Result<Vec<ActiveProducer>, PartitionError> {
         let inner = self.inner.lock();
         match (&inner.role, &inner.log) {
-            (Role::Leader(_) | Role::Follower { .. }, Some(log)) => Ok(log.active_producers().collect()),
+            (Role::Leader(_) | Role::Follower(_), Some(log)) => Ok(log.active_producers().collect()),
             _ => Err(inner.refusal()),
         }
     }
@@ -235,7 +235,7 @@ impl Partition {
         let log = inner.log.as_ref()?;
         let (is_leader, leader_epoch, isr) = match &inner.role {
             Role::Leader(leader) => (true, leader.leader_epoch(), leader.isr().to_vec()),
-            Role::Follower { epoch, .. } => (false, *epoch, Vec::new()),
+            Role::Follower(follower) => (false, follower.following.epoch, Vec::new()),
             _ => (false, LeaderEpoch::NONE, Vec::new()),
         };
         Some(ReplicaDescription {

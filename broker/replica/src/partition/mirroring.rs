@@ -10,9 +10,6 @@ use odradek_metadata::mirrors::{MirroredState, MirroredTopic};
 
 use super::*;
 
-/// Stands for the source in [`Following`]. No broker has this id.
-const SOURCE: BrokerId = BrokerId(i32::MIN);
-
 /// The state of a partition whose topic is mirrored, or has been.
 pub(super) struct PartitionMirror {
     topic: Arc<MirroredTopic>,
@@ -36,24 +33,14 @@ impl PartitionMirror {
     }
 }
 
-impl Following {
-    /// What the leader of a mirrored partition follows. `epoch` is its own.
-    pub fn source(epoch: LeaderEpoch) -> Self {
-        Self { leader: SOURCE, epoch }
-    }
-
-    pub fn is_source(self) -> bool {
-        self.leader == SOURCE
-    }
-}
-
 impl Partition {
     /// As [`Partition::following`], for the leader of a mirrored partition. Its mirror may be paused or stopped.
     pub fn mirroring(&self) -> Option<(Following, FetchPosition)> {
         let inner = self.inner.lock();
         let (Role::Leader(leader), Some(log)) = (&inner.role, &inner.log) else { return None };
         let is_ready = inner.is_mirrored() && !inner.is_being_cut();
-        is_ready.then(|| (Following::source(leader.leader_epoch()), inner.source_position(log)))
+        let following = Following { upstream: Upstream::Source, epoch: leader.leader_epoch() };
+        is_ready.then(|| (following, inner.source_position(log)))
     }
 
     /// Whether the log is to be copied again, and waits for all replicas to discard it.
@@ -217,34 +204,6 @@ impl PartitionState {
         let FetchPosition { log_end, last_epoch, .. } = position(log, false);
         let uploaded_end = self.binding_head().map_or(Offset::ZERO, |head| head.end);
         Some(MirroredLog { end: log_end, last_epoch, uploaded_end, decided })
-    }
-
-    /// Checks a cut of a log that is mirrored or has been, and returns the one to make.
-    ///
-    /// A compacted log that loses committed records is copied again from its start. The cleaner may have removed earlier values of
-    /// their keys, which the source still has.
-    pub(super) fn plan_cut(&self, following: Following, cut: Cut) -> Result<Cut, MirrorHold> {
-        let Some((log, mirrored)) = self.log.as_ref().and_then(|log| Some((log, self.mirrored_log(log)?))) else {
-            return Ok(cut);
-        };
-        let from = match cut {
-            Cut::Diverging { fetched_from, leader } if fetched_from.is_current(log) => {
-                // The last record differs, also if this log no longer has its epoch.
-                common_end(log, leader).min(mirrored.end.plus(-1))
-            }
-            Cut::To(from) => from,
-            Cut::StartAt(start) if following.is_source() && start <= mirrored.end => log.log_start().min(start),
-            Cut::StartAt(start) if following.is_source() => return mirrored.check_start(start).map(|()| cut),
-            Cut::Diverging { .. } | Cut::StartAt(_) | Cut::AtHead(_) => return Ok(cut),
-        };
-        if following.is_source() {
-            mirrored.check_cut(from.max(Offset::ZERO))?;
-        }
-        let is_committed = following.is_source()
-            || mirrored.discardable_from().is_some_and(|first| from <= first)
-            || Some(from) < log.cleaned_to().max(Some(log.high_watermark()));
-        let is_copied_again = log.config().cleanup_compact && from < mirrored.end && is_committed;
-        Ok(if is_copied_again { Cut::StartAt(mirrored.uploaded_end) } else { cut })
     }
 
     /// The leader's own log was cut, or starts anew.

@@ -99,7 +99,7 @@ impl Partition {
     pub fn current_dir(&self) -> Result<Arc<LogDir>, PartitionError> {
         let inner = self.inner.lock();
         match (&inner.role, &inner.log) {
-            (Role::Leader(_) | Role::Follower { .. }, Some(log)) => Ok(log.log_dir().clone()),
+            (Role::Leader(_) | Role::Follower(_), Some(log)) => Ok(log.log_dir().clone()),
             _ => Err(inner.refusal()),
         }
     }
@@ -162,7 +162,7 @@ impl Partition {
                     event = "move.restarted", partition = %self.name,
                     "the log was compacted since its copy was begun: copying it again"
                 );
-                copy.log.truncate_fully_and_start_at(Offset::ZERO, now)?;
+                cut_future(&mut copy.log, CutReason::StartsAt(Offset::ZERO), &[], now)?;
             }
             mark.name(&copy.log)?;
         }
@@ -278,7 +278,7 @@ impl Partition {
 
 impl PartitionState {
     fn next_of_copy(&self, copy: FetchPosition, waits_for_disk: bool) -> Result<(CopyStep, LogBounds), CopyError> {
-        let (Role::Leader(_) | Role::Follower { .. }, Some(log), false) = (&self.role, &self.log, self.is_being_cut())
+        let (Role::Leader(_) | Role::Follower(_), Some(log), false) = (&self.role, &self.log, self.is_being_cut())
         else {
             return Err(CopyError::NotOpen);
         };
@@ -327,11 +327,11 @@ fn advance(copy: &mut Log, next: CopyStep, records: &[u8], now: Timestamp) -> Re
             Ok(copy.append_as_follower(records, LeaderEpoch(i32::MAX), now)?.is_some_and(|info| info.rolled))
         }
         CopyStep::Truncate(end) => {
-            copy.truncate_to(common_end(copy, end), now)?;
+            cut_future(copy, CutReason::Diverges(end), &[], now)?;
             Ok(false)
         }
         CopyStep::StartAt(offset, log) => {
-            copy.restart_with_producers(offset, &log.producers_at_start(offset)?, now)?;
+            cut_future(copy, CutReason::StartsAt(offset), &log.producers_at_start(offset)?, now)?;
             Ok(false)
         }
         CopyStep::CaughtUp | CopyStep::Warm(_) => Ok(false),

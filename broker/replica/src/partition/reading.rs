@@ -128,7 +128,7 @@ impl PartitionState {
 
     /// The log of a leader or follower; `None` while it is not open, or is being cut.
     fn readable_log(&self) -> Option<&Log> {
-        let is_replica = matches!(self.role, Role::Leader(_) | Role::Follower { .. });
+        let is_replica = matches!(self.role, Role::Leader(_) | Role::Follower(_));
         self.log.as_ref().filter(|_| is_replica && !self.is_being_cut())
     }
 

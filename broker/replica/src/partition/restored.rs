@@ -22,12 +22,11 @@ pub(super) struct StoredOutcomes {
 
 impl Partition {
     /// Whether this replica is to lead, and has to ask the store for outcomes before.
-    pub fn outcome_request(&self, local: BrokerId) -> Option<RemoteRestart> {
+    pub fn outcome_request(&self) -> Option<RemoteRestart> {
         let inner = self.inner.lock();
-        let Role::Follower { leader, epoch } = inner.role else { return None };
+        let following = inner.following()?;
         let head = *inner.head()?;
-        (leader == local && inner.lacks_outcomes())
-            .then_some(RemoteRestart { following: Following { leader, epoch }, head })
+        (following.upstream == Upstream::Store && inner.lacks_outcomes()).then_some(RemoteRestart { following, head })
     }
 
     pub fn set_stored_outcomes(&self, epoch: LeaderEpoch, aborted: Option<Vec<ProducerId>>) {

@@ -47,8 +47,8 @@ impl Partition {
             ..ReplicaSample::default()
         };
         let Some(log) = &inner.log else { return sample };
-        if let Role::Follower { leader, .. } = inner.role {
-            sample.followed = Some((leader, (inner.leader_high_watermark.0 - log.log_end().0).max(0)));
+        if let Role::Follower(follower) = inner.role {
+            sample.followed = Some((registration.leader, (follower.leader_high_watermark.0 - log.log_end().0).max(0)));
         }
         ReplicaSample {
             dir: Some(log.log_dir().id),

@@ -3,7 +3,6 @@
 //! The head is part of the registration, so it changes under the partition's lock, in the order of the metadata.
 
 use bytes::Bytes;
-use odradek_broker_core::log_fate::StoreComparison;
 use odradek_broker_core::tiering::{self, TotalRetention};
 use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
@@ -111,33 +110,8 @@ pub(crate) struct RefusedFetch {
     pub leader_start: Option<RestartPoint>,
 }
 
-/// Replaces a log by an empty one, at the end of a head or before it.
-#[derive(Clone, Debug)]
-pub(crate) struct HeadCut {
-    pub head: RemoteHead,
-    pub at: RestartPoint,
-    pub refused: Option<FetchedFrom>,
-    /// The store may lack the log's record at this offset. The log is kept as a tail from there on.
-    pub unstored: Option<Offset>,
-}
-
-impl HeadCut {
-    /// Whether the log is still useless. One that has caught up meanwhile may hold acknowledged records that the store lacks.
-    pub(super) fn applies_to(&self, log: &Log) -> bool {
-        !continues(&self.head, log) || self.refused.is_some_and(|fetched_from| fetched_from.is_current(log))
-    }
-
-    pub(super) fn compare(&self, log: &Log) -> StoreComparison {
-        let contradicts_head = log.log_end() >= self.head.end && !continues(&self.head, log);
-        StoreComparison { head: self.head, unstored: self.unstored, contradicts_head }
-    }
-}
-
 fn continues(head: &RemoteHead, log: &Log) -> bool {
-    let last = head.end.plus(-1);
-    // Nothing else is written to a log before it has all of a restored backup.
-    let is_comparable = last >= log.log_start() && head.kind != RemoteHeadKind::Refill;
-    tiering::continues(head, log.log_end(), log.epoch_at(last).filter(|_| is_comparable))
+    tiering::continues(head, log.log_start()..log.log_end(), |offset| log.epoch_at(offset))
 }
 
 impl Partition {
@@ -204,23 +178,17 @@ impl Partition {
 
     /// Whether this replica has to start at the head. `refused` is a fetch that got OFFSET_MOVED_TO_TIERED_STORAGE. Without
     /// one a follower can also copy all from its leader, and does so unless it `skips_uploaded`.
-    pub fn remote_restart(
-        &self,
-        local: BrokerId,
-        refused: Option<FetchedFrom>,
-        skips_uploaded: bool,
-    ) -> Option<RemoteRestart> {
+    pub fn remote_restart(&self, refused: Option<FetchedFrom>, skips_uploaded: bool) -> Option<RemoteRestart> {
         let inner = self.inner.lock();
-        let Role::Follower { leader, epoch } = inner.role else { return None };
+        let following = inner.following()?;
         let head = *inner.binding_head()?;
         let log = inner.log.as_ref()?;
         let is_there = log.log_start() == head.end && log.log_end() == head.end;
         let is_refused = refused.is_some_and(|fetched_from| fetched_from.is_current(log));
         let may_skip =
             skips_uploaded && inner.config.tiering.is_some() && !head.is_empty() && head.kind == RemoteHeadKind::Tier;
-        let is_wanted = !inner.continues_head() && (leader == local || may_skip);
-        (is_wanted || (is_refused && !is_there))
-            .then_some(RemoteRestart { following: Following { leader, epoch }, head })
+        let is_wanted = !inner.continues_head() && (following.upstream == Upstream::Store || may_skip);
+        (is_wanted || (is_refused && !is_there)).then_some(RemoteRestart { following, head })
     }
 
     /// Closes the active segment if local retention would remove it, so that it is uploaded. Returns whether it did. Call it on the
@@ -284,7 +252,7 @@ impl PartitionState {
         params: &FetchParams,
     ) -> Result<Option<RemoteRead>, PartitionError> {
         let Some(head) = self.head() else { return Ok(None) };
-        if !self.continues_head() && matches!(self.role, Role::Follower { .. }) {
+        if !self.continues_head() && matches!(self.role, Role::Follower(_)) {
             return Err(self.refusal());
         }
         if entry.fetch_offset < self.log_start(log) {

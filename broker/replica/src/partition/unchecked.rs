@@ -30,7 +30,7 @@ impl Partition {
     pub fn failed_if_ended(&self) -> Option<PartitionEffects> {
         let mut inner = self.lock_end();
         let reason = inner.log.as_ref()?.failure()?.to_string();
-        matches!(inner.role, Role::Leader(_) | Role::Follower { .. }).then(|| inner.go_offline(reason))
+        matches!(inner.role, Role::Leader(_) | Role::Follower(_)).then(|| inner.go_offline(reason))
     }
 
     /// The summary of its log, after a clean shutdown.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use odradek_broker_core::reconcile::{CutReason, StoreEvidence};
 use odradek_broker_storage::{LogDir, is_producer_snapshot, snapshot_producers};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::{Offset, ProducerId, TopicIdPartition};
@@ -23,8 +24,7 @@ use odradek_remote::ObjectKind;
 use super::bucket::StoreAccess;
 use super::{RemoteContext, RemoteError, RemoteTier};
 use crate::partition::{
-    Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RefusedFetch, RemoteRestart,
-    RestartPoint,
+    Cut, FetchedFrom, FollowError, LeaderBounds, MovedBack, Partition, RefusedFetch, RemoteRestart, RestartPoint,
 };
 
 /// Replicas that restart at once.
@@ -91,7 +91,7 @@ impl RemoteRestarts {
             }
             (Some(restart), Some(tier)) => self.refill(tier, &partition, restart).await,
             (Some(_), None) => Err(RemoteError::local("this broker has no store")),
-            (None, _) => match partition.outcome_request(self.context.registry.local()) {
+            (None, _) => match partition.outcome_request() {
                 Some(request) => self.tell_outcomes(&partition, request).await,
                 None => return (partition.id, None),
             },
@@ -107,7 +107,7 @@ impl RemoteRestarts {
     }
 
     fn needed(&self, partition: &Partition, refused: Option<FetchedFrom>) -> Option<RemoteRestart> {
-        partition.remote_restart(self.context.registry.local(), refused, self.skips_uploaded())
+        partition.remote_restart(refused, self.skips_uploaded())
     }
 
     fn skips_uploaded(&self) -> bool {
@@ -194,9 +194,11 @@ impl RemoteRestarts {
         let checkpoints = context.checkpoints.clone();
         let image = self.context.registry.image();
         let now = context.world.timestamp();
+        let store = StoreEvidence { head, restart: at.offset, unstored, is_refused: refused.is_some() };
+        let cut = Cut { reason: CutReason::Stored(store), fetched_from: refused, producers: at.producers };
         let cut = context.world.on_lane(partition.lane(DiskWork::Open), move || {
             let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
-            on.cut(following, Cut::AtHead(Box::new(HeadCut { head, at, refused, unstored })), checkpoint, &image, now)
+            on.cut(following, cut, checkpoint, &image, now)
         });
         let result = cut.await;
         context.fetchers.apply_metadata(partition);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_broker_core::partition::follower::OutOfRange;
 use odradek_broker_core::partition::{EpochEnd, FetchStep, follower};
+use odradek_broker_core::reconcile::CutReason;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use odradek_node::world::DiskWork;
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
@@ -110,7 +111,7 @@ impl FetcherTask {
         let partitions: Vec<_> = syncing.iter().map(|(partition, _)| partition.clone()).collect();
         self.context.flusher.flush_and_wait(&partitions).await;
         for (partition, following) in syncing {
-            match partition.following(self.context.registry.local()) {
+            match partition.following() {
                 Some((now, position)) if now == following => {
                     let may_fetch = self.fetcher.followed.lock().synced(partition.id, following, position);
                     if !may_fetch {
@@ -155,7 +156,11 @@ impl FetcherTask {
                 self.append(&partition, following, fetched_from, records, leader).await
             }
             FetchStep::Truncate(leader) => {
-                return FollowUp::Diverging(partition, following, Cut::Diverging { fetched_from, leader });
+                return FollowUp::Diverging(
+                    partition,
+                    following,
+                    Cut::after(fetched_from, CutReason::Diverges(leader)),
+                );
             }
             FetchStep::AskOffsets => return FollowUp::OutOfRange(partition, following),
             FetchStep::Restart => return FollowUp::Tiered(partition, following, fetched_from),
@@ -344,10 +349,10 @@ impl FetcherTask {
                 return None;
             }
         };
-        let (_, position) = partition.following(self.context.registry.local())?;
+        let (_, position) = partition.following()?;
         match follower::out_of_range(position.log_end, start, end) {
-            OutOfRange::TruncateTo(offset) => Some(Cut::To(offset)),
-            OutOfRange::StartAt(offset) => Some(Cut::StartAt(offset)),
+            OutOfRange::TruncateTo(offset) => Some(Cut::of(CutReason::EndsAt(offset))),
+            OutOfRange::StartAt(offset) => Some(Cut::of(CutReason::StartsAt(offset))),
             OutOfRange::Continue => {
                 // The pause prevents a tight loop with a leader that contradicts itself.
                 self.pause_partition(partition.id, following);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use odradek_broker_core::partition::follower;
+use odradek_broker_core::reconcile::CutReason;
 use odradek_common::ErrorCode;
 use odradek_node::world::DiskWork;
 use odradek_records::BatchHeader;
@@ -57,6 +57,8 @@ impl FetcherTask {
         let read = partition.clone();
         let own = self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.verified_header_at(last));
         let own = BatchHeader::parse(&own.await?).ok()?;
-        if follower::is_forked(&own, &of_leader) { partition.cut_of_last_epoch(target.fetched_from()) } else { None }
+        let reason = CutReason::LastBatch { own, of_leader };
+        let is_needed = partition.needs_cut(target.following, reason, &self.context.registry.image());
+        is_needed.then(|| Cut::after(target.fetched_from(), reason))
     }
 }

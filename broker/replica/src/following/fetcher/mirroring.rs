@@ -19,6 +19,7 @@ use odradek_broker_core::mirror_source::{
     BatchFault, BatchLimits, SourceLog, SourceVerdict, UsableBatches, compare, usable_batches,
 };
 use odradek_broker_core::partition::{Isolation, Reader};
+use odradek_broker_core::reconcile::CutReason;
 use odradek_broker_storage::AppendError;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_proto::broker::MirrorTroubleKind;
@@ -126,12 +127,12 @@ impl FetcherTask {
         let id = partition.id;
         let is_emptying = partition.is_emptying();
         let cut = match compare(target.end(), log) {
-            _ if is_emptying && log_end > Offset::ZERO => Some(Cut::StartAt(Offset::ZERO)),
+            _ if is_emptying && log_end > Offset::ZERO => Some(Cut::of(CutReason::StartsAt(Offset::ZERO))),
             _ if is_emptying => return Err(SourceTrouble::of_log(&MirrorHold::Emptying.into(), log_end)),
             SourceVerdict::Continues => None,
-            SourceVerdict::Diverges(leader) => Some(Cut::Diverging { fetched_from: target.fetched_from(), leader }),
-            SourceVerdict::Lacks(from) => Some(Cut::To(from)),
-            SourceVerdict::StartsAt(start) => Some(Cut::StartAt(start)),
+            SourceVerdict::Diverges(leader) => Some(Cut::after(target.fetched_from(), CutReason::Diverges(leader))),
+            SourceVerdict::Lacks(from) => Some(Cut::of(CutReason::EndsAt(from))),
+            SourceVerdict::StartsAt(start) => Some(Cut::of(CutReason::StartsAt(start))),
             SourceVerdict::Undecided => return Err(ErrorCode::OffsetNotAvailable.into()),
             SourceVerdict::Outdated => {
                 let message = format!(

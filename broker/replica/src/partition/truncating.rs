@@ -1,0 +1,223 @@
+//! Carries out the plans by which a replica agrees with its upstream.
+//!
+//! **Invariant:** no other file of this crate truncates or restarts a log, and this one does so only with a [`TruncationPlan`].
+
+use bytes::Bytes;
+use odradek_broker_core::reconcile::{EpochStart, LocalLog, LogChange, PartitionHistory, TruncationPlan, reconcile};
+
+use super::*;
+
+/// A request to reconcile a log with its upstream. The core decides what is removed.
+#[derive(Clone, Debug)]
+pub(crate) struct Cut {
+    pub reason: CutReason,
+    /// The end of the log that the upstream has answered about, if the reason depends on it.
+    pub fetched_from: Option<FetchedFrom>,
+    /// The producer snapshot for a log that starts after uploaded records.
+    pub producers: Bytes,
+}
+
+impl Cut {
+    pub fn of(reason: CutReason) -> Self {
+        Self { reason, fetched_from: None, producers: Bytes::new() }
+    }
+
+    /// A cut that is made only while the log still ends at `fetched_from`.
+    pub fn after(fetched_from: FetchedFrom, reason: CutReason) -> Self {
+        Self { fetched_from: Some(fetched_from), ..Self::of(reason) }
+    }
+
+    /// The reason, as far as it still holds for this log.
+    fn current_reason(&self, log: &Log) -> Option<CutReason> {
+        let is_current = self.fetched_from.is_none_or(|fetched_from| fetched_from.is_current(log));
+        match self.reason {
+            CutReason::Stored(store) => {
+                Some(CutReason::Stored(StoreEvidence { is_refused: store.is_refused && is_current, ..store }))
+            }
+            reason => is_current.then_some(reason),
+        }
+    }
+}
+
+/// The checkpoints that a truncation has moved back. They must be on disk before the next append.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct MovedBack {
+    pub recovery_point: bool,
+    pub cleaned_to: bool,
+    /// A start would take a log that ends below it for one that has lost records.
+    pub high_watermark: bool,
+}
+
+impl Partition {
+    /// Whether [`Partition::cut`] would change the log now, or refuse to.
+    pub fn needs_cut(&self, following: Following, reason: CutReason, image: &Image) -> bool {
+        !matches!(self.inner.lock().plan(self.id, following, reason, image), Ok(None))
+    }
+
+    /// Cuts the log without the partition's lock: on a copy, which then replaces it. `checkpoint` writes the
+    /// offsets that have moved back, before the next append. `Superseded`: metadata has
+    /// changed meanwhile, and must be applied again. Call it on the disk pool.
+    pub fn cut(
+        &self,
+        following: Following,
+        cut: Cut,
+        checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
+        image: &Image,
+        now: Timestamp,
+    ) -> Result<FetchPosition, FollowError> {
+        let mut guard = self.lock_end();
+        let mut log = guard.follower_log(following)?.0.clone();
+        let plan = match cut.current_reason(&log) {
+            Some(reason) => guard.plan(self.id, following, reason, image)?,
+            None => None,
+        };
+        guard.end = LogEnd::Cut { has_new_metadata: false };
+        drop(guard);
+        let result = plan.map_or(Ok(false), |plan| self.cut_copy(&mut log, &plan, &cut, checkpoint, now));
+        let mut guard = self.inner.lock();
+        let inner = &mut *guard;
+        let end = self.free_end(inner);
+        if inner.log.is_none() {
+            return Err(FollowError::Superseded);
+        }
+        log.set_config(inner.config.log.clone());
+        self.save(&log);
+        let position = position(&log, inner.config.is_durable() && !following.is_source());
+        inner.log = Some(log);
+        inner.on_leader_cut();
+        let result = match result {
+            Ok(is_owed) => {
+                inner.checkpoint_owed |= is_owed;
+                Ok(position)
+            }
+            Err(error) => Err(inner.on_follow_error(error)),
+        };
+        // A reader that waits may be beyond the log's end now.
+        let wake = Wake { fetches: inner.notify(PartitionEvent::Role), ..Wake::default() };
+        drop(guard);
+        wake.fire();
+        if end == (LogEnd::Cut { has_new_metadata: true }) { Err(FollowError::Superseded) } else { result }
+    }
+
+    /// Returns whether the checkpoint is owed.
+    fn cut_copy(
+        &self,
+        log: &mut Log,
+        plan: &TruncationPlan,
+        cut: &Cut,
+        checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
+        now: Timestamp,
+    ) -> Result<bool, FollowError> {
+        let before = log.checkpoint_offsets();
+        self.log_cut(log, plan, cut.reason);
+        apply_plan(log, plan, &cut.producers, now)?;
+        self.save(log);
+        let moved = MovedBack {
+            recovery_point: log.recovery_point() < before.recovery_point,
+            cleaned_to: log.cleaned_to() < before.cleaned_to,
+            high_watermark: log.high_watermark() < before.high_watermark,
+        };
+        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark {
+            return Ok(false);
+        }
+        match checkpoint(log.log_dir(), moved) {
+            Err(error) if error.is_full() => Ok(true),
+            result => result.map(|()| false).map_err(FollowError::from),
+        }
+    }
+
+    fn log_cut(&self, log: &Log, plan: &TruncationPlan, reason: CutReason) {
+        let partition = &self.name;
+        let from = log.log_end();
+        match (plan.change(), reason) {
+            (LogChange::MoveStart(_), _) => {}
+            (LogChange::Truncate(to), CutReason::EndsAt(_)) => {
+                tracing::warn!(event = "log.truncated", %partition, %from, %to, "the leader's log is shorter");
+            }
+            (LogChange::Truncate(to), _) => tracing::info!(
+                event = "log.truncated", %partition, %from, %to,
+                "truncating to the offset where the log diverges from the leader"
+            ),
+            (LogChange::Restart(to), CutReason::Stored(_)) => tracing::info!(
+                event = "log.truncated", %partition, %from, %to, "starting after records that are in the store"
+            ),
+            // Most mirrors begin like this.
+            (LogChange::Restart(_), _) if from == Offset::ZERO && log.first_own_epoch().is_some() => {}
+            (LogChange::Restart(to), _) => {
+                tracing::warn!(event = "log.truncated", %partition, %from, %to, "starting at the leader's log start");
+            }
+        }
+    }
+}
+
+impl PartitionState {
+    pub(super) fn plan(
+        &self,
+        id: TopicIdPartition,
+        following: Following,
+        reason: CutReason,
+        image: &Image,
+    ) -> Result<Option<TruncationPlan>, FollowError> {
+        let Some(log) = &self.log else { return Ok(None) };
+        let local = LocalLog { mirror: self.mirrored_log(log), ..local_log(log) };
+        Ok(reconcile(&local, following.upstream, reason, PartitionHistory::of(id, image), image.losses())?)
+    }
+
+    /// The seeded bug of a follower that truncates without a plan.
+    pub(super) fn truncate_as_before_epochs(&mut self, now: Timestamp) {
+        if let (true, Some(log)) = (active(Bug::TruncationToHighWatermark), &mut self.log) {
+            let _ = log.truncate_to(log.high_watermark(), now);
+        }
+    }
+}
+
+/// The facts that the log itself has.
+fn local_log(log: &Log) -> LocalLog<'static> {
+    LocalLog {
+        id: TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition },
+        start: log.log_start(),
+        high_watermark: log.high_watermark(),
+        end: log.log_end(),
+        epochs: log.epoch_entries().iter().map(|entry| EpochStart { epoch: entry.epoch, start: entry.start }).collect(),
+        is_compacted: log.config().cleanup_compact,
+        cleaned_to: log.cleaned_to(),
+        mirror: None,
+    }
+}
+
+/// Reconciles the copy in another log directory with its original. Nothing holds such a cut, and the ledger does not concern it.
+pub(super) fn cut_future(copy: &mut Log, reason: CutReason, producers: &[u8], now: Timestamp) -> Result<(), LogError> {
+    match reconcile(&local_log(copy), Upstream::Original, reason, PartitionHistory::Foreign, &Default::default()) {
+        Ok(Some(plan)) => apply_plan(copy, &plan, producers, now),
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// `producers` is the snapshot with which a log restarts.
+pub(super) fn apply_plan(
+    log: &mut Log,
+    plan: &TruncationPlan,
+    producers: &[u8],
+    now: Timestamp,
+) -> Result<(), LogError> {
+    assert_eq!(plan.offsets(), log.log_start()..log.log_end(), "a plan applies to the log that it was made for");
+    let removed = plan.removed();
+    assert!(
+        removed.is_empty() || removed.start >= log.high_watermark() || plan.accounts_for(removed.start),
+        "committed records are removed only by a plan that accounts for them"
+    );
+    match (plan.change(), plan.tail()) {
+        (LogChange::MoveStart(start), _) => log.delete_records_before(start).map(drop),
+        (LogChange::Truncate(to), None) => log.truncate_to(to, now).map(drop),
+        (LogChange::Truncate(to), Some(_)) => log.truncate_keeping_tail(to, now).map(drop),
+        (LogChange::Restart(start), tail) => {
+            if let Some(tail) = tail {
+                if tail.end < log.log_end() {
+                    log.truncate_to(tail.end, now)?;
+                }
+                log.truncate_keeping_tail(tail.start.max(log.log_start()), now)?;
+            }
+            log.restart_with_producers(start, producers, now)
+        }
+    }
+}
