@@ -68,6 +68,18 @@ bugs! {
     AbsenceIsDeletion = "absence-is-deletion", noticed by "lost-majority-cold";
     /// A log is compacted while it is copied to another log directory.
     CompactedWhileMoved = "compacted-while-moved", noticed by "cleaned-while-moved";
+    /// A leader does not tell a returning follower that its cleaner has dropped tombstones and markers which that follower lacks.
+    ForgottenDeletionsIgnored = "forgotten-deletions-ignored", noticed by "forgotten-deletions-ignored";
+    /// A copy of a compacted log takes the first batch that it has of a leader epoch for that epoch's start.
+    CompactionHidesEpochs = "compaction-hides-epochs", noticed by "compaction-hides-epochs";
+    /// A log starts at its first file, so that followers repeat the loss of a file as a deletion.
+    FirstFileIsStart = "first-file-is-start", noticed by "first-file-is-start";
+    /// A leader's cleaner drops a tombstone that a follower has yet to copy.
+    CleanerOvertakesCopy = "cleaner-overtakes-copy", noticed by "cleaner-overtakes-copy";
+    /// A compacted log that loses committed records stays without the earlier values that those had replaced.
+    CompactedLogCutInPlace = "compacted-log-cut-in-place", noticed by "compacted-log-cut-in-place";
+    /// A follower behind its leader's log start erases records that the ledger counts as lost.
+    LostRecordsErased = "lost-records-erased", noticed by "lost-records-erased";
     /// A leader that leads again uses its followers' offsets from its previous term.
     FormerFollowersCount = "former-followers-count", noticed by "missed-leader";
     /// A group is lost if the record of its first JoinGroup is committed too late.

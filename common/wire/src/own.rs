@@ -96,6 +96,9 @@ pub const MIRROR_REPORTS: u32 = 10_050;
 pub const MIRROR_COMMIT: u32 = 10_051;
 /// In an offset's record of `__consumer_offsets`, without content: a mirror has committed it, and not a client.
 pub const OFFSET_MIRRORED: u32 = 10_052;
+/// In a partition of a Fetch response to a follower: one offset. Where the records skip offsets before it, the leader may have
+/// forgotten a tombstone, a transaction marker or the start of a leader epoch that the follower needs.
+pub const FORGOTTEN_TO: u32 = 10_082;
 /// In a partition of ListOffsets for the first local offset, from a follower. The response has the producer state at that offset, as
 /// a snapshot file has it, unless the leader lacks that.
 pub const START_PRODUCERS: u32 = 10_080;
