@@ -3,6 +3,7 @@
 //! The result follows Protobuf's JSON mapping, with three differences: fields keep the names of the schema, 64-bit integers are
 //! numbers, and fields without presence show their defaults. A field that the schema lacks stands under its number.
 
+use odradek_formats::declared_name;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use super::input::{ByteInput, signed};
@@ -87,7 +88,7 @@ impl ProtobufDecoder {
         for field in message.iter().flat_map(|message| message.fields()) {
             let values = numbered(fields, field.number());
             if !values.is_empty() || !field.supports_presence() {
-                out.name(field.name())?;
+                out.name(declared_name(field.name()))?;
                 self.field(&field, values, out)?;
             }
         }

@@ -1,8 +1,8 @@
 //! Parses an Avro schema into the types that decoders, encoders and the comparison use.
 //!
 //! Registries store schemas that Avro's specification forbids, and their producers and consumers work. This parser therefore
-//! accepts any name and default, comments, repeated definitions, and unions with similar branches, and only notes the first such
-//! flaw. An invalid logical type stands for its underlying type, as the specification demands.
+//! accepts any name and default, comments, repeated definitions, and unions with similar branches, and only notes such
+//! flaws. An invalid logical type stands for its underlying type, as the specification demands.
 
 mod defaults;
 mod resolution;
@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 
 pub(crate) use self::resolution::compare;
-use crate::schema::FirstFlaw;
+use crate::schema::SchemaFlaws;
 use crate::{JsonValue, NAME_BYTES_MAX, SchemaError, SchemaSource};
 
 const DAY_NANOSECONDS: i128 = 86_400_000_000_000;
@@ -171,7 +171,9 @@ pub struct AvroSchema {
     /// By their index in `named`.
     definitions: BTreeMap<usize, AvroDefinition>,
     json: JsonValue,
-    flaw: FirstFlaw,
+    /// The JSON of the references.
+    referenced: Vec<JsonValue>,
+    pub(crate) flaws: SchemaFlaws,
 }
 
 impl AvroSchema {
@@ -182,25 +184,25 @@ impl AvroSchema {
         let mut parser = AvroParser::default();
         let root = parser.parse(&json, &Rc::default())?;
         let own_count = parser.named.len();
-        let mut flaw = std::mem::take(&mut parser.flaw);
+        let mut flaws = std::mem::take(&mut parser.flaws);
+        let mut referenced = Vec::new();
         for (name, text) in &source.references {
-            let parsed = JsonValue::parse(text).and_then(|json| parser.parse(&json, &Rc::default()));
-            parsed.map_err(|error| error.of_reference(name))?;
+            let parsed = JsonValue::parse(text).and_then(|json| parser.parse(&json, &Rc::default()).map(|_| json));
+            referenced.push(parsed.map_err(|error| error.of_reference(name))?);
         }
         for NameUse { index, name, namespace, was_defined } in parser.uses {
             let full_name = full_name(&name, &namespace);
             let definition = parser.indexes.get(&full_name).or_else(|| parser.indexes.get(&name));
             let definition = *definition.ok_or(SchemaError::UnknownType(full_name))?;
             if !was_defined && definition < own_count {
-                flaw.note(&name, format_args!("the type is used before its definition; define it at its first use"));
+                flaws.note(&name, format_args!("the type is used before its definition; define it at its first use"));
             }
             parser.named[index] = AvroType::Named(definition);
         }
-        Ok(Self { root, named: parser.named, own_count, definitions: parser.definitions, json, flaw })
+        Ok(Self { root, named: parser.named, own_count, definitions: parser.definitions, json, referenced, flaws })
     }
 
-    pub(crate) fn validate(&self) -> Result<(), SchemaError> {
-        self.flaw.check()?;
+    pub(crate) fn check_definitions(&self) -> Result<(), SchemaError> {
         let mut outlines = BTreeMap::new();
         for (index, AvroDefinition { full_name, .. }) in &self.definitions {
             let outline = self.outline(&self.named[*index]);
@@ -210,7 +212,7 @@ impl AvroSchema {
                 return Err(SchemaError::invalid(full_name, problem));
             }
         }
-        self.check_defaults()
+        Ok(())
     }
 
     /// A hash of the layout of a type, in which other named types are only their names.
@@ -268,7 +270,7 @@ struct AvroParser {
     /// The full names whose definition has begun.
     begun: BTreeSet<String>,
     uses: Vec<NameUse>,
-    flaw: FirstFlaw,
+    flaws: SchemaFlaws,
 }
 
 struct NameUse {
@@ -295,7 +297,7 @@ impl AvroParser {
                 Some(name) => self.by_name(name, namespace),
                 None => {
                     let problem = format_args!("{json:.60} wraps a type; write the inner type in its place");
-                    self.flaw.note("\"type\"", problem);
+                    self.flaws.note("\"type\"", problem);
                     self.parse(inner, namespace)?
                 }
             },
@@ -321,7 +323,7 @@ impl AvroParser {
                 other => other.kind().name().to_owned(),
             };
             if let Some(name) = names.replace(name) {
-                self.flaw.note(&name, format_args!("a union has this type twice; remove one"));
+                self.flaws.note(&name, format_args!("a union has this type twice; remove one"));
             }
             parsed.push(branch);
         }
@@ -343,14 +345,14 @@ impl AvroParser {
         let (namespace, name) = split_name(&full_name);
         let default = json["default"].as_str();
         if kind == "fixed" && json["size"].as_str().is_some() {
-            self.flaw.note(name, format_args!("\"size\" must be a number without quotes"));
+            self.flaws.note(name, format_args!("\"size\" must be a number without quotes"));
         }
         let plain = match kind {
             "enum" => {
                 let symbols = json["symbols"].as_strings().ok_or_else(|| lacks(json, "symbols"))?;
                 self.check_names(name, "symbol", symbols.iter().copied());
                 if let Some(default) = default.filter(|default| !symbols.contains(default)) {
-                    self.flaw.note(name, format_args!("the default {default:.60} is not among the symbols"));
+                    self.flaws.note(name, format_args!("the default {default:.60} is not among the symbols"));
                 }
                 AvroType::Enum(symbols.into_iter().map(str::to_owned).collect())
             }
@@ -378,13 +380,15 @@ impl AvroParser {
             return Err(SchemaError::LongName(full_name.to_owned()));
         }
         let (namespace, name) = split_name(full_name);
-        // Connectors make namespaces of the names of hosts and topics, and most libraries accept them.
+        // Connectors make namespaces of the names of hosts and topics. Most libraries accept a hyphen, and some accept anything.
         let is_part = |part: &str| is_name(&format!("_{}", part.replace('-', "_")));
-        if !is_name(name) || primitive(name).is_some() || !namespace.split('.').all(is_part) {
-            self.flaw.note(full_name, format_args!("this is not a valid type name; {NAME_RULE}"));
+        if !is_name(name) || primitive(name).is_some() {
+            self.flaws.note(full_name, format_args!("this is not a valid type name; {NAME_RULE}"));
+        } else if !namespace.split('.').all(is_part) {
+            self.flaws.tolerate(full_name, format_args!("this is not a valid namespace; {NAME_RULE}"));
         }
         if !self.begun.insert(full_name.to_owned()) {
-            self.flaw.note(full_name, format_args!("the type is defined twice; write only its name the second time"));
+            self.flaws.note(full_name, format_args!("the type is defined twice; write only its name the second time"));
         }
         Ok(())
     }
@@ -393,7 +397,7 @@ impl AvroParser {
         let name = json["name"].as_str().ok_or_else(|| lacks(json, "name"))?.to_owned();
         let is_order = |text: &str| ["ascending", "descending", "ignore"].contains(&text.to_lowercase().as_str());
         if json.get("order").is_some_and(|order| !order.as_str().is_some_and(is_order)) {
-            self.flaw.note(&name, format_args!("\"order\" must be ascending, descending or ignore"));
+            self.flaws.note(&name, format_args!("\"order\" must be ascending, descending or ignore"));
         }
         let aliases = self.aliases(json, &name);
         let schema = self.member(json, "type", namespace)?;
@@ -403,7 +407,7 @@ impl AvroParser {
     fn aliases(&mut self, json: &JsonValue, owner: &str) -> Vec<String> {
         let aliases = json.get("aliases").map_or(Some(Vec::new()), JsonValue::as_strings);
         if aliases.is_none() {
-            self.flaw.note(owner, format_args!("\"aliases\" must be a list of names"));
+            self.flaws.note(owner, format_args!("\"aliases\" must be a list of names"));
         }
         aliases.into_iter().flatten().map(str::to_owned).collect()
     }
@@ -413,7 +417,7 @@ impl AvroParser {
         let names: BTreeSet<_> = fields.iter().map(|field| &field.name).collect();
         for field in fields {
             if let Some(alias) = field.aliases.iter().find(|alias| **alias != field.name && names.contains(alias)) {
-                self.flaw.note(owner, format_args!("the alias {alias:.60} is the name of another field; remove it"));
+                self.flaws.note(owner, format_args!("the alias {alias:.60} is the name of another field; remove it"));
             }
         }
     }
@@ -422,10 +426,10 @@ impl AvroParser {
         let mut seen = BTreeSet::new();
         for name in names {
             if !is_name(name) {
-                self.flaw.note(owner, format_args!("\"{name:.60}\" is not a valid name for a {what}; {NAME_RULE}"));
+                self.flaws.note(owner, format_args!("\"{name:.60}\" is not a valid name for a {what}; {NAME_RULE}"));
             }
             if !seen.insert(name) {
-                self.flaw.note(owner, format_args!("it has the {what} {name:.60} twice; remove or rename one"));
+                self.flaws.note(owner, format_args!("it has the {what} {name:.60} twice; remove or rename one"));
             }
         }
     }

@@ -174,6 +174,7 @@ impl<'a> JsonReader<'a> {
                 while !self.closes() {
                     items.push(self.value(depth + 1)?);
                 }
+                items.shrink_to_fit();
                 Ok(JsonValue::Array(items))
             }
             "{" => {
@@ -184,6 +185,7 @@ impl<'a> JsonReader<'a> {
                 }
                 members.sort_by(|a, b| a.name.cmp(&b.name).then(b.position.cmp(&a.position)));
                 members.dedup_by(|a, b| a.name == b.name);
+                members.shrink_to_fit();
                 Ok(JsonValue::Object(members))
             }
             "null" => Ok(JsonValue::Null),
@@ -235,7 +237,7 @@ pub(crate) fn without_comments(text: &str, quotes: &[char]) -> String {
         out.push_str(&rest[..start]);
         rest = &rest[start..];
         let (length, is_comment) = match rest.as_bytes() {
-            [b'/', b'/', ..] => (rest.find('\n').unwrap_or(rest.len()), true),
+            [b'/', b'/', ..] => (rest.find(['\n', '\r']).unwrap_or(rest.len()), true),
             [b'/', b'*', ..] => rest[2..].find("*/").map_or((rest.len(), false), |end| (end + 4, true)),
             [b'/', ..] => (1, false),
             _ => (string_bytes(rest), false),

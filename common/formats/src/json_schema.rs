@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 pub(crate) use self::inclusion::compare;
 use crate::JsonValue;
 use crate::decimal::Decimal;
-use crate::schema::FirstFlaw;
+use crate::schema::SchemaFlaws;
 
 type RuleId = usize;
 /// The schemas `true`, `false` and `{"type": "string"}`.
@@ -137,6 +137,7 @@ struct Rule {
     facts: Facts,
     /// Invariant: sorted by keyword and name. The items of a list have no name, and keep their order.
     links: Vec<Link>,
+    has_default: bool,
 }
 
 impl Rule {
@@ -153,7 +154,7 @@ impl Rule {
             literal: None,
             unresolved: None,
         };
-        Self { facts, links: Vec::new() }
+        Self { facts, links: Vec::new(), has_default: false }
     }
 
     fn all(&self, keyword: Keyword) -> &[Link] {
@@ -180,9 +181,21 @@ impl Rule {
     }
 }
 
+/// For each rule, whether the links lead to it from one of `starts`.
+fn reachable(rules: &[Rule], starts: impl IntoIterator<Item = RuleId>) -> Vec<bool> {
+    let mut is_reached = vec![false; rules.len()];
+    let mut open = Vec::from_iter(starts);
+    while let Some(id) = open.pop() {
+        if !std::mem::replace(&mut is_reached[id], true) {
+            open.extend(rules[id].links.iter().map(|link| link.target));
+        }
+    }
+    is_reached
+}
+
 pub(crate) struct JsonSchema {
     pub json: JsonValue,
-    pub flaw: FirstFlaw,
+    pub flaws: SchemaFlaws,
     rules: Vec<Rule>,
     root: RuleId,
 }

@@ -22,7 +22,7 @@ mod tests;
 pub use self::compatibility::{CompatibilityLevel, Direction, Incompatibility};
 pub use self::framing::{RecordPart, SchemaFrame, SchemaId};
 pub use self::json::JsonValue;
-pub use self::protobuf::{ProtobufFile, protobuf_imports};
+pub use self::protobuf::{ProtobufFile, declared_name, protobuf_imports};
 pub use self::schema::{ParsedSchema, SchemaError, SchemaLanguage, SchemaSource};
 
 /// The longest text of one schema.

@@ -2,9 +2,12 @@
 //!
 //! Both become one descriptor, from which the stored text is printed, so each finds the other in a registry. The order of
 //! messages never changes, because a record names its message by position.
+//!
+//! A file that the library refuses gets a second attempt with `leniency`. It is then stored as it came.
 
 mod evolution;
 mod imports;
+mod leniency;
 mod limits;
 mod text;
 
@@ -20,9 +23,10 @@ use prost_reflect::{FileDescriptor, MessageDescriptor};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
 pub(crate) use self::evolution::compare;
-use self::text::{MapStyle, print};
+pub use self::leniency::declared_name;
+use self::text::{MapStyle, print, print_with};
 use crate::json::without_comments;
-use crate::{SchemaError, SchemaSource};
+use crate::{REFERENCES_MAX, SchemaError, SchemaSource};
 
 /// The name of the compiled text in errors.
 const ROOT_FILE: &str = "(schema)";
@@ -38,6 +42,16 @@ pub struct ProtobufFile {
     source: SchemaSource,
     /// The way in which the source writes maps.
     maps: MapStyle,
+    is_descriptor: bool,
+    /// What the descriptor lacks of the source. `None` if the file has compiled without leniency.
+    set_aside: Option<Vec<String>>,
+}
+
+/// All that a file imports, also through others, except the files that the library has.
+struct ImportedFiles {
+    /// An empty one stands for each that is missing.
+    files: BTreeMap<String, File>,
+    missing: Vec<String>,
 }
 
 /// Serves files by their import paths. Opens none.
@@ -59,24 +73,26 @@ impl ProtobufFile {
     pub fn parse(source: &SchemaSource) -> Result<Self, SchemaError> {
         source.check_size()?;
         let root = parse_file(ROOT_FILE, &source.text)?;
-        let is_spelled = root.source().is_none() || limits::spells_entries(&root.file_descriptor_proto().message_type);
+        let is_descriptor = root.source().is_none();
+        let is_spelled = is_descriptor || limits::spells_entries(&root.file_descriptor_proto().message_type);
         let imported = imported_files(&root, source)?;
-        let descriptor = compile(without_positions(root.clone()), &imported).map_err(|error| {
-            let located = if source.text.len() <= LOCATED_BYTES_MAX { compile(root, &imported).err() } else { None };
-            located.unwrap_or(error)
-        })?;
-        Ok(Self {
-            descriptor,
-            source: source.clone(),
-            maps: if is_spelled { MapStyle::Spelled } else { MapStyle::InPlace },
-        })
+        let strict = imported.missing.is_empty().then(|| compile(without_positions(root.clone()), &imported.files));
+        let (descriptor, set_aside) = match strict {
+            Some(Ok(descriptor)) => (descriptor, None),
+            _ => {
+                let (descriptor, set_aside) = compile_leniently(root, imported, source)?;
+                (descriptor, Some(set_aside))
+            }
+        };
+        let maps = if is_spelled { MapStyle::Spelled } else { MapStyle::InPlace };
+        Ok(Self { descriptor, source: source.clone(), maps, is_descriptor, set_aside })
     }
 
     /// A descriptor can hold what no text can, such as a required field in proto3.
     pub(crate) fn validate(&self) -> Result<(), SchemaError> {
         let printed = print(&self.descriptor, self.maps, false);
         if printed.is_complete {
-            from_text(ROOT_FILE, &printed.text)?;
+            from_text(ROOT_FILE, &printed.text.replace(leniency::NAME_MARK, "_"))?;
         }
         Ok(())
     }
@@ -110,26 +126,54 @@ impl ProtobufFile {
     }
 
     pub(crate) fn equality_key(&self, normalize: bool) -> String {
-        print(&self.descriptor, MapStyle::InPlace, normalize).text
+        let set_aside = self.set_aside.iter().flatten().map(|line| format!("\n// {line}"));
+        [print(&self.descriptor, MapStyle::InPlace, normalize).text].into_iter().chain(set_aside).collect()
+    }
+
+    pub(crate) fn is_lenient(&self) -> bool {
+        self.set_aside.is_some()
     }
 
     /// Java's serializer normalises to `map<K, V>` before all nested messages, and then counts no entries. The writer of a
     /// descriptor counts them, so their places must agree.
     pub(crate) fn finds_normalized(&self, stored: &Self) -> bool {
         let maps = if self.maps == MapStyle::Spelled { MapStyle::InPlace } else { MapStyle::Unplaced };
-        print(&self.descriptor, maps, true).text == print(&stored.descriptor, maps, true).text
+        self.has_options_of(stored)
+            && print(&self.descriptor, maps, true).text == print(&stored.descriptor, maps, true).text
+    }
+
+    /// Whether Confluent's registry may have made the stored text of this file. It prints `map<K, V>` before all nested messages,
+    /// and it cannot read the custom options of a descriptor.
+    pub(crate) fn finds_reprinted(&self, stored: &Self, normalize: bool) -> bool {
+        let expected = print(&stored.descriptor, MapStyle::InPlace, normalize).text;
+        let matches = |maps, has_custom| print_with(&self.descriptor, maps, normalize, has_custom).text == expected;
+        let matches = |maps| matches(maps, true) || self.is_descriptor && matches(maps, false);
+        (self.is_descriptor || self.has_options_of(stored))
+            && (matches(MapStyle::InPlace) || stored.maps == MapStyle::InPlace && matches(MapStyle::Unplaced))
+    }
+
+    fn has_options_of(&self, other: &Self) -> bool {
+        self.set_aside.iter().flatten().eq(other.set_aside.iter().flatten())
     }
 
     /// A text that does not compile would make its id unreadable for ever, so it is compiled before it is stored.
     fn checked_text(&self, maps: MapStyle, normalize: bool) -> Option<String> {
         let printed = print(&self.descriptor, maps, normalize);
         let source = SchemaSource { text: printed.text, ..self.source.clone() };
-        let compiles = printed.is_complete && (source.text == self.source.text || Self::parse(&source).is_ok());
+        let compiles = printed.is_complete
+            && !self.is_lenient()
+            && (source.text == self.source.text || Self::parse(&source).is_ok_and(|it| !it.is_lenient()));
         compiles.then_some(source.text)
     }
 
     pub(crate) fn serialized(&self) -> String {
-        let bytes = self.descriptor.encode_to_vec();
+        let bytes = if self.is_lenient() {
+            let mut file = self.descriptor.file_descriptor_proto().clone();
+            leniency::restore_names(&mut file.message_type);
+            file.encode_to_vec()
+        } else {
+            self.descriptor.encode_to_vec()
+        };
         let rest = bytes.strip_prefix(string_field(NAME_FIELD, ROOT_FILE).as_slice()).unwrap_or(&bytes);
         STANDARD.encode([&string_field(NAME_FIELD, "default"), rest].concat())
     }
@@ -143,9 +187,35 @@ fn compile(root: File, imported: &BTreeMap<String, File>) -> Result<FileDescript
     compiler.descriptor_pool().get_file_by_name(ROOT_FILE).ok_or(SchemaError::NoMessage)
 }
 
-/// All that a file imports, also through others, except the files that the library has.
-fn imported_files(root: &File, source: &SchemaSource) -> Result<BTreeMap<String, File>, SchemaError> {
+/// Also returns what is set aside. An import may be missing if the file uses none of its types.
+fn compile_leniently(
+    root: File,
+    imported: ImportedFiles,
+    source: &SchemaSource,
+) -> Result<(FileDescriptor, Vec<String>), SchemaError> {
     let mut files = BTreeMap::new();
+    for (path, file) in imported.files {
+        let mut file = FileDescriptorProto::from(file);
+        leniency::relax(&mut file);
+        files.insert(path, File::from(file));
+    }
+    let mut root = FileDescriptorProto::from(root);
+    let set_aside = leniency::relax(&mut root);
+    let positions = root.source_code_info.take().filter(|_| source.text.len() <= LOCATED_BYTES_MAX);
+    let error = match compile(root.clone().into(), &files) {
+        Ok(descriptor) => return Ok((descriptor, set_aside)),
+        Err(error) => error,
+    };
+    if let Some(path) = imported.missing.into_iter().next() {
+        return Err(SchemaError::MissingImport(path));
+    }
+    let located = positions.map(|it| FileDescriptorProto { source_code_info: Some(it), ..root });
+    Err(located.and_then(|root| compile(root.into(), &files).err()).unwrap_or(error))
+}
+
+fn imported_files(root: &File, source: &SchemaSource) -> Result<ImportedFiles, SchemaError> {
+    let mut files = BTreeMap::<String, File>::new();
+    let mut missing = Vec::new();
     let mut open = root.file_descriptor_proto().dependency.clone();
     let mut public_count = root.file_descriptor_proto().public_dependency.len();
     while let Some(path) = open.pop() {
@@ -154,7 +224,12 @@ fn imported_files(root: &File, source: &SchemaSource) -> Result<BTreeMap<String,
         }
         let referenced = source.references.iter().find(|(name, _)| *name == path).map(|(_, text)| text.clone());
         let Some(text) = referenced.or_else(|| imports::text(&path)) else {
-            return Err(SchemaError::MissingImport(path));
+            if missing.len() == REFERENCES_MAX {
+                return Err(SchemaError::MissingImport(path));
+            }
+            files.insert(path.clone(), FileDescriptorProto { name: Some(path.clone()), ..Default::default() }.into());
+            missing.push(path);
+            continue;
         };
         let file = parse_file(&path, &text).map_err(|error| error.of_reference(&path))?;
         open.extend_from_slice(&file.file_descriptor_proto().dependency);
@@ -164,7 +239,7 @@ fn imported_files(root: &File, source: &SchemaSource) -> Result<BTreeMap<String,
     if public_count > PUBLIC_IMPORTS_MAX {
         return Err(SchemaError::TooMany { what: "public imports, with its references", limit: PUBLIC_IMPORTS_MAX });
     }
-    Ok(files)
+    Ok(ImportedFiles { files, missing })
 }
 
 fn parse_file(name: &str, text: &str) -> Result<File, SchemaError> {

@@ -1,8 +1,9 @@
 //! A schema of any language: its source, the errors of the parsers, and what a registry needs to know of it.
 //!
 //! Parsing is lenient, because registries hold schemas that are invalid today and whose records must still be read. A new
-//! registration passes [`ParsedSchema::validate`] in addition.
+//! registration passes [`ParsedSchema::validate`] in addition, which tolerates the flaws that Confluent's registry accepts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::avro::AvroSchema;
@@ -12,6 +13,8 @@ use crate::{NAME_BYTES_MAX, ProtobufFile, REFERENCES_MAX, SchemaFrame, TEXT_BYTE
 
 /// The texts of a schema and of its references together.
 const SOURCE_BYTES_MAX: usize = 4 * TEXT_BYTES_MAX;
+/// A schema with more flaws inherits none.
+const FLAWS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum SchemaLanguage {
@@ -144,17 +147,35 @@ impl SchemaError {
     }
 }
 
-/// The first rule of its language that a schema breaks although it can be used.
+/// The rules of its language that a schema breaks although it can be used, each with its place.
 #[derive(Default)]
-pub(crate) struct FirstFlaw(Option<(String, String)>);
+pub(crate) struct SchemaFlaws {
+    /// A new schema may have these only if the version before it has them too.
+    refused: Vec<(String, String)>,
+    /// The first of those that any schema may have.
+    tolerated: Option<(String, String)>,
+}
 
-impl FirstFlaw {
+impl SchemaFlaws {
     pub fn note(&mut self, place: &str, problem: fmt::Arguments<'_>) {
-        self.0.get_or_insert_with(|| (place.to_owned(), problem.to_string()));
+        if self.refused.len() <= FLAWS_MAX {
+            self.refused.push((format!("{place:.200}"), problem.to_string()));
+        }
     }
 
-    pub fn check(&self) -> Result<(), SchemaError> {
-        self.0.as_ref().map_or(Ok(()), |(place, problem)| Err(SchemaError::invalid(place, problem)))
+    pub fn tolerate(&mut self, place: &str, problem: fmt::Arguments<'_>) {
+        self.tolerated.get_or_insert_with(|| (place.to_owned(), problem.to_string()));
+    }
+
+    fn check(&self, earlier: Option<&Self>) -> Result<(), SchemaError> {
+        let earlier = if self.refused.len() <= FLAWS_MAX { earlier } else { None };
+        let inherited = BTreeSet::from_iter(earlier.iter().flat_map(|earlier| &earlier.refused));
+        let new = self.refused.iter().find(|flaw| !inherited.contains(flaw));
+        new.map_or(Ok(()), |(place, problem)| Err(SchemaError::invalid(place, problem)))
+    }
+
+    fn first(&self) -> Option<SchemaError> {
+        self.refused.first().or(self.tolerated.as_ref()).map(|(place, problem)| SchemaError::invalid(place, problem))
     }
 }
 
@@ -177,12 +198,34 @@ impl ParsedSchema {
 
     /// Checks the rules that parsing does not need. References are not checked again.
     pub fn validate(&self) -> Result<(), SchemaError> {
+        self.validate_after(None)
+    }
+
+    /// As [`Self::validate`], but a flaw passes if the `earlier` version has it too.
+    pub fn validate_after(&self, earlier: Option<&Self>) -> Result<(), SchemaError> {
+        if let Some(flaws) = self.flaws() {
+            flaws.check(earlier.and_then(Self::flaws))?;
+        }
         match &self.0 {
-            SchemaModel::Avro(schema) => schema.validate()?,
+            SchemaModel::Avro(schema) => schema.check_definitions()?,
             SchemaModel::Protobuf(file) => file.validate()?,
-            SchemaModel::Json(schema) => schema.flaw.check()?,
+            SchemaModel::Json(_) => {}
         }
         if self.stored_text(false).len() > TEXT_BYTES_MAX { Err(SchemaError::TooLarge) } else { Ok(()) }
+    }
+
+    /// The first rule of its language that the schema breaks, even if a registry tolerates that.
+    pub fn flaw(&self) -> Option<SchemaError> {
+        let of_defaults = || if let SchemaModel::Avro(schema) = &self.0 { schema.check_defaults().err() } else { None };
+        self.flaws()?.first().or_else(of_defaults)
+    }
+
+    fn flaws(&self) -> Option<&SchemaFlaws> {
+        match &self.0 {
+            SchemaModel::Avro(schema) => Some(&schema.flaws),
+            SchemaModel::Protobuf(_) => None,
+            SchemaModel::Json(schema) => Some(&schema.flaws),
+        }
     }
 
     pub fn language(&self) -> SchemaLanguage {
@@ -225,6 +268,28 @@ impl ParsedSchema {
             (SchemaModel::Protobuf(file), SchemaModel::Protobuf(stored)) if normalize => file.finds_normalized(stored),
             _ => self.language() == stored.language() && self.equality_key(normalize) == stored.equality_key(normalize),
         }
+    }
+
+    /// As [`Self::finds`], for a text that another registry has printed. That may have lost a part of what the serializer sent.
+    pub fn finds_reprinted(&self, stored: &Self, normalize: bool) -> bool {
+        match (&self.0, &stored.0) {
+            (SchemaModel::Protobuf(file), SchemaModel::Protobuf(stored)) => file.finds_reprinted(stored, normalize),
+            _ => false,
+        }
+    }
+
+    /// Whether equal schemas may have different stored texts, so that only their [`Self::equality_key`] finds them.
+    pub fn keeps_its_layout(&self) -> bool {
+        match &self.0 {
+            SchemaModel::Avro(_) => false,
+            SchemaModel::Protobuf(file) => file.is_lenient(),
+            SchemaModel::Json(_) => true,
+        }
+    }
+
+    /// An Avro schema with the definitions of its references in their places. `None` for the other languages.
+    pub fn resolved(&self) -> Option<Result<String, SchemaError>> {
+        if let SchemaModel::Avro(schema) = &self.0 { Some(schema.resolved_text()) } else { None }
     }
 
     /// Protobuf's `FileDescriptorProto` in Base64.

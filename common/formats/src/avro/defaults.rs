@@ -1,6 +1,7 @@
 //! Checks that the default of each field of an Avro schema is a value of the field's type.
 //!
-//! The default of a union may belong to any branch, as in Avro 1.12.
+//! The default of a union may belong to any branch, as in Avro 1.12. Confluent's registry does not check defaults, and
+//! connectors write wrong ones, so a finding here is only a warning.
 
 use super::{AvroKind, AvroSchema, AvroType};
 use crate::{JsonValue, SchemaError};
@@ -9,7 +10,7 @@ use crate::{JsonValue, SchemaError};
 const STEPS_MAX: usize = 1_000_000;
 
 impl AvroSchema {
-    pub(super) fn check_defaults(&self) -> Result<(), SchemaError> {
+    pub(crate) fn check_defaults(&self) -> Result<(), SchemaError> {
         let mut steps_left = STEPS_MAX;
         for schema in &self.named[..self.own_count] {
             let AvroType::Record(record) = schema else { continue };

@@ -3,32 +3,84 @@
 //! Members have a fixed order, and other properties follow in their own. A primitive type without properties is its name. A
 //! namespace is written only where it changes.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
 use super::{AvroSchema, full_name, is_built_in, name_of, split_name};
+use crate::SchemaError;
 use crate::json::{JsonStyle, JsonValue, write_list, write_name, write_string};
 
 /// Java's library drops these where they have no meaning, so its serializer looks a schema up without them.
 const RESERVED: [&str; 9] = ["doc", "fields", "items", "name", "namespace", "size", "symbols", "values", "aliases"];
+/// Of the types in a resolved text. Each is at least one level of its JSON.
+const RESOLVED_DEPTH_MAX: usize = 128;
 
 impl AvroSchema {
     pub(crate) fn text(&self, style: JsonStyle) -> String {
         let mut out = String::new();
-        AvroPrinter { style }.schema(&self.json, "", &mut out);
+        AvroPrinter { style, resolution: None }.schema(&self.json, "", &mut out);
         out
+    }
+
+    /// A text that needs no references: it defines each of their types at its first use.
+    pub(crate) fn resolved_text(&self) -> Result<String, SchemaError> {
+        let mut unprinted = BTreeMap::new();
+        [&self.json].into_iter().chain(&self.referenced).for_each(|json| collect_definitions(json, "", &mut unprinted));
+        let resolution = Resolution { unprinted: RefCell::new(unprinted), depth: Cell::new(0), deepest: Cell::new(0) };
+        let mut out = String::new();
+        AvroPrinter { style: JsonStyle::default(), resolution: Some(&resolution) }.schema(&self.json, "", &mut out);
+        if resolution.deepest.get() > RESOLVED_DEPTH_MAX {
+            return Err(SchemaError::TooDeep { limit: RESOLVED_DEPTH_MAX });
+        }
+        Ok(out)
     }
 }
 
-struct AvroPrinter {
-    style: JsonStyle,
+type Definitions<'a> = BTreeMap<String, &'a JsonValue>;
+
+struct Resolution<'a> {
+    /// By their full names.
+    unprinted: RefCell<Definitions<'a>>,
+    depth: Cell<usize>,
+    deepest: Cell<usize>,
 }
 
-impl AvroPrinter {
+struct AvroPrinter<'r, 'a> {
+    style: JsonStyle,
+    resolution: Option<&'r Resolution<'a>>,
+}
+
+impl AvroPrinter<'_, '_> {
     fn schema(&self, json: &JsonValue, namespace: &str, out: &mut String) {
+        let Some(Resolution { unprinted, depth, deepest }) = self.resolution else {
+            return self.as_written(json, namespace, out);
+        };
+        let name = match json.as_str() {
+            Some(name) if !is_built_in(name) => Some(full_name(name, namespace)),
+            _ => definition_name(json, namespace),
+        };
+        let found = name.as_ref().and_then(|name| {
+            let mut unprinted = unprinted.borrow_mut();
+            unprinted.remove_entry(name).or_else(|| unprinted.remove_entry(json.as_str()?))
+        });
+        depth.set(depth.get() + 1);
+        deepest.set(deepest.get().max(depth.get()));
+        match (found, name) {
+            _ if depth.get() > RESOLVED_DEPTH_MAX => {}
+            (Some((full, definition)), _) => self.definition(definition, &full, namespace, out),
+            (None, Some(name)) if json.as_str().is_none() => write_string(relative(&name, namespace), out),
+            _ => self.as_written(json, namespace, out),
+        }
+        depth.set(depth.get() - 1);
+    }
+
+    fn as_written(&self, json: &JsonValue, namespace: &str, out: &mut String) {
+        if let Some(full) = definition_name(json, namespace) {
+            return self.definition(json, &full, namespace, out);
+        }
         match (json, json["type"].as_str()) {
             (JsonValue::String(name), _) => write_string(relative(name, namespace), out),
             (JsonValue::Array(branches), _) => write_list(branches, out, |it, out| self.schema(it, namespace, out)),
-            (_, Some("record" | "error")) => self.definition(json, "fields", namespace, out),
-            (_, Some("enum")) => self.definition(json, "symbols", namespace, out),
-            (_, Some("fixed")) => self.definition(json, "size", namespace, out),
             (_, Some("array")) => self.unnamed(json, &["type", "items"], namespace, out),
             (_, Some("map")) => self.unnamed(json, &["type", "values"], namespace, out),
             _ if self.properties(json, &["type"], &RESERVED).is_empty() => self.schema(&json["type"], namespace, out),
@@ -46,9 +98,13 @@ impl AvroPrinter {
         out.push('}');
     }
 
-    fn definition(&self, json: &JsonValue, content: &str, outer: &str, out: &mut String) {
-        let full = name_of(json, outer).unwrap_or_default();
-        let (namespace, name) = split_name(&full);
+    fn definition(&self, json: &JsonValue, full: &str, outer: &str, out: &mut String) {
+        let content = match json["type"].as_str() {
+            Some("enum") => "symbols",
+            Some("fixed") => "size",
+            _ => "fields",
+        };
+        let (namespace, name) = split_name(full);
         out.push('{');
         self.member(json, "type", out);
         write_name("name", out);
@@ -126,6 +182,23 @@ impl AvroPrinter {
         }
         out
     }
+}
+
+/// The full name, if this JSON defines a type.
+fn definition_name(json: &JsonValue, namespace: &str) -> Option<String> {
+    let defines = matches!(json["type"].as_str(), Some("record" | "error" | "enum" | "fixed"));
+    if defines { name_of(json, namespace) } else { None }
+}
+
+/// Of two definitions with one name, the first counts.
+fn collect_definitions<'a>(json: &'a JsonValue, namespace: &str, all: &mut Definitions<'a>) {
+    if let Some(full) = definition_name(json, namespace) {
+        all.entry(full.clone()).or_insert(json);
+        let fields = json["fields"].as_array().unwrap_or_default();
+        return fields.iter().for_each(|field| collect_definitions(&field["type"], split_name(&full).0, all));
+    }
+    let members = ["type", "items", "values"].into_iter().filter_map(|member| json.get(member));
+    json.as_array().into_iter().flatten().chain(members).for_each(|inner| collect_definitions(inner, namespace, all));
 }
 
 /// The shortest spelling of a name within a namespace.

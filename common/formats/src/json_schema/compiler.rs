@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::references::{Documents, Located};
 use super::{
     ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, Facts, JsonSchema, Keyword, Kinds, LIMITS, LowerBound, NOTHING, NULL,
-    OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE,
+    OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE, reachable,
 };
 use crate::compatibility::path_to;
 use crate::decimal::Decimal;
 use crate::json::{JsonStyle, JsonValue};
-use crate::schema::FirstFlaw;
+use crate::schema::SchemaFlaws;
 use crate::{SchemaError, SchemaSource};
 
 const RULES_MAX: usize = 100_000;
@@ -31,7 +31,9 @@ impl JsonSchema {
             ids: BTreeMap::new(),
             open: Vec::new(),
             size: 0,
-            flaw: FirstFlaw::default(),
+            flaws: SchemaFlaws::default(),
+            dangling: Vec::new(),
+            rule: ANY,
             document: 0,
             place: "#".to_owned(),
         };
@@ -39,14 +41,21 @@ impl JsonSchema {
         while let Some((id, located, place)) = compiler.open.pop() {
             compiler.document = located.document;
             compiler.place = place;
+            compiler.rule = id;
             compiler.rules[id] = compiler.rule(located.json).sorted();
         }
         (0..compiler.rules.len()).for_each(|id| compiler.close(id));
         if compiler.size > RULES_MAX {
             return Err(SchemaError::TooMany { what: "subschemas and values", limit: RULES_MAX });
         }
-        let RuleCompiler { rules, flaw, .. } = compiler;
-        Ok(Self { json, flaw, rules, root })
+        let RuleCompiler { rules, mut flaws, dangling, .. } = compiler;
+        let is_used = reachable(&rules, [root]);
+        for (id, place, uri) in dangling {
+            let remedy = "correct it, or register that schema and list it among the references under this name";
+            let note = if is_used[id] { SchemaFlaws::note } else { SchemaFlaws::tolerate };
+            note(&mut flaws, &place, format_args!("the $ref {uri:.200} leads to no schema; {remedy}"));
+        }
+        Ok(Self { json, flaws, rules, root })
     }
 }
 
@@ -58,8 +67,11 @@ struct RuleCompiler<'a> {
     open: Vec<(RuleId, Located<'a>, String)>,
     /// The rules so far, and other work in the same unit. Beyond the limit nothing is added.
     size: usize,
-    flaw: FirstFlaw,
-    /// Those of the rule that is being compiled.
+    flaws: SchemaFlaws,
+    /// The rules with a reference that leads nowhere, with their places and its URI.
+    dangling: Vec<(RuleId, String, String)>,
+    /// The rule that is being compiled, its document and its place.
+    rule: RuleId,
     document: usize,
     place: String,
 }
@@ -94,7 +106,8 @@ impl<'a> RuleCompiler<'a> {
             }
             (other, _) => {
                 if self.document == 0 {
-                    self.flaw.note(&place, format_args!("{other:.60} is not a schema; write an object, true or false"));
+                    self.flaws
+                        .note(&place, format_args!("{other:.60} is not a schema; write an object, true or false"));
                 }
                 ANY
             }
@@ -127,13 +140,13 @@ impl<'a> RuleCompiler<'a> {
     ) -> Option<T> {
         let value = read(self.get(json, keyword)?);
         if value.is_none() && self.document == 0 {
-            self.flaw.note(&self.place, format_args!("\"{keyword}\" must be {expected}, not {:.60}", json[keyword]));
+            self.flaws.note(&self.place, format_args!("\"{keyword}\" must be {expected}, not {:.60}", json[keyword]));
         }
         value
     }
 
     fn rule(&mut self, json: &'a JsonValue) -> Rule {
-        let mut rule = Rule::of(ALL_KINDS);
+        let mut rule = Rule { has_default: json.get("default").is_some(), ..Rule::of(ALL_KINDS) };
         for keyword in ["definitions", "$defs"] {
             self.members(json, keyword);
         }
@@ -160,8 +173,7 @@ impl<'a> RuleCompiler<'a> {
             rule.facts.unresolved = Some(uri.to_owned());
             // Validators know the schemas of the drafts.
             if self.document == 0 && !uri.contains("://json-schema.org/") {
-                let remedy = "correct it, or register that schema and list it among the references under this name";
-                self.flaw.note(&self.place, format_args!("the $ref {uri:.200} leads to no schema; {remedy}"));
+                self.dangling.push((self.rule, self.place.clone(), uri.to_owned()));
             }
         }
     }

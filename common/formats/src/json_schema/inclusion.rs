@@ -3,6 +3,9 @@
 //! The writer's schema is split into cases, each with one kind of value and one branch of each alternative. Each keyword of the
 //! reader must then follow from the case. A keyword of the writer that is not understood only widens a case, so "compatible" is
 //! always proved, and what cannot be proved is incompatible.
+//!
+//! Two exceptions follow Confluent's registry, because generators of classes rely on them: the branches of a `oneOf` may overlap, and
+//! a required property with a default may be absent. Neither applies below `not` and `if`, where it would turn the verdict around.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +14,7 @@ use regex::{Regex, RegexBuilder};
 
 use super::{
     ALL_KINDS, ANY, ARRAY, FALSE, FRACTION, INTEGER, JsonSchema, Keyword, Kinds, LIMITS, Link, LowerBound, NOTHING,
-    NULL, NUMBER, OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE,
+    NULL, NUMBER, OBJECT, POINT_ZERO, Rule, RuleId, STRING, TRUE, TYPES, WHOLE, reachable,
 };
 use crate::compatibility::{Findings, Sides};
 use crate::decimal::Decimal;
@@ -24,7 +27,9 @@ const REGEX_BYTES_MAX: usize = 256 << 10;
 const CHOICES: [Keyword; 3] = [Keyword::Enum, Keyword::OneOf, Keyword::AnyOf];
 
 pub(crate) fn compare(reader: &JsonSchema, writer: &JsonSchema, findings: &mut Findings) {
+    let conditions = reader.rules.iter().flat_map(|rule| [Keyword::Not, Keyword::If].map(|it| rule.one(it))).flatten();
     let mut inclusion = Inclusion {
+        is_exact: reachable(&reader.rules, conditions),
         reader: &reader.rules,
         writer: &writer.rules,
         findings,
@@ -54,6 +59,8 @@ pub(super) struct Inclusion<'a> {
     pub reader: &'a [Rule],
     pub writer: &'a [Rule],
     pub findings: &'a mut Findings,
+    /// For each rule of the reader, whether it is a part of a condition.
+    pub is_exact: Vec<bool>,
     /// By the writer's rule and the reader's.
     pub same: BTreeMap<(RuleId, RuleId), bool>,
     /// What is proved or being proved. A cycle ends at its own assumption.
@@ -217,8 +224,11 @@ impl<'a> Inclusion<'a> {
             let Some(chosen) = branches.iter().position(|it| this.trial(|this| this.fits(case, it.target, path))) else {
                 return branches.is_empty() || this.no_branch(case, branches, path);
             };
+            if keyword == Keyword::AnyOf || !this.is_exact[branches[chosen].target] && !this.may_overlap(case) {
+                return true;
+            }
             let mut others = branches.iter().enumerate().filter(|(index, _)| *index != chosen);
-            match others.find(|(_, it)| keyword == Keyword::OneOf && !this.excludes(case, it.target, 0)) {
+            match others.find(|(_, it)| !this.excludes(case, it.target, 0)) {
                 Some((other, _)) => this.fail(
                     path,
                     format_args!("a value of {writer} may match both branch {chosen} and branch {other} of the \"oneOf\" of {reader}, which then refuses it"),
@@ -227,6 +237,13 @@ impl<'a> Inclusion<'a> {
                 None => true,
             }
         })
+    }
+
+    /// Whether the reader's `oneOf` takes the place of an `anyOf`, whose values may well match several branches.
+    fn may_overlap(&self, case: &Case) -> bool {
+        !self.is_trial
+            && self.rules(case).any(|rule| rule.all(Keyword::AnyOf).len() > 1)
+            && self.rules(case).all(|rule| rule.one(Keyword::OneOf).is_none())
     }
 
     /// Reports the details if only one branch can be meant.

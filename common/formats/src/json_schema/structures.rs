@@ -49,9 +49,13 @@ impl<'a> Inclusion<'a> {
 
     fn required(&mut self, case: &Case, rule: &'a Rule, path: &str) -> bool {
         let Sides { reader, writer } = self.findings.sides;
-        let remedy = self.findings.remedy("remove it from \"required\"", "keep it in \"required\"");
+        let remedy =
+            self.findings.remedy("remove it from \"required\", or give it a \"default\"", "keep it in \"required\"");
         self.each(&rule.facts.required, |this, name| {
             this.rules(case).any(|written| written.facts.required.contains(name))
+                || rule
+                    .named(Keyword::Properties, name)
+                    .is_some_and(|id| this.reader[id].has_default && !this.is_exact[id])
                 || this.fail(
                     &path_to(path, ".", name),
                     format_args!("{reader} requires this property, and data of {writer} can lack it"),

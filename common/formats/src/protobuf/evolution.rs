@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, Syntax};
 
+use super::declared_name;
 use crate::ProtobufFile;
 use crate::compatibility::{Findings, Sides, path_to};
 
@@ -65,7 +66,7 @@ impl Evolution<'_> {
         // The first field of each of the reader's oneofs that the writer has.
         let mut firsts = BTreeMap::new();
         for field in read.fields() {
-            let path = path_to(local_name(read), ".", field.name());
+            let path = path_to(local_name(read), ".", declared_name(field.name()));
             let source = written.get_field(field.number());
             if field.is_required() && !source.as_ref().is_some_and(FieldDescriptor::is_required) {
                 let remedy = self.findings.remedy("make the field optional", "keep the field, and keep it required");
@@ -84,7 +85,7 @@ impl Evolution<'_> {
             let Some(oneof) = oneof_of(&field) else { continue };
             let first = firsts.entry(oneof.name().to_owned()).or_insert_with(|| source.clone());
             if *first != source && oneof_of(first).is_none_or(|shared| oneof_of(&source) != Some(shared)) {
-                let [oneof, first] = [oneof.name(), first.name()];
+                let [oneof, first] = [oneof.name(), declared_name(first.name())];
                 let problem = format_args!(
                     "{reader} has this field in the oneof {oneof} with {first}, and {writer} can set both"
                 );
@@ -99,7 +100,7 @@ impl Evolution<'_> {
                     .remedy("keep the field", "add the field outside the oneof, or use the level BACKWARD");
                 let problem =
                     format_args!("{reader} lacks this field, and would take the oneof {} for unset", oneof.name());
-                self.findings.add(&path_to(local_name(written), ".", field.name()), problem, remedy);
+                self.findings.add(&path_to(local_name(written), ".", declared_name(field.name())), problem, remedy);
             }
         }
     }
@@ -153,7 +154,7 @@ struct Member {
 
 fn members(message: &MessageDescriptor) -> BTreeMap<u32, Member> {
     let member = |name: &str, kind, cardinality, is_group| Member {
-        name: name.to_owned(),
+        name: declared_name(name).to_owned(),
         kind,
         is_repeated: cardinality == Cardinality::Repeated,
         is_group,

@@ -14,7 +14,7 @@ use crate::json::string_bytes;
 use crate::{NAME_BYTES_MAX, SchemaError};
 
 /// Of messages, of the values of options, and of the parts of a package. `protoc` has this limit for messages.
-const DEPTH_MAX: usize = 32;
+pub const DEPTH_MAX: usize = 32;
 const RANGES_MAX: usize = 1000;
 /// Each option of a descriptor is compared with each position in it.
 const POSITIONS_MAX: usize = 20_000;

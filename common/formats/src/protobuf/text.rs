@@ -34,6 +34,11 @@ pub struct PrintedFile {
 }
 
 pub fn print(file: &FileDescriptor, maps: MapStyle, normalize: bool) -> PrintedFile {
+    print_with(file, maps, normalize, true)
+}
+
+/// Without `has_custom_options`, it prints only those of Protobuf and of Confluent.
+pub fn print_with(file: &FileDescriptor, maps: MapStyle, normalize: bool, has_custom_options: bool) -> PrintedFile {
     let pool = file.parent_pool();
     let mut scopes = BTreeSet::new();
     scopes.extend(pool.all_messages().map(|message| message.full_name().to_owned()));
@@ -42,7 +47,7 @@ pub fn print(file: &FileDescriptor, maps: MapStyle, normalize: bool) -> PrintedF
     for file in pool.files() {
         scopes.extend(enclosing(file.package_name()).map(str::to_owned));
     }
-    let mut printer = ProtobufPrinter { file, maps, normalize, scopes, is_complete: true };
+    let mut printer = ProtobufPrinter { file, maps, normalize, has_custom_options, scopes, is_complete: true };
     PrintedFile { text: printer.file(), is_complete: printer.is_complete }
 }
 
@@ -50,6 +55,7 @@ struct ProtobufPrinter<'a> {
     file: &'a FileDescriptor,
     maps: MapStyle,
     normalize: bool,
+    has_custom_options: bool,
     /// The full names of all types and packages, which can hide each other.
     scopes: BTreeSet<String>,
     is_complete: bool,
@@ -268,7 +274,9 @@ impl ProtobufPrinter<'_> {
     /// The fields of a message, with one entry for each item of a list or a map. An extension's name stands in `brackets`.
     fn members(&mut self, message: &DynamicMessage, brackets: [&str; 2], equals: &str) -> Vec<String> {
         let fields = message.fields().map(|(field, value)| (field.name().to_owned(), field.kind(), value));
-        let extensions = message.extensions().map(|(it, value)| (brackets.join(it.full_name()), it.kind(), value));
+        let has_custom = self.has_custom_options;
+        let extensions = message.extensions().filter(|(it, _)| has_custom || it.package_name() == "confluent");
+        let extensions = extensions.map(|(it, value)| (brackets.join(it.full_name()), it.kind(), value));
         let mut out = Vec::new();
         for (name, kind, value) in fields.chain(extensions) {
             let items = match (value, &kind) {
@@ -287,7 +295,7 @@ impl ProtobufPrinter<'_> {
             };
             out.extend(items.iter().map(|item| [&name, equals, item].concat()));
         }
-        for unknown in message.unknown_fields() {
+        for unknown in message.unknown_fields().filter(|_| has_custom) {
             self.is_complete = false;
             let mut bytes = Vec::new();
             unknown.encode(&mut bytes);
@@ -322,7 +330,7 @@ fn generated_entry(field: &FieldDescriptor) -> Option<MessageDescriptor> {
     field.kind().as_message().filter(|entry| field.is_map() && entry.full_name() == name).cloned()
 }
 
-fn camel_case(name: &str) -> String {
+pub fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let mut out = words.next().unwrap_or_default().to_owned();
     for word in words {

@@ -59,27 +59,70 @@ fn an_invalid_schema_loads_and_is_not_registered() {
     for (fields, problem) in [
         (r#"{"name": "a-b", "type": "int"}"#, r#"R: "a-b" is not a valid name for a field"#),
         (r#"{"name": "a", "type": "int"}, {"name": "a", "type": "int"}"#, "R: it has the field a twice"),
-        (r#"{"name": "a", "type": "string", "default": null}"#, "R.a: the default null is no string; to allow null"),
-        (r#"{"name": "a", "type": "int", "default": 3000000000}"#, "R.a: the default 3000000000 is no int"),
         (
             r#"{"name": "a", "type": ["int", {"type": "int", "logicalType": "date"}]}"#,
             "int: a union has this type twice",
         ),
         (r#"{"name": "a", "type": "int"}, {"name": "b", "aliases": ["a"], "type": "int"}"#, "R: the alias a is"),
-        (r#"{"name": "a", "type": "bytes", "default": "€"}"#, "R.a: the default \"€\" is no bytes"),
         (r#"{"name": "a", "type": {"type": "fixed", "name": "F", "size": "4"}}"#, "F: \"size\" must be a number"),
         (r#"{"name": "a", "type": "int", "order": "up"}"#, "a: \"order\" must be"),
-        (&format!(r#"{{"name": "a", "type": {kind}, "default": "B"}}"#), "the default \"B\" is no enum E"),
         (
             &format!(r#"{{"name": "a", "type": {kind}}}, {{"name": "b", "type": {kind}}}"#),
             "E: the type is defined twice",
         ),
         (&format!(r#"{{"name": "a", "type": "E"}}, {{"name": "b", "type": {kind}}}"#), "used before its definition"),
     ] {
-        parse(Avro, &record(fields), &[]).expect("it loads");
+        let earlier = parse(Avro, &record(fields), &[]).expect("it loads");
         check_refusal(Avro, &record(fields), problem);
+        let validate = |name: &str| {
+            let next = parse(Avro, &record(&format!(r#"{fields}, {{"name": "{name}", "type": "int"}}"#)), &[]);
+            next.expect("it loads").validate_after(Some(&earlier)).is_ok()
+        };
+        assert_eq!([validate("more"), validate("new flaw")], [true, false], "{fields}");
     }
     check_refusal(Avro, "{\n\"type\": }", "it is not JSON: expected value at line 2");
+}
+
+#[test]
+fn a_wrong_default_and_an_odd_namespace_are_named_and_pass() {
+    for (fields, problem) in [
+        (
+            r#"{"name": "a", "type": ["null", "int"], "default": "null"}"#,
+            r#"R.a: the default "null" is no union [null, int]"#,
+        ),
+        (r#"{"name": "a", "type": "string", "default": null}"#, "R.a: the default null is no string; to allow null"),
+        (r#"{"name": "a", "type": "int", "default": 3000000000}"#, "R.a: the default 3000000000 is no int"),
+        (r#"{"name": "a", "type": "bytes", "default": "€"}"#, "R.a: the default \"€\" is no bytes"),
+        (
+            r#"{"name": "a", "type": {"type": "enum", "name": "E", "symbols": ["A"]}, "default": "B"}"#,
+            "R.a: the default \"B\" is no enum E",
+        ),
+        (
+            r#"{"name": "a", "type": {"type": "fixed", "name": "F", "namespace": "db:5432/shop", "size": 1}}"#,
+            "db:5432/shop.F: this is not a valid namespace",
+        ),
+    ] {
+        let flaw = avro(&record(fields)).flaw().map(|flaw| flaw.to_string()).unwrap_or_default();
+        assert!(flaw.starts_with(problem), "{flaw:?} for {fields}");
+    }
+}
+
+#[test]
+fn a_resolved_text_defines_each_type_at_its_first_use() {
+    let money = r#"{"type": "record", "name": "pay.Money", "fields": [
+        {"name": "unit", "type": {"type": "enum", "name": "Unit", "symbols": ["EUR"]}}, {"name": "rest", "type": ["null", "Money"]}]}"#;
+    let text = record(
+        r#"{"name": "a", "type": "pay.Unit"}, {"name": "b", "type": {"type": "array", "items": "pay.Money"}},
+        {"name": "c", "type": "pay.Money"}"#,
+    );
+    let resolved = valid(Avro, &text, &[("pay.Money", money)]).resolved().unwrap().unwrap();
+    let expected = concat!(
+        r#"{"type":"record","name":"R","fields":[{"name":"a","type":{"type":"enum","name":"Unit","namespace":"pay","#,
+        r#""symbols":["EUR"]}},{"name":"b","type":{"type":"array","items":{"type":"record","name":"Money","namespace":"pay","#,
+        r#""fields":[{"name":"unit","type":"Unit"},{"name":"rest","type":["null","Money"]}]}}},{"name":"c","type":"pay.Money"}]}"#
+    );
+    assert_eq!(resolved, expected);
+    apache_avro::Schema::parse_str(&resolved).expect("the library parses it");
 }
 
 #[test]

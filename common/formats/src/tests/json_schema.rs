@@ -27,12 +27,16 @@ fn an_invalid_schema_loads_and_is_not_registered() {
         (r#"{"properties": {"a": "string"}}"#, r#"#/properties/a: "string" is not a schema"#),
         (r#"{"minLength": -1}"#, r#""minLength" must be a count, not -1"#),
         (r#"{"$ref": "https://example.com/a.json"}"#, "the $ref https://example.com/a.json leads to no schema"),
-        (r##"{"$defs": {"a": {"$ref": "#/$defs/b"}}}"##, "#/$defs/a: the $ref #/$defs/b leads to no schema"),
+        (r##"{"items": {"$ref": "#/$defs/b"}}"##, "#/items: the $ref #/$defs/b leads to no schema"),
     ] {
         let loaded = parse(Json, text, &[]).expect("it loads");
         check_verdicts(&loaded, &loaded, ["", ""]);
         check_refusal(Json, text, problem);
+        let next = parse(Json, &text.replacen('{', r#"{"title": "Next", "#, 1), &[]).expect("it loads");
+        next.validate_after(Some(&loaded)).expect("it inherits the flaw");
     }
+    let unused = schema(&json!({"$defs": {"a": {"$ref": "#/$defs/b"}}})).flaw().expect("a flaw").to_string();
+    assert!(unused.starts_with("#/$defs/a: the $ref #/$defs/b leads to no schema"), "{unused}");
 }
 
 #[test]
@@ -160,16 +164,42 @@ fn a_keyword_counts_only_in_its_drafts() {
 }
 
 #[test]
-fn a_branch_that_overlaps_another_breaks_a_one_of() {
-    let branch = |name: &str| json!({"type": "object", "required": [name]});
-    let [one, two, three] =
-        [1, 2, 3].map(|count| json!({"oneOf": Vec::from_iter(["a", "b", "c"][..count].iter().map(|it| branch(it)))}));
-    check_verdicts(
-        &schema(&one),
-        &schema(&two),
-        ["$: a value of the earlier schema may match both branch 0 and branch 1", "$: no branch"],
-    );
-    check_verdicts(&schema(&three), &schema(&json!({"oneOf": [branch("c"), branch("a"), branch("b")]})), ["", ""]);
+fn a_one_of_may_gain_a_member_and_a_member_may_grow() {
+    // As classes generate it: the tag has a default, so it is not required, and an empty object matches each member.
+    let pet = |tag: &str, fields: &[&str]| {
+        let mut pet = json!({"type": "object", "additionalProperties": false, "properties": {"is": {"const": tag, "default": tag}}});
+        fields.iter().for_each(|field| pet["properties"][field] = json!({"type": "string"}));
+        pet
+    };
+    let union = |keyword: &str, pets: &[Value]| schema(&json!({"properties": {"pet": {keyword: pets}}}));
+    let two = [pet("cat", &[]), pet("dog", &[])];
+    let earlier = union("oneOf", &two);
+    check_verdicts(&earlier, &union("oneOf", &[pet("cat", &[]), pet("dog", &[]), pet("eel", &[])]), ["", "$.pet"]);
+    check_verdicts(&earlier, &union("oneOf", &[pet("dog", &["bark"]), pet("cat", &[])]), ["", "$.pet"]);
+    let optional = |inner: Value| union("anyOf", &[inner, json!({"type": "null"})]);
+    check_verdicts(&optional(pet("cat", &[])), &optional(json!({"oneOf": two})), ["", "$.pet"]);
+    check_verdicts(&union("anyOf", &two), &earlier, ["$.pet: a value of the earlier schema may match both branch", ""]);
+}
+
+#[test]
+fn a_required_property_with_a_default_is_added_to_a_closed_object() {
+    let object = |is_open: bool, more: Option<Value>| {
+        let mut object = json!({"additionalProperties": is_open, "properties": {"a": {"type": "string"}}});
+        if let Some(more) = more {
+            object["properties"]["b"] = more;
+            object["required"] = json!(["b"]);
+        }
+        schema(&object)
+    };
+    for (is_open, more, finding) in [
+        (false, json!({"type": "integer", "default": 1}), ""),
+        (false, json!({"type": ["null", "integer"], "default": null}), ""),
+        (false, json!({"type": "integer"}), "$.b: the new schema requires this property"),
+        (true, json!({"type": "integer", "default": 1}), "$.b: the new schema restricts this property"),
+    ] {
+        let forward = if is_open { "" } else { "$.b: the new schema has this property" };
+        check_verdicts(&object(is_open, None), &object(is_open, Some(more)), [finding, forward]);
+    }
 }
 
 #[test]
@@ -232,8 +262,10 @@ fn generated(seed: u64, noise: &mut SmallRng, changes: f64, depth: usize) -> Val
     schema
 }
 
-/// A validator for the keywords of `generated`.
-fn accepts(schema: &Value, value: &Value) -> bool {
+/// A validator for the keywords of `generated`. With `may_overlap`, a `oneOf` outside conditions takes a value that matches several branches.
+fn accepts(schema: &Value, value: &Value, may_overlap: bool) -> bool {
+    let holds = |schema: &Value, value: &Value| accepts(schema, value, false);
+    let accepts = |schema: &Value, value: &Value| accepts(schema, value, may_overlap);
     let Value::Object(keywords) = schema else { return *schema != json!(false) };
     let items = || value.as_array().into_iter().flatten();
     let members = || value.as_object().into_iter().flatten();
@@ -271,9 +303,9 @@ fn accepts(schema: &Value, value: &Value) -> bool {
             }
             "allOf" => matching() == list.len(),
             "anyOf" => matching() > 0,
-            "oneOf" => matching() == 1,
-            "not" => !accepts(rule, value),
-            "if" => accepts(&schema[if accepts(rule, value) { "then" } else { "else" }], value),
+            "oneOf" => matching() == 1 || may_overlap && matching() > 1,
+            "not" => !holds(rule, value),
+            "if" => accepts(&schema[if holds(rule, value) { "then" } else { "else" }], value),
             _ => true,
         }
     })
@@ -294,7 +326,8 @@ fn no_value_refutes_a_verdict_of_compatible() {
         let parsed = pair.each_ref().map(schema);
         for (reader, writer) in [(0, 1), (1, 0)] {
             if pair[0] != pair[1] && CompatibilityLevel::Backward.check(&parsed[reader], &parsed[writer]).is_empty() {
-                let refused = values.iter().find(|it| accepts(&pair[writer], it) && !accepts(&pair[reader], it));
+                let refused =
+                    values.iter().find(|it| accepts(&pair[writer], it, false) && !accepts(&pair[reader], it, true));
                 assert_eq!(refused, None, "{} does not read {}", pair[reader], pair[writer]);
                 accepted += 1;
             }

@@ -91,6 +91,7 @@ fn deep_protobuf_fits_the_stack_or_is_refused() {
         valid(Protobuf, &format!("{OPTION} option (o) = {{ {} }};", nested("o { ", "", "}", 31)), &[]);
         check_refusal(Protobuf, &format!("{OPTION} option (o) = {{ {} }};", nested("o < ", "", ">", 10_000)), "nested");
         check_refusal(Protobuf, &format!("{OPTION} option (o){} = {{}};", ".o".repeat(10_000)), "nested");
+        valid(Protobuf, &format!("option (undeclared) = {{ {} }};", "a < b > ".repeat(10_000)), &[]);
         let head = STANDARD.decode(valid(Protobuf, OPTION, &[]).serialized().unwrap()).unwrap();
         for depth in [40, 95, 1000] {
             let messages = nested_fields([4].into_iter().chain(vec![3; depth]));
@@ -115,6 +116,8 @@ fn long_chains_of_names_fit_the_stack() {
             format!(r#"{{"type": "record", "name": "R{index}", "fields": [{{"name": "a", "type": "{inner}"}}]}}"#)
         });
         assert!(changed(Avro, &format!("[{records}]"), "long", "int").contains("reads int"));
+        let last = valid(Avro, r#""R299""#, &[("R299", &format!("[{records}]"))]);
+        assert!(last.resolved().unwrap().is_err_and(|error| error.to_string().contains("nested")));
         for link in [
             r#"{"properties": {"a": @}}"#,
             r#"{"allOf": [@, {"minimum": 0}]}"#,
@@ -144,5 +147,5 @@ fn exponential_work_ends_with_the_budget() {
         r#"{{"type": "record", "name": "R", "fields": [{{"name": "a", "type": ["A", "B"], "default": {default}}}]}}"#
     );
     let schema = parse(Avro, &text, &[("A", &record("A")), ("B", &record("B"))]).unwrap();
-    assert!(schema.validate().is_err_and(|error| error.is_too_large()));
+    assert!(schema.flaw().is_some_and(|error| error.is_too_large()));
 }

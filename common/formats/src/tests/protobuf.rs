@@ -157,7 +157,12 @@ fn an_invalid_file_is_refused_with_its_place() {
     for (text, problem) in [
         ("syntax = 'proto3';\nmessage A {\n  B b = 1;\n}", "(schema):3:3: name 'B' is not defined"),
         ("syntax = 'proto3';\nmessage A { int32 a = 1 }", "(schema):2:25: expected"),
-        ("import 'other.proto';", "it imports other.proto, which is not among its references"),
+        ("syntax = 'proto3';\nmessage A {\n  B b = 1 [(undeclared) = 1];\n}", "(schema):3:3: name 'B' is not defined"),
+        ("syntax = 'proto3'; message A { int32 a = 1; int32 a = 2; }", "defined twice"),
+        (
+            "import 'other.proto'; message A { optional Other o = 1; }",
+            "it imports other.proto, which is not among its references",
+        ),
         ("edition = \"2023\";", "editions are not supported"),
         (" // nothing", "the schema defines no message"),
         ("message A { option map_entry = true; }", "A: a map's entry must have a key"),
@@ -172,6 +177,106 @@ fn an_invalid_file_is_refused_with_its_place() {
     ] {
         check_refusal(Protobuf, &STANDARD.encode(changed.encode_to_vec()), problem);
     }
+}
+
+/// A table's row in the layout of Connect's converter. `confluent/meta.proto` is not imported.
+const ROW: &str = r#"syntax = "proto3";
+package db.shop.orders;
+
+import "confluent/type/decimal.proto";
+
+message Value {
+  optional int32 id = 1;
+  string _id = 2;
+  confluent.type.Decimal price = 3 [(confluent.field_meta) = {
+    doc: "Größe, {in} €",
+    params: [
+      {
+        value: "10",
+        key: "precision"
+      },
+      {
+        value: "2",
+        key: "scale"
+      }
+    ]
+  }];
+  bool deleted = 4 [deprecated = true];
+  string __deleted = 5;
+}
+"#;
+
+#[test]
+fn the_files_of_connectors_are_stored_as_they_came_and_evolve() {
+    let row = proto(ROW);
+    assert_eq!([row.stored_text(false), row.stored_text(true)], [ROW, ROW]);
+    let finds =
+        |from: &str, to: &str| [false, true].map(|normalize| proto(&ROW.replace(from, to)).finds(&row, normalize));
+    assert_eq!(finds(",\n", " // a comment\n"), [true; 2]);
+    assert_eq!(finds("value: \"2\",\n        key: \"scale\"", "key: 'scale' value: '2'"), [true; 2]);
+    assert_eq!(finds("\"2\"", "\"3\""), [false; 2]);
+    assert_eq!(finds("__deleted = 5", "_deleted = 5"), [false; 2]);
+    let names = Vec::from_iter(descriptor(&row).message_type[0].field.iter().map(|field| field.name().to_owned()));
+    assert_eq!(names, ["id", "_id", "price", "deleted", "__deleted"]);
+    assert!(proto(&row.serialized().unwrap()).finds_reprinted(&row, false));
+    let small =
+        r#"= 5; int32 count = 6 [(confluent.field_meta) = { params: [{ key: "connect.type", value: "int16" }] }];"#;
+    check_verdicts(&row, &proto(&ROW.replace("= 5;", small)), ["", ""]);
+    let finding = "Value._id: the new schema reads field 2 as double";
+    check_verdicts(&row, &proto(&ROW.replace("string _id", "double _id")), [finding, "Value._id: "]);
+}
+
+#[test]
+fn what_confluent_accepts_beyond_protoc_is_accepted() {
+    for body in [
+        "option (a.b).c = -1; option php_generic_services = true; message M { option (m) = 'x'; oneof o { option (o) = A; int32 a = 1; } }",
+        "enum E { option (e) = 1.5; A = 0 [(v) = { x: [] [a.b]: -1 y < z: 1 > }]; }",
+        "message M {} service S { option (s) = true; rpc R (M) returns (M) { option (google.api.http) = { get: '/m' }; } }",
+        "import 'confluent/meta.proto'; message M { int32 a = 1 [(confluent.field_meta) = { later: 1 }]; }",
+        "import 'absent.proto'; message M { int32 a = 1 [(absent.rule).min = 1]; }",
+        "import 'to.proto'; import 'to.proto'; message M { geo.To to = 1; }",
+        "message M { int32 foo_bar = 1; int32 fooBar = 2; map<string, int32> FOOBAR = 3; }",
+    ] {
+        let schema = proto3(body);
+        assert!(schema.keeps_its_layout(), "{body}");
+        assert!(proto(&schema.serialized().unwrap()).finds_reprinted(&schema, false), "{body}");
+        check_verdicts(&schema, &schema, ["", ""]);
+    }
+    let imported = [("row.proto", ROW)];
+    valid(Protobuf, "import 'row.proto'; message M { optional db.shop.orders.Value after = 1; }", &imported);
+}
+
+#[test]
+fn a_serializer_finds_the_text_that_confluent_has_made_of_its_file() {
+    let rules = "import 'google/protobuf/descriptor.proto'; extend google.protobuf.FieldOptions { optional int32 least = 1000; }";
+    let file = |body: &str| {
+        valid(
+            Protobuf,
+            &format!("syntax = 'proto3'; import 'rules.proto'; message M {{ {body} }}"),
+            &[("rules.proto", rules)],
+        )
+    };
+    let as_descriptor = |body| valid(Protobuf, &file(body).serialized().unwrap(), &[("rules.proto", rules)]);
+    let spelled = "repeated MEntry m = 1; message MEntry { option map_entry = true; int32 key = 1; bool value = 2; } message N {}";
+    for (sent, stored, of_text, of_descriptor) in [
+        ("int32 a = 1 [(least) = 1];", "int32 a = 1;", false, true),
+        ("int32 a = 1 [(least) = 1];", "int32 a = 1 [(least) = 2];", false, false),
+        ("int32 a = 1 [deprecated = true];", "int32 a = 1;", false, false),
+        ("message N {} map<int32, bool> m = 1;", "map<int32, bool> m = 1; message N {}", true, true),
+        ("map<int32, bool> m = 1 [(least) = 1]; message N {}", spelled, false, true),
+        // Its records would name N by the index of the entry.
+        ("message N {} map<int32, bool> m = 1;", spelled, false, false),
+        ("message N {} message O {}", "message O {} message N {}", false, false),
+    ] {
+        let found = [file(sent), as_descriptor(sent)].map(|wanted| wanted.finds_reprinted(&file(stored), false));
+        assert_eq!(found, [of_text, of_descriptor], "{sent} and {stored}");
+    }
+}
+
+#[test]
+fn a_carriage_return_ends_a_comment() {
+    let schema = proto("syntax = 'proto3';\rmessage A {} // one\rmessage B {}\r");
+    assert_eq!(schema.record_names(), ["A", "B"]);
 }
 
 #[test]

@@ -1,0 +1,216 @@
+//! Makes a file linkable that `protoc` refuses and that Confluent's registry accepts.
+//!
+//! Kafka Connect's converter builds such files from the columns of a table. It uses options whose definitions it does not import,
+//! and a table may have the columns `id` and `_id`. Neither matters on the wire, so those options are set aside, and fields whose
+//! names clash get other names for the library.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
+
+use prost_reflect::DescriptorPool;
+use prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption,
+};
+
+use super::limits::DEPTH_MAX;
+use super::text::camel_case;
+use crate::json::string_bytes;
+
+/// Ends the declared part of a changed name. No valid name has it.
+pub const NAME_MARK: char = '#';
+
+/// Each kind of definition has its own type of options.
+macro_rules! set_aside {
+    ($relaxer:expr, $owner:expr, $kind:literal, $place:expr) => {
+        if let Some(options) = &mut $owner.options {
+            $relaxer.options(&mut options.uninterpreted_option, $kind, $place);
+        }
+    };
+}
+
+/// The name of a field in the schema's text. That in its descriptor may have a suffix.
+pub fn declared_name(name: &str) -> &str {
+    name.split(NAME_MARK).next().unwrap_or(name)
+}
+
+/// Returns what the file has lost, in a form in which equal schemas agree.
+pub fn relax(file: &mut FileDescriptorProto) -> Vec<String> {
+    let mut relaxer = FileRelaxer { is_proto3: file.syntax() == "proto3", set_aside: Vec::new() };
+    if file.public_dependency.is_empty() && file.weak_dependency.is_empty() {
+        let mut seen = BTreeSet::new();
+        file.dependency.retain(|path| seen.insert(path.clone()));
+    }
+    set_aside!(relaxer, file, "File", "");
+    file.message_type.iter_mut().for_each(|message| relaxer.message(message, ""));
+    file.enum_type.iter_mut().for_each(|definition| relaxer.enumeration(definition, ""));
+    file.extension.iter_mut().for_each(|field| relaxer.field(field, ""));
+    for service in &mut file.service {
+        let scope = service.name().to_owned();
+        set_aside!(relaxer, service, "Service", &scope);
+        for method in &mut service.method {
+            let place = format!("{scope}.{}", method.name());
+            set_aside!(relaxer, method, "Method", &place);
+        }
+    }
+    relaxer.set_aside.sort_unstable();
+    relaxer.set_aside
+}
+
+/// Gives the fields their declared names again.
+pub fn restore_names(messages: &mut [DescriptorProto]) {
+    for message in messages {
+        for field in &mut message.field {
+            field.name = Some(declared_name(field.name()).to_owned());
+        }
+        restore_names(&mut message.nested_type);
+    }
+}
+
+struct FileRelaxer {
+    is_proto3: bool,
+    set_aside: Vec<String>,
+}
+
+impl FileRelaxer {
+    fn message(&mut self, message: &mut DescriptorProto, scope: &str) {
+        let name = format!("{scope}.{}", message.name());
+        set_aside!(self, message, "Message", &name);
+        message.field.iter_mut().chain(&mut message.extension).for_each(|field| self.field(field, &name));
+        for oneof in &mut message.oneof_decl {
+            let place = format!("{name}.{}", oneof.name());
+            set_aside!(self, oneof, "Oneof", &place);
+        }
+        for range in &mut message.extension_range {
+            set_aside!(self, range, "ExtensionRange", &name);
+        }
+        message.enum_type.iter_mut().for_each(|definition| self.enumeration(definition, &name));
+        message.nested_type.iter_mut().for_each(|inner| self.message(inner, &name));
+        separate_oneofs(message);
+        self.separate_fields(&mut message.field, &name);
+    }
+
+    fn field(&mut self, field: &mut FieldDescriptorProto, scope: &str) {
+        let place = format!("{scope}.{}", field.name());
+        set_aside!(self, field, "Field", &place);
+    }
+
+    fn enumeration(&mut self, definition: &mut EnumDescriptorProto, scope: &str) {
+        let name = format!("{scope}.{}", definition.name());
+        set_aside!(self, definition, "Enum", &name);
+        for value in &mut definition.value {
+            let place = format!("{name}.{}", value.name());
+            set_aside!(self, value, "EnumValue", &place);
+        }
+    }
+
+    /// Keeps only Protobuf's own options.
+    fn options(&mut self, options: &mut Vec<UninterpretedOption>, kind: &str, place: &str) {
+        let known = DescriptorPool::global().get_message_by_name(&format!("google.protobuf.{kind}Options"));
+        let is_own = |option: &UninterpretedOption| match (option.name.as_slice(), &known) {
+            ([part], Some(known)) => !part.is_extension && known.get_field_by_name(&part.name_part).is_some(),
+            _ => false,
+        };
+        let others = Vec::from_iter(options.extract_if(.., |option| !is_own(option)).map(|it| option_key(&it)));
+        if !others.is_empty() {
+            self.set_aside.push(format!("{place} {}", sorted_by_name(others)));
+        }
+    }
+
+    /// The library refuses two fields with one name in JSON, and in proto3 also two that differ only in case and underscores.
+    fn separate_fields(&mut self, fields: &mut [FieldDescriptorProto], scope: &str) {
+        let json_name = |it: &FieldDescriptorProto| it.json_name.clone().unwrap_or_else(|| camel_case(it.name()));
+        let folded = |it: &FieldDescriptorProto| it.name().replace('_', "").to_ascii_lowercase();
+        let [names, json_names, folded_names] = [
+            counts(fields.iter().map(|it| it.name().to_owned())),
+            counts(fields.iter().map(json_name)),
+            counts(fields.iter().map(folded)),
+        ];
+        // A name that is there twice stays an error.
+        for field in fields.iter_mut().filter(|it| names[it.name()] == 1) {
+            let name = field.name().to_owned();
+            let is_similar = self.is_proto3 && folded_names[&folded(field)] > 1;
+            let former = json_name(field);
+            if is_similar || json_names[&former] > 1 {
+                if former != name && former != camel_case(&name) {
+                    self.set_aside.push(format!("{scope}.{name} json_name={former}"));
+                }
+                field.json_name = Some(name.clone());
+            }
+            if is_similar {
+                field.name = Some(format!("{name}{NAME_MARK}{}", field.number()));
+            }
+        }
+    }
+}
+
+fn counts(names: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    names.for_each(|name| *counts.entry(name).or_default() += 1);
+    counts
+}
+
+/// `optional string id` gets a oneof `_id`, which may be the name of a field. `protoc` then puts an X in front.
+fn separate_oneofs(message: &mut DescriptorProto) {
+    let names = BTreeSet::from_iter(message.field.iter().map(FieldDescriptorProto::name));
+    for field in message.field.iter().filter(|field| field.proto3_optional()) {
+        if let Some(oneof) = message.oneof_decl.get_mut(field.oneof_index() as usize)
+            && names.contains(oneof.name())
+        {
+            oneof.name = Some(format!("X{}_{}", oneof.name(), field.number()));
+        }
+    }
+}
+
+/// The name and the value.
+fn option_key(option: &UninterpretedOption) -> (String, String) {
+    let name = Vec::from_iter(option.name.iter().map(|part| part.name_part.trim_start_matches('.'))).join("/");
+    let value = (option.aggregate_value.as_deref().map(|text| members_key(&mut tokens(text).peekable(), 0)))
+        .or_else(|| option.string_value.as_ref().map(|bytes| format!("\"{}\"", bytes.escape_ascii())))
+        .or_else(|| option.identifier_value.clone())
+        .or_else(|| option.positive_int_value.map(|number| number.to_string()))
+        .or_else(|| option.negative_int_value.map(|number| number.to_string()))
+        .or_else(|| option.double_value.map(|number| number.to_string()));
+    (name, value.unwrap_or_default())
+}
+
+/// The library's parser has put a blank between the tokens of a value. Separators mean nothing.
+fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
+    let all = std::iter::from_fn(move || {
+        text = text.trim_start();
+        let length = if text.starts_with('"') { string_bytes(text) } else { text.find(' ').unwrap_or(text.len()) };
+        let (token, rest) = text.split_at(length);
+        text = rest;
+        (length > 0).then_some(token)
+    });
+    all.filter(|token| ![",", ";", ":"].contains(token))
+}
+
+/// Reads up to the end of a message. Other registries sort its members, and write a list with one item as that item.
+fn members_key<'a>(tokens: &mut Peekable<impl Iterator<Item = &'a str>>, depth: usize) -> String {
+    let mut members = Vec::new();
+    while let Some(first) = tokens.next().filter(|token| !["}", ">"].contains(token)) {
+        let name: String =
+            if first == "[" { tokens.by_ref().take_while(|it| *it != "]").collect() } else { first.to_owned() };
+        let is_list = tokens.next_if_eq(&"[").is_some();
+        let mut values = Vec::new();
+        while (is_list || values.is_empty())
+            && let Some(token) = tokens.next().filter(|token| *token != "]")
+        {
+            values.push(match token {
+                "{" | "<" if depth < DEPTH_MAX => members_key(tokens, depth + 1),
+                "-" => format!("-{}", tokens.next().unwrap_or_default()),
+                _ => token.to_owned(),
+            });
+        }
+        members.extend((!values.is_empty()).then(|| (name, values.join(","))));
+    }
+    sorted_by_name(members)
+}
+
+/// The values of one name keep their order.
+fn sorted_by_name(members: Vec<(String, String)>) -> String {
+    let mut by_name = BTreeMap::<String, Vec<String>>::new();
+    members.into_iter().for_each(|(name, value)| by_name.entry(name).or_default().push(value));
+    let members = by_name.iter().map(|(name, values)| format!("{name}={}", values.join(",")));
+    format!("{{{}}}", Vec::from_iter(members).join(" "))
+}
