@@ -6,6 +6,7 @@ use odradek_common::time::Timestamp;
 use odradek_formats::SchemaLanguage;
 use odradek_records::RecordBatchBuilder;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::records::{OWN_HEADER, RecordKey, RegistryRecord, to_json};
 use crate::request::Route;
@@ -14,6 +15,8 @@ use crate::{Permission, Problem, RegistryError, RegistryRequest, RegistryState};
 
 /// More than the lengths, deltas and header of a record in a batch.
 const RECORD_OVERHEAD_BYTES: usize = 80;
+/// The release of Confluent's registry whose API this one has. Tools choose their routes by it.
+const API_VERSION: &str = "7.9.0";
 
 /// What a decision knows beside the state.
 #[derive(Clone, Copy)]
@@ -123,18 +126,40 @@ impl Decision {
 impl RegistryState {
     /// Checks the caller's permissions, and decides. The records may be appended only at the state's next offset.
     pub fn decide(&self, request: &RegistryRequest, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
+        self.decide_without_referrals(request, context).or_else(|error| {
+            let by_referral = if error.lacks.is_some() { self.decide_by_referral(request, context) } else { None };
+            by_referral.ok_or(error)
+        })
+    }
+
+    /// As [`Self::decide`], but only by the permissions on the subject itself. The search for a referral may be long.
+    pub fn decide_without_referrals(
+        &self,
+        request: &RegistryRequest,
+        context: DecisionContext<'_>,
+    ) -> Result<Decision, RegistryError> {
         request.permission().map_or(Ok(()), |permission| context.require(permission))?;
         let query = &request.query;
         let decision = match &request.route {
             Route::Root => Decision::answer(&serde_json::Map::new()),
             Route::Types => Decision::answer(&SchemaLanguage::ALL.map(SchemaLanguage::name)),
-            Route::HighestId => Decision::answer(&serde_json::json!({ "id": self.highest_id })),
+            Route::HighestId => Decision::answer(&json!({ "id": self.highest_id })),
+            Route::ServerId => {
+                let clusters = json!({ "kafka-cluster": request.setting.cluster_id, "schema-registry-cluster": "schema-registry" });
+                Decision::answer(&json!({ "scope": { "path": [], "clusters": clusters } }))
+            }
+            Route::ServerVersion => Decision::answer(
+                &json!({ "version": API_VERSION, "commitId": concat!("odradek-", env!("CARGO_PKG_VERSION")) }),
+            ),
+            Route::Contexts => self.list_contexts(query, context),
             Route::Subjects => self.list_subjects(query, context),
-            Route::Schemas => self.list_schemas(query, context),
-            Route::Schema(choice, part) => self.read_schema(*choice, *part, query, context)?,
+            Route::Schemas => self.list_schemas(request, context)?,
+            Route::Schema(choice, part) => self.read_schema(*choice, *part, request, context)?,
             Route::Versions(subject) => self.list_versions(subject, query)?,
-            Route::Version(subject, choice, part) => self.read_version(subject, *choice, *part, query, context)?,
-            Route::Lookup(subject) => self.look_up(subject, request, context)?,
+            Route::Version(subject, choice, part) => self.read_version(subject, *choice, *part, request, context)?,
+            Route::Lookup(subject) => {
+                self.show_version(subject, self.find_submitted(subject, request, context)?, false, request)?
+            }
             Route::Check(subject, choice) => self.check(subject, *choice, request, context)?,
             Route::Register(subject) => self.register(subject, request, context)?,
             Route::DeleteSubject(subject) => self.delete_subject(subject, query.permanent)?,

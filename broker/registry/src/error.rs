@@ -67,7 +67,9 @@ impl RegistryError {
     pub fn denied(permission: Permission) -> Self {
         let operation = permission.operation;
         let message = match &permission.topic {
-            Some(topic) => format!("This request needs the permission {operation} on the topic {topic}."),
+            Some(topic) => format!(
+                "This request needs the permission {operation} on the topic {topic}, whose ACLs apply to the subject's schemas."
+            ),
             None => format!("This request needs the permission {operation} on the cluster."),
         };
         Self { lacks: Some(permission), ..Problem::Denied.because(message) }

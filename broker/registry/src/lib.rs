@@ -2,7 +2,8 @@
 //!
 //! - `records` has that topic's format. [`RegistryState`] results from replaying its committed batches.
 //! - `request` has the routes, each with its permission. [`RegistryState::decide`] turns a request into records and a response:
-//!   `reads`, `registration`, `deletion` and `settings`.
+//!   `reads`, `registration`, `deletion` and `settings`. `body` and `submission` check what a request brings, and `referrals` lets a
+//!   caller read what its own schemas refer to.
 //! - `parsing` finds equal schemas, `ids` hands out new ids, and `validation` checks the records of producers.
 //!
 //! **Invariant:** an id never gets a second meaning. Nothing here has a clock, a socket, a file or a lock, and the replay parses
@@ -10,6 +11,7 @@
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
 
+mod body;
 mod decision;
 mod deletion;
 mod error;
@@ -17,20 +19,23 @@ mod ids;
 mod parsing;
 mod reads;
 mod records;
+mod referrals;
 mod registration;
 mod replay;
 mod request;
 mod settings;
 mod state;
 mod subject;
+mod submission;
 #[cfg(test)]
 mod tests;
 mod validation;
 
+pub use body::{BODY_BYTES_MAX, BODY_MEMORY_FACTOR};
 pub use decision::{Decision, DecisionContext, TopicCondition};
 pub use error::{Problem, RegistryError};
 pub use odradek_formats::STACK_BYTES;
 pub use replay::{LogProgress, ReplayReport};
-pub use request::{BODY_BYTES_MAX, Permission, RegistryRequest};
+pub use request::{Permission, RegistryRequest, RequestSetting};
 pub use state::{RegistryState, UnreadableRecord};
 pub use validation::{RecordFault, ValidationRule};

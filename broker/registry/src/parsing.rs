@@ -1,12 +1,12 @@
 //! Parses stored schemas with their references, and finds the one that equals a given schema.
 //!
-//! A registration stores the canonical text, so an equal schema finds it by a hash. For a JSON Schema, whose keys keep their order, its
-//! record has the hash of the sorted text. The texts of imports and of other registries are parsed once after the replay, in steps,
-//! and get the hash of their canonical form too.
+//! A registration stores the canonical text, so an equal schema finds it by a hash. A JSON Schema keeps its layout, and so does a Protobuf
+//! file that needs leniency; their records have the hash of their equality key. The texts of imports and of other registries are parsed
+//! once after the replay, in steps, and get the hash of their canonical form too.
 
 use std::collections::BTreeMap;
 
-use odradek_formats::{ParsedSchema, REFERENCES_MAX, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX};
+use odradek_formats::{ParsedSchema, REFERENCES_MAX, SchemaError, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX};
 use uuid::Uuid;
 
 use crate::records::{SchemaReference, TextForm, guid_of};
@@ -71,6 +71,9 @@ impl<'a> SchemaParser<'a> {
         text: &str,
         references: &[SchemaReference],
     ) -> Result<ResolvedSchema, RegistryError> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(SchemaError::TooLarge.into());
+        }
         let too_large = |reason: String| Problem::TooLarge.because(format!("Invalid schema: {reason}"));
         // By name: the text, the reference that has brought it, and its distance.
         let mut texts = BTreeMap::<&str, (&str, &SchemaReference, usize)>::new();
@@ -121,6 +124,28 @@ impl<'a> SchemaParser<'a> {
             || self.stored(schema).is_ok_and(|parsed| wanted.parsed.finds(&parsed, wanted.normalizes))
     }
 
+    /// Whether Confluent's registry finds this version of a subject for a schema that is not equal to it, so that running producers
+    /// depend on that. Classes that are generated from Avro have no references, and that registry's Protobuf texts lack some details.
+    pub fn is_found_anyway(&mut self, wanted: &WantedSchema, schema: &StoredSchema) -> bool {
+        let language = schema.language;
+        let lacks_references = wanted.references.is_empty() && !schema.references().is_empty();
+        let may_be_reprinted = language == SchemaLanguage::Protobuf
+            && schema.form == TextForm::Unknown
+            && (lacks_references || has_same_references(&wanted.references, schema.references()));
+        if language != wanted.parsed.language() || !lacks_references && !may_be_reprinted {
+            return false;
+        }
+        let Ok(mut parsed) = self.stored(schema) else { return false };
+        if let Some(resolved) = parsed.resolved() {
+            let Some(whole) = resolved.ok().and_then(|text| self.parse("", language, &text, &[]).ok()) else {
+                return false;
+            };
+            parsed = whole.parsed;
+        }
+        lacks_references && wanted.parsed.finds(&parsed, wanted.normalizes)
+            || may_be_reprinted && wanted.parsed.finds_reprinted(&parsed, wanted.normalizes)
+    }
+
     /// The equal schemas that the index knows, the lowest id first.
     pub fn find_indexed(&mut self, wanted: &WantedSchema) -> BTreeMap<i32, &'a StoredSchema> {
         let state = self.state;
@@ -147,10 +172,10 @@ impl WantedSchema {
         sorted_text(&self.parsed).map(hash).map_or(TextForm::Canonical, TextForm::Unsorted)
     }
 
-    /// The checks for a new schema, beyond those for a stored one.
-    pub fn validate(&self) -> Result<(), RegistryError> {
+    /// The checks for a new schema, beyond those for a stored one. It may inherit the flaws of the `earlier` version.
+    pub fn validate(&self, earlier: impl FnOnce() -> Option<ParsedSchema>) -> Result<(), RegistryError> {
         self.ambiguity.as_ref().map_or(Ok(()), |reason| Err(RegistryError::invalid_schema(reason)))?;
-        Ok(self.parsed.validate()?)
+        Ok(self.parsed.validate().or_else(|_| self.parsed.validate_after(earlier().as_ref()))?)
     }
 
     pub fn texts(&self) -> impl Iterator<Item = &str> {
@@ -180,9 +205,9 @@ impl RegistryState {
     }
 }
 
-/// The text that all equal JSON Schemas share.
+/// The text that all equal schemas share, if their stored texts may differ.
 fn sorted_text(parsed: &ParsedSchema) -> Option<String> {
-    (parsed.language() == SchemaLanguage::Json).then(|| parsed.equality_key(false))
+    parsed.keeps_its_layout().then(|| parsed.equality_key(false))
 }
 
 /// As the GUID, whatever the order of the references.

@@ -1,18 +1,60 @@
 //! The routes that read. Lists have only the subjects that the caller may describe, and an id needs one such subject.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use odradek_common::security::Operation;
 use odradek_formats::SchemaLanguage;
-use serde_json::json;
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 
 use crate::parsing::SchemaParser;
-use crate::records::SchemaValue;
-use crate::request::{Query, SchemaChoice, SchemaPart, VersionChoice, VersionPart};
+use crate::records::{SchemaReference, SchemaValue};
+use crate::request::{Query, SchemaChoice, SchemaPart, TextFormat, VersionChoice, VersionPart};
 use crate::state::{StoredSchema, SubjectVersion};
-use crate::subject::SchemaKey;
-use crate::{Decision, DecisionContext, Permission, Problem, RegistryError, RegistryState};
+use crate::subject::{SchemaKey, context_of};
+use crate::{Decision, DecisionContext, Permission, Problem, RegistryError, RegistryRequest, RegistryState};
+
+/// The response for an id.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct IdResponse<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guid: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_type: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    references: Option<Cow<'a, [SchemaReference]>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<Cow<'a, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule_set: Option<Cow<'a, Value>>,
+    schema: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_id: Option<i32>,
+}
+
+/// Measures a response, and fails beyond a limit.
+struct ByteCounter {
+    count: usize,
+    limit: usize,
+}
+
+impl io::Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.count += bytes.len();
+        if self.count > self.limit { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes.len()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 impl RegistryState {
     pub(crate) fn list_subjects(&self, query: &Query, context: DecisionContext<'_>) -> Decision {
@@ -24,15 +66,41 @@ impl RegistryState {
         Decision::answer(&query.page(subjects.map(|(name, _)| name)))
     }
 
-    pub(crate) fn list_schemas(&self, query: &Query, context: DecisionContext<'_>) -> Decision {
+    /// Only an adopted topic has others than the default one.
+    pub(crate) fn list_contexts(&self, query: &Query, context: DecisionContext<'_>) -> Decision {
+        let qualified = Query { subject_prefix: ":.".to_owned(), ..Query::default() };
+        let names = BTreeSet::from_iter(self.selected(&qualified, context).filter_map(|(name, _)| context_of(name)));
+        Decision::answer(&query.page(["."].into_iter().chain(names)))
+    }
+
+    /// The texts of all versions may be far more than the memory for responses, so the list is measured before it is written.
+    pub(crate) fn list_schemas(
+        &self,
+        request: &RegistryRequest,
+        context: DecisionContext<'_>,
+    ) -> Result<Decision, RegistryError> {
+        let query = &request.query;
         let versions = self.selected(query, context).flat_map(|(name, versions)| {
             let shown = versions.iter().filter(|version| is_shown(version, query));
             let latest = shown.clone().next_back();
             shown.filter(move |version| !query.latest_only || Some(*version) == latest).map(move |it| (name, *it))
         });
-        let page = query.page(versions).into_iter();
-        let page = page.map(|(name, version)| self.schema_of(name, version).shown_as(name, version));
-        Decision::answer(&Vec::from_iter(page))
+        let page = query.page(versions);
+        let shown = page.iter().map(|(name, it)| for_client(self.schema_of(name, *it).shown_as(name, *it), request));
+        let limit = request.setting.list_bytes_max.unwrap_or(usize::MAX);
+        let write = |out: &mut dyn io::Write| {
+            serde_json::Serializer::new(out).collect_seq(shown.clone()).map_err(|_| {
+                Problem::TooLarge.because(format!(
+                    "The list is larger than {limit} bytes. Ask for a part of it with limit and offset, subjectPrefix or \
+                     latestOnly, or raise odradek.memory.request.bytes."
+                ))
+            })
+        };
+        let mut counter = ByteCounter { count: 0, limit };
+        write(&mut counter)?;
+        let mut response = Vec::with_capacity(counter.count);
+        write(&mut response)?;
+        Ok(Decision { response: String::from_utf8(response).expect("JSON is UTF-8"), ..Decision::default() })
     }
 
     fn selected<'a>(
@@ -57,13 +125,13 @@ impl RegistryState {
         subject: &Arc<str>,
         choice: VersionChoice,
         part: VersionPart,
-        query: &Query,
+        request: &RegistryRequest,
         context: DecisionContext<'_>,
     ) -> Result<Decision, RegistryError> {
+        let query = &request.query;
         let version = self.choose(subject, choice, query.deleted || part == VersionPart::Referrers)?;
-        let schema = self.schema_of(subject, version);
         if part != VersionPart::Referrers {
-            return self.show(schema, schema.shown_as(subject, version), part == VersionPart::Text, query);
+            return self.show_version(subject, version, part == VersionPart::Text, request);
         }
         let counts = |used: &(Arc<str>, i32)| (query.deleted || self.is_live(used)) && context.may_read(&used.0);
         let referrers = self.referrers_of(subject, version.version).filter(|(_, it)| it.uses.iter().any(counts));
@@ -74,12 +142,13 @@ impl RegistryState {
         &self,
         choice: SchemaChoice,
         part: SchemaPart,
-        query: &Query,
+        request: &RegistryRequest,
         context: DecisionContext<'_>,
     ) -> Result<Decision, RegistryError> {
+        let query = &request.query;
         let (id, schema) = self.find_readable(choice, query, context)?;
         if matches!(part, SchemaPart::Whole | SchemaPart::Text) {
-            return self.show(schema, schema.shown(id), part == SchemaPart::Text, query);
+            return self.show_id(id, schema, part, request);
         }
         let uses = schema.uses.iter().filter(|used| (query.deleted || self.is_live(used)) && context.may_read(&used.0));
         let mut uses = Vec::from_iter(uses.map(|(subject, version)| (&**subject, *version)));
@@ -99,15 +168,7 @@ impl RegistryState {
         context: DecisionContext<'_>,
     ) -> Result<(i32, &StoredSchema), RegistryError> {
         let is_readable = |schema: &StoredSchema| schema.uses.iter().any(|(subject, _)| context.may_read(subject));
-        let found = match choice {
-            SchemaChoice::Id(id) => {
-                self.schemas.get(&SchemaKey::in_context_of(&query.subject, id)).map(|schema| (id, &**schema))
-            }
-            SchemaChoice::Guid(guid) => {
-                let equal = self.candidates(guid).filter(|(_, schema)| schema.guid == guid);
-                equal.min_by_key(|(_, schema)| !is_readable(schema))
-            }
-        };
+        let found = self.schemas_named(choice, query).into_iter().min_by_key(|(_, schema)| !is_readable(schema));
         let name = || match choice {
             SchemaChoice::Id(id) => id.to_string(),
             SchemaChoice::Guid(guid) => guid.to_string(),
@@ -122,24 +183,74 @@ impl RegistryState {
         Err(RegistryError { lacks, ..Problem::Denied.because(message) })
     }
 
-    pub(crate) fn show(
+    /// Several ids may have one GUID.
+    pub(crate) fn schemas_named(&self, choice: SchemaChoice, query: &Query) -> Vec<(i32, &StoredSchema)> {
+        match choice {
+            SchemaChoice::Id(id) => {
+                Vec::from_iter(self.schemas.get(&SchemaKey::in_context_of(&query.subject, id)).map(|it| (id, &**it)))
+            }
+            SchemaChoice::Guid(guid) => self.candidates(guid).filter(|(_, schema)| schema.guid == guid).collect(),
+        }
+    }
+
+    pub(crate) fn show_id(
+        &self,
+        id: i32,
+        schema: &StoredSchema,
+        part: SchemaPart,
+        request: &RegistryRequest,
+    ) -> Result<Decision, RegistryError> {
+        let value = self.formatted(schema, schema.shown(id), request)?;
+        if part == SchemaPart::Text {
+            return Ok(only_text(value));
+        }
+        let SchemaValue { guid, schema_type, references, metadata, rule_set, schema, .. } = value;
+        let id = (!request.is_of_old_client()).then_some(id);
+        let max_id = request.query.fetch_max_id.then_some(self.highest_id);
+        Ok(Decision::answer(&IdResponse { id, guid, schema_type, references, metadata, rule_set, schema, max_id }))
+    }
+
+    pub(crate) fn show_version(
+        &self,
+        subject: &str,
+        version: SubjectVersion,
+        is_text_only: bool,
+        request: &RegistryRequest,
+    ) -> Result<Decision, RegistryError> {
+        let schema = self.schema_of(subject, version);
+        let value = self.formatted(schema, schema.shown_as(subject, version), request)?;
+        Ok(if is_text_only { only_text(value) } else { Decision::answer(&value) })
+    }
+
+    fn formatted<'a>(
         &self,
         schema: &StoredSchema,
-        mut value: SchemaValue<'_>,
-        is_text_only: bool,
-        query: &Query,
-    ) -> Result<Decision, RegistryError> {
-        if query.is_serialized
-            && schema.language == SchemaLanguage::Protobuf
-            && let Some(serialized) = SchemaParser::new(self).stored(schema)?.serialized()
-        {
-            value.schema = serialized.into();
-        }
-        if is_text_only {
-            return Ok(Decision { response: value.schema.into_owned(), ..Decision::default() });
-        }
-        Ok(Decision::answer(&value))
+        value: SchemaValue<'a>,
+        request: &RegistryRequest,
+    ) -> Result<SchemaValue<'a>, RegistryError> {
+        let parsed = || SchemaParser::new(self).stored(schema);
+        let text = match (request.query.format, schema.language) {
+            (TextFormat::Serialized, SchemaLanguage::Protobuf) => parsed()?.serialized(),
+            (TextFormat::Resolved, SchemaLanguage::Avro) if !schema.references().is_empty() => {
+                parsed()?.resolved().transpose()?
+            }
+            _ => None,
+        };
+        let value = for_client(value, request);
+        Ok(SchemaValue { schema: text.map_or(value.schema, Into::into), ..value })
     }
+}
+
+fn for_client<'a>(value: SchemaValue<'a>, request: &RegistryRequest) -> SchemaValue<'a> {
+    if !request.is_of_old_client() {
+        return value;
+    }
+    let schema_type = value.schema_type.filter(|name| name != SchemaLanguage::Avro.name());
+    SchemaValue { guid: None, deleted: None, schema_type, ..value }
+}
+
+fn only_text(value: SchemaValue<'_>) -> Decision {
+    Decision { response: value.schema.into_owned(), ..Decision::default() }
 }
 
 fn is_shown(version: &SubjectVersion, query: &Query) -> bool {

@@ -33,7 +33,7 @@ pub(crate) enum TextForm {
     Unknown,
     /// An equal schema finds it by the hash of its text.
     Canonical,
-    /// A JSON Schema keeps the order of its keys, so an equal one needs this hash of the sorted text.
+    /// The schema keeps its layout, so an equal one needs this hash of its equality key.
     Unsorted(u32),
 }
 

@@ -4,90 +4,40 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_common::security::Operation;
-use odradek_formats::{REFERENCES_MAX, SchemaLanguage, TEXT_BYTES_MAX};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use uuid::Uuid;
+use odradek_formats::{ParsedSchema, SchemaLanguage};
+use serde_json::json;
 
 use crate::ids::{GAP_END_MAX, ORDINARY_ID_MAX};
 use crate::parsing::{SchemaParser, WantedSchema, has_same_references, missing_reference};
-use crate::records::{SchemaReference, guid_of, is_blank};
+use crate::records::{SchemaReference, guid_of};
 use crate::request::VersionChoice;
 use crate::settings::Mode;
-use crate::state::{SchemaExtras, StoredSchema, SubjectVersion};
+use crate::state::{StoredSchema, SubjectVersion};
 use crate::subject::{self, SchemaKey};
+use crate::submission::SubmittedSchema;
 use crate::{Decision, DecisionContext, Permission, Problem, RegistryError, RegistryRequest, RegistryState};
 
 /// A message names no more findings.
 const FINDINGS_MAX: usize = 20;
 
-/// Clients send `null`, 0 or -1 for what they leave open.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct SchemaBody {
-    schema: Option<Value>,
-    schema_type: Option<String>,
-    references: Option<Vec<SchemaReference>>,
-    metadata: Option<Value>,
-    rule_set: Option<Value>,
-    id: Option<i32>,
-    version: Option<i32>,
-    guid: Option<String>,
-    deleted: Option<bool>,
-    ends_gap: Option<bool>,
-}
-
-/// The checked body of a request.
-struct SubmittedSchema {
-    language: SchemaLanguage,
-    text: String,
-    extras: SchemaExtras,
-    id: Option<i32>,
-    version: Option<i32>,
-    guid: Option<Uuid>,
-    /// An import is soft-deleted from the start, so that it is never the latest version.
-    is_deleted: bool,
-    /// New ids begin above that of this import, also in the range in which single ids do not move the count.
-    ends_gap: bool,
-    normalizes: bool,
-}
-
-impl SubmittedSchema {
-    fn parse(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Result<WantedSchema, RegistryError> {
-        let references = &self.extras.references;
-        let resolved = parser.parse(subject, self.language, &self.text, references)?;
-        Ok(WantedSchema::new(resolved, &self.text, references.clone(), self.normalizes))
-    }
-
-    /// A serializer that knows nothing of metadata and rules still finds its schema.
-    fn accepts_extras_of(&self, schema: &StoredSchema) -> bool {
-        let rule_set = schema.extras.as_ref().and_then(|extras| extras.rule_set.as_ref());
-        self.extras.metadata.as_ref().is_none_or(|own| Some(own) == schema.metadata())
-            && self.extras.rule_set.as_ref().is_none_or(|own| Some(own) == rule_set)
-    }
-}
-
 impl RegistryState {
-    pub(crate) fn look_up(
+    /// The version of a subject that has the request's schema.
+    pub(crate) fn find_submitted(
         &self,
         subject: &str,
         request: &RegistryRequest,
         context: DecisionContext<'_>,
-    ) -> Result<Decision, RegistryError> {
+    ) -> Result<SubjectVersion, RegistryError> {
         let submitted = self.submitted(subject, request, context)?;
-        let query = &request.query;
-        self.choose(subject, VersionChoice::Latest, query.deleted)?;
-        let version = match self.find_text(subject, &submitted, query.deleted) {
-            Some(version) => version,
-            None => {
-                let parser = &mut SchemaParser::new(self);
-                let wanted = submitted.parse(subject, parser)?;
-                let found = self.find_equal(subject, &submitted, &wanted, query.deleted, parser);
-                found.ok_or_else(|| Problem::NoSchema.because(format!("Schema not found under subject {subject}")))?
-            }
-        };
-        let schema = self.schema_of(subject, version);
-        self.show(schema, schema.shown_as(subject, version), false, query)
+        let with_deleted = request.query.deleted;
+        self.choose(subject, VersionChoice::Latest, with_deleted)?;
+        if let Some(version) = self.find_text(subject, &submitted, with_deleted) {
+            return Ok(version);
+        }
+        let parser = &mut SchemaParser::new(self);
+        let wanted = submitted.parse(subject, parser)?;
+        let found = self.find_equal(subject, &submitted, &wanted, with_deleted, parser);
+        found.ok_or_else(|| Problem::NoSchema.because(format!("Schema not found under subject {subject}")))
     }
 
     /// Without a version, the verdict is that of a registration.
@@ -104,7 +54,9 @@ impl RegistryState {
         let is_registered = self.find_equal(subject, &submitted, &wanted, false, parser).is_some();
         if !is_registered {
             subject::check_new(subject)?;
-            wanted.validate()?;
+            if parser.find_indexed(&wanted).is_empty() {
+                wanted.validate(|| self.parse_latest(subject, parser))?;
+            }
         }
         let earlier = match choice {
             None if is_registered => Vec::new(),
@@ -145,7 +97,12 @@ impl RegistryState {
         }
         self.check_writable(subject)?;
         let number = self.check_new_version(subject, &submitted, mode)?;
-        wanted.validate()?;
+        let extras = submitted.extras_after(self.latest_schema(subject), number)?;
+        // What another subject has is in use already, whatever its flaws are.
+        let equal = parser.find_indexed(&wanted);
+        if equal.is_empty() {
+            wanted.validate(|| self.parse_latest(subject, parser))?;
+        }
         let findings = self.findings(subject, &wanted, &self.versions_to_check(subject), parser)?;
         if !findings.is_empty() {
             return Err(Problem::Incompatible.because(format!(
@@ -155,15 +112,22 @@ impl RegistryState {
             )));
         }
         let has_same_extras = |schema: &StoredSchema| {
-            let extras = schema.extras.as_deref();
-            schema.metadata() == submitted.extras.metadata.as_ref() && extras.is_none_or(|it| it.rule_set.is_none())
+            schema.metadata() == extras.metadata.as_ref() && schema.rule_set() == extras.rule_set.as_ref()
         };
         let version = |id| SubjectVersion { version: number, id, is_deleted: false, is_own: true };
-        if let Some((id, schema)) = parser.find_indexed(&wanted).into_iter().find(|(_, it)| has_same_extras(it)) {
+        if let Some((id, schema)) = equal.into_iter().find(|(_, it)| has_same_extras(it)) {
             return Ok(added(subject, version(id), schema));
         }
-        let schema = StoredSchema::new(submitted.language, &wanted.canonical, submitted.extras, None);
+        let schema = StoredSchema::new(submitted.language, &wanted.canonical, extras, None);
         Ok(added(subject, version(self.new_id(context)?), &StoredSchema { form: wanted.form(), ..schema }))
+    }
+
+    fn latest_schema(&self, subject: &str) -> Option<&StoredSchema> {
+        self.visible(subject, false).next_back().map(|latest| self.schema_of(subject, latest))
+    }
+
+    fn parse_latest(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Option<ParsedSchema> {
+        parser.stored(self.latest_schema(subject)?).ok()
     }
 
     /// Returns the number of the version.
@@ -176,13 +140,6 @@ impl RegistryState {
         if submitted.id.is_some() {
             let message = format!("Subject {subject} is not in import mode, so the registry chooses the id.");
             return Err(Problem::NotPermitted.because(message));
-        }
-        if submitted.extras.rule_set.is_some() {
-            return Err(RegistryError::invalid_schema("this registry has no data rules; remove ruleSet"));
-        }
-        let is_live = |it: &&SchemaReference| self.is_live(&(subject::unqualified(&it.subject).into(), it.version));
-        if let Some(deleted) = submitted.extras.references.iter().find(|it| !is_live(it)) {
-            return Err(missing_reference(deleted));
         }
         let next = self.next_version(subject)?;
         match submitted.version {
@@ -264,64 +221,6 @@ impl RegistryState {
         }
     }
 
-    fn submitted(
-        &self,
-        subject: &str,
-        request: &RegistryRequest,
-        context: DecisionContext<'_>,
-    ) -> Result<SubmittedSchema, RegistryError> {
-        let body: SchemaBody = request.json()?;
-        let text = match body.schema {
-            Some(Value::String(text)) if !text.trim().is_empty() => text,
-            None | Some(Value::String(_)) => return Err(RegistryError::invalid_schema("the field `schema` is empty")),
-            Some(_) => return Err(RegistryError::invalid_schema("the field `schema` takes the schema as one string")),
-        };
-        let name = body.schema_type.filter(|name| !name.is_empty());
-        let language = name.as_deref().map_or(Some(SchemaLanguage::Avro), SchemaLanguage::from_name);
-        let language = language.ok_or_else(|| RegistryError::invalid_schema("schemaType is AVRO, PROTOBUF or JSON"))?;
-        let mut references = body.references.unwrap_or_default();
-        let extra_bytes: usize =
-            [&body.metadata, &body.rule_set].into_iter().flatten().map(|it| it.to_string().len()).sum();
-        if references.len() > REFERENCES_MAX || extra_bytes > TEXT_BYTES_MAX {
-            let limits = format!("at most {REFERENCES_MAX} references and {TEXT_BYTES_MAX} bytes of metadata");
-            return Err(Problem::TooLarge.because(format!("Invalid schema: a schema has {limits}")));
-        }
-        let mut by_name = BTreeMap::new();
-        for reference in &mut references {
-            let referenced = subject::referenced(subject, &reference.subject);
-            if referenced.is_empty() {
-                return Err(missing_reference(reference));
-            }
-            context.require(Permission::on_subject(Operation::Describe, &referenced))?;
-            if reference.version == -1 {
-                let latest = self.visible(&referenced, false).next_back();
-                reference.version = latest.ok_or_else(|| missing_reference(reference))?.version;
-            }
-            let target = (referenced, reference.version);
-            if by_name.insert(reference.name.clone(), target.clone()).is_some_and(|other| other != target) {
-                let name = &reference.name;
-                return Err(RegistryError::invalid_schema(format_args!("two references have the name {name:.200}")));
-            }
-        }
-        let normalizes = request.query.normalize || self.normalizes(subject);
-        let guid = body.guid.filter(|guid| !guid.is_empty()).map(|guid| guid.parse()).transpose();
-        Ok(SubmittedSchema {
-            language,
-            text,
-            extras: SchemaExtras {
-                references,
-                metadata: body.metadata.filter(|it| !is_blank(it)),
-                rule_set: body.rule_set.filter(|it| !is_blank(it)),
-            },
-            id: body.id.filter(|id| *id > 0),
-            version: body.version.filter(|version| *version > 0),
-            guid: guid.map_err(|_| RegistryError::invalid_schema("the field `guid` is no UUID"))?,
-            is_deleted: body.deleted == Some(true),
-            ends_gap: body.ends_gap == Some(true),
-            normalizes,
-        })
-    }
-
     /// The latest version with this very text. It needs no parsing, so it also finds a schema that is invalid today.
     fn find_text(&self, subject: &str, submitted: &SubmittedSchema, with_deleted: bool) -> Option<SubjectVersion> {
         self.visible(subject, with_deleted).rfind(|version| {
@@ -333,7 +232,7 @@ impl RegistryState {
         })
     }
 
-    /// The latest version with an equal schema. Only those that the index cannot speak for are parsed.
+    /// The latest version with an equal schema. Only those that the index cannot speak for are parsed, unless none is equal.
     fn find_equal(
         &self,
         subject: &str,
@@ -345,12 +244,18 @@ impl RegistryState {
         let is_reordered = wanted.normalizes && submitted.language != SchemaLanguage::Json;
         let parses_all = is_reordered || subject::context_of(subject).is_some();
         let indexed = if parses_all { BTreeMap::new() } else { parser.find_indexed(wanted) };
-        self.visible(subject, with_deleted).rfind(|version| {
-            let schema = self.schema_of(subject, *version);
+        let candidates = || {
+            let versions = self.visible(subject, with_deleted).map(|it| (it, self.schema_of(subject, it)));
+            versions.filter(|(_, schema)| submitted.accepts_extras_of(schema))
+        };
+        let equal = candidates().rfind(|(version, schema)| {
             let is_unknown = parses_all || self.unindexed.contains(&version.id);
-            submitted.accepts_extras_of(schema)
-                && (indexed.contains_key(&version.id) || is_unknown && parser.is_equal(wanted, schema))
-        })
+            indexed.contains_key(&version.id) || is_unknown && parser.is_equal(wanted, schema)
+        });
+        // This search has a budget of its own, so that it takes nothing from the check of compatibility.
+        let mut parser = SchemaParser::new(self);
+        let found = equal.or_else(|| candidates().rfind(|(_, schema)| parser.is_found_anyway(wanted, schema)));
+        found.map(|(version, _)| version)
     }
 
     /// The latest first.

@@ -5,20 +5,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_common::security::{Operation, Resource};
 use percent_encoding::percent_decode_str;
-use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::subject::{self, topic_of};
 use crate::{Problem, RegistryError};
-
-/// The largest schema fits with every letter escaped.
-pub const BODY_BYTES_MAX: usize = 8 * odradek_formats::TEXT_BYTES_MAX;
 
 #[derive(Clone, Debug)]
 pub struct RegistryRequest {
     pub(crate) route: Route,
     pub(crate) query: Query,
     pub body: Bytes,
+    pub setting: RequestSetting,
+}
+
+/// What the broker that has received a request knows of it beside its text. A change that is forwarded needs none of it.
+#[derive(Clone, Debug, Default)]
+pub struct RequestSetting {
+    pub cluster_id: String,
+    /// The client may be one of Confluent's for Java before 6.2, which fail at a field that they do not know.
+    pub may_be_old_client: bool,
+    /// The size of the largest list of schemas.
+    pub list_bytes_max: Option<usize>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +34,9 @@ pub(crate) enum Route {
     Root,
     Types,
     HighestId,
+    ServerId,
+    ServerVersion,
+    Contexts,
     Subjects,
     Schemas,
     Schema(SchemaChoice, SchemaPart),
@@ -81,17 +92,30 @@ pub(crate) enum VersionPart {
     Referrers,
 }
 
+/// A format that does not apply to a schema's language leaves its text as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum TextFormat {
+    #[default]
+    Stored,
+    /// Protobuf's descriptor.
+    Serialized,
+    /// Avro with the definitions of its references.
+    Resolved,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query {
     pub deleted: bool,
     pub deleted_only: bool,
     pub permanent: bool,
-    pub normalize: bool,
+    /// Confluent's clients for Java always send it from version 7 on.
+    pub normalize: Option<bool>,
     pub verbose: bool,
     pub default_to_global: bool,
     pub force: bool,
     pub latest_only: bool,
-    pub is_serialized: bool,
+    pub fetch_max_id: bool,
+    pub format: TextFormat,
     pub subject_prefix: String,
     /// Names the context of an id.
     pub subject: String,
@@ -129,7 +153,7 @@ impl RegistryRequest {
             _ => None,
         };
         if let Some(route) = known.map(|method| route(method, &segments)).transpose()?.flatten() {
-            return Ok(Self { route, query: Query::parse(query)?, body });
+            return Ok(Self { route, query: Query::parse(query)?, body, setting: RequestSetting::default() });
         }
         let mut others = [Method::Get, Method::Post].into_iter().map(|method| route(method, &segments));
         Err(if others.all(|route| route == Ok(None)) {
@@ -143,7 +167,7 @@ impl RegistryRequest {
     pub fn permission(&self) -> Option<Permission> {
         let (operation, subject) = match &self.route {
             Route::Root | Route::Types | Route::Subjects | Route::Schemas | Route::Schema(..) => return None,
-            Route::HighestId => return None,
+            Route::HighestId | Route::ServerId | Route::ServerVersion | Route::Contexts => return None,
             Route::Setting(_, Method::Get, subject) if subject.is_empty() => return None,
             Route::Versions(subject)
             | Route::Version(subject, ..)
@@ -155,6 +179,31 @@ impl RegistryRequest {
             Route::Setting(_, _, subject) => (Operation::AlterConfigs, subject),
         };
         Some(Permission::on_subject(operation, subject))
+    }
+
+    /// Whether a caller without the [`Self::permission`] is served if a schema that it may read refers to the version.
+    pub fn may_follow_referral(&self) -> bool {
+        matches!(
+            self.route,
+            Route::Schema(_, SchemaPart::Whole | SchemaPart::Text)
+                | Route::Version(_, _, VersionPart::Whole | VersionPart::Text)
+                | Route::Lookup(_)
+                | Route::Register(_)
+        )
+    }
+
+    /// Whether the response has only the fields of Confluent's registry 7.9.
+    pub(crate) fn is_of_old_client(&self) -> bool {
+        self.setting.may_be_old_client && self.query.normalize.is_none()
+    }
+
+    /// The response to a registration comes from the leader, which does not know the client.
+    pub fn response_for_client(&self, response: String) -> String {
+        if !self.is_registration() || !self.is_of_old_client() {
+            return response;
+        }
+        let id = serde_json::from_str::<Value>(&response).ok().and_then(|whole| whole.get("id").cloned());
+        id.map_or(response, |id| json!({ "id": id }).to_string())
     }
 
     /// The name in the audit trail.
@@ -190,15 +239,20 @@ impl RegistryRequest {
     /// Whether a success holds whatever the registry does later, except for a permanent deletion. Only such a response may come from
     /// a state that lags.
     pub fn is_timeless(&self) -> bool {
-        matches!(self.route, Route::Root | Route::Types | Route::Schema(_, SchemaPart::Whole | SchemaPart::Text))
+        match self.route {
+            Route::Root | Route::Types | Route::ServerId | Route::ServerVersion => true,
+            Route::Schema(_, SchemaPart::Whole | SchemaPart::Text) => !self.query.fetch_max_id,
+            _ => false,
+        }
     }
 
     /// Whether the decision may parse or walk through a long list, and so needs a thread that may block.
     pub fn is_costly(&self) -> bool {
         match self.route {
             Route::Root | Route::Types | Route::HighestId | Route::Setting(_, Method::Get, _) => false,
+            Route::ServerId | Route::ServerVersion => false,
             Route::Schema(_, SchemaPart::Whole | SchemaPart::Text)
-            | Route::Version(_, _, VersionPart::Whole | VersionPart::Text) => self.query.is_serialized,
+            | Route::Version(_, _, VersionPart::Whole | VersionPart::Text) => self.query.format != TextFormat::Stored,
             _ => true,
         }
     }
@@ -210,14 +264,6 @@ impl RegistryRequest {
     /// Whether a second attempt has the effect and the response of the first.
     pub fn is_repeatable(&self) -> bool {
         matches!(self.route, Route::Register(_) | Route::Setting(_, Method::Put, _))
-    }
-
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, RegistryError> {
-        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
-        serde_json::from_slice(body).map_err(|error| {
-            let error = error.to_string();
-            Problem::BadRequest.because(format!("The body is not the JSON object that this route takes: {error:.300}"))
-        })
     }
 }
 
@@ -231,6 +277,9 @@ fn route(method: Method, segments: &[&str]) -> Result<Option<Route>, RegistryErr
         (Get, ["schemas"]) => Route::Schemas,
         (Get, ["schemas", "types"]) => Route::Types,
         (Get, ["odradek", "highest-id"]) => Route::HighestId,
+        (Get, ["v1", "metadata", "id"]) => Route::ServerId,
+        (Get, ["v1", "metadata", "version"]) => Route::ServerVersion,
+        (Get, ["contexts"]) => Route::Contexts,
         (Get, ["schemas", kind @ ("ids" | "guids"), name, rest @ ..]) => {
             let part = match rest {
                 [] => SchemaPart::Whole,
@@ -302,12 +351,14 @@ impl Query {
                 // Confluent's client for Python has the second spelling.
                 "deletedOnly" | "deleted_only" => query.deleted_only = flag()?,
                 "permanent" => query.permanent = flag()?,
-                "normalize" => query.normalize = flag()?,
+                "normalize" => query.normalize = Some(flag()?),
                 "verbose" => query.verbose = flag()?,
                 "defaultToGlobal" => query.default_to_global = flag()?,
                 "force" => query.force = flag()?,
                 "latestOnly" => query.latest_only = flag()?,
-                "format" => query.is_serialized = value.eq_ignore_ascii_case("serialized"),
+                "fetchMaxId" => query.fetch_max_id = flag()?,
+                "format" if value.eq_ignore_ascii_case("serialized") => query.format = TextFormat::Serialized,
+                "format" if value.eq_ignore_ascii_case("resolved") => query.format = TextFormat::Resolved,
                 // `:*:` selects all contexts, which every list has.
                 "subjectPrefix" | "subject_prefix" => {
                     query.subject_prefix = subject::unqualified(value.trim_start_matches(":*:")).into()

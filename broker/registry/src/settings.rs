@@ -105,6 +105,7 @@ impl RegistryState {
         }
         let may_inherit = subject.is_empty() || method == Method::Get && request.query.default_to_global;
         if !is_set && !may_inherit {
+            let absent = if method == Method::Delete { Problem::NoSubject } else { absent };
             return Err(absent.because(format!("Subject '{subject}' has no {noun} of its own.")));
         }
         let shown = match setting {

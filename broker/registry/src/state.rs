@@ -118,6 +118,10 @@ impl StoredSchema {
         self.extras.as_ref()?.metadata.as_ref()
     }
 
+    pub fn rule_set(&self) -> Option<&Value> {
+        self.extras.as_ref()?.rule_set.as_ref()
+    }
+
     /// Its fields in a response.
     pub fn shown(&self, id: i32) -> SchemaValue<'_> {
         SchemaValue {
@@ -126,7 +130,7 @@ impl StoredSchema {
             schema_type: Some(self.language.name().into()),
             references: Some(self.references()).filter(|references| !references.is_empty()).map(Cow::Borrowed),
             metadata: self.metadata().map(Cow::Borrowed),
-            rule_set: self.extras.as_ref().and_then(|extras| extras.rule_set.as_ref()).map(Cow::Borrowed),
+            rule_set: self.rule_set().map(Cow::Borrowed),
             schema: Cow::Borrowed(&self.text),
             ..SchemaValue::default()
         }

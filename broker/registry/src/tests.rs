@@ -1,5 +1,6 @@
 //! A registry on a log in memory, driven by HTTP's words.
 
+mod migration;
 mod model;
 mod records;
 mod routes;
@@ -13,7 +14,7 @@ use odradek_common::time::Timestamp;
 use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX, Record, RecordBatchBuilder};
 use serde_json::{Value, json};
 
-use crate::{Decision, DecisionContext, RegistryError, RegistryRequest, RegistryState, TopicCondition};
+use crate::{Decision, DecisionContext, RegistryError, RegistryRequest, RegistryState, RequestSetting, TopicCondition};
 
 #[derive(Clone, Default)]
 struct TestRegistry {
@@ -26,14 +27,16 @@ struct TestRegistry {
     random: u64,
     /// The topics on which the caller has no permission.
     hidden: Vec<&'static str>,
+    setting: RequestSetting,
 }
 
 impl TestRegistry {
     /// `line` is a method and a target.
     fn try_call(&mut self, line: &str, body: &Value) -> Result<String, RegistryError> {
         let (method, target) = line.split_once(' ').expect("a method");
-        let request = RegistryRequest::parse(method, target, body.to_string().into())?;
-        self.commit(|state, context| state.decide(&request, context))
+        let mut request = RegistryRequest::parse(method, target, body.to_string().into())?;
+        request.setting = self.setting.clone();
+        self.commit(|state, context| state.decide(&request, context)).map(|it| request.response_for_client(it))
     }
 
     fn commit(

@@ -2,6 +2,9 @@
 //!
 //! A client may be as slow as it likes while it makes progress. The number of connections and the memory of large bodies are bounded:
 //! a new connection displaces the one that has been silent for longest, and a body without room gets a response that clients retry.
+//! Large bodies take their memory from the budget of slow Kafka requests.
+
+mod origins;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,7 +20,7 @@ use hyper::header::{
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{HeaderMap, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use odradek_broker_services::registry::{RegistryCall, RegistryCaller};
 use odradek_common::security::Identity;
@@ -25,12 +28,12 @@ use odradek_common::time::Instant;
 use odradek_node::log::audit::AuditedLogin;
 use odradek_node::security::sasl::HttpLogins;
 use odradek_node::world::{Socket, TaskHandle};
-use odradek_registry::{BODY_BYTES_MAX, Problem, RegistryError};
+use odradek_registry::{BODY_BYTES_MAX, BODY_MEMORY_FACTOR, Problem, RegistryError, RequestSetting};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{BoundListener, ListenerGate};
 use crate::api::Api;
+use crate::memory::{MemoryClass, MemoryPermit, RequestMemory};
 
 const CONNECTIONS_MAX: usize = 4_096;
 /// The line and the headers of a request, with a large token.
@@ -39,8 +42,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The longest pause within a body, which holds memory meanwhile.
 const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The memory of all large requests and responses together.
-const LARGE_BODIES_BYTES_MAX: usize = 128 << 20;
+/// One body counts as at most this fraction of the broker's memory for requests, so that a small budget still admits it.
+const BUDGET_FRACTION: u64 = 4;
 /// A body up to this size is not counted, so that large ones do not starve look-ups.
 const SMALL_BODY_BYTES_MAX: usize = 32 << 10;
 /// So much of a refused body is read, because many clients see no response before they have sent it all.
@@ -49,12 +52,18 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const LOGIN_LASTS: Duration = Duration::from_secs(1);
 
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+/// The health check of load balancers, which needs no credentials.
+const READY_PATH: &str = "/ready";
+/// Confluent's newer clients send it.
+const ACCEPTS_UNKNOWN_FIELDS: &str = "confluent-accept-unknown-properties";
 
 struct RegistryServer {
     api: Arc<Api>,
     gate: Option<Arc<ListenerGate>>,
     logins: Option<HttpLogins>,
-    memory: Arc<Semaphore>,
+    memory: RequestMemory,
+    /// The most that one body takes of `memory`.
+    share_bytes: usize,
 }
 
 /// Ends its connections when it is dropped.
@@ -82,15 +91,19 @@ struct CheckedLogin {
 #[derive(Default)]
 struct CountedBody {
     bytes: Vec<u8>,
-    permit: Option<OwnedSemaphorePermit>,
+    permits: Vec<MemoryPermit>,
+    counted_bytes: usize,
 }
 
 /// Serves until the task is ended.
 pub(super) async fn serve(api: Arc<Api>, bound: BoundListener) {
     let world = api.world.clone();
     let logins = bound.gate.as_ref().and_then(|gate| gate.sasl.clone()).map(HttpLogins::new);
-    let memory = Arc::new(Semaphore::new(LARGE_BODIES_BYTES_MAX));
-    let server = Arc::new(RegistryServer { api, gate: bound.gate, logins, memory });
+    let memory = api.counters.memory.get().expect("the other listeners are served first").clone();
+    let config = &api.config.network;
+    let budget = config.queued_request_bytes_max.unwrap_or(config.request_memory());
+    let share_bytes = usize::try_from(budget / BUDGET_FRACTION).unwrap_or(usize::MAX);
+    let server = Arc::new(RegistryServer { api, gate: bound.gate, logins, memory, share_bytes });
     let mut open = OpenConnections::default();
     loop {
         let socket = world.accept(&*bound.listener, "schema registry").await;
@@ -136,24 +149,20 @@ impl AsRef<[u8]> for CountedBody {
 }
 
 impl CountedBody {
-    /// Counts the bytes that it has by now. The largest response may take all of the memory.
-    fn count_in(&mut self, memory: &Arc<Semaphore>) -> Result<(), RegistryError> {
-        if self.bytes.len() <= SMALL_BODY_BYTES_MAX {
+    /// Counts `copies` of the bytes that it has by now.
+    fn count_in(&mut self, server: &RegistryServer, copies: usize) -> Result<(), RegistryError> {
+        let needed = (copies * self.bytes.len()).next_multiple_of(SMALL_BODY_BYTES_MAX).min(server.share_bytes);
+        if self.bytes.len() <= SMALL_BODY_BYTES_MAX || needed <= self.counted_bytes {
             return Ok(());
         }
-        let counted = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = self.bytes.len().min(LARGE_BODIES_BYTES_MAX) - counted;
-        let busy = |_| Problem::Unavailable.because("The schema registry has too many large requests; try again.");
-        let permit = memory.clone().try_acquire_many_owned(more as u32).map_err(busy)?;
-        match &mut self.permit {
-            Some(held) => held.merge(permit),
-            None => self.permit = Some(permit),
-        }
+        let busy = || Problem::Unavailable.because("The broker has too many large requests; try again.");
+        self.permits.push(server.memory.try_take(MemoryClass::Growing, needed - self.counted_bytes).ok_or_else(busy)?);
+        self.counted_bytes = needed;
         Ok(())
     }
 
     fn into_bytes(self) -> Bytes {
-        if self.permit.is_some() { Bytes::from_owner(self) } else { self.bytes.into() }
+        if self.permits.is_empty() { self.bytes.into() } else { Bytes::from_owner(self) }
     }
 }
 
@@ -227,7 +236,15 @@ impl RegistryServer {
         request: Request<Incoming>,
     ) -> Result<Bytes, RegistryError> {
         let (head, mut body) = request.into_parts();
-        let admitted = match self.identify(connection, &head.headers).await {
+        let is_read = [Method::GET, Method::HEAD].contains(&head.method);
+        if is_read && head.uri.path() == READY_PATH {
+            return self.api.registry.check_ready().await.map(|()| Bytes::from_static(b"{}"));
+        }
+        let identified = match origins::check(&head.headers, connection.peer.ip()) {
+            Err(error) if !is_read => Err(error),
+            _ => self.identify(connection, &head.headers).await,
+        };
+        let admitted = match identified {
             Ok(identity) => self.receive(connection, &mut body).await.map(|received| (identity, received)),
             Err(error) => Err(error),
         };
@@ -240,19 +257,28 @@ impl RegistryServer {
                 return Err(error);
             }
         };
+        let user_agent = head.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+        let setting = RequestSetting {
+            cluster_id: self.api.cluster_id.to_string(),
+            // Confluent's client sends the name that Java gives it, which does not show its own version.
+            may_be_old_client: user_agent.split(' ').any(|product| product.starts_with("Java/"))
+                && !head.headers.contains_key(ACCEPTS_UNKNOWN_FIELDS),
+            list_bytes_max: Some(self.share_bytes.max(BODY_BYTES_MAX)),
+        };
         let call = RegistryCall {
             method: head.method.as_str(),
             target: head.uri.path_and_query().map_or("/", |target| target.as_str()),
-            user_agent: head.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default(),
+            user_agent,
             body,
+            setting,
         };
         let authorizer = self.api.authorizer.of_node().clone();
         let caller = RegistryCaller { identity, address: connection.peer.ip(), authorizer };
         let response = self.api.registry.serve(call, &caller).await?;
-        let mut response = CountedBody { bytes: response.into_bytes(), permit: None };
+        let mut response = CountedBody { bytes: response.into_bytes(), ..CountedBody::default() };
         // The response to a change is not withheld, as the change has been made.
-        if head.method == hyper::Method::GET {
-            response.count_in(&self.memory)?;
+        if head.method == Method::GET {
+            response.count_in(self, 1)?;
         }
         Ok(response.into_bytes())
     }
@@ -290,7 +316,7 @@ impl RegistryServer {
             }
             let Some(data) = self.next_data(connection, body).await? else { return Ok(received.into_bytes()) };
             received.bytes.extend_from_slice(&data);
-            received.count_in(&self.memory)?;
+            received.count_in(self, BODY_MEMORY_FACTOR)?;
         }
     }
 

@@ -4,7 +4,7 @@ use super::{TestRegistry, order, order_text};
 use crate::TopicCondition;
 
 #[track_caller]
-fn check(registry: &mut TestRegistry, steps: &[(&str, Value)]) {
+pub(super) fn check(registry: &mut TestRegistry, steps: &[(&str, Value)]) {
     for (line, expected) in steps {
         assert_eq!(registry.ask(line), *expected, "{line}");
     }
@@ -59,6 +59,8 @@ fn wrong_requests_get_their_codes() {
             ("POST /subjects/a/versions", json!(400)),
             ("GET /config/a", json!(40408)),
             ("GET /mode/a", json!(40409)),
+            ("DELETE /config/a", json!(40401)),
+            ("DELETE /mode/a", json!(40401)),
         ],
     );
     let rules = json!({ "domainRules": [{ "name": "r" }] });
@@ -246,6 +248,57 @@ fn a_caller_sees_only_the_subjects_of_its_topics() {
 }
 
 #[test]
+fn whoever_may_read_a_schema_may_read_what_it_refers_to() {
+    let it = &mut TestRegistry::default();
+    let cart = r#"{"type":"record","name":"Cart","fields":[{"name":"order","type":"shop.Order"}]}"#;
+    let cart = referring(cart, &[("shop.Order", "order", 1)]);
+    it.register("order", &order(&["x"]));
+    it.register("order", &order(&["x", "y?"]));
+    it.register("cart", &cart);
+    it.register("open-value", &referring(r#"["null","Cart"]"#, &[("Cart", "cart", 1)]));
+    it.hidden = vec!["order", "cart"];
+    for line in ["GET /subjects/order/versions/1?deleted=true", "GET /schemas/ids/1"] {
+        assert_eq!(it.ask(line)["schema"], order_text(&["x"]), "{line}");
+    }
+    // A serializer registers each import again, and then looks it up.
+    assert_eq!([it.register("order", &order(&["x"])), it.register("cart", &cart)], [1, 3]);
+    assert_eq!(it.call("POST /subjects/cart", &cart)["version"], 1);
+    let list = |version| referring(r#"{"type":"array","items":"shop.Order"}"#, &[("shop.Order", "order", version)]);
+    assert_eq!([2, -1, 1].map(|version| it.register("open-key", &list(version))), [40301, 40301, 5]);
+    for fields in [&["x", "y?"][..], &["x", "z?"]] {
+        assert_eq!(it.register("order", &order(fields)), 40301);
+        assert_eq!(it.call("POST /subjects/order", &order(fields)), 40301);
+    }
+    for rest in ["", "/2", "/3", "/latest", "/1/referencedby"] {
+        assert_eq!(it.ask(&format!("GET /subjects/order/versions{rest}")), 40301, "{rest}");
+    }
+    check(it, &[("GET /schemas/ids/2", json!(40301)), ("DELETE /subjects/order/versions/1", json!(40301))]);
+    it.hidden.push("open");
+    assert_eq!(it.ask("GET /subjects/order/versions/1"), 40301);
+}
+
+#[test]
+fn sizes_are_checked_before_anything_is_built() {
+    let it = &mut TestRegistry::default();
+    let many = json!(vec![json!({ "a": 1 }); 6_000]);
+    for field in ["schema", "metadata", "ruleSet", "references", "unknown"] {
+        let mut body = order(&["x"]);
+        body[field] = many.clone();
+        for line in ["POST /compatibility/subjects/a/versions", "POST /subjects/a", "PUT /config", "PUT /mode"] {
+            assert_eq!(it.call(line, &body), 42209, "{line} {field}");
+        }
+    }
+    assert_eq!(it.register("a", &json!({ "schema": "\"int\"", "guid": "x".repeat(2 << 20) })), 42209);
+    // The brackets and quotes within a schema do not count.
+    assert_eq!(it.register("a", &json!({ "schema": json!({ "type": "int", "many": many }).to_string() })), 1);
+    it.register("b", &order(&["x"]));
+    let whole = it.try_call("GET /schemas", &Value::Null).expect("a list").len();
+    it.setting.list_bytes_max = Some(whole - 1);
+    assert_eq!(it.ask("GET /schemas"), 42209);
+    assert_eq!(it.ask("GET /schemas?offset=1")[0]["subject"], "b");
+}
+
+#[test]
 fn each_loss_makes_one_skip() {
     let it = &mut TestRegistry::default();
     it.register("a", &order(&["x"]));
@@ -268,7 +321,7 @@ fn the_name_of_the_default_context_changes_no_subject() {
     assert_eq!(it.register(":.::.:a", &order(&["x"])), 40301);
 }
 
-fn referring(text: &str, references: &[(&str, &str, i32)]) -> Value {
+pub(super) fn referring(text: &str, references: &[(&str, &str, i32)]) -> Value {
     let references = references.iter().map(|it| json!({ "name": it.0, "subject": it.1, "version": it.2 }));
     json!({ "schema": text, "references": Vec::from_iter(references) })
 }

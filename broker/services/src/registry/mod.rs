@@ -14,6 +14,7 @@ mod validation;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,15 +28,15 @@ use odradek_metadata::{ConfigResource, Delta, Image};
 use odradek_node::log::audit::AuditedChange;
 use odradek_node::security::authorizer::{Authorizer, Caller};
 use odradek_node::{Backoff, World};
-use odradek_registry::{Decision, Problem, RegistryError, RegistryRequest};
+use odradek_registry::{Decision, Problem, RegistryError, RegistryRequest, RequestSetting};
 use odradek_wire::create_topics_request::CreatableTopic;
 use tokio::sync::Semaphore;
 
 use self::calls::RegistryPeers;
 use self::follower::FollowerState;
 use self::health::RegistryHealth;
-pub use self::validation::DoubtfulBatch;
 use self::validation::ValidatedTopics;
+pub use self::validation::{DoubtfulBatch, validation_remedy};
 use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, topic_config};
 
 /// How long a request waits for a leader, for the log, and for the commit of its change.
@@ -44,6 +45,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(500);
 /// The threads that parse or list at one time. The others of their lane stay free for cold reads.
 const COSTLY_JOBS_MAX: usize = 2;
+/// Load balancers wait only briefly for a health check.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const UNAVAILABLE: &str = "The schema registry is not available";
 
 const _: () = assert!(odradek_registry::STACK_BYTES <= odradek_node::world::DISK_STACK_BYTES);
 
@@ -67,6 +71,8 @@ pub struct SchemaRegistry {
     costly_jobs: Arc<Semaphore>,
     validated: ValidatedTopics,
     health: RegistryHealth,
+    /// A health check has seen this broker caught up.
+    has_loaded: AtomicBool,
 }
 
 /// A request of the HTTP API.
@@ -76,6 +82,7 @@ pub struct RegistryCall<'a> {
     pub target: &'a str,
     pub user_agent: &'a str,
     pub body: Bytes,
+    pub setting: RequestSetting,
 }
 
 #[derive(Clone)]
@@ -126,6 +133,7 @@ impl SchemaRegistry {
             costly_jobs: Arc::new(Semaphore::new(COSTLY_JOBS_MAX)),
             validated: ValidatedTopics::default(),
             health: RegistryHealth::default(),
+            has_loaded: AtomicBool::new(false),
         })
     }
 
@@ -142,13 +150,27 @@ impl SchemaRegistry {
         }
     }
 
+    /// Whether a load balancer should send requests here. A broker that has loaded the schemas stays ready without their leader: it still
+    /// serves their ids, and such an outage must not remove all brokers.
+    pub async fn check_ready(self: &Arc<Self>) -> Result<(), RegistryError> {
+        if !self.parts.cache.image().is_alive(self.local) {
+            return Err(unavailable("this broker is fenced"));
+        }
+        if !self.has_loaded.load(Ordering::Relaxed) {
+            self.catch_up(self.parts.world.instant() + PROBE_TIMEOUT).await?;
+            self.has_loaded.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Returns the body of the response. Denials and changes go to the audit trail.
     pub async fn serve(
         self: &Arc<Self>,
         call: RegistryCall<'_>,
         caller: &RegistryCaller,
     ) -> Result<String, RegistryError> {
-        let request = RegistryRequest::parse(call.method, call.target, call.body.clone())?;
+        let mut request = RegistryRequest::parse(call.method, call.target, call.body.clone())?;
+        request.setting = call.setting.clone();
         let author = (&caller.identity, caller.address);
         let changed = request.changed();
         let audited = changed.and_then(|it| AuditedChange::of_registry(author, call.user_agent, request.name(), &it));
@@ -164,7 +186,7 @@ impl SchemaRegistry {
             Some(audited) => audited.finish(code),
             None => {}
         }
-        result
+        result.map(|response| request.response_for_client(response))
     }
 
     /// Each broker decides first, with the caller's permissions. Most registrations repeat a schema, and end here.
@@ -175,6 +197,7 @@ impl SchemaRegistry {
         caller: &RegistryCaller,
     ) -> Result<String, RegistryError> {
         if let Some(needed) = request.permission()
+            && !request.may_follow_referral()
             && !caller.allows(&self.parts.cache.image(), needed.operation, needed.resource())
         {
             return Err(RegistryError::denied(needed));
@@ -199,7 +222,11 @@ impl SchemaRegistry {
         let followed = self.follower.current();
         let image = self.parts.cache.image();
         if !request.is_costly() {
-            return followed.decide(request, &|operation, resource| caller.allows(&image, operation, resource), 0);
+            let allows = |operation: Operation, resource: Resource<'_>| caller.allows(&image, operation, resource);
+            match followed.state.decide_without_referrals(request, followed.context(&allows, 0)) {
+                Err(error) if error.lacks.is_some() && request.may_follow_referral() => {}
+                result => return result,
+            }
         }
         let request = request.clone();
         let caller = caller.clone();
@@ -299,7 +326,7 @@ impl SchemaRegistry {
 }
 
 fn unavailable(reason: impl std::fmt::Display) -> RegistryError {
-    Problem::Unavailable.because(format!("The schema registry is not available: {reason}"))
+    Problem::Unavailable.because(format!("{UNAVAILABLE}: {reason}"))
 }
 
 fn outcome_unknown(reason: impl std::fmt::Display) -> RegistryError {

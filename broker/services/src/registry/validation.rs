@@ -16,10 +16,11 @@ use odradek_metadata::{ConfigResource, Delta, Image, ResourceType};
 use odradek_node::thread_copies::ThreadCopies;
 use odradek_registry::{RecordFault, ValidationRule};
 
-use super::SchemaRegistry;
+use super::{SchemaRegistry, UNAVAILABLE};
 
 /// The connection's later requests wait too.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const REFUSED: &str = "of the batch is refused";
 
 #[derive(Default)]
 pub(super) struct ValidatedTopics {
@@ -40,6 +41,20 @@ impl ValidatedTopics {
     #[inline]
     pub fn has_any(&self) -> bool {
         self.has_any.load(Ordering::Acquire)
+    }
+}
+
+/// What the operator can do, if this is the message of a batch that the validation has refused. Its error codes have other causes too.
+pub fn validation_remedy(error: ErrorCode, message: &str) -> Option<&'static str> {
+    match error {
+        ErrorCode::NotEnoughReplicas if message.starts_with(UNAVAILABLE) => Some(
+            "this broker cannot check the schema id; `odradek topic describe _schemas` shows the registry's leader",
+        ),
+        ErrorCode::InvalidRecord if message.contains(REFUSED) => Some(
+            "give this client a serializer that uses this registry and the topic's subject, or unset the topic's \
+             confluent.key.schema.validation or confluent.value.schema.validation",
+        ),
+        _ => None,
     }
 }
 
@@ -119,7 +134,7 @@ impl SchemaRegistry {
             }
             let Some(first) = faults.first() else { continue };
             self.health.refused_batches.increment();
-            let message = Some(format!("record {} of the batch is refused: {}", first.index, first.message));
+            let message = Some(format!("record {} {REFUSED}: {}", first.index, first.message));
             let record_errors = faults.into_iter().map(|fault| (fault.index, fault.message)).collect();
             let invalid = AppendResult::failed(ErrorCode::InvalidRecord);
             refusals.push((batch.place, AppendResult { message, record_errors, ..invalid }));

@@ -1,5 +1,6 @@
 //! Logs the records that this broker refuses, as one condition for each error code.
 
+use odradek_broker_services::registry::validation_remedy;
 use odradek_common::ErrorCode;
 use odradek_metadata::Image;
 use odradek_wire::produce_response::TopicProduceResponse;
@@ -17,6 +18,8 @@ impl RequestContext {
                     continue;
                 }
                 let Some((grace_ms, remedy)) = grace_and_remedy(error) else { continue };
+                let of_schemas = response.error_message.as_deref().and_then(|it| validation_remedy(error, it));
+                let remedy = of_schemas.unwrap_or(remedy);
                 let name = match image.topic(topic.topic_id) {
                     Some(known) => known.name.to_string(),
                     None if topic.name.is_empty() => topic.topic_id.to_string(),

@@ -39,6 +39,7 @@ fn subjects_follow_the_acls_of_their_topics() -> Result<()> {
         for stranger in [first.clone(), first.with_password("alice", "wrong"), first.with_token("a.b.c")] {
             ensure_eq!(code_of(&stranger, "GET", "/subjects", Value::Null)?, 40101);
         }
+        wait_for("the health check", LIMIT, || first.get("/ready").map(Some))?;
         let admin = first.with_password("admin", &password("admin"));
         admin.register("orders-value", &record("Order", &[]))?;
         let secret = admin.register("salaries", &record("Salary", &[]))?;

@@ -1,10 +1,11 @@
 //! The routes, parameters and error codes of the HTTP API, as one conversation with an empty registry.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use odradek_tests::registry::RegistryClient;
-use odradek_tests::{apicurio, ensure_eq};
+use odradek_tests::{Cluster, apicurio, ensure_eq, http};
 use serde_json::{Value, json};
 
 use super::{LIMIT, code_of, one_broker, record};
@@ -89,6 +90,10 @@ const FURTHER: &str = r#"
     PUT /mode {"mode":"READWRITE"} => {"mode":"READWRITE"}
     POST /subjects/moved {"schema":"\"int\""} => {"id":70,"version":4}
     POST /subjects/moved/versions {"schema":"\"long\""} => {"id":71,"version":5}
+    GET /schemas/ids/1?fetchMaxId=true => {"maxId":71}
+    GET /contexts => ["."]
+    GET /v1/metadata/version => {"version":"7.9.0"}
+    DELETE /config/moved => 40401
     GET /associations/resources/-/orders => 404
 "#;
 
@@ -145,8 +150,49 @@ fn each_route_answers_as_documented_and_bad_input_is_refused() {
         let registry = cluster.registry(1);
         let different = differences(&registry, &[COMMON, FURTHER].concat())?;
         ensure!(different.is_empty(), "{}", different.join("\n"));
+        let scope = registry.get("/v1/metadata/id")?["scope"].take();
+        ensure_eq!(scope["clusters"]["kafka-cluster"], json!(cluster.cluster_id));
+        headers_tell_browsers_and_old_clients(cluster)?;
+        large_requests_take_little_memory(cluster)?;
         bad_input(&registry)
     });
+}
+
+fn headers_tell_browsers_and_old_clients(cluster: &Cluster) -> Result<()> {
+    let address = cluster.registry_urls().replace("http://", "");
+    let register = |more: &[(&str, &str)]| {
+        let headers =
+            [("host", address.as_str()), ("content-type", "text/plain")].into_iter().chain(more.iter().copied());
+        let headers = BTreeMap::from_iter(headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let response =
+            http::send(&address, "POST", "/subjects/posted/versions", &headers, br#"{"schema":"\"float\""}"#)?;
+        anyhow::Ok(serde_json::from_str::<Value>(&response.text()?)?)
+    };
+    ensure_eq!(register(&[("origin", "https://other.example")])?["error_code"], json!(40301));
+    ensure_eq!(code_of(&cluster.registry(1), "GET", "/subjects/posted/versions", Value::Null)?, 40401);
+    let java = ("user-agent", "Java/1.8.0_402");
+    ensure_eq!(register(&[java])?, json!({"id": 72}));
+    for headers in [&[java, ("confluent-accept-unknown-properties", "true")][..], &[]] {
+        ensure!(register(headers)?["guid"].is_string(), "{headers:?}");
+    }
+    Ok(())
+}
+
+fn large_requests_take_little_memory(cluster: &Cluster) -> Result<()> {
+    let status = format!("/proc/{}/status", cluster.broker(1).pid().context("a broker")?);
+    let peak = || {
+        let text = std::fs::read_to_string(&status)?;
+        let kibibytes = text.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+        anyhow::Ok(kibibytes.context("VmHWM")?.parse::<usize>()? << 10)
+    };
+    let before = peak()?;
+    let body = format!(r#"{{"schema":"\"int\"","metadata":[{}1]}}"#, r#"{"a":1},"#.repeat(1_000_000));
+    let path = "/compatibility/subjects/users/versions";
+    let (_, answer) = cluster.registry(1).call_with_bytes("POST", path, body.as_bytes())?;
+    ensure_eq!(answer["error_code"], json!(42209));
+    let growth = peak()?.saturating_sub(before);
+    ensure!(growth <= 4 * body.len(), "the refusal of {} bytes has taken {growth}", body.len());
+    Ok(())
 }
 
 fn bad_input(registry: &RegistryClient) -> Result<()> {

@@ -5,7 +5,7 @@ use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::NewTopic;
 use odradek_tests::wire::{Reader, error, now_ms};
-use odradek_tests::{Client, ensure_eq, wait_for};
+use odradek_tests::{Client, Spec, ensure_eq, wait_for};
 
 use super::{LIMIT, delete_for_good, one_broker, record};
 
@@ -56,6 +56,14 @@ fn a_record_must_name_a_schema_of_its_subject() {
             ensure!(reason.contains("schema"), "{wrong:?}: {reason}");
         }
         ensure_eq!(client.end_offset(TOPIC, 0)?, 2, "a refused batch leaves no record");
+        wait_for("the remedy in the log", LIMIT, || {
+            produce(client, TOPIC, &[(None, Some(text))])?;
+            let log = cluster.broker(1).log_text();
+            Ok(log
+                .lines()
+                .any(|line| line.contains("produce.refused") && line.contains("a serializer that uses this"))
+                .then_some(()))
+        })?;
         cluster.cli().ok("topic copy orders copied")?;
         ensure_eq!(client.end_offset("copied", 0)?, 2, "a copy has no subject, so it is not checked");
 
@@ -76,5 +84,30 @@ fn a_record_must_name_a_schema_of_its_subject() {
         delete_for_good(&registry, "orders-value")?;
         ensure_eq!(produce(client, TOPIC, &[(None, Some(&order))])?.0, error::INVALID_RECORD);
         Ok(())
+    });
+}
+
+#[test]
+fn a_broker_without_the_registry_asks_for_a_retry_and_names_the_cause() {
+    Spec::new(1, 2).with_registry().set("offsets.topic.replication.factor", 1).run(|cluster| {
+        cluster.registry(1).register("orders-value", &record("Order", &[]))?;
+        let [holder, other] = if cluster.broker(1).data().join("_schemas-0").exists() { [1, 2] } else { [2, 1] };
+        cluster
+            .cli()
+            .ok(&format!("topic create {TOPIC} --assignment {other} -c confluent.value.schema.validation=true"))?;
+        let client = &mut cluster.client();
+        wait_for("the health check", LIMIT, || cluster.registry(other).get("/ready").map(Some))?;
+        cluster.broker(holder).kill()?;
+        let line = wait_for("the refusal in the log", LIMIT, || {
+            produce(client, TOPIC, &[(None, Some(&framed(99)))])?;
+            Ok(cluster
+                .broker(other)
+                .log_text()
+                .lines()
+                .find(|line| line.contains("produce.refused"))
+                .map(str::to_owned))
+        })?;
+        ensure!(line.contains("NOT_ENOUGH_REPLICAS") && line.contains("topic describe _schemas"), "{line}");
+        cluster.registry(other).get("/ready").map(drop)
     });
 }

@@ -1,0 +1,67 @@
+//! Reads the JSON of a request within a bound of memory.
+//!
+//! A tree takes about a hundred times the size of a text of tiny objects. A schema arrives as one string, so no request needs many
+//! values, and they are counted before a tree is built.
+
+use odradek_formats::TEXT_BYTES_MAX;
+use serde_json::{Map, Value};
+
+use crate::{Problem, RegistryError, RegistryRequest};
+
+/// The largest schema fits with every letter escaped.
+pub const BODY_BYTES_MAX: usize = 8 * TEXT_BYTES_MAX;
+/// A large body is in memory this many times at most while it is read.
+pub const BODY_MEMORY_FACTOR: usize = 4;
+const VALUES_MAX: usize = 10_000;
+pub(crate) const SCHEMA_FIELD: &str = "schema";
+
+impl RegistryRequest {
+    /// Only [`SCHEMA_FIELD`] may be large.
+    pub(crate) fn json(&self) -> Result<Map<String, Value>, RegistryError> {
+        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        let too_large = || {
+            Problem::TooLarge.because(format!(
+                "Invalid schema: beside the text of a schema, a request may have {VALUES_MAX} JSON values with {TEXT_BYTES_MAX} bytes"
+            ))
+        };
+        if count_values(body) > VALUES_MAX {
+            return Err(too_large());
+        }
+        let Value::Object(fields) = serde_json::from_slice(body).map_err(malformed)? else {
+            return Err(malformed("it is no object"));
+        };
+        let others = fields.iter().filter(|(name, _)| *name != SCHEMA_FIELD);
+        let bytes: usize = others.map(|(name, value)| name.len() + text_bytes(value)).sum();
+        if bytes > TEXT_BYTES_MAX { Err(too_large()) } else { Ok(fields) }
+    }
+}
+
+pub(crate) fn malformed(reason: impl ToString) -> RegistryError {
+    let reason = reason.to_string();
+    Problem::BadRequest.because(format!("The body is not the JSON object that this route takes: {reason:.300}"))
+}
+
+/// Each value but the outermost follows a comma or an opening bracket.
+fn count_values(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b',' | b'[' | b'{' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+fn text_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(text_bytes).sum(),
+        Value::Object(fields) => fields.iter().map(|(name, value)| name.len() + text_bytes(value)).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
+}
