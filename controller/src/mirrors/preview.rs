@@ -9,16 +9,17 @@ use std::collections::BTreeSet;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::some_of;
-use odradek_common::ApiError;
+use odradek_common::{ApiError, ErrorCode};
 use odradek_controller_core::mirrors::{SourceAccess, SourceTopic};
 use odradek_controller_core::{Context, Decider};
 use odradek_metadata::mirrors::{Mirror, MirrorEntries, MirrorId, NamePatterns};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_operations::cluster::users;
 use odradek_proto::admin::{CreateMirrorResponse, MirrorRemark, PlannedMirrorTopic, SourceGrant};
 use odradek_wire::ListGroupsRequest;
 
 use super::reconcile::{FollowDecision, by_decision};
-use super::remarks::{MirrorRemarks, remark};
+use super::remarks::{MirrorRemarks, on_topic, remark};
 use super::source::{SourceError, SourceReader, SourceState, by_name};
 use super::status::count;
 use super::{MirrorSteward, SOURCE_TIMEOUT};
@@ -41,6 +42,7 @@ impl MirrorSteward {
             grants: grants(mirror),
             ..Default::default()
         };
+        remarks.notes.extend(hidden_schemas_note(client, mirror).await?);
         remarks.notes.extend(users_note(client).await);
         for topics in by_decision(topics) {
             self.rehearse(mirror, &mut remarks, move |copy, context, id| {
@@ -133,6 +135,20 @@ async fn users_note(client: &mut BrokerClient) -> Option<MirrorRemark> {
     };
     let message = format!("SCRAM users{known} and delegation tokens are not copied: no API exports SCRAM keys");
     Some(remark("users", message, "create the users here with `odradek user create`"))
+}
+
+/// A source lists only the topics that the mirror may describe, so a list without `_schemas` does not show that it has no registry.
+async fn hidden_schemas_note(client: &mut BrokerClient, mirror: &Mirror) -> Result<Option<MirrorRemark>, SourceError> {
+    let metadata = SourceReader { client, mirror }.metadata(Some(&[SCHEMAS_TOPIC])).await?;
+    let code = by_name(&metadata).get(SCHEMAS_TOPIC).map(|topic| ErrorCode::from_code(topic.error_code));
+    let message = format!(
+        "topic {SCHEMAS_TOPIC} is not copied, as the mirror may not describe it; if the source has a schema registry, records may \
+         name schemas that this cluster lacks"
+    );
+    let remedy =
+        "let the mirror read it and select it with --topics, or run `odradek schema import` with the source's registry";
+    Ok((code == Some(ErrorCode::TopicAuthorizationFailed))
+        .then(|| on_topic(SCHEMAS_TOPIC, remark("skipped", message, remedy))))
 }
 
 fn grants(mirror: &Mirror) -> Vec<SourceGrant> {

@@ -1,9 +1,11 @@
 //! Mirrors and the restore from a bucket carry schemas with their ids. Where they may lose some, no id is given again.
 
 use anyhow::{Context, Result, ensure};
+use odradek_common::config::SecurityProtocol;
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::format_storage;
 use odradek_tests::registry::RegistryClient;
+use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::json;
 
@@ -52,6 +54,24 @@ fn a_mirror_carries_the_ids_and_skips_those_that_its_source_may_give() {
             ensure!(third >= second + SKIPPED_IDS_MIN, "id {third} follows {second}, and the source may have given it");
             ensure_eq!(add(&east.registry(1), "orders")?, first);
             Ok(())
+        })
+    });
+}
+
+#[test]
+fn a_new_mirror_warns_of_schemas_that_it_leaves_out_or_cannot_see() {
+    one_broker().secured(Security::beside_plaintext()).run(|east| {
+        one_broker().run_beside(east, |west| {
+            east.cli().ok("topic create orders")?;
+            east.cli().ok(&format!("topic create {SCHEMAS} -c cleanup.policy=compact"))?;
+            east.cli().ok("acl grant alice --operation read,describe-configs --topic orders")?;
+            let file = east.secured().client_properties(&Login::scram("alice"))?;
+            let address = east.secured().bootstrap(SecurityProtocol::SaslSsl);
+            let hidden =
+                format!("mirror create m --source {address} --source-config {} --topics orders", file.display());
+            west.cli().says(&format!("{hidden} --dry-run"), 0, "the mirror may not describe it")?;
+            let open = format!("mirror create m --source {} --topics orders", east.bootstrap());
+            west.cli().says(&open, 0, "topic _schemas is not copied, so records may name schemas")
         })
     });
 }
