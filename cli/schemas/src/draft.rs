@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 
 use odradek_client::error::ClientError;
 use odradek_client::text::input::read_stream;
+use odradek_common::security::Operation;
 use odradek_formats::{CompatibilityLevel, ParsedSchema, REFERENCES_MAX, TEXT_BYTES_MAX, protobuf_imports};
 use serde::Serialize;
 
-use crate::registry::{
-    RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SchemaText, SchemaVersion, if_present,
-};
+use crate::registry::{RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SchemaText, SchemaVersion};
 use crate::{SchemaLanguage, SchemaSource};
 
 pub struct SchemaDraft {
@@ -55,6 +54,9 @@ pub struct SubjectVerdict {
     /// `None` for a new subject.
     pub latest_version: Option<i32>,
     pub findings: Vec<VersionFinding>,
+    /// A rule of its language that a new schema breaks, and that registries tolerate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flaw: Option<String>,
 }
 
 /// Only `problem` is set if the finding is that of another project's registry.
@@ -154,11 +156,12 @@ impl SchemaDraft {
             let subject = part.import.unwrap_or(subject);
             let circle = || RegistryFailure::OfSchema(format!("the imports of {subject} form a cycle"));
             let text = self.text_of(&part, &known).ok_or_else(circle)?;
-            let before = registry.look_up(subject, &text).await?;
+            let denied = |failure: RegistryFailure| failure.for_lack_of(Operation::Write, subject);
+            let before = registry.look_up(subject, &text, false).await.map_err(denied)?;
             let created = before.is_none();
             let SchemaVersion { version, id, .. } = match before {
                 Some(found) => found,
-                None => register(registry, subject, &text).await?,
+                None => register(registry, subject, &text).await.map_err(denied)?,
             };
             known.push(SchemaReference { name: subject.to_owned(), subject: subject.to_owned(), version });
             results.push(RegisteredVersion { subject: subject.to_owned(), version, id, created });
@@ -180,16 +183,19 @@ impl SchemaDraft {
         for part in self.parts() {
             let subject = part.import.unwrap_or(subject);
             let text = self.text_of(&part, &known);
-            let versions = registry.versions(subject, false).await?;
-            let mut verdict = SubjectVerdict {
-                subject: subject.to_owned(),
-                level: registry.setting(RegistrySetting::Level, Some(subject)).await?.value,
-                latest_version: versions.last().copied(),
-                ..Default::default()
+            let denied = |failure: RegistryFailure| failure.for_lack_of(Operation::Describe, subject);
+            let found = match &text {
+                Some(text) => registry.look_up(subject, text, false).await.map_err(denied)?,
+                None => None,
             };
-            if let Some(text) = &text
-                && let Some(SchemaVersion { version, .. }) = registry.look_up(subject, text).await?
-            {
+            let (verdict, versions) = match describe(registry, subject).await {
+                // A user may read an import that a schema refers to, but not its other versions.
+                Err(RegistryFailure::Denied { .. }) if found.is_some() => {
+                    (SubjectVerdict { subject: subject.to_owned(), ..Default::default() }, BTreeSet::new())
+                }
+                described => described.map_err(denied)?,
+            };
+            if let Some(SchemaVersion { version, .. }) = found {
                 known.push(SchemaReference { name: subject.to_owned(), subject: subject.to_owned(), version });
                 verdicts.push(SubjectVerdict { compatible: true, registered_as: Some(version), ..verdict });
                 continue;
@@ -200,22 +206,7 @@ impl SchemaDraft {
                 text: part.text.to_owned(),
                 references: references.cloned().collect(),
             };
-            let new = ParsedSchema::parse(&own)?;
-            new.validate()?;
-            let objections = match &text {
-                Some(text) => registry.objections(subject, text).await?,
-                None => Some(Vec::new()),
-            };
-            if let Some(messages) = &objections {
-                verdict.findings = findings(registry, &verdict, &new, versions).await?;
-                if verdict.findings.is_empty() {
-                    let of_registry =
-                        |problem: &String| VersionFinding { problem: problem.clone(), ..Default::default() };
-                    verdict.findings.extend(messages.iter().map(of_registry));
-                }
-            }
-            verdict.compatible = if text.is_some() { objections.is_none() } else { verdict.findings.is_empty() };
-            verdicts.push(verdict);
+            verdicts.push(judge(registry, verdict, &versions, &ParsedSchema::parse(&own)?, text.as_ref()).await?);
         }
         Ok(verdicts)
     }
@@ -262,26 +253,103 @@ async fn register(
     text: &SchemaText,
 ) -> Result<SchemaVersion, RegistryFailure> {
     let id = registry.register(subject, text).await?;
-    match registry.look_up(subject, text).await? {
+    match registry.look_up(subject, text, false).await? {
         Some(found) => Ok(found),
         None => Ok(SchemaVersion { id, ..registry.version(subject, None).await? }),
     }
 }
 
-/// The findings against the newest version that has some.
+/// A verdict that has only the facts of the subject, and the subject's versions.
+async fn describe(
+    registry: &RegistryClient,
+    subject: &str,
+) -> Result<(SubjectVerdict, BTreeSet<i32>), RegistryFailure> {
+    let versions = registry.versions(subject, false).await?;
+    let level = registry.setting(RegistrySetting::Level, Some(subject)).await?.value;
+    let latest_version = versions.last().copied();
+    Ok((SubjectVerdict { subject: subject.to_owned(), level, latest_version, ..Default::default() }, versions))
+}
+
+/// Completes the verdict for a schema that its subject lacks. Without `text`, the registry lacks an import and cannot judge.
+async fn judge(
+    registry: &RegistryClient,
+    verdict: SubjectVerdict,
+    versions: &BTreeSet<i32>,
+    new: &ParsedSchema,
+    text: Option<&SchemaText>,
+) -> Result<SubjectVerdict, RegistryFailure> {
+    let subject = &verdict.subject;
+    let level = CompatibilityLevel::from_name(&verdict.level).unwrap_or_default();
+    let compared =
+        Vec::from_iter(versions.iter().copied().rev().take(if level.is_transitive() { usize::MAX } else { 1 }));
+    let verdict_with = |compatible, findings| {
+        let flaw = new.flaw().map(|flaw| flaw.to_string());
+        SubjectVerdict { subject: subject.clone(), level: verdict.level.clone(), compatible, findings, flaw, ..verdict }
+    };
+    let Some(text) = text else {
+        new.validate()?;
+        let findings = findings(registry, subject, level, new, &compared).await?;
+        return Ok(verdict_with(findings.is_empty(), findings));
+    };
+    let objections = match registry.objections(subject, None, text).await {
+        // Karapace and older registries check only against a named version.
+        Err(failure) if failure.is_unsupported() || failure.is_absent() => {
+            if compared.is_empty() {
+                new.validate()?;
+            }
+            objections_by_version(registry, subject, text, &compared).await?
+        }
+        objections => objections?,
+    };
+    let Some(messages) = objections else { return Ok(verdict_with(true, Vec::new())) };
+    let mut findings = findings(registry, subject, level, new, &compared).await?;
+    if findings.is_empty() {
+        findings.extend(messages.into_iter().map(|problem| VersionFinding { problem, ..Default::default() }));
+    }
+    Ok(verdict_with(false, findings))
+}
+
+async fn objections_by_version(
+    registry: &RegistryClient,
+    subject: &str,
+    text: &SchemaText,
+    versions: &[i32],
+) -> Result<Option<Vec<String>>, RegistryFailure> {
+    for version in versions {
+        if let Some(messages) = registry.objections(subject, Some(*version), text).await? {
+            return Ok(Some(messages));
+        }
+    }
+    Ok(None)
+}
+
+/// The findings against the first of these versions that has some.
 async fn findings(
     registry: &RegistryClient,
-    verdict: &SubjectVerdict,
+    subject: &str,
+    level: CompatibilityLevel,
     new: &ParsedSchema,
-    versions: BTreeSet<i32>,
+    versions: &[i32],
 ) -> Result<Vec<VersionFinding>, RegistryFailure> {
-    let level = CompatibilityLevel::from_name(&verdict.level).unwrap_or_default();
-    for version in versions.into_iter().rev().take(if level.is_transitive() { usize::MAX } else { 1 }) {
-        let Some(earlier) = if_present(registry.version(&verdict.subject, Some(version)).await)? else { continue };
-        let Ok(earlier) = ParsedSchema::parse(&registry.source(&earlier.text).await?) else { continue };
-        let found = level.check(new, &earlier);
+    if level == CompatibilityLevel::None {
+        return Ok(Vec::new());
+    }
+    for &number in versions {
+        let version = Some(number);
+        let earlier = registry.version(subject, version).await?;
+        let found = match ParsedSchema::parse(&registry.source(&earlier.text).await?) {
+            Ok(earlier) => {
+                Vec::from_iter(level.check(new, &earlier).into_iter().map(|it| VersionFinding::new(version, it)))
+            }
+            Err(error) => vec![VersionFinding {
+                version,
+                problem: format!("version {number} cannot be compared: {error}"),
+                remedy: Some("delete it, or set the level NONE for one registration".to_owned()),
+                ..Default::default()
+            }],
+        };
         if !found.is_empty() {
-            return Ok(found.into_iter().map(|one| VersionFinding::new(Some(version), one)).collect());
+            return Ok(found);
         }
     }
     Ok(Vec::new())

@@ -81,6 +81,10 @@ pub enum EncoderError {
     NoSubject(String),
     #[error("{subject}: {failure}")]
     Subject { subject: String, failure: RegistryFailure },
+    #[error(
+        "{subject} may exist, and its consumers then need schema ids: {failure}; --schema-registry '' writes without them"
+    )]
+    UnknownSubject { subject: String, failure: RegistryFailure },
     #[error("the topic's records name schema {id}: {failure}")]
     OfRecords { id: SchemaId, failure: RegistryFailure },
     #[error("the cluster's registry cannot be found: {0}")]
@@ -89,6 +93,18 @@ pub enum EncoderError {
     NoNumber,
     #[error(transparent)]
     Message(#[from] SchemaError),
+}
+
+impl From<EncoderError> for ClientError {
+    fn from(error: EncoderError) -> Self {
+        let message = error.to_string();
+        match error {
+            EncoderError::Subject { failure: failure @ RegistryFailure::Denied { right: Some(_), .. }, .. } => {
+                Self::from(failure).reworded(|_| message)
+            }
+            _ => Self::failed(message),
+        }
+    }
 }
 
 /// The way in which recent records are encoded.
@@ -122,17 +138,25 @@ impl SchemaStore {
         let decoder = self.decoder(topic, part, ContentFormat::Automatic);
         let is_meant = is_chosen
             || matches!(self.habit(&decoder, recent).await, TopicHabit::Registry { .. })
-            || self.has_subject(&subject).await;
+            || self.has_subject(&subject, recent).await?;
         let registry = if is_meant { self.registry.find().await? } else { None };
         let Some(registry) = registry else { return Ok(Vec::new()) };
         let registered = SchemaDraft::from(source.as_ref().clone()).register(&registry, &subject).await;
         registered.map_err(|failure| EncoderError::Subject { subject, failure })
     }
 
-    /// False also if the registry fails: a writer of plain records does not depend on it.
-    async fn has_subject(&self, subject: &str) -> bool {
-        let Ok(Some(registry)) = self.registry.find().await else { return false };
-        compiled(&registry, registry.version(subject, None)).await.is_ok()
+    /// If the registry fails, the `recent` records answer, as they name no schema. So a writer of plain records does not depend on it.
+    async fn has_subject(&self, subject: &str, recent: &[Record]) -> Result<bool, EncoderError> {
+        let found = match self.registry.find().await {
+            Ok(Some(registry)) => if_present(compiled(&registry, registry.version(subject, None)).await),
+            Ok(None) => Ok(None),
+            Err(error) => Err(RegistryFailure::Unreachable(error.message)),
+        };
+        match found {
+            Ok(latest) => Ok(latest.is_some()),
+            Err(_) if !recent.is_empty() => Ok(false),
+            Err(failure) => Err(EncoderError::UnknownSubject { subject: subject.to_owned(), failure }),
+        }
     }
 
     /// `recent` has records of the topic, the newest first. `None` if nothing shows that the part is encoded.
@@ -155,7 +179,9 @@ impl SchemaStore {
         let is_plain = used_id.is_none() && choice.subject.is_none() && (decoder.schema.is_some() || is_beside_file);
         let found = match decoder.schema {
             Some(file) if choice.id_of_file.is_some() => Some((file, choice.id_of_file)),
-            file if is_plain && !self.has_subject(&default_subject(topic, part)).await => file.map(|file| (file, None)),
+            file if is_plain && !self.has_subject(&default_subject(topic, part), recent).await? => {
+                file.map(|file| (file, None))
+            }
             _ => self.registered(topic, part, choice, used_id).await?.map(|(schema, id)| (schema, Some(id))),
         };
         let Some((schema, id)) = found else {

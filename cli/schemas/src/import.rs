@@ -1,22 +1,26 @@
 //! Copies a registry into another one through their APIs, with the same ids and versions.
 //!
 //! An [`ImportPlan`] is the difference between two readings. So an import can be repeated, also after an interruption, and a plan
-//! that is empty afterwards verifies it. Only the subjects that receive versions are in the mode IMPORT. They end with the source's
+//! that is empty afterwards verifies it, together with a `rehearsal` of what producers will ask.
+//! Only the subjects that receive versions are in the mode IMPORT. They end with the source's
 //! mode, so nothing has to be remembered. The mode of the whole target never changes.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod contents;
+mod rehearsal;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use odradek_client::text::some_of;
 use serde_json::{Value, json};
 
+use self::contents::read_config;
+pub use self::contents::{RegistryContents, SubjectContents};
+use crate::SchemaLanguage;
 use crate::registry::RegistrySetting::{Level, Mode};
 use crate::registry::{
-    CONCURRENCY, RegistryClient, RegistryFailure, SchemaReference, SchemaText, SchemaVersion, SubjectVersion,
-    if_present,
+    CONCURRENCY, RegistryClient, RegistryConfig, RegistryFailure, SchemaReference, SchemaText, SchemaVersion,
+    SubjectVersion,
 };
-use crate::{ParsedSchema, SchemaLanguage, SchemaSource};
 
 /// The target leaves at least this many ids above the source's highest one. The source may have deleted higher ids that records
 /// still name, and it goes on counting until its last client has moved.
@@ -29,121 +33,11 @@ const GAP_START_INSTEAD: u32 = 2_000_000_000;
 const ORDINARY_ID_MAX: u32 = (1 << 31) - 1 - (1 << 28);
 /// The registry's code for an id or a version that has another meaning.
 const TAKEN: u32 = 42205;
+/// Its code for the name of a subject that it does not take.
+const INVALID_SUBJECT: u32 = 42208;
 const IMPORT: &str = "IMPORT";
 
 type Outcome<T> = Result<T, RegistryFailure>;
-
-#[derive(Default)]
-pub struct RegistryContents {
-    pub subjects: BTreeMap<String, SubjectContents>,
-    pub level: Option<String>,
-    pub mode: Option<String>,
-    /// What an import leaves out.
-    pub omissions: Vec<String>,
-    /// It lies above all versions' ids after a permanent deletion, and after an import.
-    highest_id: Option<u32>,
-}
-
-#[derive(Default)]
-pub struct SubjectContents {
-    pub versions: BTreeMap<i32, SchemaVersion>,
-    /// The soft-deleted ones among them.
-    pub deleted: BTreeSet<i32>,
-    level: Option<String>,
-    mode: Option<String>,
-    /// The configs beside the level, such as `normalize`.
-    other_configs: Vec<String>,
-}
-
-impl RegistryContents {
-    /// Also reads the subjects `further`, which may have a level or a mode without any version.
-    pub async fn read<'a>(registry: &RegistryClient, further: impl Iterator<Item = &'a String>) -> Outcome<Self> {
-        let mut names = registry.subjects(true).await?;
-        names.extend(further.cloned());
-        let each = stream::iter(names).map(|name| async move {
-            let contents = SubjectContents::read(registry, &name).await?;
-            Ok::<_, RegistryFailure>((name, contents))
-        });
-        let subjects: BTreeMap<String, SubjectContents> = each.buffered(CONCURRENCY).try_collect().await?;
-        let (level, global_configs) = read_config(registry, None).await?;
-        let of_subjects = subjects
-            .iter()
-            .flat_map(|(name, one)| one.other_configs.iter().map(move |config| format!("{config} of {name}")));
-        let configs = Vec::from_iter(global_configs.into_iter().chain(of_subjects));
-        let omissions = [("contexts", registry.contexts().await), ("configs", configs)].into_iter();
-        let omissions = omissions
-            .filter(|(_, names)| !names.is_empty())
-            .map(|(kind, names)| format!("the {kind} {}", some_of(names)));
-        Ok(Self {
-            level,
-            mode: registry.own_setting(Mode, None).await?,
-            omissions: omissions.collect(),
-            highest_id: registry.highest_id().await?,
-            subjects,
-        })
-    }
-
-    /// The ids of all versions, and the one from which the registry counts on.
-    fn known_ids(&self) -> impl Iterator<Item = u32> {
-        self.versions().map(|one| one.id).chain(self.highest_id)
-    }
-
-    pub fn versions(&self) -> impl Iterator<Item = &SchemaVersion> {
-        self.subjects.values().flat_map(|subject| subject.versions.values())
-    }
-
-    /// `None` if the schema cannot be parsed, or lacks a reference.
-    pub fn parse(&self, text: &SchemaText) -> Option<ParsedSchema> {
-        let mut open = VecDeque::from_iter(&text.references);
-        let mut references = BTreeMap::new();
-        while let Some(to) = open.pop_front() {
-            if let Entry::Vacant(entry) = references.entry(to.name.clone()) {
-                let found = &self.version(&to.subject, to.version)?.text;
-                entry.insert(found.schema.clone());
-                open.extend(&found.references);
-            }
-        }
-        let references = references.into_iter().collect();
-        ParsedSchema::parse(&SchemaSource { language: text.language()?, text: text.schema.clone(), references }).ok()
-    }
-
-    pub fn version(&self, subject: &str, number: i32) -> Option<&SchemaVersion> {
-        self.subjects.get(subject)?.versions.get(&number)
-    }
-}
-
-impl SubjectContents {
-    async fn read(registry: &RegistryClient, name: &str) -> Outcome<Self> {
-        // In this order, a version that is registered meanwhile does not look deleted.
-        let all = registry.versions(name, true).await?;
-        let live = registry.versions(name, false).await?;
-        let mut versions = BTreeMap::new();
-        for number in &all | &live {
-            let Some(found) = if_present(registry.version(name, Some(number)).await)?.filter(|found| found.id > 0)
-            else {
-                let problem = format!("{registry} lists version {number} of {name}, and does not return it");
-                return Err(RegistryFailure::OfSchema(problem));
-            };
-            versions.insert(number, SchemaVersion { version: number, ..found });
-        }
-        let (level, other_configs) = read_config(registry, Some(name)).await?;
-        Ok(Self {
-            versions,
-            deleted: &all - &live,
-            level,
-            mode: registry.own_setting(Mode, Some(name)).await?,
-            other_configs,
-        })
-    }
-}
-
-/// The level, and the names of the other configs that are set.
-async fn read_config(registry: &RegistryClient, subject: Option<&str>) -> Outcome<(Option<String>, Vec<String>)> {
-    let mut fields = registry.setting_fields(Level, subject).await?.unwrap_or_default();
-    let level = Level.value_in(&fields);
-    fields.retain(|name, value| name != "compatibilityLevel" && !matches!(value, Value::Null | Value::Bool(false)));
-    Ok((level, fields.into_iter().map(|(name, _)| name).collect()))
-}
 
 /// What the target lacks of the source.
 pub struct ImportPlan<'a> {
@@ -158,10 +52,10 @@ pub struct ImportPlan<'a> {
     pub deletions: Vec<&'a SchemaVersion>,
     /// The versions that only the target has soft-deleted. No request takes that back.
     pub hidden: Vec<&'a SchemaVersion>,
-    /// The subjects whose level or mode differs.
+    /// The subjects whose config or mode differs.
     pub settings: BTreeSet<&'a str>,
-    /// The source's level of all subjects, if the target has another one.
-    pub level: Option<&'a str>,
+    /// The source's configs of all subjects, as far as the target has others.
+    pub config: RegistryConfig,
     /// The ids that mean something else in the target. With any of them, the plan must not be carried out.
     pub conflicts: Vec<String>,
     /// The id above which the target's new ones will begin, unless they do already.
@@ -170,7 +64,10 @@ pub struct ImportPlan<'a> {
 
 impl<'a> ImportPlan<'a> {
     pub fn between(source: &'a RegistryContents, target: &RegistryContents) -> Self {
-        let level = source.level.as_deref().filter(|level| target.level.as_deref() != Some(*level));
+        let config = RegistryConfig {
+            level: source.config.level.clone().filter(|level| target.config.level.as_ref() != Some(level)),
+            normalize: source.config.normalize.filter(|it| *it != target.config.normalize.unwrap_or_default()),
+        };
         let mut plan = Self {
             source,
             additions: Vec::new(),
@@ -179,7 +76,7 @@ impl<'a> ImportPlan<'a> {
             deletions: Vec::new(),
             hidden: Vec::new(),
             settings: BTreeSet::new(),
-            level,
+            config,
             conflicts: Vec::new(),
             gap: None,
         };
@@ -194,7 +91,7 @@ impl<'a> ImportPlan<'a> {
         for (name, wanted) in &source.subjects {
             let present = target.subjects.get(name).unwrap_or(&absent);
             let mut last_number = wanted.versions.keys().chain(present.versions.keys()).copied().max().unwrap_or(0);
-            if (&wanted.level, &wanted.mode) != (&present.level, &present.mode) {
+            if !is_same_config(&wanted.config, &present.config) || wanted.mode != present.mode {
                 plan.settings.insert(name);
             }
             for (number, one) in &wanted.versions {
@@ -239,7 +136,10 @@ impl<'a> ImportPlan<'a> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.written_subjects().is_empty() && self.settings.is_empty() && self.level.is_none() && self.gap.is_none()
+        self.written_subjects().is_empty()
+            && self.settings.is_empty()
+            && self.config == RegistryConfig::default()
+            && self.gap.is_none()
     }
 
     /// Tries the lowest id before a first import, and returns the conflict. No route lists the ids that a registry has deleted
@@ -250,8 +150,8 @@ impl<'a> ImportPlan<'a> {
         let (true, Some(one)) = (is_first, lowest) else { return Ok(None) };
         let subject = Some(one.subject.as_str());
         let mode = target.own_setting(Mode, subject).await?;
-        target.set(Mode, subject, Some(IMPORT), true).await?;
-        let result = target.register(&one.subject, one).await;
+        unless_name_refused(target.set(Mode, subject, Some(IMPORT), true).await)?;
+        let result = target.register(&one.subject, &self.body_of(one)).await;
         target.set(Mode, subject, mode.as_deref(), true).await?;
         match result {
             Err(failure @ RegistryFailure::Refused { code: TAKEN, .. }) => Ok(Some(refusal(one, &failure))),
@@ -265,15 +165,15 @@ impl<'a> ImportPlan<'a> {
         if let Some(id) = self.gap {
             Self::leave_gap(target, id).await?;
         }
-        let opening =
-            stream::iter(self.written_subjects()).map(|name| target.set(Mode, Some(name), Some(IMPORT), true));
+        let opening = stream::iter(self.written_subjects())
+            .map(|name| async move { unless_name_refused(target.set(Mode, Some(name), Some(IMPORT), true).await) });
         opening.buffered(CONCURRENCY).try_collect::<()>().await?;
         let mut refusals = Vec::new();
         let additions = in_order_of_references(&self.additions).into_iter().map(|round| (round, true));
         let deletions = in_order_of_references(&self.deletions).into_iter().rev().map(|round| (round, false));
         for (round, is_addition) in additions.chain(deletions) {
             let subjects = round.chunk_by(|one, next| one.subject == next.subject);
-            let each = stream::iter(subjects).map(|versions| write_each(target, versions, is_addition));
+            let each = stream::iter(subjects).map(|versions| self.write_each(target, versions, is_addition));
             refusals.extend(each.buffered(CONCURRENCY).try_concat().await?);
         }
         for (one, number) in &self.displaced {
@@ -285,13 +185,16 @@ impl<'a> ImportPlan<'a> {
         Ok(refusals)
     }
 
-    /// Gives the subjects the levels and the modes of the source. The mode is last, because READONLY would refuse the level.
+    /// Gives the subjects the configs and the modes of the source. The mode is last, because READONLY would refuse the config.
     pub async fn settle(&self, target: &RegistryClient) -> Outcome<()> {
         let each = stream::iter(&self.written_subjects() | &self.settings).map(|name| async move {
             let wanted = &self.source.subjects[name];
-            if target.own_setting(Level, Some(name)).await? != wanted.level {
+            if !is_same_config(&wanted.config, &read_config(target, Some(name)).await?.0) {
                 target.set(Mode, Some(name), Some(IMPORT), true).await?;
-                target.set(Level, Some(name), wanted.level.as_deref(), false).await?;
+                target.set(Level, Some(name), None, false).await?;
+                if wanted.config != RegistryConfig::default() {
+                    target.set_config(Some(name), &wanted.config).await?;
+                }
             }
             target.set(Mode, Some(name), wanted.mode.as_deref(), true).await
         });
@@ -302,12 +205,43 @@ impl<'a> ImportPlan<'a> {
             if result.as_ref().is_err_and(RegistryFailure::is_general) {
                 return result;
             }
-            outcome = outcome.and(result);
+            outcome = outcome.and(unless_name_refused(result));
         }
-        if self.level.is_some() {
-            target.set(Level, None, self.level, false).await?;
+        if self.config != RegistryConfig::default() {
+            target.set_config(None, &self.config).await?;
         }
         outcome
+    }
+
+    /// Returns the refusals.
+    async fn write_each(
+        &self,
+        target: &RegistryClient,
+        versions: &[&SchemaVersion],
+        is_addition: bool,
+    ) -> Outcome<Vec<String>> {
+        let mut refusals = Vec::new();
+        for one in versions {
+            let result = if is_addition {
+                target.register(&one.subject, &self.body_of(one)).await.map(drop)
+            } else {
+                target.delete(&one.subject, Some(one.version), false).await
+            };
+            match result {
+                Err(failure @ RegistryFailure::Refused { .. }) => refusals.push(refusal(one, &failure)),
+                result => result?,
+            }
+        }
+        Ok(refusals)
+    }
+
+    /// A soft-deleted version comes as such, because it could not be deleted once a live one refers to it.
+    fn body_of(&self, one: &SchemaVersion) -> Value {
+        let mut body = json!(one);
+        if self.source.subjects[&one.subject].deleted.contains(&one.version) {
+            body["deleted"] = true.into();
+        }
+        body
     }
 
     fn written_subjects(&self) -> BTreeSet<&'a str> {
@@ -428,23 +362,15 @@ async fn displace(target: &RegistryClient, one: &SchemaVersion, number: i32) -> 
     target.delete(&one.subject, Some(number), false).await
 }
 
-/// Returns the refusals.
-async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_addition: bool) -> Outcome<Vec<String>> {
-    let mut refusals = Vec::new();
-    for one in versions {
-        let result = if is_addition {
-            target.register(&one.subject, one).await.map(drop)
-        } else {
-            target.delete(&one.subject, Some(one.version), false).await
-        };
-        match result {
-            Err(failure @ RegistryFailure::Refused { .. }) => {
-                refusals.push(refusal(one, &failure));
-            }
-            result => result?,
-        }
-    }
-    Ok(refusals)
+/// A subject that has only `normalize` shows the level that it inherits.
+fn is_same_config(wanted: &RegistryConfig, present: &RegistryConfig) -> bool {
+    wanted.normalize == present.normalize
+        && (wanted.level == present.level || wanted.level.is_none() && wanted.normalize.is_some())
+}
+
+/// One subject whose name the target does not take stops no other. Its versions are reported.
+fn unless_name_refused(result: Outcome<()>) -> Outcome<()> {
+    if matches!(result, Err(RegistryFailure::Refused { code: INVALID_SUBJECT, .. })) { Ok(()) } else { result }
 }
 
 #[cfg(test)]

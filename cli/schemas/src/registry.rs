@@ -7,11 +7,14 @@ mod calls;
 mod finder;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_client::retries::Retries;
+use odradek_common::security::{Operation, Resource};
 use odradek_node::World;
 use odradek_node::http::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpUrl};
 use odradek_operations::Client;
@@ -19,7 +22,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::calls::{
-    CONCURRENCY, RegistrySetting, SchemaReference, SchemaText, SchemaVersion, SettingValue, SubjectVersion, topic_of,
+    CONCURRENCY, RegistryConfig, RegistrySetting, SchemaReference, SchemaText, SchemaVersion, SettingValue,
+    SubjectVersion, topic_of,
 };
 pub use self::finder::{RegistryFinder, RegistryOrigin};
 use crate::SchemaError;
@@ -30,6 +34,8 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough for a page of the largest schemas.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const MESSAGE_CHARS_MAX: usize = 4000;
+/// A registry's own codes for a subject, a version, a schema or a setting that it does not have.
+const ABSENT_CODES: RangeInclusive<u32> = 40401..=40409;
 
 pub struct RegistryClient {
     pub(crate) world: World,
@@ -50,9 +56,9 @@ pub enum RegistryFailure {
     /// Other requests would fail, too.
     #[error("{0}")]
     Unusable(String),
-    /// The user lacks a permission of the cluster.
-    #[error("{0}")]
-    Denied(String),
+    /// The user lacks a permission of the cluster. `right` is known if it may differ from the one for the command's subject.
+    #[error("{message}")]
+    Denied { message: String, right: Option<AccessRight> },
     /// `code` is Confluent's `error_code`, or else the status.
     #[error("{message}")]
     Refused { status: u16, code: u32, message: String },
@@ -63,8 +69,20 @@ pub enum RegistryFailure {
 }
 
 impl RegistryFailure {
+    /// Only a registry's own code says so. A proxy, a wrong path and an unknown route give the status 404 too.
     pub fn is_absent(&self) -> bool {
-        matches!(self, Self::Refused { status: 404, .. })
+        matches!(self, Self::Refused { status: 404, code, .. } if ABSENT_CODES.contains(code))
+    }
+
+    /// Whether the server lacks the route, which says nothing about the subject or the schema.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::Refused { status: 404 | 405 | 501, .. }) && !self.is_absent()
+    }
+
+    /// A denial names this permission as the missing one.
+    pub fn for_lack_of(self, operation: Operation, subject: &str) -> Self {
+        let Self::Denied { message, .. } = self else { return self };
+        Self::Denied { message, right: Some(right_on(operation, subject)) }
     }
 
     pub fn is_incompatible(&self) -> bool {
@@ -81,7 +99,9 @@ impl From<RegistryFailure> for ClientError {
     fn from(failure: RegistryFailure) -> Self {
         let kind = match &failure {
             RegistryFailure::Unreachable(_) => ErrorKind::Unreachable,
-            RegistryFailure::Denied(_) => ErrorKind::Denied(Denial::Permission),
+            RegistryFailure::Denied { message, right } => {
+                return Self::denied(Denial::Permission, message.clone()).for_lack_of(right.clone());
+            }
             failure if failure.is_absent() => ErrorKind::NotFound,
             _ => ErrorKind::Failed,
         };
@@ -95,6 +115,18 @@ pub fn if_present<T>(result: Result<T, RegistryFailure>) -> Result<Option<T>, Re
         Err(failure) if failure.is_absent() => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// `None` if the registry lacks the route.
+pub fn if_supported<T>(result: Result<T, RegistryFailure>) -> Result<Option<T>, RegistryFailure> {
+    match result {
+        Err(failure) if failure.is_unsupported() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub fn right_on(operation: Operation, subject: &str) -> AccessRight {
+    (ResourcePattern::single(Resource::Topic(topic_of(subject))), operation)
 }
 
 /// Reads URLs with commas. An error does not repeat them, as they may contain a password.
@@ -244,7 +276,13 @@ impl RegistryClient {
         let status = response.status;
         let ErrorResponse { error_code, message } = serde_json::from_slice(&response.body).unwrap_or_default();
         let path = path.split('?').next().unwrap_or_default();
+        let is_absent = error_code.is_some_and(|code| ABSENT_CODES.contains(&code));
         let message = match message {
+            _ if status == 404 && !is_absent => {
+                format!(
+                    "{url} has no route {path}; check the path in the registry's URL, and the proxy if there is one"
+                )
+            }
             Some(message) => format!("{:.MESSAGE_CHARS_MAX$}", message.trim_end_matches('.')),
             None if status == 404 => format!("{url} has no {path}"),
             None => format!("{url} responds to {path} with the status {status}"),
@@ -252,7 +290,7 @@ impl RegistryClient {
         match status {
             300..=399 => RegistryFailure::Unusable(format!("{message}; give the URL to which it redirects")),
             401 => RegistryFailure::Unusable(format!("{url} rejects the credentials; {}", self.remedy_of_login(url))),
-            403 if self.acts_as_user() => RegistryFailure::Denied(message),
+            403 if self.acts_as_user() => RegistryFailure::Denied { message, right: None },
             _ => RegistryFailure::Refused { status, code: error_code.unwrap_or(status.into()), message },
         }
     }

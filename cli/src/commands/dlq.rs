@@ -8,11 +8,11 @@ use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::text::json::{JsonField, JsonHeader};
 use odradek_client::text::time;
 use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG, TransactionOutcome};
-use odradek_operations::dead_letters::{self, DeadLetter, LetterOriginal};
+use odradek_operations::dead_letters::{self, LetterOriginal};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
 
-use self::reader::SelectedLetters;
+use self::reader::{SelectedLetter, SelectedLetters};
 use super::Context;
 use crate::args::records::{DlqCommand, LetterSelection};
 
@@ -104,7 +104,7 @@ struct OriginalEntry {
 }
 
 impl LetterEntry {
-    fn new(letter: DeadLetter, original: &LetterOriginal) -> Self {
+    fn new(SelectedLetter { letter, original, readable }: SelectedLetter) -> Self {
         let name = letter.name();
         let message = letter.message.unwrap_or_default();
         Self {
@@ -123,7 +123,7 @@ impl LetterEntry {
                 .transaction
                 .filter(|outcome| *outcome != TransactionOutcome::None)
                 .map(TransactionOutcome::name),
-            record: original.record().map(|record| OriginalEntry {
+            record: readable.map(|record| OriginalEntry {
                 timestamp_ms: matches!(original, LetterOriginal::Whole(_)).then_some(record.timestamp.0),
                 key: JsonField::key(record.key.clone()),
                 value: JsonField::value(record.value.clone()),
@@ -151,12 +151,12 @@ async fn print_letters(
         letters: Vec::new(),
         has_more: false,
     };
-    while let Some((letter, original)) = reader.next().await? {
+    while let Some(selected) = reader.next().await? {
         if report.letters.len() as u64 == limit {
             report.has_more = true;
             break;
         }
-        report.letters.push(LetterEntry::new(letter, &original));
+        report.letters.push(LetterEntry::new(selected));
     }
     reader.note_skipped();
     let page = if report.letters.is_empty() { table } else { page };
@@ -164,7 +164,7 @@ async fn print_letters(
     if report.has_more && selection.limit.is_none() {
         output::note(&format!("these are the first {limit} letters; -n shows more, and --from later ones"));
     }
-    Ok(())
+    reader.check_decoded()
 }
 
 fn table(context: &Context, report: &LetterReport) -> Page {

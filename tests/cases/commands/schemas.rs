@@ -1,5 +1,7 @@
 //! `odradek schema`, and the registry in `produce`, `consume` and the console. The guide's page has the ordinary way.
 
+mod migration;
+
 use anyhow::{Result, ensure};
 use odradek_tests::console::{Console, url};
 use odradek_tests::secure::{Login, Security, password};
@@ -63,6 +65,9 @@ fn a_file_gets_an_id_only_where_consumers_expect_one(cluster: &Cluster, operator
     }
     let stopped = MockRegistry::start(Vec::<(String, Value)>::new())?.url();
     operator.ok(&format!("export SCHEMA_REGISTRY={stopped}; {ADA} plain --schema user.avsc"))?;
+    operator.create("empty", 1)?;
+    let unknown = format!("export SCHEMA_REGISTRY={stopped}; {ADA} empty --schema user.avsc");
+    operator.mentions(&unknown, 1, "empty-value may exist")?;
     operator.prints("odradek consume plain -e --value-as hex", &["06416461"; 4].join(" "))
 }
 
@@ -197,7 +202,8 @@ fn an_import_keeps_ids_and_can_be_repeated() {
                     "/registry/subjects/place/versions/3",
                     json!({"id": id_of_place, "schema": spaced, "references": null}),
                 ),
-                ("/registry/config", json!({"compatibilityLevel": "FULL", "normalize": true})),
+                ("/registry/config", json!({"compatibilityLevel": "FULL", "normalize": true, "alias": "x"})),
+                ("/registry/contexts", json!(["."])),
                 ("/registry/config/place", json!({"compatibilityLevel": "NONE"})),
                 ("/registry/mode/place", json!({"mode": "READONLY"})),
             ])
@@ -207,7 +213,7 @@ fn an_import_keeps_ids_and_can_be_repeated() {
         operator.mentions(&format!("odradek schema import {}", retired.url()), 1, "Nothing is imported")?;
         let old = source(9, 70)?;
         let import = format!("echo {} | odradek schema import -", old.url());
-        operator.mentions(&format!("{import} --dry-run"), 0, "not copied: the configs normalize")?;
+        operator.mentions(&format!("{import} --dry-run"), 0, "not copied: the configs alias")?;
         let registry = cluster.registry(1);
         ensure_eq!(registry.get("/subjects")?, json!([]));
         operator.mentions(&import, 0, "Verified")?;
@@ -219,6 +225,7 @@ fn an_import_keeps_ids_and_can_be_repeated() {
         ensure_eq!(registry.get("/subjects/a-trip/versions/1")?["id"], json!(9));
         operator.prints("odradek schema config place -o tsv | cut -f 2", "place NONE READONLY")?;
         operator.prints("odradek schema config -o tsv | tail -n 2 | cut -f 2", "FULL READWRITE")?;
+        ensure_eq!(registry.get("/config")?["normalize"], json!(true));
         ensure_eq!(registry.register("a-trip-key", USER)?, 200_001);
 
         operator.ok("odradek schema delete a-trip")?;
@@ -236,6 +243,22 @@ fn an_import_keeps_ids_and_can_be_repeated() {
     });
 }
 
+fn an_import_needs_a_permission_only_to_change(operator: &Operator, admin: &str, alice: &str) -> Result<()> {
+    operator.ok(&format!("{admin} topic create bills && {admin} acl grant alice --producer --topic bills"))?;
+    let produce = r#"echo '{"sum": {"cents": 5}}' | "#.to_owned() + alice + " produce bills";
+    let register = "schema register bills-value shop/bill.proto -I .";
+    let advice = "`odradek acl grant alice --operation write --topic shop/money.proto`";
+    operator.mentions(&format!("{alice} {register}"), 1, advice)?;
+    operator.ok(&format!("{admin} {register}"))?;
+    operator.mentions(&format!("{alice} {register}"), 0, "shop/money.proto has this schema already")?;
+    operator.ok(&format!("{produce} --encode"))?;
+    operator.ok(&format!("{admin} acl grant alice --consumer --topic bills --group g"))?;
+    operator.prints(&format!("{alice} consume bills -e --decode"), r#"{"sum":{"cents":5}}"#)?;
+    operator.ok("sed -i 's/= 1;/& string unit = 2;/' shop/money.proto && cp shop/bill.proto .")?;
+    operator.mentions(&format!("{alice} {register}"), 1, advice)?;
+    operator.mentions(&format!("{produce} --schema bill.proto"), 1, advice)
+}
+
 #[test]
 fn the_login_goes_only_to_the_registry_of_the_cluster() {
     Spec::new(1, 1).small_internal_topics().secured(Security::closed()).with_registry().run(|cluster| {
@@ -251,6 +274,8 @@ fn the_login_goes_only_to_the_registry_of_the_cluster() {
         operator.ok(&format!("{admin} acl grant alice --operation write --topic users && {register}"))?;
         let own = cluster.registry_urls().replace("http://", "https://");
         operator.prints(&format!("{alice} schema list --schema-registry {own} -o tsv | cut -f 1"), "users-value")?;
+
+        an_import_needs_a_permission_only_to_change(&operator, &admin, &alice)?;
 
         let foreign = MockRegistry::start(Vec::<(String, Value)>::new())?;
         let anonymous = foreign.url().replace("reader:secret@", "");

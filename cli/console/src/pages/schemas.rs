@@ -10,7 +10,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use odradek_schemas::comparison::{LineChange, SchemaComparison, readable, readable_source};
 use odradek_schemas::registry::RegistrySetting::{Level, Mode};
 use odradek_schemas::registry::{
-    CONCURRENCY, RegistryClient, RegistryFailure, SchemaVersion, SettingValue, SubjectVersion, if_present, topic_of,
+    CONCURRENCY, RegistryClient, RegistryFailure, SchemaVersion, SettingValue, SubjectVersion, if_present,
+    if_supported, topic_of,
 };
 use odradek_schemas::{CompatibilityLevel, SchemaSource};
 
@@ -158,7 +159,7 @@ impl RegistryView<'_> {
             registry.version(subject, Some(number)),
             registry.setting(Level, Some(subject)),
             registry.setting(Mode, Some(subject)),
-            registry.referrers(subject, number, false)
+            async { Ok(if_supported(registry.referrers(subject, number, false).await)?.unwrap_or_default()) }
         )?;
         let source = registry.source(&shown.text).await;
         let text = source.as_ref().map_or_else(|_| readable(&shown.text.schema), readable_source);

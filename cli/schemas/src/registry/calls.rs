@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::RegistryRequest::{Delete, Get, Post, Put};
-use super::{RegistryClient, RegistryFailure, if_present};
+use super::{RegistryClient, RegistryFailure, if_present, if_supported};
 use crate::{SchemaId, SchemaLanguage, SchemaSource};
 
 /// The requests that a caller with many of them sends at a time.
@@ -79,6 +79,15 @@ pub struct SettingValue {
     pub value: String,
     /// The subject has none of its own.
     pub inherited: bool,
+}
+
+/// The configs that have an effect in Odradek. `None`: not set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RegistryConfig {
+    #[serde(rename = "compatibility", skip_serializing_if = "Option::is_none")]
+    pub level: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub normalize: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -231,8 +240,14 @@ impl RegistryClient {
     }
 
     /// The version of a subject that equals a schema.
-    pub async fn look_up(&self, subject: &str, text: &SchemaText) -> Outcome<Option<SchemaVersion>> {
-        if_present(self.call(Post(json!(text).to_string()), &format!("/subjects/{}", escaped(subject))).await)
+    pub async fn look_up(
+        &self,
+        subject: &str,
+        text: &SchemaText,
+        with_deleted: bool,
+    ) -> Outcome<Option<SchemaVersion>> {
+        let path = format!("/subjects/{}?deleted={with_deleted}", escaped(subject));
+        if_present(self.call(Post(json!(text).to_string()), &path).await)
     }
 
     /// Returns the id. A [`SchemaVersion`] as the body imports its id and its version.
@@ -241,11 +256,17 @@ impl RegistryClient {
         Ok(self.call::<IdResponse>(Post(json!(body).to_string()), &path).await?.id)
     }
 
-    /// The reasons why a registration would be incompatible. `None` if it would not.
-    pub async fn objections(&self, subject: &str, text: &SchemaText) -> Outcome<Option<Vec<String>>> {
-        let path = format!("/compatibility/subjects/{}/versions?verbose=true", escaped(subject));
-        let verdict: Option<VerdictResponse> = if_present(self.call(Post(json!(text).to_string()), &path).await)?;
-        Ok(verdict.filter(|verdict| !verdict.is_compatible).map(|verdict| verdict.messages))
+    /// The reasons why a schema cannot follow a version, or without one why its registration would be incompatible. `None` if it can.
+    pub async fn objections(
+        &self,
+        subject: &str,
+        version: Option<i32>,
+        text: &SchemaText,
+    ) -> Outcome<Option<Vec<String>>> {
+        let version_path = version.map(|number| format!("/{number}")).unwrap_or_default();
+        let path = format!("/compatibility/subjects/{}/versions{version_path}?verbose=true", escaped(subject));
+        let verdict: VerdictResponse = self.call(Post(json!(text).to_string()), &path).await?;
+        Ok((!verdict.is_compatible).then_some(verdict.messages))
     }
 
     /// Deletes a version, or all without one. Succeeds if it is deleted already, as after a response that was lost.
@@ -267,8 +288,8 @@ impl RegistryClient {
     ) -> Outcome<Option<Map<String, Value>>> {
         match self.call(Get, &setting.path(subject)).await {
             // Some registries have no modes.
-            Err(RegistryFailure::Refused { status: 404 | 405 | 501, .. }) => Ok(None),
-            fields => fields.map(Some),
+            Err(failure) if setting == RegistrySetting::Mode && failure.is_unsupported() => Ok(None),
+            fields => if_present(fields),
         }
     }
 
@@ -301,10 +322,15 @@ impl RegistryClient {
         self.call::<IgnoredAny>(Put(body.to_string()), &format!("{path}{query}")).await.map(drop)
     }
 
-    /// The names of Confluent's contexts, without the default one.
-    pub async fn contexts(&self) -> Vec<String> {
-        let all: Vec<String> = self.call(Get, "/contexts").await.unwrap_or_default();
-        all.into_iter().filter(|name| !matches!(name.as_str(), "." | ":.:")).collect()
+    /// Changes only the configs that are set.
+    pub async fn set_config(&self, subject: Option<&str>, config: &RegistryConfig) -> Outcome<()> {
+        self.call::<IgnoredAny>(Put(json!(config).to_string()), &RegistrySetting::Level.path(subject)).await.map(drop)
+    }
+
+    /// The names of Confluent's contexts, without the default one. A registry without the route has none.
+    pub async fn contexts(&self) -> Outcome<Vec<String>> {
+        let all: Vec<String> = if_supported(self.call(Get, "/contexts").await)?.unwrap_or_default();
+        Ok(all.into_iter().filter(|name| !matches!(name.as_str(), "." | ":.:")).collect())
     }
 
     /// The id from which the registry counts on, even if no version has it. Only Odradek tells it.

@@ -1,8 +1,10 @@
 //! Selects the dead letters of one group by the arguments of a command.
 //!
-//! It ends where the topic ended at its start, so a replay never meets the letters of its own records. Filters apply to the originals.
+//! It ends where the topic ended at its start, so a replay never meets the letters of its own records. Filters apply to the originals,
+//! after their decoding.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::Isolation;
@@ -10,7 +12,9 @@ use odradek_client::kafka::consumer::{Consumer, ENDLESS, PartitionRanges};
 use odradek_client::text::names::suggestion;
 use odradek_common::dead_letters::{GROUP_TOPIC_CONFIG, TOPIC_ENABLE_CONFIG};
 use odradek_operations::dead_letters::{self, DeadLetter, LetterOriginal, LetterRange, LetterReader};
+use odradek_records::Record;
 use odradek_terminal::output::{self, counted, quote};
+use odradek_transfer::commands::consume::decoding::{RecordDecoder, check_all_decoded};
 use odradek_transfer::commands::consume::filter::ConsumeFilter;
 use odradek_transfer::commands::consume::window::ReadWindow;
 
@@ -18,7 +22,18 @@ use crate::args::StartPosition;
 use crate::args::records::LetterSelection;
 use crate::commands::Context;
 
-pub struct SelectedLetters {
+pub struct SelectedLetter {
+    pub letter: DeadLetter,
+    pub original: LetterOriginal,
+    /// The original as the user wants to see it. A replay never writes this one.
+    pub readable: Option<Record>,
+}
+
+pub struct SelectedLetters<'a> {
+    context: &'a Context,
+    selection: &'a LetterSelection,
+    /// By the topics of the originals. `None` without a flag for decoding.
+    decoders: BTreeMap<String, Option<RecordDecoder>>,
     reader: LetterReader,
     filter: Option<ConsumeFilter>,
     /// Ascending, and without overlaps.
@@ -28,8 +43,8 @@ pub struct SelectedLetters {
     unfiltered: usize,
 }
 
-impl SelectedLetters {
-    pub async fn open(context: &Context, group: &str, selection: &LetterSelection) -> Result<Self, ClientError> {
+impl<'a> SelectedLetters<'a> {
+    pub async fn open(context: &'a Context, group: &str, selection: &'a LetterSelection) -> Result<Self, ClientError> {
         let filter = ConsumeFilter::new(&selection.filter)?;
         let filter = if selection.filter.is_empty() { None } else { Some(filter) };
         let window = ReadWindow {
@@ -64,6 +79,9 @@ impl SelectedLetters {
             merged(selection.letters.clone())
         };
         Ok(Self {
+            context,
+            selection,
+            decoders: BTreeMap::new(),
             reader: LetterReader::new(
                 context,
                 group,
@@ -81,15 +99,37 @@ impl SelectedLetters {
         self.reader.topic()
     }
 
-    pub async fn next(&mut self) -> Result<Option<(DeadLetter, LetterOriginal)>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<SelectedLetter>, ClientError> {
         while let Some((letter, original)) = self.reader.next().await? {
-            let Some(filter) = &self.filter else { return Ok(Some((letter, original))) };
-            self.unfiltered += usize::from(original.record().is_none());
-            if original.record().is_some_and(|record| filter.matches(record)) {
-                return Ok(Some((letter, original)));
+            let readable = match original.record() {
+                Some(record) => Some(self.readable(&letter, record).await?),
+                None => None,
+            };
+            self.unfiltered += usize::from(self.filter.is_some() && readable.is_none());
+            if self.filter.as_ref().is_none_or(|filter| readable.as_ref().is_some_and(|record| filter.matches(record)))
+            {
+                return Ok(Some(SelectedLetter { letter, original, readable }));
             }
         }
         Ok(None)
+    }
+
+    async fn readable(&mut self, letter: &DeadLetter, record: &Record) -> Result<Record, ClientError> {
+        let origin = &letter.origin;
+        let LetterSelection { decoding, filter, .. } = self.selection;
+        let decoder = match self.decoders.entry(origin.topic.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => place.insert(RecordDecoder::new(self.context, &origin.topic, decoding, filter)?),
+        };
+        match decoder {
+            Some(decoder) => decoder.decoded(record, origin.partition, origin.offset).await,
+            None => Ok(record.clone()),
+        }
+    }
+
+    /// Fails if an original has kept its stored bytes, because a filter may have missed it.
+    pub fn check_decoded(&self) -> Result<(), ClientError> {
+        check_all_decoded(self.decoders.values().flatten())
     }
 
     /// The arguments that select the letters from these positions on.

@@ -9,7 +9,7 @@ use odradek_transfer::commands::consume::interrupt::Interrupt;
 use odradek_transfer::commands::copy::{CopyPacer, copy_of};
 use serde::Serialize;
 
-use super::reader::SelectedLetters;
+use super::reader::{SelectedLetter, SelectedLetters};
 use crate::args::records::DlqReplayArgs;
 use crate::commands::Context;
 
@@ -45,13 +45,14 @@ pub async fn run(context: &Context, command: &DlqReplayArgs) -> Result<(), Clien
     }
     outcome?;
     interrupt.exit_if_caught();
+    letters.check_decoded()?;
     if command.execute && summary.report.is_incomplete() { Err(output::reported()) } else { Ok(()) }
 }
 
 async fn add_all(
     context: &Context,
     command: &DlqReplayArgs,
-    letters: &mut SelectedLetters,
+    letters: &mut SelectedLetters<'_>,
     replay: &mut LetterReplay,
 ) -> Result<(), ClientError> {
     let world = &context.world;
@@ -60,7 +61,7 @@ async fn add_all(
         _ => None,
     };
     for _ in 0..command.selection.limit.unwrap_or(u64::MAX) {
-        let Some((letter, original)) = letters.next().await? else { break };
+        let Some(SelectedLetter { letter, original, .. }) = letters.next().await? else { break };
         if let Some((pacer, record)) = pacer.as_mut().zip(original.record())
             && let Some(due) = pacer.admit(copy_of(record.clone()).size(), world.instant())
         {

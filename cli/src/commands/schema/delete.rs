@@ -7,7 +7,9 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::consumer::Consumer;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::kafka::{Isolation, TopicClient};
-use odradek_schemas::registry::{RegistryClient, RegistrySetting, SchemaVersion, SubjectVersion, topic_of};
+use odradek_schemas::registry::{
+    RegistryClient, RegistrySetting, SchemaVersion, SubjectVersion, if_supported, topic_of,
+};
 use odradek_schemas::{RecordPart, SchemaId, named_schema};
 use odradek_terminal::output::{self, Page, counted, quote, some_of};
 use serde::Serialize;
@@ -57,7 +59,14 @@ pub async fn execute(
     };
     for one in &chosen {
         let is_chosen = |other: &SubjectVersion| other.subject == subject && report.versions.contains(&other.version);
-        let mut referrers = registry.referrers(subject, one.version, command.permanent).await?;
+        let referrers = if_supported(registry.referrers(subject, one.version, command.permanent).await)?;
+        if referrers.is_none() {
+            output::note(&format!(
+                "warning: {registry} does not tell whether a schema refers to version {}",
+                one.version
+            ));
+        }
+        let mut referrers = referrers.unwrap_or_default();
         referrers.retain(|other| !is_chosen(other));
         if !referrers.is_empty() {
             let others = some_of(referrers.iter().map(|other| format!("{} version {}", other.subject, other.version)));
@@ -67,7 +76,8 @@ pub async fn execute(
                 if command.permanent { ", and permanently" } else { "" }
             )));
         }
-        if command.permanent && registry.versions_of_id(one.id).await?.iter().all(is_chosen) {
+        // Unless the registry names another version with the id, it counts as lost.
+        if command.permanent && if_supported(registry.versions_of_id(one.id).await)?.iter().flatten().all(is_chosen) {
             report.lost_ids.insert(one.id);
         }
     }

@@ -1,4 +1,4 @@
-//! `odradek schema import`: reads both registries, writes what this one lacks, and reads it again to verify the copy.
+//! `odradek schema import`: reads both registries, writes what this one lacks, and verifies the copy for consumers and producers.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -31,12 +31,17 @@ struct ImportReport {
     deleted_versions: usize,
     changed_subjects: usize,
     level: Option<String>,
+    normalize: Option<bool>,
     /// The versions that come soft-deleted and with another number, because both registries have added to their subject.
     renumbered: Vec<String>,
     verified: bool,
     conflicts: Vec<String>,
     /// What still differs after the import.
     differences: Vec<String>,
+    /// The versions that are copied, and with which producers would fail.
+    unusable: Vec<String>,
+    /// The versions that break a rule of their language. Their successors may keep the flaw.
+    flawed: Vec<String>,
     /// What the source has, and no import copies.
     omissions: Vec<String>,
     /// The versions that only this registry has. They stay.
@@ -60,6 +65,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
     })?;
     let present = RegistryContents::read(target, wanted.subjects.keys()).await?;
     let plan = ImportPlan::between(&wanted, &present);
+    let mut copy = None;
     let mut report = ImportReport {
         source: source.to_string(),
         dry_run,
@@ -69,11 +75,16 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         added_versions: missing(&plan).count(),
         deleted_versions: plan.deletions.len(),
         changed_subjects: plan.settings.len(),
-        level: plan.level.map(str::to_owned),
+        level: plan.config.level.clone(),
+        normalize: plan.config.normalize,
         renumbered: plan.displaced.iter().map(|(one, number)| format!("{} as version {number}", place(one))).collect(),
         verified: false,
         conflicts: plan.conflicts.clone(),
         differences: Vec::new(),
+        unusable: Vec::new(),
+        flawed: missing(&plan)
+            .filter_map(|one| Some(format!("{}: {}", place(one), wanted.parse(&one.text)?.flaw()?)))
+            .collect(),
         omissions: wanted.omissions.clone(),
         only_here: present.versions().filter(|one| !has_id(&wanted, one)).map(place).collect(),
         unparsable: missing(&plan).filter(|one| wanted.parse(&one.text).is_none()).map(place).collect(),
@@ -89,7 +100,6 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         report.conflicts.extend(plan.probe(target).await?);
     }
     report.differences = left_out(&plan).collect();
-    report.verified = plan.is_empty() && report.conflicts.is_empty() && report.differences.is_empty();
     if !dry_run && !plan.is_empty() && report.conflicts.is_empty() {
         progress(&format!("writing {} to {target}", counted(report.added_versions, "version")));
         let refusals = carry_out(&plan, target).await.map_err(|error| {
@@ -99,14 +109,27 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
                 error.with_remedy("repeat the command to complete the import")
             }
         })?;
-        let rest = ImportPlan::between(&wanted, &RegistryContents::read(target, wanted.subjects.keys()).await?);
+        let rest =
+            ImportPlan::between(&wanted, copy.insert(RegistryContents::read(target, wanted.subjects.keys()).await?));
         report.added_versions = report.added_versions.saturating_sub(missing(&rest).count());
         report.deleted_versions = plan.deletions.len().saturating_sub(rest.deletions.len());
         report.differences = differences(&rest, refusals);
-        report.verified = report.differences.is_empty();
+    }
+    report.differences.extend(wanted.hollow_subjects.iter().map(|subject| {
+        format!("{source} lists the subject {subject}, and shows none of its versions; delete it permanently there")
+    }));
+    if report.conflicts.is_empty() && (plan.is_empty() || copy.is_some()) {
+        progress(&format!("verifying {target}"));
+        let problems = wanted.rehearse(target, copy.as_ref().unwrap_or(&present)).await?;
+        report.unusable = problems.iter().map(|(one, problem)| format!("{}: {problem}", place(one))).collect();
+        report.verified = report.differences.is_empty() && report.unusable.is_empty();
     }
     output::print_verdict(context.output, &report, page)?;
-    if report.conflicts.is_empty() && report.differences.is_empty() { Ok(()) } else { Err(output::reported()) }
+    if [&report.conflicts, &report.differences, &report.unusable].iter().all(|it| it.is_empty()) {
+        Ok(())
+    } else {
+        Err(output::reported())
+    }
 }
 
 /// Restores the modes also after a failure or a signal.
@@ -164,8 +187,9 @@ fn differences(rest: &ImportPlan<'_>, refusals: Vec<String>) -> Vec<String> {
         all = refusals;
     }
     all.extend(rest.conflicts.iter().cloned().chain(left_out(rest)));
-    all.extend(rest.settings.iter().map(|subject| format!("{subject} has another level or mode")));
-    all.extend(rest.level.map(|level| format!("the registry's level is not {level}")));
+    all.extend(rest.settings.iter().map(|subject| format!("{subject} has another config or mode")));
+    all.extend(rest.config.level.iter().map(|level| format!("the registry's level is not {level}")));
+    all.extend(rest.config.normalize.map(|normalize| format!("the registry's config normalize is not {normalize}")));
     all
 }
 
@@ -198,15 +222,22 @@ fn page(report: &ImportReport) -> Page {
         .lines(steps)
         .lines(report.new_ids_above.iter().map(|id| format!("  new ids begin above {id}")))
         .lines(report.level.iter().map(|level| format!("  the registry's level: {level}")))
+        .lines(report.normalize.iter().map(|normalize| format!("  the registry's config normalize: {normalize}")))
         .lines(report.omissions.iter().map(|omission| format!("  not copied: {omission}")))
         .lines(named("soft-deleted, as both registries have added to the subject", &report.renumbered))
         .lines(named("only in this registry", &report.only_here))
         .lines(named("cannot be parsed, so not decoded or compared here", &report.unparsable))
         .lines(report.id_without_gap.iter().map(|id| {
             format!("  no room above id {id}: new ids begin below it, and may meet those that the other registry deletes or adds")
-        }));
+        }))
+        .lines((!report.flawed.is_empty()).then(|| "These versions have a flaw, which their successors may keep:".to_owned()))
+        .lines(first_of(&report.flawed))
+        .lines((!report.unusable.is_empty()).then(|| "Consumers can read these versions, but their producers may fail:".to_owned()))
+        .lines(first_of(&report.unusable));
     if report.verified {
-        page.line("Verified: this registry has all of them, with the same ids.")
+        page.line("Verified: this registry has all of them, with the same ids, and finds each by its text.")
+    } else if !report.unusable.is_empty() && differences.is_empty() {
+        page.line("Not verified. Soft-delete those that no producer uses in both registries, and repeat the command.")
     } else if report.dry_run {
         page.lines(first_of(differences)).line(question::NOT_DONE)
     } else {

@@ -7,7 +7,8 @@ use odradek_client::text::names::NamePattern;
 use odradek_schemas::comparison::{SchemaComparison, readable, readable_source};
 use odradek_schemas::draft::VersionFinding;
 use odradek_schemas::registry::{
-    RegistryClient, RegistrySetting, SchemaReference, SchemaVersion, SettingValue, SubjectVersion, if_present,
+    RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SchemaVersion, SettingValue, SubjectVersion,
+    if_present, if_supported,
 };
 use odradek_schemas::{SchemaId, SchemaSource};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, some_of};
@@ -119,7 +120,7 @@ pub async fn show(context: &Context, registry: &RegistryClient, command: SchemaS
         format: found.text.type_name(),
         schema: &found.text.schema,
         references: &found.text.references,
-        used_by: registry.versions_of_id(found.id).await?,
+        used_by: if_told(registry.versions_of_id(found.id).await, "which versions have this id")?,
         subject,
     };
     output::print(context.output, &report, |report| facts(report, &found.text.format_name()))?;
@@ -139,11 +140,19 @@ async fn subject_report<'a>(
         registry.versions(subject, true),
         registry.versions(subject, false),
         registry.setting(RegistrySetting::Level, Some(subject)),
-        registry.referrers(subject, found.version, false)
+        async { if_told(registry.referrers(subject, found.version, false).await, "which schemas refer to this one") }
     )?;
     let deleted_versions = &all - &versions;
     let deleted = deleted_versions.contains(&found.version);
     Ok(SubjectReport { subject, version: found.version, deleted, versions, deleted_versions, level, referenced_by })
+}
+
+/// Empty, with a note, if the registry lacks the route.
+fn if_told<T: Default>(result: Result<T, RegistryFailure>, what: &str) -> Result<T, RegistryFailure> {
+    Ok(if_supported(result)?.unwrap_or_else(|| {
+        output::note(&format!("the registry does not tell {what}"));
+        T::default()
+    }))
 }
 
 fn facts(report: &SchemaReport<'_>, format: &str) -> Page {

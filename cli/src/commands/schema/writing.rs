@@ -4,8 +4,11 @@ use std::path::Path;
 
 use odradek_client::error::ClientError;
 use odradek_client::text::names::suggestion;
+use odradek_common::security::Operation;
 use odradek_schemas::draft::{RegisteredVersion, SchemaDraft, SubjectVerdict, VersionFinding};
-use odradek_schemas::registry::{RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SettingValue};
+use odradek_schemas::registry::{
+    RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SettingValue, right_on,
+};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, dash};
 use serde::Serialize;
 
@@ -44,6 +47,7 @@ pub async fn read_draft(
     let mut references = Vec::new();
     for choice in &flags.reference {
         let found = version_of(registry, &choice.subject, choice.version.0).await;
+        let found = found.map_err(|error| error.for_lack_of([right_on(Operation::Describe, &choice.subject)]));
         let found =
             found.map_err(|error| error.reworded(|message| format!("--reference {}: {message}", choice.name)))?;
         references.push(SchemaReference { name: choice.name.clone(), subject: found.subject, version: found.version });
@@ -68,7 +72,11 @@ pub async fn register(
     let draft = read_file(registry, &command).await?;
     if draft.has_imports() {
         // The imports are registered first, and would stay after a refusal of the file.
-        refuse_if_incompatible(context, registry, &draft, &command).await?;
+        refuse_if_incompatible(context, registry, &draft, &command).await.map_err(|error| {
+            let to_write =
+                Vec::from_iter(error.missing_rights.iter().map(|(topic, _)| (topic.clone(), Operation::Write)));
+            error.for_lack_of(to_write)
+        })?;
     }
     let report = match draft.register(registry, &command.subject).await {
         Ok(registered) => FileReport::new(registered),
@@ -124,6 +132,9 @@ pub async fn check(context: &Context, registry: &RegistryClient, command: Schema
     print_verdicts(context, &command.file, &report)?;
     if report.file.as_ref().is_some_and(|verdict| verdict.latest_version.is_none()) {
         note_near_subjects(registry, &command.subject).await;
+    }
+    for SubjectVerdict { subject, flaw, .. } in report.all() {
+        flaw.iter().for_each(|flaw| output::note(&format!("warning: the schema for {subject} has a flaw: {flaw}")));
     }
     let mode = registry.setting(RegistrySetting::Mode, Some(&command.subject)).await?.value;
     if mode != "READWRITE" {

@@ -4,7 +4,7 @@
 //! its partitions in a group. Each topic has a reader, and they take `turns`. Standard output has only records; `progress` addresses
 //! the person on standard error. A member of a `share` group has no reader, because the brokers select its records.
 
-mod decoding;
+pub mod decoding;
 pub mod filter;
 pub mod interrupt;
 mod key_sample;
@@ -89,7 +89,7 @@ async fn open_readers(
     let window = window(command);
     let mut readers = Vec::new();
     for topic in topics {
-        let decoder = RecordDecoder::new(context, topic, command)?;
+        let decoder = RecordDecoder::new(context, topic, &command.decoding, &command.selection.filter)?;
         let mut reader = TopicReader::open(context, topic, &selection, window).await?;
         reader.decoder = decoder;
         if topics.len() > 1 {

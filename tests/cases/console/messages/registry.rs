@@ -1,6 +1,6 @@
 //! A schema registry that serves fixed responses on a free port of the loopback interface.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +23,8 @@ pub struct MockRegistry {
 }
 
 impl MockRegistry {
-    /// Serves each JSON at its path, to a client that logs in.
+    /// Serves each JSON at its path, to a client that logs in. One with an `error_code` has the status 404. A path
+    /// outside the registry gets the page of a proxy.
     pub fn start(responses: impl IntoIterator<Item = (impl Into<String>, Value)>) -> Result<Self> {
         let responses: Vec<(String, Value)> = responses.into_iter().map(|(path, json)| (path.into(), json)).collect();
         let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -39,15 +40,19 @@ impl MockRegistry {
         let is_stopped = registry.is_stopped.clone();
         registry.thread = Some(std::thread::spawn(move || {
             for mut socket in listener.incoming().flatten().take_while(|_| !is_stopped.load(Ordering::SeqCst)) {
-                let lines = BufReader::new(&socket).lines().map_while(Result::ok);
+                let mut input = BufReader::new(&socket);
+                let lines = input.by_ref().lines().map_while(Result::ok);
                 let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+                let _ = input.read_exact(&mut vec![0; length.unwrap_or(0)]);
                 let path = head.first().and_then(|line| line.split([' ', '?']).nth(1)).unwrap_or_default();
                 requests.lock().push(path.to_owned());
                 logins
                     .fetch_add(head.iter().filter(|line| line.starts_with("authorization")).count(), Ordering::SeqCst);
                 let (status, body) = match responses.iter().find(|(known, _)| *known == path) {
                     _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
-                    Some((_, json)) => (200, json.to_string()),
+                    Some((_, json)) => (if json.get("error_code").is_some() { 404 } else { 200 }, json.to_string()),
+                    None if !path.starts_with("/registry/") => (404, "<h1>Not Found</h1>".to_owned()),
                     None => (404, r#"{"error_code":40403}"#.to_owned()),
                 };
                 let _ = write!(

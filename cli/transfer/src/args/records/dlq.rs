@@ -6,7 +6,7 @@ use odradek_client::kafka::consumer::ENDLESS;
 use odradek_operations::dead_letters::LetterRange;
 
 use super::reading::{copy_rate, partition};
-use super::{CopyRate, FilterArgs, StartPosition, end, start};
+use super::{CopyRate, DecodingArgs, FilterArgs, StartPosition, end, start};
 use crate::args::ArgError::{self, Expected};
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +31,7 @@ Examples:
     #[command(aliases = ["describe", "get"], after_help = "\
 Examples:
   odradek dlq show workers 0:17
+  odradek dlq show workers 0:17 --decode
   odradek dlq show workers --key user7 -o json")]
     Show {
         /// The share group.
@@ -101,6 +102,8 @@ pub struct LetterSelection {
     pub dlq_topic: Option<String>,
     #[command(flatten)]
     pub filter: FilterArgs,
+    #[command(flatten)]
+    pub decoding: DecodingArgs,
 }
 
 fn letters(text: &str) -> Result<LetterRange, ArgError> {

@@ -16,8 +16,7 @@ use odradek_schemas::{
 };
 use odradek_terminal::output;
 
-use crate::args::ConsumeArgs;
-use crate::args::records::DecodedFormat;
+use crate::args::records::{DecodedFormat, DecodingArgs, FilterArgs};
 
 /// After this time a schema that was unavailable is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,12 +39,15 @@ pub struct RecordDecoder {
 
 impl RecordDecoder {
     /// `None` without a flag for decoding.
-    pub fn new(client: &Client, topic: &str, command: &ConsumeArgs) -> Result<Option<Self>, ClientError> {
-        let args = &command.decoding;
+    pub fn new(
+        client: &Client,
+        topic: &str,
+        args: &DecodingArgs,
+        filter: &FilterArgs,
+    ) -> Result<Option<Self>, ClientError> {
         if !args.is_on() {
             return Ok(None);
         }
-        let filter = &command.selection.filter;
         if filter.has_hex_key() && (args.key_as.is_some() || args.schemas.key_schema.is_some()) {
             return Err(ClientError::usage("--key-hex compares stored bytes; use --key for a key that is decoded"));
         }
@@ -73,14 +75,7 @@ impl RecordDecoder {
             self.schemas_since = Instant::now();
         }
         for record in &mut fetched.records {
-            let (value, value_problem) = readable(&self.store, &self.value, record, &mut self.schemas).await;
-            let (key, key_problem) = readable(&self.store, &self.key, record, &mut self.schemas).await;
-            if let OtherSchemas::Unusable(reason) = &self.schemas.others {
-                return Err(ClientError::failed(format!("the schema registry is unavailable: {reason}")));
-            }
-            record.key = key.or(record.key.take());
-            record.value = value.or(record.value.take());
-            let Some((part, problem)) = value_problem.or(key_problem) else { continue };
+            let Some((part, problem)) = self.replace_contents(record).await? else { continue };
             if self.is_filtered {
                 self.report(fetched.partition, record.offset.0, part, &problem);
             } else {
@@ -88,6 +83,29 @@ impl RecordDecoder {
             }
         }
         Ok(())
+    }
+
+    /// Decodes a copy of the record at this place of the topic, and reports its problem at once.
+    pub async fn decoded(&mut self, record: &Record, partition: i32, offset: i64) -> Result<Record, ClientError> {
+        let mut record = record.clone();
+        if let Some((part, problem)) = self.replace_contents(&mut record).await? {
+            self.report(partition, offset, part, &problem);
+        }
+        Ok(record)
+    }
+
+    async fn replace_contents(
+        &mut self,
+        record: &mut Record,
+    ) -> Result<Option<(RecordPart, DecodeProblem)>, ClientError> {
+        let (value, value_problem) = readable(&self.store, &self.value, record, &mut self.schemas).await;
+        let (key, key_problem) = readable(&self.store, &self.key, record, &mut self.schemas).await;
+        if let OtherSchemas::Unusable(reason) = &self.schemas.others {
+            return Err(ClientError::failed(format!("the schema registry is unavailable: {reason}")));
+        }
+        record.key = key.or(record.key.take());
+        record.value = value.or(record.value.take());
+        Ok(value_problem.or(key_problem))
     }
 
     /// Reports the problems of the records that the reader returns, and forgets the others.

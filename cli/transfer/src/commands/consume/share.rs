@@ -24,7 +24,10 @@ pub async fn run(context: &Context, command: &ConsumeArgs, names: &[String], gro
     let mut topics = Vec::new();
     let mut decoders = BTreeMap::new();
     for name in names {
-        decoders.extend(RecordDecoder::new(context, name, command)?.map(|decoder| (name.clone(), decoder)));
+        decoders.extend(
+            RecordDecoder::new(context, name, &command.decoding, &command.selection.filter)?
+                .map(|decoder| (name.clone(), decoder)),
+        );
         topics.push(context.topic(name).await?);
     }
     unasked::note_if_new_group(context, group).await;

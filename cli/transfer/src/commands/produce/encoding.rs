@@ -115,7 +115,9 @@ impl PartEncoder {
             Some(EncodedFormat::Hex) => return Ok(Self::Hexadecimal),
         };
         let message = choice.message.or(file.as_ref().and_then(|file| file.message.as_deref()));
-        let failed = |error: EncoderError| ClientError::failed(format!("the {name}s cannot be encoded: {error}"));
+        let failed = |error: EncoderError| {
+            ClientError::from(error).reworded(|message| format!("the {name}s cannot be encoded: {message}"))
+        };
         let registered = store.register_file(topic, part, recent).await.map_err(failed)?;
         registered.iter().filter(|one| one.created).for_each(|one| output::note(&one.to_string()));
         let choice = EncoderChoice { message, id_of_file: registered.last().map(|one| one.id), ..choice };

@@ -1,0 +1,54 @@
+//! Asks the target of an import what producers will ask it, without changing anything.
+//!
+//! That an id can be read serves only consumers. A producer looks its schema up by the text, in the form that its serializer gives it,
+//! and the registration of a successor needs a version that the target can parse and compare.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{Outcome, RegistryContents, is_same_schema};
+use crate::registry::{CONCURRENCY, RegistryClient, RegistryFailure, SchemaText, SchemaVersion};
+
+impl RegistryContents {
+    /// The versions of the source with which producers would fail in the `target`, whose contents are `copy`, each with the reason.
+    pub async fn rehearse(&self, target: &RegistryClient, copy: &Self) -> Outcome<Vec<(&SchemaVersion, String)>> {
+        let is_copied =
+            |one: &&SchemaVersion| copy.version(&one.subject, one.version).is_some_and(|it| it.id == one.id);
+        let each = stream::iter(self.versions().filter(is_copied)).map(|one| async move {
+            let is_deleted = copy.subjects[&one.subject].deleted.contains(&one.version);
+            let problem = match self.problem_of(target, one, is_deleted).await {
+                Err(failure @ RegistryFailure::Refused { .. }) => Some(failure.to_string()),
+                problem => problem?,
+            };
+            Ok::<_, RegistryFailure>(problem.map(|problem| (one, problem)))
+        });
+        let problems: Vec<_> = each.buffered(CONCURRENCY).try_collect().await?;
+        Ok(problems.into_iter().flatten().collect())
+    }
+
+    async fn problem_of(
+        &self,
+        target: &RegistryClient,
+        one: &SchemaVersion,
+        is_deleted: bool,
+    ) -> Outcome<Option<String>> {
+        // Most serializers know nothing of metadata and rules.
+        let text = SchemaText { metadata: None, rule_set: None, ..one.text.clone() };
+        let Some(found) = target.look_up(&one.subject, &text, is_deleted).await? else {
+            return Ok(Some("a look-up by its text finds nothing".to_owned()));
+        };
+        // A subject may have one text twice, and the later version is found.
+        if found.id != one.id && !is_same_schema((self, &text), (self, &found.text)) {
+            return Ok(Some(format!("a look-up by its text finds another schema, with id {}", found.id)));
+        }
+        if is_deleted {
+            return Ok(None);
+        }
+        if let Some(messages) = target.objections(&one.subject, Some(one.version), &text).await? {
+            return Ok(Some(format!("it could not be registered again: {}", messages.join("; "))));
+        }
+        let printed = self.parse(&text).map(|parsed| parsed.serialized().unwrap_or_else(|| parsed.stored_text(false)));
+        let Some(schema) = printed.filter(|printed| *printed != text.schema) else { return Ok(None) };
+        let found = target.look_up(&one.subject, &SchemaText { schema, ..text }, false).await?;
+        Ok(found.is_none().then(|| "a look-up in the form that serializers send finds nothing".to_owned()))
+    }
+}

@@ -1,0 +1,131 @@
+//! The commands beside other registries: what an import verifies, and answers that must not be taken for "nothing there".
+
+use odradek_tests::wait_for;
+
+use super::*;
+
+const ROW: &str = r#"syntax = "proto3";
+message Row {
+  int32 id = 1;
+  string _id = 2;
+  int32 count = 3 [(confluent.field_meta) = { params: [{ key: "connect.type", value: "int16" }] }];
+}"#;
+
+fn old_registry(versions: &[(&str, Value)], more: &[(&str, Value)]) -> Result<MockRegistry> {
+    let names = Vec::from_iter(versions.iter().map(|(subject, _)| subject));
+    let mut responses = vec![("/registry/subjects".to_owned(), json!(names))];
+    for (subject, version) in versions.iter().filter(|(_, version)| !version.is_null()) {
+        responses.push((format!("/registry/subjects/{subject}/versions"), json!([1])));
+        responses.push((format!("/registry/subjects/{subject}/versions/1"), version.clone()));
+    }
+    responses.extend(more.iter().map(|(path, json)| (format!("/registry{path}"), json.clone())));
+    MockRegistry::start(responses)
+}
+
+#[test]
+fn an_import_verifies_what_producers_will_do() {
+    Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
+        let operator = with_files(cluster.bootstrap())?;
+        let registry = cluster.registry(1);
+        let flawed = USER.replace(r#""string""#, r#"["null","int"],"default":"null""#);
+        let mut versions = vec![
+            (":.dev:users-value", json!({"id": 1, "schema": PLACE})),
+            ("users-value", json!({"id": 1, "schema": flawed})),
+            ("rows-value", json!({"id": 2, "schemaType": "PROTOBUF", "schema": ROW})),
+        ];
+        let more = [("/contexts", json!([".", ".dev"])), ("/config/rows-value", json!({"normalize": true}))];
+        let import = |versions: &[(&str, Value)], code, words: &[&str]| {
+            let old = old_registry(versions, &more)?;
+            let said = cluster.cli().run(&format!("schema import {}", old.url()))?;
+            words.iter().try_for_each(|words| said.expect(code, words).map(drop))
+        };
+        let named = "version 1 of users-value: User.name: the default \"null\" is no union";
+        import(&versions, 0, &["Verified", "not copied: the subjects in contexts :.dev:users-value", named])?;
+        import(&versions, 0, &["Verified"])?;
+        ensure_eq!(registry.get("/config/rows-value")?["normalize"], json!(true));
+        let next = flawed.replace("}]}", r#"},{"name":"age","type":"int","default":0}]}"#);
+        std::fs::write(operator.home().join("next.avsc"), next)?;
+        operator.mentions("odradek schema check users-value next.avsc", 0, "has a flaw: User.name")?;
+        operator.ok("odradek schema register users-value next.avsc")?;
+        operator.create("rows", 1)?;
+        operator.ok(r#"echo '{"id": 7, "_id": "a"}' | odradek produce rows --encode"#)?;
+        operator.prints("odradek consume rows -e --decode", r#"{"id":7,"_id":"a","count":0}"#)?;
+
+        versions.push(("broken-value", json!({"id": 3, "schema": r#""Undefined""#})));
+        import(&versions, 1, &["version 1 of broken-value: Invalid schema", "Not verified"])?;
+        ensure_eq!(registry.get("/schemas/ids/3")?["schema"], json!(r#""Undefined""#));
+        versions.pop();
+        versions.extend([("__GLOBAL", json!({"id": 4, "schema": AGED})), ("hollow", Value::Null)]);
+        versions.push(("place", json!({"id": 5, "schema": PLACE})));
+        import(&versions, 1, &["this name is reserved", "lists the subject hollow, and shows none"])?;
+        ensure_eq!(registry.get("/subjects/place/versions/1")?["id"], json!(5));
+        ensure_eq!(registry.call("GET", "/mode/place", Value::Null)?.0, 404);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_missing_route_is_no_missing_schema() {
+    Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
+        let operator = with_files(cluster.bootstrap())?;
+        operator.create("users", 1)?;
+        let no_route = json!({"error_code": 404, "message": "Not Found"});
+        let checking_versions = |is_compatible: bool| {
+            let more = [
+                ("/compatibility/subjects/users-value/versions", no_route.clone()),
+                ("/compatibility/subjects/users-value/versions/1", json!({"is_compatible": is_compatible})),
+                ("/subjects/users-value/versions/1/referencedby", no_route.clone()),
+                ("/mode/users-value", no_route.clone()),
+            ];
+            old_registry(&[("users-value", json!({"id": 1, "version": 1, "schema": USER}))], &more)
+        };
+        let [refusing, accepting] = [checking_versions(false)?, checking_versions(true)?];
+        let at = |command: &str, url: &str| format!("odradek schema {command} --schema-registry {url}");
+        operator.mentions(&at("check users-value aged.avsc", &refusing.url()), 1, "  User.age: ")?;
+        operator.mentions(&at("check users-value aged.avsc", &accepting.url()), 0, "can follow version 1")?;
+        operator.mentions(&at("show users-value --version 1", &refusing.url()), 0, "does not tell which schemas")?;
+
+        for wrong in [refusing.url().replace("/registry", "/wrong"), format!("{}/wrong", cluster.registry_urls())] {
+            for command in [
+                "check users-value aged.avsc",
+                "register users-value aged.avsc",
+                "show users-value",
+                "show --id 1",
+                "diff users-value aged.avsc",
+                "list",
+                "config",
+                "config users-value --level default",
+                "config users-value --mode default",
+                "delete users-value",
+            ] {
+                operator.mentions(&at(command, &wrong), 1, "has no route")?;
+            }
+            operator.mentions(&format!("odradek schema import {wrong}"), 1, "has no route")?;
+            operator.mentions(&format!("{ADA} users --encode --schema-registry {wrong}"), 1, "has no route")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn dead_letters_are_decoded_and_replayed_with_their_stored_bytes() {
+    Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
+        let operator = with_files(cluster.bootstrap())?;
+        operator.create("users", 1)?;
+        operator.ok("odradek topic create dlq.users -c errors.deadletterqueue.group.enable=true")?;
+        operator.ok(
+            "odradek config set group/g share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.users",
+        )?;
+        operator.ok("odradek schema register users-value user.avsc")?;
+        operator.ok(r#"printf '{"name": "Ada"}\n{"name": "Bob"}\n' | odradek produce users --encode"#)?;
+        operator.ok("odradek consume users --share g -n 2 --ack reject --value-as hex")?;
+        let values = "odradek dlq list g --decode -o tsv | cut -f 7";
+        wait_for("the dead letters", std::time::Duration::from_secs(60), || {
+            operator.prints(values, r#"{"name":"Ada"} {"name":"Bob"}"#).map(Some)
+        })?;
+        operator.mentions("odradek dlq show g --decode --where name=Bob", 0, r#"{"name":"Bob"}"#)?;
+        operator.mentions("odradek dlq list g --schema-registry ''", 1, "2 records were not decoded")?;
+        operator.ok("odradek dlq replay g --decode --where name=Ada --execute")?;
+        operator.prints("odradek consume users --from 2 -e --value-as hex", "000000000106416461")
+    });
+}
