@@ -72,8 +72,11 @@ groups:
             Run `odradek status`, and start the brokers that it names. If they are lost, `odradek elect` can choose
             another replica, which may lack records.
 
+      # The alert ends with the ledger's entry, if that is resolved or acknowledged.
       - alert: OdradekUncleanElection
-        expr: max by (job) (increase(kafka_controller_controllerstats_uncleanleaderelections_total[15m])) > 0
+        expr: >-
+          max by (job) (increase(kafka_controller_controllerstats_uncleanleaderelections_total[15m])) > 0
+          unless max by (job) (odradek_losses_unacknowledged) == 0
         for: 0m
         labels: { severity: critical }
         annotations:
@@ -141,9 +144,13 @@ groups:
             Find the largest replicas with `odradek broker log-dirs`. Lower their retention, move them with `odradek
             reassign`, or enlarge the disk.
 
+      # The next two rules do not extrapolate the copying of a reassignment, which ends by itself. `deriv` is the regression that
+      # `predict_linear` uses, so the two cancel out.
       - alert: OdradekDiskFillingUp
         expr: >-
-          predict_linear(odradek_log_directory_usable_bytes[6h], 24 * 3600) < 0
+          predict_linear(odradek_log_directory_usable_bytes[6h], 24 * 3600) + on (job, instance) group_left () 24 * 3600 *
+          (sum by (job, instance) (deriv(kafka_server_brokertopicmetrics_reassignmentbytesin_total[6h]) > 0)
+          or 0 * count by (job, instance) (odradek_log_directory_usable_bytes)) < 0
           and odradek_log_directory_usable_bytes / odradek_log_directory_total_bytes < 0.3
         for: 30m
         labels: { severity: warning }
@@ -154,7 +161,11 @@ groups:
             enlarge the disk.
 
       - alert: OdradekDiskFullSoon
-        expr: predict_linear(odradek_log_directory_usable_bytes[5m], 1800) < 0 and odradek_log_directory_full == 0
+        expr: >-
+          predict_linear(odradek_log_directory_usable_bytes[5m], 1800) + on (job, instance) group_left () 1800 *
+          (sum by (job, instance) (deriv(kafka_server_brokertopicmetrics_reassignmentbytesin_total[5m]) > 0)
+          or 0 * count by (job, instance) (odradek_log_directory_usable_bytes)) < 0
+          and odradek_log_directory_full == 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -233,14 +244,16 @@ groups:
             delete`.
 
       - alert: OdradekGroupLostRecords
-        expr: max by (job, group) (max_over_time(odradek_group_lost_records[15m])) > 0
+        expr: >-
+          max by (job, group) (max_over_time(odradek_group_lost_records[15m])) > 0
+          unless on (job) max by (job) (odradek_losses_unacknowledged) == 0
         for: 0m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $value | humanize }} records were deleted before the group {{ $labels.group }} had read them.'
+          summary: Up to {{ $value | humanize }} records were deleted before the group {{ $labels.group }} had read them.
           action: >-
             Run `odradek group why` with the name of the group. Produce the records again if they are needed, lengthen the
-            retention, and reset the group's offsets.
+            retention, and run `odradek loss ack`.
 
       - alert: OdradekQueueGivesUp
         expr: sum by (job, group, event) (increase(odradek_share_group_events_total{event=~"letter|dropped"}[15m])) > 0

@@ -1,4 +1,4 @@
-# Tests of alerts.yml. Each test has two clusters: the alert must fire for odradek-sick, and must not for odradek-well.
+# Tests of alerts.yml. Each test has several clusters: the alert must fire for odradek-sick, and must not for odradek-well or any further one.
 rule_files:
   - alerts.yml
 evaluation_interval: 1m
@@ -128,6 +128,10 @@ tests:
         values: 0+0x15 1+0x10
       - series: kafka_controller_controllerstats_uncleanleaderelections_total{job="odradek-well"}
         values: 0 1+0x30
+      - series: kafka_controller_controllerstats_uncleanleaderelections_total{job="odradek-resolved"}
+        values: 0+0x15 1+0x10
+      - series: odradek_losses_unacknowledged{job="odradek-resolved"}
+        values: 0+0x15 1 0+0x10
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="OdradekUncleanElection", alertstate="firing"})
         eval_time: 20m
@@ -211,6 +215,12 @@ tests:
         values: 200+0x40
       - series: odradek_log_directory_total_bytes{job="odradek-well"}
         values: 1000+0x40
+      - series: odradek_log_directory_usable_bytes{job="odradek-moving"}
+        values: 250-1x40
+      - series: odradek_log_directory_total_bytes{job="odradek-moving"}
+        values: 1000+0x40
+      - series: kafka_server_brokertopicmetrics_reassignmentbytesin_total{job="odradek-moving"}
+        values: 0+1x40
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="OdradekDiskFillingUp", alertstate="firing"})
         eval_time: 40m
@@ -228,6 +238,14 @@ tests:
         values: 900-5x40
       - series: odradek_log_directory_full{job="odradek-well"}
         values: 0+0x40
+      - series: kafka_server_brokertopicmetrics_reassignmentbytesin_total{job="odradek-sick"}
+        values: 0+1x40
+      - series: odradek_log_directory_usable_bytes{job="odradek-moving"}
+        values: 900+0x30 800-100x5
+      - series: odradek_log_directory_full{job="odradek-moving"}
+        values: 0+0x40
+      - series: kafka_server_brokertopicmetrics_reassignmentbytesin_total{job="odradek-moving"}
+        values: 0+0x30 100+100x5
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="OdradekDiskFullSoon", alertstate="firing"})
         eval_time: 34m
@@ -331,6 +349,12 @@ tests:
         values: 0 0 9900 0+0x20
       - series: odradek_group_lost_records{job="odradek-well", group="billing"}
         values: 0+0x20
+      - series: odradek_losses_unacknowledged{job="odradek-sick"}
+        values: 0 0 1+0x20
+      - series: odradek_group_lost_records{job="odradek-acknowledged", group="billing"}
+        values: 0 0 9900 0+0x20
+      - series: odradek_losses_unacknowledged{job="odradek-acknowledged"}
+        values: 0 0 1 1 0+0x20
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="OdradekGroupLostRecords", alertstate="firing"})
         eval_time: 10m

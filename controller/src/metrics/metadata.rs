@@ -55,10 +55,12 @@ pub(super) fn of_image(image: &Image) -> Vec<Metric> {
     let counts = counts.map(|(name, help, count)| Metric::gauge(controller_name(name), help).of(count as f64));
     let losses =
         Metric::gauge("odradek_losses_unacknowledged", "Entries in the data loss ledger that nobody has acknowledged.");
-    let losses = losses.of(image.losses().open_count() as f64);
+    // Without a ledger, 0 would claim that nothing is lost.
+    let losses = image.records_losses().then(|| losses.of(image.losses().open_count() as f64));
     counts
         .into_iter()
-        .chain([losses, states, levels, version.of(image.feature_level(METADATA_VERSION).into())])
+        .chain(losses)
+        .chain([states, levels, version.of(image.feature_level(METADATA_VERSION).into())])
         .collect()
 }
 
