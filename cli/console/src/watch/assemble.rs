@@ -188,7 +188,7 @@ impl ClusterReadings {
         positions: &TopicPositions,
     ) -> DirectoryFacts {
         let mut directory = reading.facts.clone();
-        for &ReplicaReading { topic: id, partition: index, bytes, bytes_per_second } in &reading.replicas {
+        for &ReplicaReading { topic: id, partition: index, bytes, bytes_per_second, copy } in &reading.replicas {
             let Some(topic) = positions.get(&id).map(|at| &mut topics[*at]) else { continue };
             let Some(partition) = topic.partitions.get_mut(index as usize) else { continue };
             partition.bytes = partition.bytes.max(Some(bytes));
@@ -204,6 +204,7 @@ impl ClusterReadings {
                 last_day_bytes,
                 last_hour_bytes,
                 bytes_per_second: topic.retention.map_or(0, |_| bytes_per_second),
+                copy,
                 retention: topic.retention.unwrap_or_default(),
             };
             if shares.is_some() {

@@ -7,7 +7,9 @@ use odradek_client::error::ClientError;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, PartitionIndex, TopicId};
 use odradek_operations::cluster::usage::{self, DiskUsage};
-use odradek_operations::insight::disks::{DAY_MS, DirectoryFacts, GrowthMeter, HOUR_MS, ReplicaFacts, share_from};
+use odradek_operations::insight::disks::{
+    DAY_MS, DirectoryFacts, GrowthMeter, HOUR_MS, ReplicaCopy, ReplicaFacts, share_from,
+};
 use odradek_proto::admin::{ListedOffset, OffsetPosition};
 
 use super::ClusterPart;
@@ -31,6 +33,7 @@ pub(super) struct ReplicaReading {
     pub partition: i32,
     pub bytes: u64,
     pub bytes_per_second: u64,
+    pub copy: ReplicaCopy,
 }
 
 #[derive(Default)]
@@ -43,15 +46,23 @@ impl PartReader for DiskReader {
 
     async fn read(&mut self, turn: &ReadingTurn<'_>) -> Result<PartOutcome, ClientError> {
         let DiskUsage { mut directories, mut gaps } = DiskUsage::read(&mut turn.brokers()).await?;
-        self.meter.measure(&mut directories, turn.world.instant(), GROWTH_SPAN_MIN);
+        let leader_of = |topic: &str, partition| usage::leader_in(&turn.image, topic, partition);
+        self.meter.measure(&mut directories, leader_of, turn.world.instant(), GROWTH_SPAN_MIN);
         let mut by_broker = BTreeMap::<i32, Vec<_>>::new();
         let mut count = 0;
         for mut facts in directories {
             count += facts.replicas.len();
             let replicas = std::mem::take(&mut facts.replicas).into_iter();
-            let replicas = replicas.filter_map(|ReplicaFacts { topic, partition, bytes, bytes_per_second, .. }| {
-                Some(ReplicaReading { topic: turn.image.topic_id(&topic)?, partition, bytes, bytes_per_second })
-            });
+            let replicas =
+                replicas.filter_map(|ReplicaFacts { topic, partition, bytes, bytes_per_second, copy, .. }| {
+                    Some(ReplicaReading {
+                        topic: turn.image.topic_id(&topic)?,
+                        partition,
+                        bytes,
+                        bytes_per_second,
+                        copy,
+                    })
+                });
             by_broker.entry(facts.broker).or_default().push(DirectoryReading { replicas: replicas.collect(), facts });
         }
         let disks = &mut turn.readings.borrow_mut().disks;

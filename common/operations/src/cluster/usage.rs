@@ -7,7 +7,8 @@ use odradek_client::error::ClientError;
 use odradek_client::kafka::relaying::refusal;
 use odradek_client::kafka::traffic;
 use odradek_client::relay::{self, Relay, records};
-use odradek_common::{ApiError, ErrorCode};
+use odradek_common::{ApiError, ErrorCode, PartitionIndex};
+use odradek_metadata::Image;
 use odradek_node::traffic::{TrafficFlow, TrafficReport};
 use odradek_proto::admin::{
     ConfigResourceType, DescribeLogDirsRequest, ListOffsetsRequest, ListedOffset, LogDir, OffsetPosition,
@@ -43,6 +44,11 @@ pub async fn log_dirs(
     Ok((dirs, gaps.collect()))
 }
 
+/// The leader of a partition, for [`GrowthMeter::measure`].
+pub fn leader_in(image: &Image, topic: &str, partition: i32) -> Option<i32> {
+    image.partition_by_name(topic, PartitionIndex(partition)).map(|partition| partition.leader.0)
+}
+
 impl DiskUsage {
     pub async fn read(brokers: &mut BrokerClient) -> Result<Self, ClientError> {
         let (dirs, gaps) = log_dirs(brokers, Vec::new()).await?;
@@ -73,11 +79,13 @@ impl DiskUsage {
         let mut usage = Self::read(brokers).await?;
         // A silent broker would cost its timeout again.
         if usage.gaps.is_empty() && usage.directories.iter().any(DirectoryFacts::may_fill_soon) {
+            let image = brokers.relayed(async |relay| relay.image()).await?;
+            let leader_of = |topic: &str, partition| leader_in(&image, topic, partition);
             let mut meter = GrowthMeter::default();
-            meter.measure(&mut usage.directories, brokers.world.instant(), GROWTH_INTERVAL);
+            meter.measure(&mut usage.directories, leader_of, brokers.world.instant(), GROWTH_INTERVAL);
             brokers.world.sleep(GROWTH_INTERVAL).await;
             usage = Self::read(brokers).await?;
-            meter.measure(&mut usage.directories, brokers.world.instant(), GROWTH_INTERVAL);
+            meter.measure(&mut usage.directories, leader_of, brokers.world.instant(), GROWTH_INTERVAL);
         }
         if usage.directories.iter().any(DirectoryFacts::may_fill) {
             usage.add_growth(brokers).await?;

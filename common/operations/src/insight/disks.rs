@@ -2,6 +2,8 @@
 //!
 //! Each replica is assumed to keep its pace, until its retention deletes as much as arrives. There are three paces: the present
 //! one, that of the last hour, and that of the last day. A shorter one is trusted for a shorter time, and the earliest result counts.
+//!
+//! Only a leader's growth shows what producers write. A replica that grows faster is copying, and stops at its leader's size.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -43,9 +45,17 @@ pub struct ReplicaFacts {
     /// The part of `bytes` from the last 24 hours.
     pub last_day_bytes: u64,
     pub last_hour_bytes: u64,
-    /// The growth that a [`GrowthMeter`] has seen. Unlike the two above, it does not depend on the timestamps of records.
+    /// The growth of the partition that a [`GrowthMeter`] has seen. Unlike the two above, it does not depend on the timestamps of records.
     pub bytes_per_second: u64,
+    pub copy: ReplicaCopy,
     pub retention: TopicRetention,
+}
+
+/// The growth of a replica that catches up with its leader, beyond that of the partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ReplicaCopy {
+    pub bytes_per_second: u64,
+    pub bytes_left: u64,
 }
 
 /// What a topic keeps on the disks of brokers. `None` is no limit.
@@ -93,13 +103,41 @@ pub struct GrowthMeter {
 }
 
 impl GrowthMeter {
-    /// Sets `bytes_per_second` of the replicas that it has known for `span_min`.
-    pub fn measure(&mut self, directories: &mut [DirectoryFacts], now: Instant, span_min: Duration) {
+    /// Sets `bytes_per_second` and `copy` of the replicas that it has known for `span_min`. `leader_of` takes a topic and a partition.
+    pub fn measure(
+        &mut self,
+        directories: &mut [DirectoryFacts],
+        leader_of: impl Fn(&str, i32) -> Option<i32>,
+        now: Instant,
+        span_min: Duration,
+    ) {
+        let leaders = leading_replicas(directories, leader_of);
+        self.measure_each(directories, &leaders, now, span_min);
+        for (place, leader) in leaders {
+            let ReplicaFacts { bytes, bytes_per_second, .. } = directories[leader.directory].replicas[leader.replica];
+            let replica = &mut directories[place.directory].replicas[place.replica];
+            replica.copy = ReplicaCopy {
+                bytes_per_second: replica.bytes_per_second.saturating_sub(bytes_per_second),
+                bytes_left: bytes.saturating_sub(replica.bytes),
+            };
+            replica.bytes_per_second = replica.bytes_per_second.min(bytes_per_second);
+        }
+    }
+
+    fn measure_each(
+        &mut self,
+        directories: &mut [DirectoryFacts],
+        leaders: &BTreeMap<ReplicaIndex, ReplicaIndex>,
+        now: Instant,
+        span_min: Duration,
+    ) {
         let earlier = std::mem::take(&mut self.sizes);
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        for DirectoryFacts { broker, path, replicas, .. } in directories {
-            for replica in replicas.iter_mut().filter(|replica| replica.bytes > 0) {
-                let place = hasher.hash_one((*broker, &*path, &replica.topic, replica.partition));
+        for (directory, DirectoryFacts { broker, path, replicas, .. }) in directories.iter_mut().enumerate() {
+            for (index, replica) in replicas.iter_mut().enumerate().filter(|(_, replica)| replica.bytes > 0) {
+                // A new leader starts again, because it may just have copied its log.
+                let follows = leaders.contains_key(&ReplicaIndex { directory, replica: index });
+                let place = hasher.hash_one((*broker, &*path, &replica.topic, replica.partition, follows));
                 let present = (replica.bytes, now);
                 let sizes = match earlier.get(&place) {
                     // Retention has deleted a segment, which would hide the growth.
@@ -116,6 +154,32 @@ impl GrowthMeter {
             }
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicaIndex {
+    directory: usize,
+    replica: usize,
+}
+
+/// The leading replica of each other one, if the directories have it. A leader that moves its log between its directories has two, and
+/// the larger one leads.
+fn leading_replicas(
+    directories: &[DirectoryFacts],
+    leader_of: impl Fn(&str, i32) -> Option<i32>,
+) -> BTreeMap<ReplicaIndex, ReplicaIndex> {
+    let all = directories.iter().enumerate().flat_map(|(directory, facts)| {
+        let replicas = facts.replicas.iter().enumerate().filter(|(_, one)| one.bytes > 0);
+        replicas.map(move |(replica, one)| (ReplicaIndex { directory, replica }, facts.broker, one))
+    });
+    let mut leaders = HashMap::new();
+    for (index, _, one) in all.clone().filter(|(_, broker, one)| leader_of(&one.topic, one.partition) == Some(*broker))
+    {
+        let largest = leaders.entry((&one.topic, one.partition)).or_insert((one.bytes, index));
+        *largest = (one.bytes, index).max(*largest);
+    }
+    let led = all.filter_map(|(index, _, one)| Some((index, leaders.get(&(&one.topic, one.partition))?.1)));
+    led.filter(|(index, leader)| index != leader).collect()
 }
 
 impl TopicRetention {
@@ -166,7 +230,9 @@ impl ReplicaFacts {
         // During a peak, retention still deletes at the usual pace.
         let expiring = self.retention.ms.filter(|_| pace != WritePace::LastDay && !self.retention.is_compacted);
         let deleted = expiring.map_or(0.0, |ms| self.bytes as f64 * (within_ms as f64 / ms.max(1) as f64).min(1.0));
-        written(within_ms as u64).saturating_sub(deleted as u64).min(limit.saturating_sub(self.bytes))
+        let produced = written(within_ms as u64).saturating_sub(deleted as u64).min(limit.saturating_sub(self.bytes));
+        let copied = self.copy.bytes_per_second.saturating_mul(within_ms as u64 / 1000).min(self.copy.bytes_left);
+        produced.saturating_add(if pace == WritePace::Present { copied } else { 0 })
     }
 }
 
@@ -296,6 +362,35 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_ends_at_its_leaders_size() {
+        // The MiB of the replicas on brokers 1 and 2 at two readings that are a second apart, and the leader at the second one.
+        for (story, sizes, leader, free_mib, seconds) in [
+            ("a move", [[260, 8], [260, 16]], 1, 70_000, None),
+            ("a move has ended, and its target leads", [[260, 252], [260, 260]], 2, 70_000, None),
+            ("a move that does not fit", [[260, 8], [260, 16]], 1, 80, Some(10)),
+            ("a flood", [[260, 260], [268, 268]], 1, 72_000, Some(9_000)),
+            ("a move during a flood", [[260, 8], [268, 24]], 1, 8_244, Some(1_000)),
+            ("a flood whose leader is silent", [[0, 260], [0, 268]], 1, 800, Some(100)),
+        ] {
+            let mut meter = GrowthMeter::default();
+            let mut forecast = None;
+            for (second, (sizes, leader)) in (0..).zip(sizes.into_iter().zip([1, leader])) {
+                let disk = |(broker, mib): (i32, u64)| DirectoryFacts {
+                    broker,
+                    free_bytes: Some(free_mib << 20),
+                    replicas: vec![ReplicaFacts { bytes: mib << 20, ..Default::default() }],
+                    ..Default::default()
+                };
+                let mut disks = Vec::from_iter((1..).zip(sizes).map(disk));
+                let now = Instant::default() + Duration::from_secs(second);
+                meter.measure(&mut disks, |_, _| Some(leader), now, Duration::from_secs(1));
+                forecast = disks[1].forecast();
+            }
+            assert_eq!(forecast.map(|forecast| forecast.full_in_ms / 1000), seconds, "{story}");
+        }
+    }
+
+    #[test]
     fn the_meter_follows_the_last_minute_and_starts_again_after_a_deletion() {
         let mut meter = GrowthMeter::default();
         for (seconds, bytes, expected) in
@@ -303,7 +398,12 @@ mod tests {
         {
             let replicas = vec![ReplicaFacts { bytes, ..Default::default() }];
             let mut disks = [DirectoryFacts { replicas, ..Default::default() }];
-            meter.measure(&mut disks, Instant::default() + Duration::from_secs(seconds), Duration::from_secs(10));
+            meter.measure(
+                &mut disks,
+                |_, _| Some(0),
+                Instant::default() + Duration::from_secs(seconds),
+                Duration::from_secs(10),
+            );
             assert_eq!(disks[0].replicas[0].bytes_per_second, expected, "after {seconds} s");
         }
     }
