@@ -4,6 +4,7 @@ mod directories;
 mod disasters;
 pub mod disks;
 mod distance;
+mod doubts;
 mod failover;
 mod flush;
 mod identities;

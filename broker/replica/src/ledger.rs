@@ -1,7 +1,8 @@
 //! Tells the ledger of losses what only this broker can see: where a new leader's log ended, the tails that cuts have kept, the
-//! segments and objects that readers cannot get, and the records that groups have missed.
+//! segments and objects that readers cannot get, and the records that groups have missed. It also tells it of unclean elections
+//! that this broker's logs prove harmless.
 //!
-//! The first two are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
+//! Elections and tails are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
 //! the next reader or the next round. The controller ignores what it knows.
 
 use std::collections::BTreeSet;
@@ -76,9 +77,10 @@ impl LedgerReporter {
                 Some((stray.place.path.clone(), self.of_tail(stray).or_else(|| self.of_whole_log(stray, &open))?))
             });
             let (paths, of_tails): (Vec<_>, Vec<_>) = of_strays.unzip();
+            let witnessed = self.of_witnessed(&image).await;
             self.report_skipped().await;
             let found = self.registry.losses.take();
-            if self.send(&[self.of_elections(&image), of_tails, found.clone()].concat()).await {
+            if self.send(&[self.of_elections(&image), of_tails, witnessed, found.clone()].concat()).await {
                 reported.extend(paths);
             } else {
                 found.into_iter().for_each(|loss| self.registry.losses.add(loss));
@@ -108,6 +110,46 @@ impl LedgerReporter {
             Some(Loss { from: Some(from), leader_epoch: loss.leader_epoch, ..Loss::new(loss.cause, loss.partition) })
         });
         located.collect()
+    }
+
+    /// The unclean elections that have lost nothing: this replica had every committed record, and is in sync again without a cut.
+    async fn of_witnessed(&self, image: &Image) -> Vec<Loss> {
+        let local = self.registry.local();
+        let doubts = image.losses().all().filter(|loss| !loss.is_acknowledged && loss.witnesses.contains(&local));
+        let mut doubts = Vec::from_iter(doubts.filter(|loss| loss.to.is_none() && self.has_rejoined(loss, image)));
+        self.retain_uncut(&mut doubts);
+        if !doubts.is_empty() {
+            // A replica sets its records aside before it joins the ISR, so this search finds them.
+            let dirs = self.dirs.clone();
+            self.world.on_lane(DiskWork::Upkeep, move || dirs.find_strays()).await;
+            self.retain_uncut(&mut doubts);
+        }
+        let report =
+            |loss: &Loss| Loss { id: loss.id, witnesses: vec![local], ..Loss::new(loss.cause, loss.partition) };
+        doubts.into_iter().map(report).collect()
+    }
+
+    /// A log that starts after the first doubtful offset may have been replaced as a whole.
+    fn has_rejoined(&self, election: &Loss, image: &Image) -> bool {
+        let at = election.partition;
+        let isr = image.partition(at.topic_id, at.partition).map(|partition| &partition.isr);
+        let log = self.registry.get(at).and_then(|partition| partition.describe());
+        isr.is_some_and(|isr| isr.contains(&self.registry.local()))
+            && log.is_some_and(|log| Some(log.log_start) <= election.from)
+    }
+
+    fn retain_uncut(&self, elections: &mut Vec<&Loss>) {
+        if elections.is_empty() {
+            return;
+        }
+        for stray in self.dirs.strays() {
+            let (topic_id, end) = match &stray.tail {
+                Some(tail) => (tail.topic_id, tail.offsets.end),
+                None => (stray.place.id.topic_id, Offset(i64::MAX)),
+            };
+            let at = TopicIdPartition { topic_id, partition: stray.place.id.partition };
+            elections.retain(|election| election.partition != at || Some(end) <= election.from);
+        }
     }
 
     /// `None` until the partition's log is open: the controller is to know of its loss first.

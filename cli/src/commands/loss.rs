@@ -27,6 +27,8 @@ struct LossEntry {
     count: u32,
     copies: Vec<LossCopyEntry>,
     acknowledged: bool,
+    /// It was a doubt, and nothing was lost.
+    resolved: bool,
     #[serde(skip)]
     offsets: String,
 }
@@ -78,6 +80,16 @@ pub async fn execute(context: &Context, command: LossCommand) -> Result<(), Clie
     }
 }
 
+impl LossEntry {
+    fn state(&self) -> &'static str {
+        match (self.resolved, self.acknowledged) {
+            (true, _) => "resolved",
+            (_, true) => "acknowledged",
+            _ => "open",
+        }
+    }
+}
+
 impl From<Loss> for LossEntry {
     fn from(loss: Loss) -> Self {
         let some = |text: String| (!text.is_empty()).then_some(text);
@@ -89,6 +101,7 @@ impl From<Loss> for LossEntry {
         Self {
             copies: copies.collect(),
             offsets: losses::offsets(&loss),
+            resolved: losses::is_resolved(&loss),
             id: loss.id,
             cause: loss.cause,
             summary: loss.summary,
@@ -118,7 +131,7 @@ fn table(losses: &[LossEntry], time: impl Fn(i64) -> String) -> Table {
             loss.offsets.clone(),
             loss.reader.as_ref().map_or_else(|| loss.cause.clone(), |reader| format!("{} ({reader})", loss.cause)),
             output::ids(&brokers),
-            if loss.acknowledged { "acknowledged" } else { "open" }.to_owned(),
+            loss.state().to_owned(),
         ]
     };
     Table::new(&["ID", "TIME", "PARTITION", "OFFSETS", "CAUSE", "MAY BE ON", "STATE"], losses.iter().map(row))
@@ -136,7 +149,7 @@ fn page(loss: &LossEntry, time: impl Fn(i64) -> String) -> Page {
         None => ("may be", format!("in the log of broker {broker_id}")),
     }));
     let end = if loss.acknowledged {
-        "It is acknowledged.".to_owned()
+        format!("It is {}.", loss.state())
     } else {
         format!("The cluster is unhealthy until `odradek loss ack {id}`.")
     };

@@ -265,6 +265,8 @@ pub struct Decider {
     pub(crate) balancer: BalanceState,
     /// The offset of the first entry that waits for a handover.
     pub(crate) first_held: Option<i64>,
+    /// The offset of this term's last change of a flush policy. A broker that had stopped by then has not followed it.
+    pub(crate) flush_changed_offset: i64,
 }
 
 impl Decider {
@@ -289,6 +291,7 @@ impl Decider {
             liveness,
             balance_due,
             balance_from: None,
+            flush_changed_offset: 0,
             unclean_due,
             log_ends: LogEnds::default(),
             intact: IntactReplicas::new(),
@@ -363,6 +366,7 @@ impl Decider {
             intact: self.intact.clone(),
             last_leader_waits: self.last_leader_waits.clone(),
             confirms_loss: false,
+            rebooted: None,
             full: self.full.clone(),
             usage: self.balancer.reports.usage.clone(),
             balance: self.settings.balance.clone(),
@@ -374,6 +378,9 @@ impl Decider {
     pub(crate) fn decide<R>(&mut self, mut draft: Draft, response: R) -> Decision<R> {
         if draft.end_outdated_reliefs(&self.overlay) {
             self.balancer.departures.clear();
+        }
+        if draft.changes_flush_policy(&self.overlay) {
+            self.flush_changed_offset = draft.offset;
         }
         self.intact = draft.intact;
         self.last_leader_waits = draft.last_leader_waits;
@@ -421,6 +428,8 @@ pub(crate) struct Draft {
     pub(crate) last_leader_waits: LastLeaderWaits,
     /// The caller has confirmed the losses of unclean elections in a preview.
     pub(crate) confirms_loss: bool,
+    /// This broker registers with all that it had synced, and maybe with nothing else.
+    pub(crate) rebooted: Option<BrokerId>,
     /// The directories without room.
     pub(crate) full: FullDirectories,
     pub(crate) usage: Usage,

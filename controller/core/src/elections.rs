@@ -75,6 +75,9 @@ impl Draft {
             is_named || partition.is_contested()
         });
         self.update(affected, departure, settings);
+        if !matches!(departure, IsrDeparture::Crashed(_)) {
+            self.dismiss_witness(broker, None);
+        }
         self.note_unclean_kept_replicas(broker, matches!(departure, IsrDeparture::Crashed(_)));
     }
 
@@ -212,7 +215,10 @@ impl Draft {
             .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
         self.note_election(at, elected);
+        let replicas = record.replicas.clone();
         self.push(Kind::PartitionChange(record));
+        let is_removed = |id: &&BrokerId| replicas.as_ref().is_some_and(|replicas| !replicas.ids.contains(&id.0));
+        partition.replicas.iter().filter(is_removed).for_each(|id| self.dismiss_witness(*id, Some(at)));
         Some(elected)
     }
 

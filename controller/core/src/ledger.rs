@@ -3,6 +3,9 @@
 //! The controller enters a loss in the same entry of the log as the decision that causes it. So a replica knows of an unclean
 //! election before it cuts its log. Brokers add what only they can see: the offsets, the tails that they keep, damaged files, and the
 //! records that groups have missed. They repeat their reports, so a known one changes nothing.
+//!
+//! An unclean election is only a doubt. Its *witnesses* are the replicas that had every committed record. The first one that is in
+//! sync again without a cut resolves the entry, and a tail that any replica reports later opens it again.
 
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::RemoteHeadKind;
@@ -90,9 +93,11 @@ impl Draft {
         let Some(topic) = self.image.existing_or_kept_topic(at.topic_id) else { return };
         let Some(partition) = topic.partition(at.partition) else { return };
         match loss.cause {
+            _ if !loss.witnesses.is_empty() => return self.resolve(loss.id, broker),
             LossCause::Cut | LossCause::UncleanElection | LossCause::LostReplicas => {
                 if let Some(known) = self.election_behind(&loss) {
-                    let completed = completed(known.clone(), &loss);
+                    let mut completed = completed(known.clone(), &loss);
+                    completed.is_acknowledged &= !known.is_resolved() || completed.is_resolved();
                     return self.write_loss(completed);
                 }
                 if loss.cause != LossCause::Cut {
@@ -123,6 +128,28 @@ impl Draft {
         self.note_loss(loss);
     }
 
+    fn resolve(&mut self, id: i64, witness: BrokerId) {
+        let Some(known) = self.image.losses().get(id).cloned() else { return };
+        if known.witnesses.contains(&witness) && !known.is_acknowledged && known.from.is_some() && known.to.is_none() {
+            let witnesses = Vec::new();
+            self.write_loss(Loss { to: known.from, is_acknowledged: true, copies: Vec::new(), witnesses, ..known });
+        }
+    }
+
+    /// The broker's log of this partition, or all its logs, may no longer have what they had at an election.
+    pub(crate) fn dismiss_witness(&mut self, broker: BrokerId, only: Option<TopicIdPartition>) {
+        let ledger = self.image.losses();
+        let is_named = |loss: &&Loss| loss.witnesses.contains(&broker);
+        let named: Vec<Loss> = match only {
+            Some(at) => ledger.of_partition(at).filter(is_named).cloned().collect(),
+            None => ledger.all().filter(is_named).cloned().collect(),
+        };
+        for mut loss in named {
+            loss.witnesses.retain(|id| *id != broker);
+            self.write_loss(loss);
+        }
+    }
+
     /// The entry of the first election after the reported records, or of another replica's cut at the same offset.
     fn election_behind(&self, report: &Loss) -> Option<&Loss> {
         self.image.losses().of_partition(report.partition).find(|known| {
@@ -147,8 +174,10 @@ impl Draft {
             if let Some(known) = self.unlocated_loss(loss.partition).filter(is_same) {
                 let is_acknowledged = known.is_acknowledged || loss.is_acknowledged;
                 let leader_epoch = known.leader_epoch.max(loss.leader_epoch);
+                let witnesses = known.witnesses.iter().copied().filter(|id| loss.witnesses.contains(id)).collect();
                 let merged = Loss {
                     cause: loss.cause,
+                    witnesses,
                     is_acknowledged,
                     leader_epoch,
                     last_at: self.time,

@@ -11,6 +11,9 @@
 //! The longest log may still lack committed records. It has them if any replica was complete and has kept its files and its page
 //! cache: such a replica is *intact*. When the last complete replica turns out not to be, the ledger gets an entry.
 //!
+//! In a topic with `flush.messages=1`, every committed record is on the disks of the complete replicas, so a reboot raises no doubt.
+//! Such a replica still does not count as intact: nothing shows whether its volume was rolled back while the machine was down.
+//!
 //! A tiered partition needs no other rule. Every leader knows the heads before its election, so a log that continues the head has a
 //! greater end than any that does not. Among the others the choice is free: such a leader restarts at the head's end by itself.
 //!
@@ -26,7 +29,7 @@ use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::effective::TopicSettings;
+use crate::effective::{TopicSettings, is_durable};
 use crate::elections::can_lead;
 use crate::ledger;
 use crate::settings::Settings;
@@ -158,6 +161,9 @@ impl Draft {
     /// A replica may lack records that it had. Enters a loss if no other replica must have them.
     pub(crate) fn note_doubtful(&mut self, at: TopicIdPartition, before: &PartitionRegistration, broker: BrokerId) {
         self.intact.remove(&(at, broker));
+        if self.rebooted == Some(broker) && is_durable(at.topic_id, broker, &self.image) {
+            return;
+        }
         let has_complete = before.isr.iter().chain(&before.elr).any(|id| *id != broker);
         if !has_complete && self.first_intact(at).is_none() {
             self.note_loss(ledger::of_election(LossCause::LostReplicas, at, before));
@@ -177,7 +183,10 @@ impl Draft {
             let is_named = [&before.isr, &before.elr, &before.last_known_elr].iter().any(|ids| ids.contains(id));
             *id != leader && (is_named || self.intact.contains(&(at, *id)))
         });
+        let is_complete =
+            |id: &BrokerId| before.isr.contains(id) || before.elr.contains(id) || self.intact.contains(&(at, *id));
         let loss = Loss {
+            witnesses: holders.clone().filter(is_complete).collect(),
             copies: ledger::logs_of(holders),
             is_acknowledged: self.confirms_loss,
             ..ledger::of_election(LossCause::UncleanElection, at, before)
@@ -236,6 +245,7 @@ fn apply_report(
             draft.note_doubtful(at, partition, broker);
         }
         draft.change_partition(at, topic_settings, |change| change.election(topic_settings.election()).lost(broker));
+        draft.dismiss_witness(broker, Some(at));
     }
     let partition = registration(draft, at)?;
     if !partition.has_leader() && report.end.log_end != Offset::NONE {

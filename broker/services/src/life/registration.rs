@@ -115,6 +115,7 @@ pub struct LastStop {
     pub refused_files_id: Option<u64>,
     /// The files were put back from a copy, or their page cache may not have survived.
     pub may_lack_writes: bool,
+    pub has_synced_writes: bool,
     pub stored_offset: i64,
 }
 
@@ -146,6 +147,7 @@ pub fn request(
         files_id: previous.files_id,
         refused_files_id: previous.refused_files_id.unwrap_or(0),
         has_copied_files: previous.may_lack_writes,
+        has_synced_writes: previous.has_synced_writes,
         stored_offset: previous.stored_offset,
         // A controller without reports of single logs reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },

@@ -40,7 +40,7 @@ pub fn broker(number: i32, epoch: i64) -> Record {
             security_protocol: "PLAINTEXT".to_owned(),
         }],
         features: vec![proto::FeatureRange { name: "metadata.version".to_owned(), min_level: 1, max_level: 30 }],
-        rack: (number % 2 == 0).then(|| "a".to_owned()),
+        rack: (number.is_multiple_of(2)).then(|| "a".to_owned()),
         fenced: number % 3 == 0,
         in_controlled_shutdown: false,
         decommissioning: number % 5 == 0,

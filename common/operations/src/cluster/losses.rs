@@ -51,10 +51,16 @@ pub fn dump_command(copy: &proto::LossCopy) -> Option<String> {
     (!copy.path.is_empty()).then(|| format!("odradek log dump {} --records", quote(&copy.path)))
 }
 
+/// Whether the entry was a doubt, and has turned out to be no loss.
+pub fn is_resolved(loss: &proto::Loss) -> bool {
+    loss.acknowledged && loss.from_offset.is_some() && loss.from_offset == loss.to_offset
+}
+
 /// The offsets as `100-1099`, `100-` or `unknown`. `100-1099+`: later ones may be lost too.
 pub fn offsets(loss: &proto::Loss) -> String {
     let more = if matches!(loss.cause.as_str(), "unclean_election" | "lost_replicas") { "+" } else { "" };
     match (loss.from_offset, loss.to_offset) {
+        _ if is_resolved(loss) => "none".to_owned(),
         (Some(from), Some(to)) => format!("{from}-{}{more}", to.saturating_sub(1)),
         (Some(from), None) => format!("{from}-"),
         (None, _) => "unknown".to_owned(),
@@ -108,6 +114,7 @@ fn summary(loss: &Loss) -> String {
         LossCause::Uncopied => format!("the source deleted them before mirror {reader} had copied them"),
     };
     let what = match (loss.from, loss.to) {
+        _ if loss.is_resolved() => "lost nothing, as a replica with all its records has shown".to_owned(),
         // No replica may be left that shows how far the log went.
         (Some(from), Some(to)) if loss.is_of_election() => {
             format!("lost at least offsets {from} to {}", to.0.saturating_sub(1))

@@ -1,11 +1,12 @@
 //! The ledger of losses: what enters it, what merges, and its bound.
 
-use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
+use odradek_common::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::ConfigResource;
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause};
 use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
 
 use crate::cluster::{Broker, Cluster, code};
+use crate::configs::{alter, set};
 
 fn with_topic() -> (Cluster, Broker) {
     let (mut cluster, mut brokers) = Cluster::with_brokers(1);
@@ -114,6 +115,58 @@ fn a_killed_process_loses_nothing_and_other_files_may_have() {
             .expect("registered");
         let ids = Vec::from_iter(cluster.image.losses().all().map(|loss| loss.id));
         cluster.run(|decider, context| decider.acknowledge_losses(context, &ids)).expect("they exist");
+    }
+}
+
+#[test]
+fn a_reboot_costs_a_durable_topic_nothing_if_the_disks_are_the_same() {
+    for (story, open) in
+        [("a reboot", 0), ("a copy", 1), ("an earlier life", 1), ("a late config", 1), ("no config", 1)]
+    {
+        let (mut cluster, broker) = with_topic();
+        cluster.has_losses = true;
+        let make_durable = |cluster: &mut Cluster| {
+            alter(cluster, &ConfigResource::topic("t"), &[("flush.messages", set("1"))]).expect("valid");
+        };
+        if !story.ends_with("config") {
+            make_durable(&mut cluster);
+        }
+        let mut request = cluster.registration(1);
+        request.stored_offset = if story == "an earlier life" { broker.epoch.0 - 1 } else { cluster.image.offset() };
+        request.has_synced_writes = story != "a copy";
+        cluster.kill(&broker);
+        cluster.pass(std::time::Duration::from_secs(30), &mut []);
+        if story == "a late config" {
+            make_durable(&mut cluster);
+        }
+        cluster.register(&request).expect("registered");
+        assert_eq!(cluster.image.losses().open_count(), open, "{story}");
+    }
+}
+
+#[test]
+fn only_a_replica_that_has_kept_all_its_records_resolves_an_unclean_election() {
+    for (witness, is_clean, expected) in [(3, true, "1 7-7 x1"), (3, false, "1 7--1 x1!"), (2, true, "1 7--1 x1!")] {
+        let (mut cluster, brokers) = crate::losses::stopped(1);
+        alter(&mut cluster, &ConfigResource::topic("t"), &[("unclean.leader.election.enable", set("true"))])
+            .expect("valid");
+        let leader = cluster.start_after(1, brokers[0].epoch);
+        let entry = cluster.image.losses().get(1).cloned().expect("an unclean election");
+        assert_eq!(entry.witnesses, [BrokerId(3)]);
+        let report = |cluster: &mut Cluster, broker: &Broker, loss: Loss| {
+            let losses = vec![Loss { id: 1, leader_epoch: entry.leader_epoch, ..loss }];
+            cluster
+                .run(|decider, context| decider.report_losses(context, broker.id, broker.epoch, losses))
+                .expect("registered");
+        };
+        let blank = Loss::new(entry.cause, entry.partition);
+        report(&mut cluster, &leader, Loss { from: Some(Offset(7)), ..blank.clone() });
+        let previous = brokers[witness as usize - 1].epoch;
+        let returned = if is_clean { cluster.start_after(witness, previous) } else { cluster.start(witness) };
+        report(&mut cluster, &returned, Loss { witnesses: vec![returned.id], ..blank });
+        assert_eq!(entries(&cluster), [expected], "broker {witness}, clean: {is_clean}");
+        report(&mut cluster, &returned, Loss::of_range(LossCause::Cut, entry.partition, Offset(7)..Offset(9)));
+        assert_eq!(entries(&cluster), ["1 7-9 x1!"], "a tail opens the entry again");
     }
 }
 

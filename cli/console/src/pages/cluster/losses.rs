@@ -31,7 +31,9 @@ pub async fn list(v: &Visit) -> PageResult {
         "此处记录已丢失或可能丢失的已提交记录。每项丢失确认之前，集群都处于不健康状态。",
     );
     let state = |loss: &Loss| {
-        if loss.acknowledged {
+        if losses::is_resolved(loss) {
+            html! { span.soft { (v.t("nothing was lost", "没有丢失")) } }
+        } else if loss.acknowledged {
             html! { span.soft { (v.t("acknowledged", "已确认")) } }
         } else {
             ui::action(v, &Url::new(AcknowledgeLosses::PATH).with("id", loss.id), v.t("Acknowledge…", "确认…"))
@@ -42,7 +44,7 @@ pub async fn list(v: &Visit) -> PageResult {
         .number("ID", |loss| loss.id)
         .text(v.t("Time", "时间"), |loss| v.time(loss.first_timestamp_ms))
         .text(v.t("Partition", "分区"), partition)
-        .text(v.t("Offsets", "位移"), losses::offsets)
+        .text(v.t("Offsets", "位移"), |loss| if losses::is_resolved(loss) { "–".into() } else { losses::offsets(loss) })
         .prose(v.t("Cause", "原因"), |loss| cause(v, loss))
         .prose(v.t("Where they may still be", "记录可能仍在"), |loss| copies(v, loss))
         .text("", state)
