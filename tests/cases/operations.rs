@@ -14,7 +14,7 @@ mod mirroring;
 mod quorum;
 pub mod reassignment;
 mod registry;
-mod roll;
+pub mod roll;
 mod share_state;
 mod strays;
 pub mod tiering;

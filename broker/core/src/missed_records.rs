@@ -1,15 +1,18 @@
-//! Decides which records that retention has taken from a group are a loss for the ledger.
+//! Decides which offsets that were deleted before a group's commit are a loss for the ledger.
 //!
-//! They are one if the group is in use. A group that nobody has used for long may be a throw-away one, and would keep the cluster
-//! unhealthy for days. What it has missed becomes a loss only if it comes back.
+//! Markers, aborted records and deletions on request are none. Only the replica that deletes them knows which those are, and only
+//! until it stops, so the coordinator stores what it learns beside the commit.
 //!
-//! A group may skip deleted records and commit between two looks. Its commits then look as if it had read them in time. Only the
-//! leader knows that it has refused a read there.
+//! Deleted records are a loss once the group needs them: a member holds the partition and does not get past them, or the group
+//! returns and skips them. Until then it may be a throw-away group, or may have left the topic for good.
+//!
+//! A member's commit trails what it has read. If the log's start passes the commit only briefly, or between two looks, the member may
+//! have read the records in time. Only the leader knows whether it has refused a read there.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use odradek_common::unread::{ABANDONED_MS, ReadPosition};
+use odradek_common::unread::HarmlessDeletions;
 
 /// For each partition.
 const REFUSED_READS_MAX: usize = 16;
@@ -17,11 +20,15 @@ const REFUSED_READS_MAX: usize = 16;
 /// A group's place in one partition, at one look.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupUse {
-    pub position: ReadPosition,
+    pub committed: i64,
+    /// Stored beside the commit, or else the commit itself.
+    pub first_due: i64,
+    pub log_start: i64,
+    pub harmless: HarmlessDeletions,
     /// A member holds the partition.
     pub is_assigned: bool,
-    /// The time since the commit. `None` if a mirror has made it.
-    pub idle_ms: Option<i64>,
+    /// A mirror has made the commit, for a group that reads in another cluster.
+    pub is_mirrored: bool,
 }
 
 /// The last offsets before its log's start that clients have asked a leader for.
@@ -42,9 +49,19 @@ impl RefusedReads {
     }
 }
 
-/// Each group's commit at the last look, up to the end of the offsets that it was missing. `K` names a group with a partition.
+/// What the last look has found.
 #[derive(Debug)]
-pub struct MissedRecords<K>(BTreeMap<K, Range<i64>>);
+struct GroupSighting {
+    committed: i64,
+    /// Starts at the first offset that is due, also if it is empty.
+    missed: Range<i64>,
+    /// No member can have read those records in time.
+    is_certain: bool,
+}
+
+/// The last look at each group. `K` names a group with a partition.
+#[derive(Debug)]
+pub struct MissedRecords<K>(BTreeMap<K, GroupSighting>);
 
 impl<K> Default for MissedRecords<K> {
     fn default() -> Self {
@@ -53,12 +70,16 @@ impl<K> Default for MissedRecords<K> {
 }
 
 impl<K: Ord + Clone> MissedRecords<K> {
-    /// The group's commit at the last look, if the group and the log's start have both passed it since. Ask the leader for its first
-    /// refused read from there on.
+    /// The offset that was due at the last look, if the group and the log's start have both passed it since. Ask the leader for its
+    /// first refused read from there on.
     pub fn passed_commit(&self, key: &K, group: GroupUse) -> Option<i64> {
-        let earlier = self.0.get(key)?.start;
-        let passed = group.position.committed?.min(group.position.log_start);
-        (group.idle_ms.is_some() && earlier < passed).then_some(earlier)
+        let earlier = self.0.get(key)?.missed.start;
+        (!group.is_mirrored && earlier < group.committed.min(group.log_start)).then_some(earlier)
+    }
+
+    /// The first offset whose deletion the group may miss, according to the last look.
+    pub fn first_due(&self, key: &K) -> Option<i64> {
+        self.0.get(key).map(|known| known.missed.start)
     }
 
     /// Takes in a look at all groups, with `None` where a leader did not respond. `refused` has the leaders' answers for
@@ -72,27 +93,34 @@ impl<K: Ord + Clone> MissedRecords<K> {
         let mut losses = Vec::new();
         for (key, group) in groups {
             let known = earlier.remove(&key);
-            let Some(GroupUse { position, is_assigned, idle_ms }) = group else {
+            let Some(group) = group else {
                 self.0.extend(known.map(|known| (key, known)));
                 continue;
             };
-            let Some(committed) = position.committed else { continue };
-            if let Some(known) = known.filter(|known| !known.is_empty() && committed > known.start) {
-                losses.push((key.clone(), known));
-            }
-            if let Some(&from) = refused.get(&key) {
-                let to = committed.min(position.log_start);
-                if (ReadPosition { committed: Some(from), log_start: to, ..position }).lost() > 0 {
-                    losses.push((key.clone(), from..to));
-                }
-            }
-            let missed = committed..committed + position.lost();
-            if !missed.is_empty() && (is_assigned || idle_ms.is_some_and(|idle_ms| idle_ms < ABANDONED_MS)) {
-                losses.push((key.clone(), missed.clone()));
-            }
-            self.0.insert(key, missed);
+            let sighting = group.sighting(known.as_ref());
+            let passed = known.filter(|known| known.is_certain && group.committed > known.missed.start);
+            let passed =
+                passed.filter(|known| group.harmless.first_due(known.missed.start, group.log_start) < known.missed.end);
+            let skipped =
+                refused.get(&key).map(|from| group.harmless.missed(*from, group.committed.min(group.log_start)));
+            let held = (group.is_assigned && sighting.is_certain).then(|| sighting.missed.clone());
+            let found = [passed.map(|known| known.missed), skipped, held].into_iter().flatten();
+            losses.extend(found.filter(|offsets| !offsets.is_empty()).map(|offsets| (key.clone(), offsets)));
+            self.0.insert(key, sighting);
         }
         losses
+    }
+}
+
+impl GroupUse {
+    fn sighting(self, earlier: Option<&GroupSighting>) -> GroupSighting {
+        let unmoved = earlier.filter(|earlier| earlier.committed == self.committed);
+        let from = unmoved.map_or(self.first_due, |earlier| earlier.missed.start.max(self.first_due));
+        let missed = self.harmless.missed(from, self.log_start);
+        let is_stuck = unmoved.is_some_and(|earlier| !earlier.missed.is_empty());
+        let is_certain =
+            !missed.is_empty() && (is_stuck || !self.is_assigned) && (self.is_assigned || !self.is_mirrored);
+        GroupSighting { committed: self.committed, missed, is_certain }
     }
 }
 
@@ -100,51 +128,77 @@ impl<K: Ord + Clone> MissedRecords<K> {
 mod tests {
     use super::*;
 
+    /// In a log that starts at 100.
+    fn stopped(committed: i64) -> GroupUse {
+        let harmless = HarmlessDeletions::default();
+        GroupUse { committed, first_due: committed, log_start: 100, harmless, is_assigned: false, is_mirrored: false }
+    }
+
+    fn running(committed: i64) -> GroupUse {
+        GroupUse { is_assigned: true, ..stopped(committed) }
+    }
+
+    /// Before the last look, clients have asked the leader for the deleted offsets `asked`.
+    fn losses(looks: &[Option<GroupUse>], asked: &[i64]) -> Vec<(i64, i64)> {
+        let mut reads = RefusedReads::default();
+        asked.iter().for_each(|offset| reads.note(*offset));
+        let mut missed = MissedRecords::default();
+        let mut found = Vec::new();
+        for (index, look) in looks.iter().enumerate() {
+            let passed = look.and_then(|group| missed.passed_commit(&(), group)).filter(|_| index + 1 == looks.len());
+            let refused =
+                BTreeMap::from_iter(passed.and_then(|from| reads.first_from(from)).map(|offset| ((), offset)));
+            found
+                .extend(missed.look([((), *look)].into_iter(), &refused).into_iter().map(|(_, it)| (it.start, it.end)));
+        }
+        found.dedup();
+        found
+    }
+
     #[test]
-    fn an_abandoned_group_loses_records_only_if_it_returns() {
-        let at = |committed, is_assigned, idle_ms| {
-            let position = ReadPosition { committed: Some(committed), log_start: 100, log_end: 200 };
-            Some(GroupUse { position, is_assigned, idle_ms: Some(idle_ms) })
-        };
-        let abandoned = at(10, false, ABANDONED_MS);
+    fn deleted_records_are_a_loss_once_the_group_needs_them() {
+        let mirrored = |committed| Some(GroupUse { is_mirrored: true, ..stopped(committed) });
         for (what, looks, expected) in [
-            ("it keeps up", vec![at(100, true, 0), at(150, true, 0)], None),
-            ("it has just stopped", vec![at(10, false, 60_000)], Some(10..100)),
-            ("its member is stuck", vec![at(10, true, ABANDONED_MS)], Some(10..100)),
-            ("it is thrown away", vec![abandoned, abandoned], None),
-            ("it returns", vec![abandoned, None, at(200, true, 0)], Some(10..100)),
+            ("it keeps up", vec![Some(running(100)), Some(running(150))], None),
+            ("its commit trails its reads", vec![Some(running(10)), Some(running(150))], None),
+            ("its member is stuck", vec![Some(running(10)), None, Some(running(10))], Some((10, 100))),
+            ("it is thrown away, or has left the topic", vec![Some(stopped(10)); 3], None),
+            ("it returns", vec![Some(stopped(10)), None, Some(running(200))], Some((10, 100))),
+            ("it returns, and commits nothing", vec![Some(stopped(10)), Some(running(10))], Some((10, 100))),
+            ("it is rewound", vec![Some(stopped(10)), Some(stopped(5))], None),
+            ("it reads in the source of a mirror", vec![mirrored(10), mirrored(10), mirrored(200)], None),
         ] {
-            let mut missed = MissedRecords::default();
-            let losses = looks
-                .into_iter()
-                .flat_map(|look| missed.look([((), look)].into_iter(), &BTreeMap::new()))
-                .collect::<Vec<_>>();
-            assert_eq!(losses, Vec::from_iter(expected.map(|range| ((), range))), "{what}");
+            assert_eq!(losses(&looks, &[]), Vec::from_iter(expected), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_harmless_deletion_stays_harmless_after_the_leader_has_forgotten_it() {
+        let mut markers = HarmlessDeletions::default();
+        markers.note_empty(10..100);
+        let mut requested = HarmlessDeletions::default();
+        requested.note_request(100);
+        let told = |harmless| GroupUse { harmless, ..running(10) };
+        for first in [told(markers), told(requested), GroupUse { first_due: 100, ..running(10) }] {
+            // The consumer restarts, is refused at its commit, and continues at the log's start.
+            let looks = [first, running(10), running(10), running(120)].map(Some);
+            assert_eq!(losses(&looks, &[10]), [], "{first:?}");
+            let later = Some(GroupUse { log_start: 150, ..running(10) });
+            assert_eq!(losses(&[Some(first), later, later], &[]), [(100, 150)], "{first:?}");
         }
     }
 
     #[test]
     fn a_group_that_passes_the_start_between_two_looks_has_lost_what_the_leader_has_refused() {
-        let at = |committed, log_start| {
-            let position = ReadPosition { committed: Some(committed), log_start, log_end: 200 };
-            GroupUse { position, is_assigned: true, idle_ms: Some(0) }
-        };
         for (what, asked, expected) in [
             ("it has read them in time", vec![], None),
             ("another reader was further behind", vec![5], None),
             ("another reader was ahead", vec![150], None),
             ("only a marker is gone", vec![99], None),
-            ("it was refused", vec![5, 40, 60], Some(40..100)),
+            ("it was refused", vec![5, 40, 60], Some((40, 100))),
         ] {
-            let mut reads = RefusedReads::default();
-            asked.into_iter().for_each(|offset| reads.note(offset));
-            let mut missed = MissedRecords::default();
-            assert_eq!(missed.look([((), Some(at(10, 0)))].into_iter(), &BTreeMap::new()), []);
-            assert_eq!(missed.passed_commit(&(), at(120, 10)), None);
-            let refused = missed.passed_commit(&(), at(120, 100)).and_then(|from| reads.first_from(from));
-            let refused = BTreeMap::from_iter(refused.map(|offset| ((), offset)));
-            let losses = missed.look([((), Some(at(120, 100)))].into_iter(), &refused);
-            assert_eq!(losses, Vec::from_iter(expected.map(|range| ((), range))), "{what}");
+            let looks = [GroupUse { log_start: 0, ..running(10) }, running(120)].map(Some);
+            assert_eq!(losses(&looks, &asked), Vec::from_iter(expected), "{what}");
         }
     }
 }

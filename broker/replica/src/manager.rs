@@ -493,6 +493,11 @@ impl ReplicaManager {
         refused.get(&id).and_then(|reads| reads.first_from(from)).unwrap_or(own::ALL_READ)
     }
 
+    /// The answer to [`own::HARMLESS_DELETIONS`]. Read it after the log's start.
+    pub fn harmless_deletions(&self, id: TopicIdPartition) -> [i64; 3] {
+        self.registry.harmless_deletions.lock().get(&id).copied().unwrap_or_default().numbers()
+    }
+
     /// The end of the largest leader epoch not above `epoch`; -1 and -1 when there is none.
     pub fn epoch_end_offset(
         &self,

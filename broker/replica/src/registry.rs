@@ -14,6 +14,7 @@ use odradek_broker_core::deletion_clock::DeletionClock;
 use odradek_broker_core::missed_records::RefusedReads;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
+use odradek_common::unread::HarmlessDeletions;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
@@ -44,6 +45,7 @@ pub(super) struct PartitionRegistry {
     pub losses: Arc<PendingLosses>,
     /// Few partitions have any, so they take no room in each.
     pub refused_reads: Mutex<BTreeMap<TopicIdPartition, RefusedReads>>,
+    pub harmless_deletions: Mutex<BTreeMap<TopicIdPartition, HarmlessDeletions>>,
     clock: Mutex<DeletionClock>,
 }
 
@@ -69,6 +71,7 @@ impl PartitionRegistry {
             ledger: Mutex::default(),
             losses: Arc::default(),
             refused_reads: Mutex::default(),
+            harmless_deletions: Mutex::default(),
         }
     }
 
@@ -154,6 +157,7 @@ impl PartitionRegistry {
         let taken = self.partitions.change(|partitions| partitions.remove(&id))?;
         self.forget_list();
         self.refused_reads.lock().remove(&id);
+        self.harmless_deletions.lock().remove(&id);
         Some(taken)
     }
 

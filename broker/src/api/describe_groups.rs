@@ -42,10 +42,25 @@ impl Api {
                         .moves
                         .retain(|moved| self.allows(context, Operation::Describe, Resource::Topic(&moved.topic)));
                 }
-                Some(RawTaggedField { tag: own::HISTORY, data: to_proto(*history).encode_to_vec().into() })
+                history
+                    .first_due
+                    .retain(|due| self.allows(context, Operation::Describe, Resource::Topic(&due.of.topic)));
+                let history = proto::GroupHistory { open_losses: self.open_losses(id), ..to_proto(*history) };
+                Some(RawTaggedField { tag: own::HISTORY, data: history.encode_to_vec().into() })
             }
             _ => None,
         }
+    }
+
+    /// `None` if the losses of groups do not reach the ledger.
+    fn open_losses(&self, group: &str) -> Option<i32> {
+        let image = self.cache.image();
+        let ledger = image.losses();
+        if !image.records_losses() || self.config.groups.lag_interval.is_zero() || ledger.overflow().is_some() {
+            return None;
+        }
+        let open = ledger.all().rev().filter(|loss| !loss.is_acknowledged).take(ledger.open_count());
+        Some(open.filter(|loss| loss.is_unread_by(group)).count() as i32)
     }
 
     fn describe_group(
@@ -99,12 +114,19 @@ fn to_proto(history: RebalanceHistory) -> proto::GroupHistory {
         moves: entry.moves.into_iter().map(one_move).collect(),
         moved: count(entry.moved),
     });
+    let first_due = history.first_due.into_iter().map(|due| proto::FirstDueOffset {
+        topic: due.of.topic.to_string(),
+        partition: due.of.partition,
+        committed: due.committed,
+        first_due: due.first_due,
+    });
     proto::GroupHistory {
         since_ms: history.since_ms,
         dropped: history.dropped,
         rebalances: rebalances.collect(),
         committed_ms: history.committed_ms,
-        ..Default::default()
+        first_due: first_due.collect(),
+        open_losses: None,
     }
 }
 

@@ -102,6 +102,7 @@ impl Api {
                         let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
                         answer.unknown_tagged_fields.extend(self.refused_reads(topic, partition));
+                        answer.unknown_tagged_fields.extend(self.harmless_deletions(topic, partition));
                         let delays = self.share_delays(&context, topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(delays);
                         let standing = self.share_standing(&context, topic, partition, &mut unread_left);
@@ -195,6 +196,13 @@ impl Api {
         let refused =
             offsets.take(own::OLDEST_UNREAD_OFFSETS_MAX).map(|from| self.replicas.first_refused_read(id, from));
         Some(own::numbers_field(own::REFUSED_READS, refused))
+    }
+
+    /// The field for those who compare a group's commit with the log's start.
+    fn harmless_deletions(&self, topic: &Topic, asked: &ListOffsetsPartition) -> Option<RawTaggedField> {
+        own::field(&asked.unknown_tagged_fields, own::HARMLESS_DELETIONS)?;
+        let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        Some(own::numbers_field(own::HARMLESS_DELETIONS, self.replicas.harmless_deletions(id)))
     }
 
     async fn list_offset(

@@ -26,6 +26,7 @@ mod retention;
 mod retries;
 mod summary;
 mod swap;
+mod trailing;
 mod truncate;
 mod view;
 

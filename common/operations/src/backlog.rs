@@ -108,7 +108,7 @@ impl Backlog {
                     [own::SHARE_FINISHED, own::SHARE_HELD].map(|tag| own::ranges(&one.unknown_tagged_fields, tag));
                 backlog
                     .partitions
-                    .insert(at, PartitionBacklog::new(one.start_offset.max(*start)..*end, finished, held));
+                    .insert(at, PartitionBacklog::new(one.start_offset.max(start.offset)..*end, finished, held));
             }
         }
         Ok(Some(backlog))

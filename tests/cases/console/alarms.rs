@@ -2,6 +2,7 @@
 
 mod delivery;
 mod groups;
+mod quiet;
 mod receivers;
 
 use std::os::unix::fs::PermissionsExt;

@@ -118,9 +118,6 @@ fn groups_are_late_by_their_own_offsets(cluster: &Cluster, console: &Console) ->
     let lags = console.run(&format!("odradek group lag -o tsv -b {coordinator}"))?;
     let with_lag = |records| lags.lines().filter(|line| line.split('\t').nth(2) == Some(records)).count();
     assert_eq!(["0", "1", "2"].map(with_lag), [GROUPS / 2, GROUPS / 2 - 1, 1], "{lags}");
-    console.run(&format!("odradek records delete orders --partition 0 --before 1 -b {coordinator}"))?;
-    console.wait_for("/", "late <script> has lost 1 record")?;
-    // A broker that is killed before its next checkpoint forgets the new start of the log.
     commit(&mut client, coordinator, "late <script>", 2)?;
     console.wait_for("/", HEALTHY).map(drop)
 }

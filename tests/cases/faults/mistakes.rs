@@ -276,6 +276,7 @@ fn a_follower_keeps_the_first_segment_that_its_leader_has_lost() {
 #[test]
 fn a_group_that_skips_deleted_records_between_two_readings_of_its_lag_is_in_the_ledger() {
     let spec = Spec::new(1, 2).small_internal_topics().set("odradek.group.lag.interval.ms", 2_000);
+    let spec = spec.set("log.retention.check.interval.ms", 50);
     spec.set("odradek.metrics.listener", "127.0.0.1:0").run(|cluster| {
         let cli = cluster.cli();
         cluster.client().create_topic(&NewTopic::assigned("t", &[&[1], &[2]]))?;
@@ -287,14 +288,17 @@ fn a_group_that_skips_deleted_records_between_two_readings_of_its_lag_is_in_the_
             let pages = [scraped(cluster.broker(1))?, scraped(cluster.broker(2))?].concat();
             Ok(pages.find("odradek_group_lag_sum_records{group=\"g\"} 180"))
         })?;
-        cli.ok("records delete t --before 80")?;
+        cli.ok("config set topic/t retention.ms=1")?;
         for partition in [0, 1] {
             let mut client = cluster.client();
             let leader = client.connection(&cluster.broker(partition + 1).address)?;
+            wait_for("the records are deleted", LIMIT, || {
+                Ok((leader.list_offset("t", partition, -2)?.2 == 100).then_some(()))
+            })?;
             leader.fetch("t", partition, 10, FetchOptions::default())?;
         }
-        cli.ok("group reset-offsets g --topic t --to-offset 90 --execute")?;
-        let skipped = json!(["unread", 10, 80, false]);
+        cli.ok("group reset-offsets g --topic t --to-offset 100 --execute")?;
+        let skipped = json!(["unread", 10, 100, false]);
         await_ledger(cluster, &json!([skipped, skipped]))
     });
 }

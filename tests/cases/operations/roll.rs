@@ -79,6 +79,11 @@ impl<'a> RollBench<'a> {
     }
 }
 
+/// Rolls all brokers.
+pub fn roll_brokers(cluster: &Cluster) -> anyhow::Result<()> {
+    check(&RollBench::new(cluster)?.roll("--role broker", restart)?.0, 0, &["is complete"])
+}
+
 fn restart(node: &Node) -> anyhow::Result<bool> {
     if node.is_running() {
         node.stop()?;

@@ -140,6 +140,8 @@ pub enum GroupRequest {
     Streams(Arc<str>, Arc<Image>, StreamsRequest),
     /// The last rebalances of a group.
     History(Str),
+    /// Stores the fact beside the commit, unless the group has committed another offset since.
+    NoteFirstDue(super::records::FirstDue),
     /// The metadata has a new image, in which these topics were created, changed or deleted.
     TopicsChanged {
         image: Arc<Image>,

@@ -40,9 +40,9 @@ pub use self::messages::{
     TopicFilter,
 };
 pub use self::records::{
-    Assigned, ClassicInfo, CommittedOffset, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupMetadata, GroupRecord,
-    MemberInfo, MemberRecord, MemberState, OffsetKey, Partitions, ResolvedRegex, ShareRecord, ShareTopic, ShareTopics,
-    StreamsRecord, TargetEpoch, TaskRole, TaskSet,
+    Assigned, ClassicInfo, CommittedOffset, ConsumerRecord, CurrentAssignment, FirstDue, GroupEpoch, GroupMetadata,
+    GroupRecord, MemberInfo, MemberRecord, MemberState, OffsetKey, Partitions, ResolvedRegex, ShareRecord, ShareTopic,
+    ShareTopics, StreamsRecord, TargetEpoch, TaskRole, TaskSet,
 };
 pub use self::shard::GroupShard;
 pub use self::share::ShareGroup;

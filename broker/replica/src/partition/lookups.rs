@@ -160,12 +160,13 @@ impl Partition {
 
     /// DeleteRecords: moves the log start to `offset` (-1: to the high watermark). `waiter` is settled when all living
     /// replicas have followed; if that takes longer, its id is returned. The start of a tiered partition is in its head, and
-    /// `commit_start` has it committed there.
+    /// `commit_start` has it committed there. `note_request` gets an accepted offset before a reader can see its effect.
     pub fn delete_records(
         &self,
         offset: Offset,
         waiter: DeleteWaiter,
         commit_start: impl FnOnce(Offset),
+        note_request: impl FnOnce(Offset),
         context: PartitionContext<'_>,
     ) -> Result<Option<WaiterId>, PartitionError> {
         let mut guard = self.inner.lock();
@@ -183,6 +184,9 @@ impl Partition {
         let offset = if offset == Offset::NONE { log.high_watermark() } else { offset };
         if offset < Offset::ZERO {
             return Err(PartitionError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is negative")));
+        }
+        if offset <= log.high_watermark() {
+            note_request(offset);
         }
         if is_tiered && offset <= log.high_watermark() {
             commit_start(offset);

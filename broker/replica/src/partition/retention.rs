@@ -13,8 +13,13 @@ const SEGMENTS_AT_ONCE: usize = 32;
 
 impl Partition {
     /// Makes damaged indexes anew, then drops some of the segments that retention no longer keeps. `None`: there are none. The local
-    /// retention of a tiered partition stops at `stored_end`.
-    pub fn delete_old_segments(&self, now: Timestamp, stored_end: Offset) -> Option<DeferredDelete> {
+    /// retention of a tiered partition stops at `stored_end`. Before they go, `note_empty` gets their last offsets without records.
+    pub fn delete_old_segments(
+        &self,
+        now: Timestamp,
+        stored_end: Offset,
+        note_empty: impl FnOnce(Range<Offset>),
+    ) -> Option<DeferredDelete> {
         self.rebuild_damaged_indexes()?;
         self.look_for_holes();
         let (view, limits) = {
@@ -24,6 +29,12 @@ impl Partition {
         let count = self.settle(&view, view.count_old(limits, now, SEGMENTS_AT_ONCE))?;
         if count == 0 {
             return None;
+        }
+        // A segment that cannot be read must not hold retention up. All its offsets then count as records.
+        if let Ok(offsets) = view.trailing_without_records(count)
+            && !offsets.is_empty()
+        {
+            note_empty(offsets);
         }
         // Tiering may have been switched on or off meanwhile, and then other segments are the only copies.
         let begin =

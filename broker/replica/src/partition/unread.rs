@@ -1,10 +1,11 @@
 //! The timestamp of a reader's oldest unread record: the first one at or above an offset and below the high watermark.
-//! The lag of groups in seconds is computed from it.
+//! The lag of groups in seconds is computed from it. Markers and aborted records are passed over, because a consumer that has read
+//! everything may commit before them.
 //!
 //! In most cases the header of one batch has the timestamp; it is read without the partition's lock. The records of a
 //! batch are read only if they were written far apart, or if compaction may have removed the first one.
 
-use odradek_broker_storage::{ReadOutcome, ReadSlice};
+use odradek_broker_storage::{AbortedTxn, ReadOutcome, ReadSlice};
 use odradek_records::{Batch, BatchError, BatchHeader, DECOMPRESSED_BYTES_MAX, HEADER_BYTES, RecordError};
 use odradek_wire::own;
 
@@ -12,6 +13,8 @@ use super::*;
 
 /// The number of transaction markers in a row that are skipped: no reader receives them.
 const MARKERS_MAX: usize = 64;
+/// The number of aborted batches that are skipped. The next one counts as unread.
+const ABORTED_MAX: usize = 1_024;
 /// The records of a batch count as written at once if they were written within this time.
 const SPREAD_MS_MAX: i64 = 1_000;
 /// Pages that are missing are loaded without the lock this many times, and then under it, as something else uses up the
@@ -45,22 +48,54 @@ impl Partition {
         offset: Offset,
     ) -> Result<OldestUnread, PartitionError> {
         let mut from = offset;
-        for _ in 0..MARKERS_MAX {
+        let mut markers = 0;
+        let mut aborted = 0;
+        let mut transactions = Vec::new();
+        while markers < MARKERS_MAX {
             let slice = self.first_batch(current_leader_epoch, from, Reader::Client(Isolation::ReadUncommitted))?;
             let Some(slice) = slice else { return Ok(OldestUnread::AllRead) };
             from = from.max(slice.from);
-            let found = timestamp_in(&slice, from);
             let failed = |error: Unreadable| {
                 let message = format!("the batch at offset {} cannot be read: {error}", slice.base_offset);
                 PartitionError::new(ErrorCode::KafkaStorageError, message)
             };
-            match found.map_err(failed)? {
+            let header = header_of(&slice).map_err(failed)?;
+            if aborted < ABORTED_MAX && self.is_aborted(&slice, &header, &mut transactions) {
+                aborted += 1;
+                markers = 0;
+                from = header.next_offset();
+                continue;
+            }
+            match timestamp_in(&slice, header, from).map_err(failed)? {
                 InBatch::At(timestamp) => return Ok(OldestUnread::At(timestamp)),
                 InBatch::Behind(next) => from = next,
             }
+            markers += 1;
         }
         // So many markers in a row are no unread records.
         Ok(OldestUnread::AllRead)
+    }
+
+    /// `known` has the transactions of the last lookup. A batch whose outcome cannot be read is not aborted.
+    fn is_aborted(&self, slice: &ReadSlice, header: &BatchHeader, known: &mut Vec<AbortedTxn>) -> bool {
+        if !header.attributes.is_transactional() || header.attributes.is_control() {
+            return false;
+        }
+        if !known.iter().any(|txn| txn.contains(header)) {
+            *known = self.aborted_in(slice).unwrap_or_default();
+        }
+        known.iter().any(|txn| txn.contains(header))
+    }
+
+    fn aborted_in(&self, slice: &ReadSlice) -> Option<Vec<AbortedTxn>> {
+        for _ in 0..WARMED_MAX {
+            let found = self.inner.lock().log.as_ref()?.aborted_transactions_now(slice).ok()?;
+            match found {
+                Ok(aborted) => return Some(aborted),
+                Err(cold) => cold.warm(),
+            }
+        }
+        None
     }
 
     /// The batch with the first record at or above `from`. `None`: there is none that `reader` may read.
@@ -114,11 +149,17 @@ enum Unreadable {
     Record(#[from] RecordError),
 }
 
-fn timestamp_in(slice: &ReadSlice, from: Offset) -> Result<InBatch, Unreadable> {
-    let Some(file) = &slice.file else { return Ok(InBatch::Behind(from.plus(1))) };
+fn read_start(slice: &ReadSlice, bytes: &mut [u8]) -> std::io::Result<()> {
+    slice.file.as_ref().ok_or(std::io::ErrorKind::NotFound)?.read_exact_at(bytes, slice.position)
+}
+
+fn header_of(slice: &ReadSlice) -> Result<BatchHeader, Unreadable> {
     let mut head = [0; HEADER_BYTES];
-    file.read_exact_at(&mut head, slice.position)?;
-    let header = BatchHeader::parse(&head)?;
+    read_start(slice, &mut head)?;
+    Ok(BatchHeader::parse(&head)?)
+}
+
+fn timestamp_in(slice: &ReadSlice, header: BatchHeader, from: Offset) -> Result<InBatch, Unreadable> {
     if header.attributes.is_control() {
         return Ok(InBatch::Behind(header.next_offset()));
     }
@@ -136,7 +177,7 @@ fn timestamp_in(slice: &ReadSlice, from: Offset) -> Result<InBatch, Unreadable> 
         return Err(BatchError::Incomplete { have: slice.len, need: header.size }.into());
     }
     let mut bytes = vec![0; header.size];
-    file.read_exact_at(&mut bytes, slice.position)?;
+    read_start(slice, &mut bytes)?;
     let batch = Batch { header, bytes: bytes.into() };
     for record in batch.records(DECOMPRESSED_BYTES_MAX)? {
         let record = record?;

@@ -50,7 +50,11 @@ impl ReplicaManager {
                 Ok(partition) => {
                     let commit_start =
                         |start| self.remote.iter().for_each(|remote| remote.delete_records(partition.clone(), start));
-                    let deleted = partition.delete_records(offset, waiter, commit_start, self.registry.context(&image));
+                    let note_request = |end: Offset| {
+                        self.registry.harmless_deletions.lock().entry(id).or_default().note_request(end.0)
+                    };
+                    let context = self.registry.context(&image);
+                    let deleted = partition.delete_records(offset, waiter, commit_start, note_request, context);
                     if let Ok(Some(id)) = deleted {
                         guard.waiters.push((partition, id));
                     }

@@ -71,7 +71,7 @@ async fn retention_takes_segments_away_while_the_partition_serves() {
     let replica = manager.registry.get(partition).expect("there");
     let retaining = replica.clone();
     let retention =
-        tokio::task::spawn_blocking(move || retaining.delete_old_segments(now, odradek_common::Offset::ZERO));
+        tokio::task::spawn_blocking(move || retaining.delete_old_segments(now, odradek_common::Offset::ZERO, drop));
     serves_on(&cluster, &gate, partition).await;
     // Segments on their way out are not read any more, and a flush leaves them alone.
     let gone = cluster.fetch(1, vec![entry(partition, 0)], 0, 1).wait().await.remove(0);
@@ -164,7 +164,7 @@ async fn a_damaged_index_is_made_anew_while_the_partition_serves() {
     let now = cluster.world.timestamp();
     let retaining = replica.clone();
     let retention = tokio::task::spawn_blocking(move || {
-        retaining.delete_old_segments(Timestamp(now.0.min(BEGIN_MS)), odradek_common::Offset::ZERO)
+        retaining.delete_old_segments(Timestamp(now.0.min(BEGIN_MS)), odradek_common::Offset::ZERO, drop)
     });
     serves_on(&cluster, &gate, partition).await;
     gate.open_gate();

@@ -67,7 +67,7 @@ async fn the_first_record_from_an_offset_on_tells_its_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn markers_are_passed_over_and_an_open_transaction_counts() {
+async fn markers_and_aborted_records_are_passed_over_and_an_open_transaction_counts() {
     let mut cluster = Cluster::start(1, "transaction.partition.verification.enable=false").await;
     let topic = cluster.create_topic("t", &[&[1]], &[]);
     let at = tp(topic, 0);
@@ -88,4 +88,11 @@ async fn markers_are_passed_over_and_an_open_transaction_counts() {
     let reader = Reader::Client(Isolation::ReadCommitted);
     let stable = cluster.manager(1).list_offset(at, reader, LeaderEpoch::NONE, timestamp::LATEST).expect("told");
     assert_eq!(stable.offset, Offset(3));
+    write(&cluster, at, AppendOrigin::Marker { bumped: false, decision: None }, marker(false)).await;
+    check(&cluster, at, &[(0, OldestUnread::At(Timestamp(20_000))), (1, OldestUnread::AllRead)]);
+
+    // Retention finds the end of the committed record before it deletes the segment.
+    let replica = cluster.manager(1).registry.get(at).expect("there");
+    let view = replica.with_log(|log| Ok(log.view())).expect("open");
+    assert_eq!(view.trailing_without_records(1).expect("read"), Offset(1)..Offset(5));
 }

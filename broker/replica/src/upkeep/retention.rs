@@ -105,7 +105,10 @@ impl Retention {
         stored_end: Offset,
         now: Timestamp,
     ) -> Option<DeferredDelete> {
-        let deferred = partition.delete_old_segments(now, stored_end)?;
+        let deferred = partition.delete_old_segments(now, stored_end, |offsets| {
+            let mut known = self.registry.harmless_deletions.lock();
+            known.entry(partition.id).or_default().note_empty(offsets.start.0..offsets.end.0);
+        })?;
         // A flush that ended meanwhile may have been in vain.
         if partition.owes_flush() {
             self.flusher.flush_later(partition);

@@ -6,21 +6,20 @@
 //! `odradek_common::unread` judges each partition, as it does for the command line and the console. Metrics show the last round.
 
 mod leaders;
+mod losses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::group::OffsetKey;
+use odradek_broker_core::group::{CommittedOffset, OffsetKey};
 use odradek_broker_core::lag::{self, LagSelection, PartitionLag};
-use odradek_broker_core::missed_records::{GroupUse, MissedRecords};
 use odradek_broker_core::share_state::{ShareKey, ShareStateSummary};
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
-use odradek_common::unread::{ReadPosition, UnreadAge, UnreadWatch};
+use odradek_common::unread::{HarmlessDeletions, ReadPosition, UnreadAge, UnreadWatch};
 use odradek_common::{Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
-use odradek_metadata::losses::{Loss, LossCause};
 use odradek_node::World;
 use odradek_node::metrics::{Gauge, Labels};
 use odradek_wire::own;
@@ -28,6 +27,7 @@ use parking_lot::Mutex;
 
 pub use self::leaders::LeaderOffsets;
 use self::leaders::{EARLIEST, LATEST, LagQuery, LaggingPartition, UnreadQuery};
+use self::losses::MissedByGroups;
 use super::{GroupCoordinators, Peers, ShareStates};
 use crate::metadata::MetadataCache;
 use odradek_broker_replica::ReplicaManager;
@@ -103,7 +103,7 @@ impl LagBoard {
             },
             Gauge {
                 name: "odradek_group_lost_records",
-                help: "Records that were deleted before a group committed them, until the group commits beyond them.",
+                help: "Offsets that retention deleted before a running group read them, until that loss is acknowledged.",
                 values: of_standings(|group| Some(group.lost as f64)),
             },
             Gauge::count(
@@ -166,16 +166,25 @@ struct GroupPosition {
     /// A share group's start offset counts as its commit.
     read: ReadPosition,
     share: Option<ShareStateSummary>,
-    committed_at_ms: Option<i64>,
+    harmless: HarmlessDeletions,
+    /// As in `CommittedOffset`.
+    first_due: Option<i64>,
+    is_mirrored: bool,
 }
 
 type GroupPositions = BTreeMap<OffsetKey, Option<GroupPosition>>;
 
 impl GroupPosition {
-    fn lag(self, of: &OffsetKey) -> Option<PartitionLag> {
-        let lag = PartitionLag::new(of.clone(), self.read.committed?, self.read.log_end);
+    /// Without a commit, the whole log may be unread.
+    fn lag(self, of: &OffsetKey) -> PartitionLag {
+        let lag = PartitionLag::new(of.clone(), self.read.committed.unwrap_or(self.read.log_start), self.read.log_end);
         let records = self.share.map_or(lag.records, |share| share.lag(Offset(self.read.log_end)));
-        Some(PartitionLag { records, ..lag })
+        PartitionLag { records, ..lag }
+    }
+
+    /// The position without the offsets after the commit that have nothing for the group.
+    fn due(self) -> ReadPosition {
+        ReadPosition { committed: self.first_due.or(self.read.committed), ..self.read }
     }
 }
 
@@ -183,50 +192,19 @@ impl LagWatch {
     /// Runs until the task is aborted.
     pub async fn run(self, interval: Duration) {
         let mut watches = UnreadWatches::new();
-        let mut missed = MissedRecords::default();
+        let mut missed = MissedByGroups::default();
         loop {
             self.world.sleep(interval).await;
             let image = self.cache.image();
             let assigned = self.groups.assigned();
-            let positions = self.positions(&image, &assigned).await;
-            self.report_losses(&image, &assigned, &positions, &mut missed).await;
+            let mut positions = self.positions(&image, &assigned).await;
+            let lost = self.report_losses(&image, &assigned, &positions, &mut missed).await;
+            self.store_first_due(&image, &mut positions, &missed).await;
             self.have_queues_checked(&image, &positions).await;
             if let Some(board) = &self.board {
-                let round = self.look(&image, &assigned, positions, &mut watches).await;
+                let round = self.look(&image, &assigned, positions, &lost, &mut watches).await;
                 *board.0.lock() = Some(round);
             }
-        }
-    }
-
-    async fn report_losses(
-        &self,
-        image: &Image,
-        assigned: &[OffsetKey],
-        positions: &GroupPositions,
-        missed: &mut MissedRecords<(Arc<str>, TopicIdPartition)>,
-    ) {
-        let assigned = BTreeSet::from_iter(assigned);
-        let now_ms = self.world.timestamp().0;
-        let committing = positions.iter().filter(|(_, position)| position.is_none_or(|at| at.share.is_none()));
-        let groups = committing.filter_map(|(of, position)| {
-            let group = position.map(|at| GroupUse {
-                position: at.read,
-                is_assigned: assigned.contains(of),
-                idle_ms: at.committed_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
-            });
-            Some((of, locate(image, of)?, group))
-        });
-        let passed = groups.clone().filter_map(|(of, at, group)| {
-            let key = (of.group.clone(), at.id);
-            let offset = missed.passed_commit(&key, group?)?;
-            Some((key, at, UnreadQuery { offset, delayed_group: None }))
-        });
-        let refused = self.leaders(image).ask_each(EARLIEST, passed.collect()).await;
-        let refused = refused.into_iter().filter(|(_, offset)| *offset >= 0).collect();
-        let groups = groups.map(|(of, at, group)| ((of.group.clone(), at.id), group));
-        for ((group, partition), offsets) in missed.look(groups, &refused) {
-            let loss = Loss::of_range(LossCause::Unread, partition, Offset(offsets.start)..Offset(offsets.end));
-            self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
         }
     }
 
@@ -254,13 +232,21 @@ impl LagWatch {
         image: &Image,
         assigned: &[OffsetKey],
         positions: GroupPositions,
+        lost: &BTreeMap<Arc<str>, i64>,
         watches: &mut UnreadWatches,
     ) -> LagRound {
         let known = positions.iter().filter_map(|(of, position)| Some((of, (*position)?)));
-        let lags = known.clone().filter_map(|(of, at)| at.lag(of));
-        let chosen = lag::choose(lags.collect(), self.series_max);
-        let mut groups: BTreeMap<_, _> =
-            chosen.groups.iter().map(|group| (group.largest.of.group.clone(), GroupStanding::default())).collect();
+        // A group without any commit may keep its offsets elsewhere.
+        let committing = BTreeSet::from_iter(known.clone().filter_map(|(of, at)| at.read.committed.map(|_| &of.group)));
+        let counted = known
+            .clone()
+            .filter(|(of, at)| at.read.committed.is_some() || at.share.is_none() && committing.contains(&of.group));
+        let chosen = lag::choose(counted.map(|(of, at)| at.lag(of)).collect(), self.series_max);
+        let standings = chosen.groups.iter().map(|group| {
+            let name = &group.largest.of.group;
+            (name.clone(), GroupStanding { lost: lost.get(name).copied().unwrap_or(0), ..GroupStanding::default() })
+        });
+        let mut groups = BTreeMap::from_iter(standings);
         let uncommitted = known.filter(|(of, at)| at.read.committed.is_none() && groups.contains_key(&of.group));
         let listed = chosen.listed.iter().chain(chosen.groups.iter().map(|group| &group.largest)).map(|lag| &lag.of);
         let measured = listed.chain(uncommitted.map(|(of, _)| of).take(self.series_max));
@@ -270,9 +256,14 @@ impl LagWatch {
         let read: BTreeSet<_> = assigned.iter().map(|key| (&key.group, &key.topic)).collect();
         for (of, position) in &positions {
             let Some(group) = groups.get_mut(&of.group) else { continue };
-            // Old commits of a topic that the members no longer read are no loss.
-            if !active.contains(&of.group) || read.contains(&(&of.group, &of.topic)) {
-                group.lost = group.lost.saturating_add(position.map_or(0, |at| at.read.lost()));
+            // Old commits of a topic that the members no longer read make no group late.
+            if active.contains(&of.group) && !read.contains(&(&of.group, &of.topic)) {
+                continue;
+            }
+            if let Some(at) = position.filter(|at| at.share.is_some() && at.read.lost() > 0)
+                && self.groups.is_share_in_use(&of.group, self.world.timestamp().0)
+            {
+                group.lost = group.lost.saturating_add(at.read.lost());
             }
             let age = ages.get(of);
             group.age_ms = group.age_ms.max(age.map_or(0, |age| age.min_ms));
@@ -286,7 +277,9 @@ impl LagWatch {
     /// coordinator did not respond.
     async fn positions(&self, image: &Image, assigned: &[OffsetKey]) -> GroupPositions {
         let commits = || {
-            let committed = self.groups.committed().into_iter().map(|(key, offset)| (key, Some(offset)));
+            // Some clients commit -1 for a partition in which they have no position.
+            let committed = self.groups.committed().into_iter().filter(|(_, offset)| offset.offset >= 0);
+            let committed = committed.map(|(key, offset)| (key, Some(offset)));
             let mut all: BTreeMap<_, _> = assigned.iter().map(|key| (key.clone(), None)).collect();
             all.extend(committed);
             all
@@ -302,11 +295,17 @@ impl LagWatch {
         // Commits are read after the starts, because Kafka Streams deletes records as soon as it has committed them.
         let commits = commits();
         let ends = leaders.ask(LATEST, query).await;
-        let position = |key: OffsetKey, committed, committed_at_ms, share| {
+        let position = |key: OffsetKey, committed, commit: Option<&CommittedOffset>, share| {
             let at = locate(image, &key)?;
             let bounds = starts.get(&at)?.as_ref().zip(ends.get(&at)?.as_ref());
-            let read = bounds.map(|(start, end)| ReadPosition { committed, log_start: start.0, log_end: end.0 });
-            Some((key, read.map(|read| GroupPosition { read, share, committed_at_ms })))
+            let position = bounds.map(|(start, end)| GroupPosition {
+                read: ReadPosition { committed, log_start: start.0, log_end: end.0 },
+                share,
+                harmless: HarmlessDeletions::of_numbers(&start.1).unwrap_or_default(),
+                first_due: commit.and_then(|commit| commit.first_due),
+                is_mirrored: commit.is_some_and(|commit| commit.is_mirrored),
+            });
+            Some((key, position))
         };
         let of_shares = summaries.into_iter().filter_map(|(key, summary)| {
             let key = offset_key(image, &key)?;
@@ -314,9 +313,7 @@ impl LagWatch {
             position(key, Some(summary.start_offset.0).filter(|start| *start >= 0), None, Some(summary))
         });
         let of_commits = commits.into_iter().filter_map(|(key, commit)| {
-            // No member of this cluster has made a mirror's commit.
-            let at_ms = commit.as_ref().filter(|commit| !commit.is_mirrored).map(|commit| commit.commit_timestamp);
-            position(key, commit.map(|commit| commit.offset), at_ms, None)
+            position(key, commit.as_ref().map(|commit| commit.offset), commit.as_ref(), None)
         });
         of_commits.chain(of_shares).collect()
     }
@@ -339,7 +336,7 @@ impl LagWatch {
         let ages = plain.into_iter().filter_map(|(of, position)| {
             let key = (of.group.clone(), locate(image, &of)?.id);
             let mut watch = earlier.remove(&key).unwrap_or_default();
-            let age = watch.observe(position.read, stamped_ms.get(&of).copied(), now_ms);
+            let age = watch.observe(position.due(), stamped_ms.get(&of).copied(), now_ms);
             watches.insert(key, watch);
             Some((of, age))
         });

@@ -21,7 +21,7 @@ pub fn value(rule: &AlarmRule, group: &GroupSummary) -> Option<f64> {
 }
 
 fn lost(lag: &GroupLag) -> Option<i64> {
-    lag.loss.as_ref().map(|loss| if lag.is_abandoned { 0 } else { loss.records }).or(lag.is_loss_known.then_some(0))
+    lag.loss.as_ref().map(|loss| if lag.has_lost() { loss.records } else { 0 }).or(lag.is_loss_known.then_some(0))
 }
 
 fn age_ms(lag: &GroupLag, threshold_ms: i64) -> Option<i64> {
@@ -66,7 +66,7 @@ mod tests {
             (300_001, None, loss, [Some(300_001.0), Some(9_900.0)]),
         ] {
             let age = UnreadAge { min_ms, max_ms };
-            let lag = GroupLag { age, loss, members: 1, is_loss_known: true, ..Default::default() };
+            let lag = GroupLag { age, loss, members: 1, is_loss_known: true, is_loss_open: true, ..Default::default() };
             let group = GroupSummary { lag, ..GroupSummary::named("g") };
             assert_eq!(["lag", "lost"].map(|name| value(settings.rule(name).unwrap(), &group)), expected, "{age:?}");
         }

@@ -123,7 +123,7 @@ impl MessageLanguage {
             RuleKind::DiskUsed => (format!("is {amount} full"), format!("已使用 {amount}")),
             RuleKind::DiskFull => (format!("will be full in {amount}"), format!("将在 {amount}后写满")),
             RuleKind::Lag => (format!("is {amount} behind"), format!("落后 {amount}")),
-            RuleKind::Lost => (format!("has lost {amount} unread"), format!("有 {amount}未读即被删除")),
+            RuleKind::Lost => (format!("has lost up to {amount} unread"), format!("最多有 {amount}未读即被删除")),
             RuleKind::Letters => {
                 (format!("has written {amount} within 10 min"), format!("在 10 分钟内写入了 {amount}"))
             }

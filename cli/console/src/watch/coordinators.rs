@@ -95,7 +95,7 @@ fn store(groups: &mut BTreeMap<String, GroupSummary>, survey: &mut LagSurvey) {
             group.topic_lags.clear();
             for offset in &described.offsets {
                 let sum = group.topic_lags.entry(offset.topic.clone()).or_default();
-                let records = sum.records.into_iter().chain(offset.lag.map(|lag| lag.max(0)));
+                let records = sum.records.into_iter().chain(odradek_operations::insight::lag::unread_records(offset));
                 sum.records = records.reduce(i64::saturating_add);
                 sum.age_ms = sum.age_ms.max(offset.lag_ms);
             }

@@ -105,6 +105,7 @@ pub async fn describe_group(
     let ends = relay.ask_leaders(asked).await;
     let mut response = coordinated.with_ends(&ends, relay.now_ms());
     share::ask_leaders(relay, vec![&mut response]).await;
+    survey::add_uncommitted(relay, &mut response).await;
     Ok(proto::DescribeGroupResponse { failures: ends.silent.into_iter().map(Into::into).collect(), ..response })
 }
 

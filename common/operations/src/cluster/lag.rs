@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::refusal;
+use odradek_client::relay::groups::survey::LogStart;
 use odradek_client::relay::groups::{self, CONSUMERS, SHARE, STREAMS, survey};
 use odradek_client::relay::{Relay, transactions};
 use odradek_common::time::Instant;
@@ -81,11 +82,11 @@ impl LagSurvey {
         let collect = async |relay: &Relay| {
             survey.describe(relay, named, is_chosen).await?;
             survey.described_at = world.instant();
-            observed_ms = survey.add_ages(relay, earlier).await;
             let dated =
                 survey.described.values_mut().filter(|group| !named.is_empty() || group.offsets.iter().any(is_unread));
             let dated = dated.collect();
             survey::add_histories(relay, dated).await;
+            observed_ms = survey.add_ages(relay, earlier).await;
             Ok::<_, ClientError>(open_transactions(relay, &survey.described).await)
         };
         let transactions = &brokers.relayed(collect).await??;
@@ -171,9 +172,11 @@ impl LagSurvey {
             let timestamp = first_unread(one, &starts, &image).and_then(|at| self.timestamps.get(&at));
             // The log's end was read after the lag of a share group, and may be newer.
             let absent = if one.lag == Some(0) { own::ALL_READ } else { own::NOT_KNOWN };
+            let start = if is_open(one) { *starts.get(&partition(one))? } else { LogStart::default() };
             Some(LogFacts {
                 topic_id: image.topic_id(&one.topic)?,
-                log_start: if is_open(one) { *starts.get(&partition(one))? } else { 0 },
+                log_start: start.offset,
+                harmless: start.harmless,
                 timestamp: timestamp.map_or(absent, |(timestamp, _)| *timestamp),
             })
         };
@@ -197,12 +200,17 @@ impl LagSurvey {
 
     /// Reads the commits again that are newly below their log's start. They were read before that start, and Kafka Streams deletes
     /// records as soon as it has committed them.
-    async fn confirm_losses(&mut self, relay: &Relay, starts: &BTreeMap<TopicPartition, i64>, earlier: Option<&Self>) {
+    async fn confirm_losses(
+        &mut self,
+        relay: &Relay,
+        starts: &BTreeMap<TopicPartition, LogStart>,
+        earlier: Option<&Self>,
+    ) {
         let is_behind = |one: &GroupOffset| {
-            is_unread(one) && starts.get(&partition(one)).is_some_and(|start| one.committed < Some(*start))
+            is_unread(one) && starts.get(&partition(one)).is_some_and(|start| one.committed < Some(start.offset))
         };
         let is_new = |name: &str, one: &GroupOffset| {
-            earlier.and_then(|earlier| earlier.watches.get(name)?.standing(one).lost) <= Some(0)
+            earlier.and_then(|earlier| earlier.watches.get(name)).is_none_or(|watch| !watch.was_passed(one))
         };
         let suspects = self.described.values();
         let suspects = suspects.filter(|it| it.offsets.iter().any(|one| is_behind(one) && is_new(&it.group, one)));
@@ -262,11 +270,15 @@ fn partition(offset: &GroupOffset) -> TopicPartition {
 }
 
 /// The position of the first unread record that retention has not deleted.
-fn first_unread(one: &GroupOffset, starts: &BTreeMap<TopicPartition, i64>, image: &Image) -> Option<RecordPosition> {
+fn first_unread(
+    one: &GroupOffset,
+    starts: &BTreeMap<TopicPartition, LogStart>,
+    image: &Image,
+) -> Option<RecordPosition> {
     if !is_open(one) {
         return None;
     }
-    let log_start = *starts.get(&partition(one))?;
+    let log_start = starts.get(&partition(one))?.offset;
     let position = ReadPosition { committed: one.committed, log_start, log_end: one.log_end? };
     Some((image.topic_id(&one.topic)?, one.partition, position.first_retained()))
 }

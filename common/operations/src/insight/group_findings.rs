@@ -24,16 +24,16 @@ impl GroupLag {
     pub fn trouble(&self, late_ms: i64, now_ms: i64) -> Option<GroupTrouble> {
         match self.lateness(late_ms) {
             _ if self.has_lost() => Some(GroupTrouble::Lost),
-            _ if self.loss.is_some() || !self.is_meant_to_run(late_ms, now_ms) => None,
+            _ if self.loss.is_some() && self.is_throw_away || !self.is_meant_to_run(late_ms, now_ms) => None,
             HealthVerdict::Bad => Some(GroupTrouble::Late),
             HealthVerdict::Unknown if self.doubt.is_some() => Some(GroupTrouble::Unknown),
             HealthVerdict::Unknown | HealthVerdict::Good => None,
         }
     }
 
-    /// Whether records were deleted that a group in use has not read.
+    /// Whether the group needs records that were deleted, and nobody has acknowledged that.
     pub fn has_lost(&self) -> bool {
-        self.loss.is_some() && !self.is_abandoned
+        self.loss.is_some() && self.is_loss_open
     }
 
     pub(super) fn is_meant_to_run(&self, late_ms: i64, now_ms: i64) -> bool {
@@ -93,7 +93,8 @@ fn problem(lag: &GroupLag, trouble: GroupTrouble, clock: ReaderClock) -> String 
 #[cfg(test)]
 mod tests {
     use odradek_common::TopicId;
-    use odradek_proto::admin::{DescribeGroupResponse, GroupMember, GroupOffset};
+    use odradek_common::unread::HarmlessDeletions;
+    use odradek_proto::admin::{DescribeGroupResponse, FirstDueOffset, GroupHistory, GroupMember, GroupOffset};
     use odradek_wire::own::ALL_READ;
 
     use super::*;
@@ -132,7 +133,7 @@ mod tests {
             };
             let facts = |offset: &GroupOffset| {
                 let (_, _, log_start, _, timestamp) = partitions[offset.partition as usize];
-                Some(LogFacts { topic_id: TopicId::default(), log_start, timestamp })
+                Some(LogFacts { topic_id: TopicId::default(), log_start, harmless: None, timestamp })
             };
             let now_ms = NOW - left * 600_000;
             watch.observe(&mut group, facts, now_ms);
@@ -147,17 +148,54 @@ mod tests {
     #[test]
     fn deleted_records_are_lost_and_not_read() {
         let all = ("", Some(100), 10_000, 10_000, ALL_READ);
-        assert_eq!(judged("consumer", &[&[all]]), "Bad: [lost] g: 9,900 records of orders were deleted unread");
-        assert_eq!(
-            judged("consumer", &[&[("", Some(100), 200, 300, NOW - 9 * HOUR)]]),
-            "Bad: 100 records of orders were deleted unread; no members"
-        );
-        assert_eq!(
-            judged("consumer", &[&[("a", Some(100), 200, 300, NOW - 9 * HOUR)]]),
-            "Bad: [lost] g: 100 records of orders were deleted unread; members are behind on 1 of 1 partitions"
-        );
+        assert_eq!(judged("consumer", &[&[all]]), "Bad: up to 9,900 records of orders were deleted unread");
+        let some = "up to 100 records of orders were deleted unread";
+        for (member, age_ms, expected) in [
+            ("", 9 * HOUR, format!("Bad: {some}; no members")),
+            ("", HOUR / 2, format!("Bad: [late] g is at least 30 min behind on orders: {some}; no members")),
+            ("a", 9 * HOUR, format!("Bad: [lost] g: {some}; members are behind on 1 of 1 partitions")),
+        ] {
+            assert_eq!(judged("consumer", &[&[(member, Some(100), 200, 300, NOW - age_ms)]]), expected);
+        }
         let left_behind = [("a", Some(5), 0, 5, ALL_READ), ("-", Some(100), 10_000, 10_000, ALL_READ)];
         assert_eq!(judged("consumer", &[&left_behind]), "Good: caught up");
+    }
+
+    #[test]
+    fn the_leader_the_coordinator_and_the_ledger_decide_what_is_a_loss() {
+        let mut markers = HarmlessDeletions::default();
+        markers.note_empty(100..200);
+        let unknown = HarmlessDeletions::default();
+        let ledger = |open| Some(GroupHistory { open_losses: Some(open), ..Default::default() });
+        let due = FirstDueOffset { topic: "orders".into(), partition: 0, committed: 100, first_due: 200 };
+        let stored = ledger(0).map(|history| GroupHistory { first_due: vec![due], ..history });
+        for (what, harmless, history, expected) in [
+            ("the leader knows", markers, ledger(0), (None, None)),
+            ("the coordinator knows", unknown, stored, (None, None)),
+            ("the coordinator is silent", unknown, None, (None, None)),
+            ("the loss is open", unknown, ledger(1), (Some(100), Some(GroupTrouble::Lost))),
+            ("the loss is acknowledged", unknown, ledger(0), (Some(100), None)),
+        ] {
+            let offset = GroupOffset {
+                topic: "orders".into(),
+                member_id: "a".into(),
+                committed: Some(100),
+                log_end: Some(200),
+                lag: Some(100),
+                ..Default::default()
+            };
+            let members = vec![GroupMember::default()];
+            let mut group = DescribeGroupResponse { members, offsets: vec![offset], history, ..Default::default() };
+            let mut watch = GroupWatch::default();
+            let topic_id = TopicId::default();
+            let facts = |_: &GroupOffset| {
+                Some(LogFacts { topic_id, log_start: 200, harmless: Some(harmless), timestamp: ALL_READ })
+            };
+            watch.observe(&mut group, facts, NOW);
+            let transactions = &Default::default();
+            let lag = GroupFacts { group: &group, earlier: None, transactions, watch: &watch }.explain_at(NOW);
+            assert_eq!((lag.loss.as_ref().map(|loss| loss.records), lag.trouble(300_000, NOW)), expected, "{what}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use odradek_client::relay::groups::SHARE;
 use odradek_common::TopicId;
-use odradek_common::unread::{ReadPosition, UnreadAge, UnreadWatch};
+use odradek_common::unread::{HarmlessDeletions, ReadPosition, UnreadAge, UnreadWatch};
 use odradek_proto::admin::{DescribeGroupResponse, GroupOffset};
 use odradek_wire::own;
 
@@ -16,6 +16,8 @@ use super::lag::NORMAL_MS;
 pub struct LogFacts {
     pub topic_id: TopicId,
     pub log_start: i64,
+    /// `None` if the leader keeps no such facts.
+    pub harmless: Option<HarmlessDeletions>,
     /// Of the first retained unread record, in the form of [`own::OLDEST_UNREAD`].
     pub timestamp: i64,
 }
@@ -46,6 +48,7 @@ impl PartitionStanding {
 struct PartitionWatch {
     topic_id: TopicId,
     committed: Option<i64>,
+    log_start: i64,
     unread: UnreadWatch,
     /// `None` if the last survey lacked a fact.
     standing: Option<PartitionStanding>,
@@ -71,6 +74,10 @@ impl GroupWatch {
         let mut earlier = std::mem::take(&mut self.partitions);
         let mut has_advanced = false;
         let commits = has_commits(group);
+        let is_share = group.r#type == SHARE;
+        let stored = group.history.iter().flat_map(|history| &history.first_due);
+        let stored =
+            BTreeMap::from_iter(stored.map(|due| ((&*due.topic, due.partition, due.committed), due.first_due)));
         for offset in group.offsets.iter_mut().filter(|_| commits) {
             let key = (offset.topic.clone(), offset.partition);
             let known = earlier.remove(&key);
@@ -82,7 +89,13 @@ impl GroupWatch {
             let committed = offset.committed;
             has_advanced |= known.as_ref().is_some_and(|known| known.committed < committed);
             let mut unread = known.map(|known| known.unread).unwrap_or_default();
-            let position = ReadPosition { committed, log_start: log.log_start, log_end };
+            let missed = committed.filter(|_| !is_share).map(|committed| {
+                let from = stored.get(&(&*offset.topic, offset.partition, committed)).copied();
+                log.harmless.unwrap_or_default().missed(from.unwrap_or(committed), log.log_start)
+            });
+            let first_due = missed.as_ref().map(|missed| missed.start).or(committed);
+            let position = ReadPosition { committed: first_due, log_start: log.log_start, log_end };
+            offset.uncommitted = (committed.is_none() && !is_share).then(|| position.retained());
             let standing = if offset.delayed.is_some() {
                 // Only the leader knows since when a delayed record is due.
                 PartitionStanding::described(offset)
@@ -97,11 +110,17 @@ impl GroupWatch {
                     ahead_ms: (stamped_ms.is_none() && log.timestamp > now_ms).then(|| log.timestamp - now_ms),
                 }
             };
-            // A share group has finished some of the records after its start offset.
-            let unfinished =
-                offset.lag.filter(|_| group.r#type == SHARE).map_or(i64::MAX, |lag| lag.max(0) + offset.delayed());
-            let standing = Some(PartitionStanding { lost: Some(position.lost().min(unfinished)), ..standing });
-            self.partitions.insert(key, PartitionWatch { topic_id: log.topic_id, committed, unread, standing });
+            let lost = match missed {
+                // The coordinator, which has not responded, may know that these offsets had nothing for the group.
+                Some(missed) if !missed.is_empty() && log.harmless.is_some() && group.history.is_none() => None,
+                Some(missed) => Some(missed.end - missed.start),
+                // A share group has finished some of the records after its start offset.
+                None => Some(position.lost().min(offset.lag.map_or(i64::MAX, |lag| lag.max(0) + offset.delayed()))),
+            };
+            let standing = Some(PartitionStanding { lost, ..standing });
+            let watch =
+                PartitionWatch { topic_id: log.topic_id, committed, log_start: log.log_start, unread, standing };
+            self.partitions.insert(key, watch);
         }
         if !group.members.is_empty() {
             self.empty_since_ms = None;
@@ -112,6 +131,12 @@ impl GroupWatch {
         } else if has_advanced {
             self.committed_at_ms = Some(now_ms);
         }
+    }
+
+    /// Whether the last survey has seen the same commit before its log's start.
+    pub fn was_passed(&self, offset: &GroupOffset) -> bool {
+        let observed = self.partitions.get(&(offset.topic.clone(), offset.partition));
+        observed.is_some_and(|known| known.committed == offset.committed && known.committed < Some(known.log_start))
     }
 
     /// For a partition that was not observed, only the description counts.

@@ -214,15 +214,12 @@ impl ClusterFacts {
             text: balance::text_with_end(one, |time_ms| clock.at(time_ms)),
             next_command: one.next_command.clone(),
         });
-        let abandoned = self.groups.iter().filter(|group| group.loss.is_some() && group.is_abandoned);
-        let abandoned: Vec<&String> = abandoned.map(|group| &group.group).collect();
-        let missed = abandoned.first().map(|first| HealthNote {
+        let stopped =
+            self.groups.iter().filter(|group| group.loss.is_some() && group.members == 0 && !group.has_lost());
+        let stopped: Vec<&String> = stopped.map(|group| &group.group).collect();
+        let missed = stopped.first().map(|first| HealthNote {
             kind: "missed",
-            text: format!(
-                "retention has passed {}: {}",
-                counted(abandoned.len(), "abandoned group"),
-                some_of(&abandoned)
-            ),
+            text: format!("retention has passed {}: {}", counted(stopped.len(), "stopped group"), some_of(&stopped)),
             next_command: command("group why", first),
         });
         let strays: u64 = self.directories.iter().filter_map(|directory| directory.stray_bytes).sum();
@@ -421,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_not_safe_beside_a_loss_and_an_abandoned_group_is_a_note() {
+    fn data_is_not_safe_beside_a_loss_and_a_stopped_group_is_a_note() {
         let newest = vec![Loss { id: 7, summary: "orders:0 lost offsets 100 to 199".into(), ..Default::default() }];
         let facts = ClusterFacts { open_losses: Some(OpenLosses { count: 3, newest }), ..healthy() };
         assert_eq!(facts.safety(), DataSafety::Lost);
@@ -429,10 +426,10 @@ mod tests {
             lines(&facts),
             ["orders:0 lost offsets 100 to 199 | odradek loss show 7", "2 more losses | odradek loss list"]
         );
-        for (is_abandoned, expected) in [(false, (DataSafety::Lost, 1, 0)), (true, (DataSafety::Safe, 0, 1))] {
+        for (is_loss_open, expected) in [(true, (DataSafety::Lost, 1, 0)), (false, (DataSafety::Safe, 0, 1))] {
             let loss = Some(crate::insight::lag::RecordLoss { records: 5, topic: None });
             let facts =
-                ClusterFacts { groups: vec![GroupLag { loss, is_abandoned, ..Default::default() }], ..healthy() };
+                ClusterFacts { groups: vec![GroupLag { loss, is_loss_open, ..Default::default() }], ..healthy() };
             assert_eq!((facts.safety(), lines(&facts).len(), facts.notes(CLOCK).len()), expected);
         }
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::relay::groups::SHARE;
 use odradek_client::text::units::count;
 use odradek_client::text::{counted, quote};
-use odradek_common::unread::{ABANDONED_MS, UnreadAge};
+use odradek_common::unread::UnreadAge;
 use odradek_proto::admin::{DescribeGroupResponse, GroupOffset, Rebalance};
 use serde::Serialize;
 
@@ -26,6 +26,8 @@ const OUTLIER_FACTOR: i64 = 5;
 const LOOP_SETBACKS_MIN: usize = 3;
 /// The longest pause within a loop. It exceeds the default of `max.poll.interval.ms`, after which a stuck member leaves.
 const LOOP_PAUSE_MAX_MS: i64 = 360_000;
+/// A group whose whole life was shorter is taken for somebody's look at a topic.
+const THROW_AWAY_MS: i64 = 300_000;
 
 /// The oldest open transaction of a partition. Consumers of committed records stop at its first offset.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -132,10 +134,10 @@ pub enum LagReason {
     },
 }
 
-/// Records that were deleted before the group committed them.
+/// Records that retention has deleted before the group committed them.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct RecordLoss {
-    /// In all topics. Offsets are counted, so markers and compacted records are included.
+    /// In all topics. An upper bound, because it includes the markers and compacted offsets between the records.
     pub records: i64,
     /// The only topic with a loss, if there is one.
     pub topic: Option<String>,
@@ -189,9 +191,12 @@ pub struct GroupLag {
     pub reason: LagReason,
     pub loss: Option<RecordLoss>,
     pub doubt: Option<LagDoubt>,
-    /// It has had no member and no commit for long. What it misses is a note, and no loss.
+    /// The ledger has a loss of this group that nobody has acknowledged. Without a ledger, a member holds a partition with `loss`.
     #[serde(skip)]
-    pub is_abandoned: bool,
+    pub is_loss_open: bool,
+    /// It has had members only once, and briefly.
+    #[serde(skip)]
+    pub is_throw_away: bool,
     /// Over all topics that the group reads.
     #[serde(skip)]
     pub age: UnreadAge,
@@ -200,10 +205,17 @@ pub struct GroupLag {
     pub is_loss_known: bool,
 }
 
-/// The unread records of all partitions with a commit. Unknown without any commit, or if a log end is missing.
+/// The unread records of all partitions. One without a commit counts with its whole log. Unknown without any commit, or if a log end
+/// is missing.
 pub fn total_records(offsets: &[GroupOffset]) -> Option<i64> {
-    let lags = committed(offsets).map(|offset| offset.lag.map(|lag| lag.max(0)));
-    lags.reduce(|sum, lag| Some(sum?.saturating_add(lag?)))?
+    let lags = committed(offsets).map(unread_records);
+    let of_commits = lags.reduce(|sum, lag| Some(sum?.saturating_add(lag?)))??;
+    Some(offsets.iter().filter_map(|offset| offset.uncommitted).fold(of_commits, i64::saturating_add))
+}
+
+/// For a partition without a commit, this is an upper bound.
+pub fn unread_records(offset: &GroupOffset) -> Option<i64> {
+    offset.lag.or(offset.uncommitted).map(|records| records.max(0))
 }
 
 /// The records that are not due yet. `None` if there are none.
@@ -310,17 +322,19 @@ impl GroupFacts<'_> {
             lag.age.max_ms = None;
             lag.lag_ms = lag.lag_ms.filter(|age| *age > 0);
         }
-        lag.is_abandoned = group.members.is_empty() && self.idle_ms(lag.lag_ms, now_ms) >= Some(ABANDONED_MS);
+        let is_held = partitions.iter().any(|(one, standing)| standing.lost > Some(0) && !one.member_id.is_empty());
+        lag.is_loss_open =
+            group.history.as_ref().and_then(|history| history.open_losses).map_or(is_held, |open| open > 0);
+        lag.is_throw_away = self.lifetime_ms().is_some_and(|lifetime_ms| lifetime_ms < THROW_AWAY_MS);
         lag
     }
 
-    /// The time since the last commit or member. Without a history, the oldest unread record dates the group's stop.
-    fn idle_ms(&self, lag_ms: Option<i64>, now_ms: i64) -> Option<i64> {
-        let history = self.group.history.as_ref();
-        let last = history.and_then(|history| history.rebalances.last());
-        let emptied_ms = last.filter(|last| last.outcome == "empty").map(|last| last.at_ms);
-        let used_ms = history.and_then(|history| history.committed_ms).max(emptied_ms).max(self.watch.committed_at_ms);
-        used_ms.map(|at_ms| now_ms.saturating_sub(at_ms)).or(lag_ms)
+    /// The time from the first member's arrival to the last one's departure. `None` unless the history has both.
+    fn lifetime_ms(&self) -> Option<i64> {
+        let all = &self.group.history.as_ref()?.rebalances;
+        let first = all.first().filter(|first| first.from_epoch <= 1 && first.outcome != "loaded")?;
+        let last = all.last().filter(|last| last.outcome == "empty")?;
+        Some(last.at_ms.saturating_sub(first.at_ms))
     }
 
     fn reason(&self, worst: &GroupOffset, standing: PartitionStanding, now_ms: i64) -> LagReason {
@@ -414,13 +428,13 @@ impl GroupFacts<'_> {
     }
 
     fn assigned(&self) -> impl Iterator<Item = &GroupOffset> {
-        committed(&self.group.offsets).filter(|offset| !offset.member_id.is_empty())
+        self.group.offsets.iter().filter(|offset| !offset.member_id.is_empty())
     }
 
     fn one_member(&self, worst: &GroupOffset) -> Option<LagReason> {
         let is_own = |offset: &GroupOffset| offset.member_id == worst.member_id;
         let distance = |offset: &GroupOffset| if worst.lag_ms.is_some() { offset.lag_ms } else { offset.lag };
-        let others = || self.assigned().filter(|offset| !is_own(offset));
+        let others = || self.assigned().filter(|offset| !is_own(offset) && offset.committed.is_some());
         if others().filter_map(distance).max()?.saturating_mul(OUTLIER_FACTOR) > distance(worst)? {
             return None;
         }
@@ -445,7 +459,7 @@ impl GroupFacts<'_> {
             },
             Some(((0.0, _), (_, observed_ms))) => LagReason::Stalled { observed_ms },
             Some(((read, written), _)) if read > written => {
-                let records: f64 = self.assigned().filter_map(|offset| offset.lag).map(|lag| lag.max(0) as f64).sum();
+                let records: f64 = self.assigned().filter_map(unread_records).map(|records| records as f64).sum();
                 LagReason::CatchingUp { remaining_ms: (records / (read - written) * 1_000.0) as i64 }
             }
             Some(((read, written), _)) => {
@@ -527,7 +541,8 @@ impl GroupLag {
         let loss = self.loss.as_ref().map(|RecordLoss { records, topic }| {
             let of = topic.as_ref().map(|topic| format!(" of {topic}")).unwrap_or_default();
             let verb = if *records == 1 { "was" } else { "were" };
-            format!("{}{of} {verb} deleted unread", counted(*records as usize, "record"))
+            let bound = if *records == 1 { "" } else { "up to " };
+            format!("{bound}{}{of} {verb} deleted unread", counted(*records as usize, "record"))
         });
         let doubt = self.doubt.as_ref().map(|LagDoubt { topic, partition, cause }| match *cause {
             DoubtCause::Uncommitted { records } => {
@@ -773,6 +788,26 @@ mod tests {
             ([("a", 200, 1_000, 60), ("b", 200, 1_000, 60)], "catching up, about 40 s to go"),
         ] {
             assert_eq!(why(&group(&partitions), Some(&earlier)), expected);
+        }
+    }
+
+    #[test]
+    fn partitions_without_a_commit_count_in_the_lag_and_in_the_arrivals() {
+        // One member works through the first of four partitions, and each receives two records a second.
+        let at = |committed, end| {
+            let mut group = group(&[("a", committed, end, 60); 4]);
+            for one in &mut group.offsets[1..] {
+                (one.committed, one.lag, one.lag_ms, one.uncommitted) = (None, None, None, Some(end));
+            }
+            group
+        };
+        assert_eq!(total_records(&at(30, 2_270).offsets), Some(9_050));
+        for (committed, expected) in [
+            (30, "members read 3 records/s, producers write 8"),
+            (980, &*format!("catching up, about {} to go", span(90_000))),
+        ] {
+            let said = why(&at(committed, 2_270), Some(&at(0, 2_250)));
+            assert!(said.ends_with(expected), "{said}");
         }
     }
 

@@ -27,7 +27,7 @@ pub fn reasons(operator: &Operator) -> anyhow::Result<()> {
         ("group why teams", 4, "did you mean team?"),
         ("records delete work --partition 0 --before -60h", 0, ""),
         ("group why team --sample 100ms", 0, "behind       2 d\n"),
-        ("group lag team", 0, "1 record of work was deleted unread; no members"),
+        ("group lag team", 0, "  no members; consumers that use assign() may run"),
         ("group reset-offsets team --topic work:0 --to-earliest --execute", 0, ""),
     ])?;
     slow_and_new_members(operator, bootstrap.trim())?;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::receivers::MockReceiver;
 use super::{LIMIT, picture};
-use crate::commands::undo::{commit, consumer};
+use crate::commands::undo::{commit, consumer, member};
 use crate::operations::metrics::scraped;
 use crate::values;
 
@@ -85,6 +85,7 @@ fn a_group_has_read_everything_only_with_evidence() {
     let spec = Spec::new(1, 1)
         .set("odradek.metrics.listener", "127.0.0.1:0")
         .set("odradek.group.lag.interval.ms", 200)
+        .set("log.retention.check.interval.ms", 200)
         .set("offsets.topic.num.partitions", 1)
         .set("offsets.topic.replication.factor", 1)
         .set("group.initial.rebalance.delay.ms", 0);
@@ -127,15 +128,14 @@ fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
     ensure_eq!(late["subjects"][0]["url"], link);
     observers.metric("lag_max_seconds", "billing", |seconds| seconds >= Some(1800.0))?;
 
-    observers.says("records delete orders --before latest", "exit 0")?;
-    hooks.wait_for("/json", "Group billing has lost 9,900 records unread")?;
-    observers.says("group why billing", "9,900 records of orders were deleted unread")?;
+    let stuck = member(observers.cluster.bootstrap(), "billing", "billing-1", "orders")?;
+    observers.says("config set topic/orders retention.ms=1m", "exit 0")?;
+    hooks.wait_for("/json", "Group billing has lost up to 9,900 records unread")?;
+    observers.says("group why billing", "up to 9,900 records of orders were deleted unread")?;
     observers
         .says("status", "orders:0 lost offsets 100 to 9999: they were deleted before group billing had read them")?;
-    observers.says("loss ack 1", "exit 0")?;
-    observers
-        .says("status", "billing: 9,900 records of orders were deleted unread  odradek group why billing\nexit 1")?;
-    observers.page("billing", "billing has lost 9,900 records that it had not read")?;
+    observers.says("status", "billing: up to 9,900 records of orders were deleted unread")?;
+    observers.page("billing", "billing has lost up to 9,900 records that it had not read")?;
     console.wait_for("/", "1 group has lost records")?;
     picture(console, "/", "overview-lost")?;
     observers.metric("lost_records", "billing", |records| records == Some(9_900.0))?;
@@ -150,14 +150,20 @@ fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
         ensure_eq!((&alerts[3]["labels"], &alerts[3]["generatorURL"]), (&labels, &json!(link)));
         ensure!(alerts[3]["annotations"]["description"].to_string().contains("9,900 records of orders"), "{alerts:?}");
     }
-    observers.says("group reset-offsets billing --topic orders --to-earliest --execute", "exit 0")?;
+    observers.says("loss ack --all", "exit 0")?;
+    let status = console.run(&format!("odradek -b {} status", observers.cluster.bootstrap()))?;
+    ensure!(status.contains("all data is safe") && !status.contains("unread"), "{status}");
     hooks.wait_for("/json", "[RESOLVED] Odradek shop: lost")?;
+    observers.metric("lost_records", "billing", |records| records == Some(0.0))?;
+    picture(console, "/groups/group?name=billing", "group-acknowledged")?;
+    drop(stuck);
+    observers.says("group reset-offsets billing --topic orders --to-earliest --execute", "exit 0")?;
     hooks.wait_for("/json", "[RESOLVED] Odradek shop: lag")?;
     if let Some(manager) = &manager {
         manager.wait_for(&["OdradekConsoleHeartbeat", "OdradekConsoleTest"])?;
         observers.alarm("", "delete-channel pager")?;
     }
-    observers.metric("lost_records", "billing", |records| records == Some(0.0))
+    observers.says("loss list", "there is no unacknowledged data loss")
 }
 
 fn consumers_use_assign(observers: &Observers<'_>) -> Result<()> {
@@ -191,6 +197,9 @@ fn a_partition_has_no_commit(observers: &Observers<'_>) -> Result<()> {
     observers.says("status", "refunds may be lagging: returns:1 has 700 records and no commit")?;
     observers.page("refunds", "refunds may be lagging because a partition has no commit")?;
     picture(&observers.console, "/groups", "groups-unknown")?;
+    observers.says("group describe refunds -o json", r#""members":1,"lag":700,"#)?;
+    observers.says("group lag refunds -o tsv", "\t700\t1\t")?;
+    observers.metric("lag_sum_records", "refunds", |records| records == Some(700.0))?;
     observers.metric("lag_uncertain_partitions", "refunds", |count| count == Some(1.0))?;
     observers.metric("lag_max_seconds", "refunds", |seconds| seconds.is_none())
 }

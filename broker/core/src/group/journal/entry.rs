@@ -213,6 +213,7 @@ pub struct RebalanceHistory {
     pub entries: Vec<RebalanceEntry>,
     /// The time of the group's last commit.
     pub committed_ms: Option<i64>,
+    pub first_due: Vec<crate::group::records::FirstDue>,
 }
 
 /// The text, cut to the length that the journal keeps.

@@ -361,7 +361,8 @@ impl Journals {
             (Some(journal), Some(forgotten_ms)) if !journal.is_whole => loaded_ms.max(forgotten_ms),
             _ => loaded_ms,
         };
-        let mut history = RebalanceHistory { since_ms, dropped: 0, entries: Vec::new(), committed_ms: None };
+        let mut history =
+            RebalanceHistory { since_ms, dropped: 0, entries: Vec::new(), committed_ms: None, first_due: Vec::new() };
         if !self.is_on() {
             return history;
         }

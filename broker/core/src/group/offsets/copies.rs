@@ -85,6 +85,12 @@ impl Offsets {
             || self.other_keys(key, topic_id).any(|key| self.pending_at(&key).any(|offset| offset.topic_id == topic_id))
     }
 
+    /// The offset under this key, if it is the one in force in this topic, and no open transaction may replace it.
+    pub fn uncontested(&self, key: &OffsetKey, topic_id: TopicId) -> Option<&CommittedOffset> {
+        let is_contested = self.is_pending(key) || self.is_pending_in(key, topic_id) || self.is_outdated(key);
+        self.get(key).filter(|offset| offset.is_in(topic_id) && !is_contested)
+    }
+
     /// Whether this is the one record of its topic and partition that readers receive.
     pub(super) fn is_valid_copy(&self, key: &OffsetKey, stored: &StoredOffset, view: OffsetView) -> bool {
         let topic_id = stored.1.topic_id;

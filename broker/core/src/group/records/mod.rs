@@ -78,6 +78,17 @@ pub struct CommittedOffset {
     pub copied_from: Option<Offset>,
     /// A mirror has committed it, and not a client.
     pub is_mirrored: bool,
+    /// As in [`FirstDue`]. `None`: nothing is known of the offsets after the commit.
+    pub first_due: Option<i64>,
+}
+
+/// The offsets from a commit to `first_due` have only markers and aborted records, or were deleted on request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FirstDue {
+    pub of: OffsetKey,
+    pub topic_id: Uuid,
+    pub committed: i64,
+    pub first_due: i64,
 }
 
 /// The stored state of a classic group: GroupMetadataValue.
@@ -152,6 +163,7 @@ fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
     let version = if offset.expire_timestamp >= 0 { OFFSET_VALUE_WITH_EXPIRY } else { OFFSET_VALUE };
     let copied_from = offset.copied_from.map(|position| own::numbers_field(own::OFFSET_COPIED_FROM, [position.0]));
     let mirrored = offset.is_mirrored.then(|| own::numbers_field(own::OFFSET_MIRRORED, []));
+    let first_due = offset.first_due.map(|first| own::numbers_field(own::OFFSET_FIRST_DUE, [first]));
     let value = wire::OffsetCommitValue {
         offset: offset.offset,
         leader_epoch: offset.leader_epoch,
@@ -159,7 +171,7 @@ fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
         commit_timestamp: offset.commit_timestamp,
         expire_timestamp: offset.expire_timestamp,
         topic_id: offset.topic_id,
-        unknown_tagged_fields: copied_from.into_iter().chain(mirrored).collect(),
+        unknown_tagged_fields: copied_from.into_iter().chain(mirrored).chain(first_due).collect(),
     };
     encode_versioned(&value, version)
 }
@@ -223,6 +235,7 @@ pub fn decode(key: Option<Bytes>, value: Option<Bytes>) -> Result<GroupRecord, S
 fn decode_offset(value: Bytes) -> Result<CommittedOffset, DecodeError> {
     let (_, value) = decode_versioned::<wire::OffsetCommitValue>(value)?;
     let copied_from = own::field(&value.unknown_tagged_fields, own::OFFSET_COPIED_FROM);
+    let first_due = own::field(&value.unknown_tagged_fields, own::OFFSET_FIRST_DUE);
     Ok(CommittedOffset {
         offset: value.offset,
         leader_epoch: value.leader_epoch,
@@ -232,6 +245,7 @@ fn decode_offset(value: Bytes) -> Result<CommittedOffset, DecodeError> {
         topic_id: value.topic_id,
         copied_from: copied_from.and_then(|field| own::numbers(field).next()).map(Offset),
         is_mirrored: own::field(&value.unknown_tagged_fields, own::OFFSET_MIRRORED).is_some(),
+        first_due: first_due.and_then(|field| own::numbers(field).next()),
     })
 }
 

@@ -55,7 +55,8 @@ impl GroupShard {
         let fresh_from_ms = self.now_ms.saturating_sub(self.config.retention_ms / RENEWALS_PER_RETENTION);
         Ok(stored.is_none_or(|stored| {
             stored.commit_timestamp < fresh_from_ms
-                || *copy != CommittedOffset { commit_timestamp: copy.commit_timestamp, ..stored.clone() }
+                || *copy
+                    != CommittedOffset { commit_timestamp: copy.commit_timestamp, first_due: None, ..stored.clone() }
         }))
     }
 

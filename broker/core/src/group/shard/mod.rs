@@ -212,7 +212,15 @@ impl GroupShard {
 
     fn history(&self, id: &str) -> Option<Box<RebalanceHistory>> {
         let committed_ms = self.offsets.of_group(&id.into()).map(|(_, offset)| offset.commit_timestamp).max();
-        Some(Box::new(RebalanceHistory { committed_ms, ..self.journals.history(id, self.standing(id)?) }))
+        let group = id.into();
+        let first_due = self.offsets.of_group(&group).filter_map(|(key, offset)| {
+            let first_due = offset.first_due?;
+            let name = self.topics.image().topic(offset.topic_id).map_or(&key.topic, |topic| &topic.name);
+            let of = key.under(name.clone());
+            Some(records::FirstDue { of, topic_id: offset.topic_id, committed: offset.offset, first_due })
+        });
+        let first_due = first_due.collect();
+        Some(Box::new(RebalanceHistory { committed_ms, first_due, ..self.journals.history(id, self.standing(id)?) }))
     }
 }
 
@@ -290,6 +298,7 @@ impl Shard for GroupShard {
                 let response = self.streams_request(&id, request, turn);
                 turn.reply(ticket, response.unwrap_or_else(GroupResponse::Refused));
             }
+            GroupRequest::NoteFirstDue(due) => self.note_first_due(ticket, due, turn),
             GroupRequest::History(group) => {
                 turn.reply_now(ticket, GroupResponse::History(self.history(&group)));
             }

@@ -21,7 +21,7 @@ use crate::group::commit_api::CommitApi;
 use crate::group::consumer::ConsumerGroup;
 use crate::group::messages::{GroupClient, GroupResponse};
 use crate::group::offsets::{OffsetView, ParkedOffset};
-use crate::group::records::{CommittedOffset, GroupRecord, OffsetKey};
+use crate::group::records::{CommittedOffset, FirstDue, GroupRecord, OffsetKey};
 use crate::group::turn::GroupTurn;
 
 /// Topics with committed offsets whose deletion an image of the metadata had.
@@ -127,6 +127,7 @@ impl GroupShard {
                     topic_id: topic.topic_id,
                     copied_from: None,
                     is_mirrored: mirror.is_some(),
+                    first_due: None,
                 };
                 let needs_record = match self.check_metadata(partition) {
                     ErrorCode::None => mirror.map_or(Ok(true), |mirror| self.check_copy(mirror, &key, &offset)),
@@ -154,6 +155,21 @@ impl GroupShard {
             turn.count(CoordinatorEvent::OffsetCommitted);
         }
         OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
+    }
+
+    /// Writes a commit again, with what is known of the offsets after it. A commit that an open transaction or another key competes
+    /// with stays as it is, because the later record would win.
+    pub(super) fn note_first_due(&self, ticket: Ticket, due: FirstDue, turn: &mut GroupTurn<'_>) {
+        if let Some(stored) = self.offsets.uncontested(&due.of, due.topic_id)
+            && stored.offset == due.committed
+            && stored.first_due < Some(due.first_due)
+            // The format with a client's own retention has no tagged fields.
+            && stored.expire_timestamp < 0
+        {
+            let offset = CommittedOffset { first_due: Some(due.first_due), ..stored.clone() };
+            turn.record(GroupRecord::Offset(due.of, Some(offset)));
+        }
+        turn.reply(ticket, GroupResponse::Done);
     }
 
     /// Saves the offsets that other topics have under these keys. Must precede all other records of the turn.

@@ -18,6 +18,7 @@ fn offsets_of_a_transaction_take_effect_with_its_commit() {
             topic_id: Uuid::ZERO,
             copied_from: None,
             is_mirrored: false,
+            first_due: None,
         };
         let (key, value) = records::encode(&GroupRecord::Offset(key, Some(value))).expect("encoded");
         let mut builder = RecordBatchBuilder::new()
@@ -76,4 +77,26 @@ fn a_commit_in_a_transaction_is_checked_and_stays_pending() {
     assert_eq!(bench.committed(), -1, "it is open");
     bench.end_transaction(ProducerId(9), true);
     assert_eq!(bench.committed(), 7);
+}
+
+#[test]
+fn the_first_due_offset_is_stored_beside_its_commit_and_changes_nothing_else() {
+    let first_due = |bench: &mut Bench| {
+        let Ok(GroupResponse::History(Some(history))) = bench.ask(GroupRequest::History("g".into())) else {
+            panic!("no history");
+        };
+        Vec::from_iter(history.first_due.iter().map(|due| (due.committed, due.first_due)))
+    };
+    let mut bench = Bench::new(config());
+    bench.commit("", -1, 5).expect("committed");
+    // The second one is about an earlier commit.
+    for (committed, first_due) in [(5, 9), (4, 20)] {
+        let of = OffsetKey { group: "g".into(), topic: "t".into(), partition: 0 };
+        let due = FirstDue { of, topic_id: Uuid::ZERO, committed, first_due };
+        bench.ask(GroupRequest::NoteFirstDue(due)).expect("written");
+    }
+    let mut bench = bench.failover();
+    assert_eq!((bench.committed(), first_due(&mut bench)), (5, vec![(5, 9)]));
+    bench.commit("", -1, 2).expect("committed");
+    assert_eq!(first_due(&mut bench), []);
 }

@@ -55,7 +55,8 @@ pub(super) struct UnreadQuery {
 /// Either all of its entries are for groups with delays, or none.
 pub(super) type LagQuery = BTreeMap<LaggingPartition, Vec<UnreadQuery>>;
 
-/// The start or the end of each log, and the result for each offset. `None`: the leader did not respond.
+/// The start or the end of each log, and the result for each offset. A start without offsets has the numbers of
+/// [`own::HARMLESS_DELETIONS`] instead. `None`: the leader did not respond.
 pub(super) type LagReply = BTreeMap<LaggingPartition, Option<(i64, Vec<i64>)>>;
 
 impl LeaderOffsets<'_> {
@@ -131,6 +132,10 @@ impl LeaderOffsets<'_> {
             let found = query.into_iter().map(|(at, offsets)| {
                 let reader = Reader::Client(Isolation::ReadUncommitted);
                 let end = replicas.list_offset(at.id, reader, LeaderEpoch::NONE, wanted).ok();
+                if wanted == EARLIEST && offsets.is_empty() {
+                    let harmless = replicas.harmless_deletions(at.id);
+                    return (at, end.map(|end| (end.offset.0, harmless.to_vec())));
+                }
                 let numbers = offsets.into_iter().map(|unread| match wanted {
                     EARLIEST => replicas.first_refused_read(at.id, unread.offset),
                     _ => replicas.tell_oldest_unread(at.id, LeaderEpoch::NONE, unread.offset),
@@ -172,7 +177,7 @@ impl LeaderOffsets<'_> {
                 let numbers =
                     |tag| own::field(&partition.unknown_tagged_fields, tag).into_iter().flat_map(own::numbers);
                 let due_times = numbers(own::SHARE_DELAYS).skip(1).step_by(2);
-                let oldest = numbers(tag_of(wanted)).chain(due_times).collect();
+                let oldest = numbers(tag_of(wanted)).chain(due_times).chain(numbers(own::HARMLESS_DELETIONS)).collect();
                 found.insert((topic.name.to_string(), partition.partition_index), (partition.offset, oldest));
             }
         }
@@ -191,6 +196,9 @@ fn tag_of(wanted: i64) -> u32 {
 }
 
 fn field_of(wanted: i64, queries: &[UnreadQuery]) -> Option<RawTaggedField> {
+    if wanted == EARLIEST && queries.is_empty() {
+        return Some(own::numbers_field(own::HARMLESS_DELETIONS, []));
+    }
     let delayed = queries.iter().filter_map(|query| Some((query.delayed_group.as_deref()?, query.offset)));
     Some(match queries.first()?.delayed_group {
         Some(_) => own::share_delays_field(delayed),

@@ -8,7 +8,7 @@ use odradek_operations::cluster::lag::LagSurvey;
 use odradek_operations::insight::evidence::HealthVerdict;
 use odradek_operations::insight::group_findings::GroupTrouble;
 use odradek_operations::insight::group_watch::GroupWatch;
-use odradek_operations::insight::lag::{GroupLag, LagReason, OpenTransaction};
+use odradek_operations::insight::lag::{GroupLag, LagReason, OpenTransaction, unread_records};
 use odradek_proto::admin::{DescribeGroupResponse, GroupMember, GroupOffset};
 
 use super::reasons::{predicate, remedy, why};
@@ -79,12 +79,12 @@ fn removal(v: &Visit, group: &DescribeGroupResponse, member: &GroupMember) -> Ma
 }
 
 fn next_step(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Markup {
-    let loss = lag.loss.as_ref().map(|_| against_loss(v, group));
+    let loss = lag.loss.as_ref().map(|_| against_loss(v, group, lag));
     let steps: Vec<Markup> = loss.into_iter().chain(against_lag(v, group, lag, late_ms)).collect();
     html! { @if !steps.is_empty() { (ui::section(v.t("What to do", "该怎么做"), "", ui::attention(steps))) } }
 }
 
-fn against_loss(v: &Visit, group: &DescribeGroupResponse) -> Markup {
+fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Markup {
     let (step, detail) = v.t(
         (
             "Have the records produced again if they are needed, and lengthen the retention",
@@ -98,7 +98,8 @@ fn against_loss(v: &Visit, group: &DescribeGroupResponse) -> Markup {
     );
     let of_share = v.t("The group continues at the oldest record that is left.", "该组会从剩余的最早记录继续。");
     let detail = if group.r#type == SHARE { of_share } else { detail };
-    let (tone, tag) = findings::tag(v, GroupTrouble::Lost);
+    let (tone, tag) =
+        if lag.has_lost() { findings::tag(v, GroupTrouble::Lost) } else { (Tone::Plain, v.t("missed", "错过")) };
     let reset = ui::action(v, &action_url::<ResetOffsets>(group), v.t("Reset offsets…", "重置位移…"));
     ui::concern(tone, tag, step, detail, reset)
 }
@@ -175,7 +176,8 @@ fn partitions(v: &Visit, group: &DescribeGroupResponse, watch: &GroupWatch, late
         html! {
             @if let Some(count) = delayed { (ui::tag(Tone::Plain, tr!(v, "{count} not due", "{count} 条未到期"))) " " }
             @if let Some(lost) = lost { (ui::tag(Tone::Bad, tr!(v, "{lost} deleted", "{lost} 条已删除"))) " " }
-            (marked(one.lag.map(|lag| v.number(lag.max(0))), is_late(one)))
+            @if one.uncommitted > Some(0) { "≤ " }
+            (marked(unread_records(one).map(|records| v.number(records)), is_late(one)))
         }
     };
     let behind = |one: &GroupOffset| {
@@ -197,7 +199,7 @@ fn partitions(v: &Visit, group: &DescribeGroupResponse, watch: &GroupWatch, late
         .number(offset_title(v, is_share), committed)
         .number(v.t("End", "末端"), end)
         .number(v.t("Lag in records", "积压记录"), records)
-        .sort("records", |one| one.lag)
+        .sort("records", unread_records)
         .number(v.t("Lag in time", "落后时间"), behind)
         .sort("behind", |one| (one.log_end.is_none(), !watch.standing(one).age.is_exact(), one.lag_ms, one.lag))
         .sorted("behind")
@@ -226,7 +228,7 @@ fn members(v: &Visit, group: &DescribeGroupResponse) -> Markup {
     let mut lags = BTreeMap::<&str, MemberLag>::new();
     for offset in &group.offsets {
         let sum = lags.entry(&offset.member_id).or_default();
-        sum.records = sum.records.into_iter().chain(offset.lag.map(|lag| lag.max(0))).reduce(i64::saturating_add);
+        sum.records = sum.records.into_iter().chain(unread_records(offset)).reduce(i64::saturating_add);
         sum.age_ms = sum.age_ms.max(offset.lag_ms);
     }
     // A partition of unknown age makes a sum of 0 unknown.

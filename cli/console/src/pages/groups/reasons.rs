@@ -8,7 +8,7 @@ use crate::prelude::*;
 /// The headline behind the group's name, as `is 14 minutes behind because one member is slow`.
 pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
     if let Some(loss) = &lag.loss {
-        let records = v.counted(loss.records, "record", "条记录");
+        let records = at_most(v, loss.records);
         return tr!(v, "has lost {records} that it had not read", "丢失了 {records}，它们尚未被读取");
     }
     match lag.queue.filter(|_| matches!(lag.reason, LagReason::CaughtUp | LagReason::Reading)) {
@@ -77,6 +77,12 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
     tr!(v, "is {distance} behind{cause}", "落后 {distance}{cause}")
 }
 
+/// A difference of offsets, which may include markers and compacted records.
+fn at_most(v: &Reader, offsets: i64) -> String {
+    let records = v.counted(offsets, "record", "条记录");
+    if offsets == 1 { records } else { tr!(v, "up to {records}", "最多 {records}") }
+}
+
 fn has_no_leader(error: &str) -> bool {
     error == "LEADER_NOT_AVAILABLE"
 }
@@ -122,7 +128,7 @@ fn event(v: &Reader, event: QueueEvent) -> String {
 }
 
 fn loss(v: &Reader, loss: &RecordLoss) -> String {
-    let records = v.counted(loss.records, "record", "条记录");
+    let records = at_most(v, loss.records);
     let topic = loss.topic.as_deref().map_or_else(|| v.t("several topics", "多个主题").to_owned(), ui::plain);
     tr!(
         v,
@@ -139,8 +145,8 @@ fn doubt(v: &Reader, doubt: &LagDoubt) -> String {
             let records = v.counted(records, "record", "条记录");
             tr!(
                 v,
-                "Partition {partition} of {topic} has {records} and no commit, so its lag is unknown.",
-                "{topic} 的分区 {partition} 有 {records}但尚无提交，其积压未知。"
+                "Partition {partition} of {topic} has {records} and no commit. The lag counts all records of such partitions.",
+                "{topic} 的分区 {partition} 有 {records}但尚无提交。此类分区的全部记录都计入积压。"
             )
         }
         DoubtCause::ClockAhead { ahead_ms } => {

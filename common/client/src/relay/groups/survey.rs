@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use odradek_common::ApiError;
+use odradek_common::unread::HarmlessDeletions;
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_proto::admin::{DescribeGroupResponse, GroupListing};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
@@ -211,11 +212,57 @@ async fn ask_histories(relay: &Relay, coordinator: i32, mut groups: Vec<&mut Des
     }
 }
 
-/// The first offsets of the partitions whose leaders respond.
-pub async fn log_starts(relay: &Relay, partitions: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, i64> {
-    let asked = partitions.into_iter().map(|at| (at, OffsetQuery::EARLIEST)).collect();
+/// The first offset of a log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LogStart {
+    pub offset: i64,
+    /// `None` from Apache Kafka, and from brokers up to 0.4.0.
+    pub harmless: Option<HarmlessDeletions>,
+}
+
+#[derive(Clone)]
+struct StartQuery;
+
+impl LeaderQuery for StartQuery {
+    type Request = ListOffsetsRequest;
+    type Answer = LogStart;
+    const VERSION: i16 = OffsetQuery::VERSION;
+
+    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> ListOffsetsRequest {
+        offsets::request(topics, |Self| (OffsetQuery::EARLIEST, Some(own::numbers_field(own::HARMLESS_DELETIONS, []))))
+    }
+
+    fn answers(response: ListOffsetsResponse, mut report: impl FnMut(&str, i32, i16, LogStart)) {
+        for topic in response.topics {
+            for one in topic.partitions {
+                let field = own::field(&one.unknown_tagged_fields, own::HARMLESS_DELETIONS);
+                let harmless = HarmlessDeletions::of_numbers(&Vec::from_iter(field.into_iter().flat_map(own::numbers)));
+                report(&topic.name, one.partition_index, one.error_code, LogStart { offset: one.offset, harmless });
+            }
+        }
+    }
+}
+
+/// The starts of the partitions whose leaders respond.
+pub async fn log_starts(relay: &Relay, partitions: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, LogStart> {
+    let asked = partitions.into_iter().map(|at| (at, StartQuery)).collect();
     let found = relay.ask_leaders(asked).await.partitions.into_iter();
-    found.filter_map(|(at, found)| Some((at, found.ok()?.offset))).collect()
+    found.filter_map(|(at, found)| Some((at, found.ok()?))).collect()
+}
+
+/// Sets `uncommitted` in the members' partitions without a commit.
+pub(super) async fn add_uncommitted(relay: &Relay, group: &mut DescribeGroupResponse) {
+    let is_consumer_group = group.r#type != SHARE;
+    let open = group.offsets.iter_mut().filter(|one| one.committed.is_none() && one.log_end > Some(0));
+    let open = open.filter(|_| is_consumer_group).map(|one| (TopicPartition::new(&one.topic, one.partition), one));
+    let open = BTreeMap::from_iter(open);
+    if open.is_empty() {
+        return;
+    }
+    let starts = log_starts(relay, open.keys().cloned().collect()).await;
+    for (at, one) in open {
+        one.uncommitted = one.log_end.zip(starts.get(&at)).map(|(end, start)| (end - start.offset).max(0));
+    }
 }
 
 /// The timestamp of the first record from each offset on, in the form of [`own::OLDEST_UNREAD`]. Apache Kafka returns none.

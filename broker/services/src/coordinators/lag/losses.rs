@@ -1,0 +1,85 @@
+//! Carries out what `missed_records` decides in each round: reports the losses of groups, and stores which deletions were harmless.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use odradek_broker_core::group::{FirstDue, GroupRequest, OffsetKey};
+use odradek_broker_core::missed_records::{GroupUse, MissedRecords};
+use odradek_common::{Offset, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_metadata::losses::{Loss, LossCause};
+
+use super::leaders::{EARLIEST, UnreadQuery};
+use super::{GroupPosition, GroupPositions, LagWatch, TIMEOUT, locate};
+
+pub(super) type MissedByGroups = MissedRecords<(Arc<str>, TopicIdPartition)>;
+
+impl GroupPosition {
+    fn used(self, is_assigned: bool) -> Option<GroupUse> {
+        let Self { read, harmless, is_mirrored, .. } = self;
+        let committed = read.committed.filter(|_| self.share.is_none())?;
+        let first_due = self.first_due.unwrap_or(committed);
+        Some(GroupUse { committed, first_due, log_start: read.log_start, harmless, is_assigned, is_mirrored })
+    }
+}
+
+impl LagWatch {
+    /// Returns the offsets that each group has lost, without those that an operator has acknowledged.
+    pub(super) async fn report_losses(
+        &self,
+        image: &Image,
+        assigned: &[OffsetKey],
+        positions: &GroupPositions,
+        missed: &mut MissedByGroups,
+    ) -> BTreeMap<Arc<str>, i64> {
+        let assigned = BTreeSet::from_iter(assigned);
+        let groups = positions.iter().filter_map(|(of, position)| {
+            let group = match position {
+                Some(position) => Some(position.used(assigned.contains(of))?),
+                None => None,
+            };
+            Some((of, locate(image, of)?, group))
+        });
+        let passed = groups.clone().filter_map(|(of, at, group)| {
+            let key = (of.group.clone(), at.id);
+            let offset = missed.passed_commit(&key, group?)?;
+            Some((key, at, UnreadQuery { offset, delayed_group: None }))
+        });
+        let refused = self.leaders(image).ask_each(EARLIEST, passed.collect()).await;
+        let refused = refused.into_iter().filter(|(_, offset)| *offset >= 0).collect();
+        let groups = groups.map(|(of, at, group)| ((of.group.clone(), at.id), group));
+        let mut lost = BTreeMap::<_, i64>::new();
+        let mut counted_to = BTreeMap::new();
+        for ((group, partition), offsets) in missed.look(groups, &refused) {
+            let is_acknowledged = image.losses().of_partition(partition).any(|known| {
+                known.is_acknowledged && known.is_unread_by(&group) && known.from == Some(Offset(offsets.start))
+            });
+            // A loss may be found in two ways in one round.
+            let from = counted_to.insert((group.clone(), partition), offsets.end).unwrap_or(0).max(offsets.start);
+            if !is_acknowledged {
+                *lost.entry(group.clone()).or_default() += (offsets.end - from).max(0);
+            }
+            let loss = Loss::of_range(LossCause::Unread, partition, Offset(offsets.start)..Offset(offsets.end));
+            self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
+        }
+        lost
+    }
+
+    /// Brings `positions` up to date with the last look, and stores the news. The next round repeats a write that has failed.
+    pub(super) async fn store_first_due(&self, image: &Image, positions: &mut GroupPositions, missed: &MissedByGroups) {
+        let news = positions.iter_mut().filter_map(|(of, position)| {
+            let position = position.as_mut()?;
+            let group = position.used(false)?;
+            let at = locate(image, of)?.id;
+            let first_due = missed.first_due(&(of.group.clone(), at)).filter(|due| *due > group.first_due)?;
+            position.first_due = Some(first_due);
+            let due = FirstDue { of: of.clone(), topic_id: at.topic_id, committed: group.committed, first_due };
+            Some(self.groups.request(&of.group, GroupRequest::NoteFirstDue(due)).wait())
+        });
+        let writes = Vec::from_iter(news);
+        if !writes.is_empty() {
+            let _ = self.world.timeout(TIMEOUT, join_all(writes)).await;
+        }
+    }
+}
