@@ -44,6 +44,7 @@ use super::upkeep::disks::DiskWatcher;
 use super::upkeep::kept_review::KeptLogReview;
 use super::upkeep::moves::LogMoves;
 use super::upkeep::retention::Retention;
+use super::upkeep::stray_expiry::StrayExpiry;
 
 /// The partitions that this broker is a replica of. Every method may be called from any task.
 pub struct ReplicaManager {
@@ -299,6 +300,14 @@ impl ReplicaManager {
             controller: controller.clone(),
         };
         tasks.spawn("logs of deleted topics", kept_logs.run());
+        let strays = StrayExpiry {
+            world: world.clone(),
+            dirs: self.dirs.clone(),
+            registry: registry.clone(),
+            configs: self.configs.clone(),
+            deletion: self.assignments.deletion.clone(),
+        };
+        tasks.spawn("logs of moved replicas", strays.run());
         tasks.spawn("isr lag", upkeep.clone().watch_lag(replication.lag_time_max));
         tasks.spawn("log flush", flusher.clone().run_by_time(config.log.flush_check_interval_ms));
         tasks.spawn("idle files", upkeep.clone().close_idle_files(self.dirs.clone()));

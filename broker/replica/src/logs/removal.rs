@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
-use odradek_broker_core::log_fate::{self, LogFate, LogReach};
+use odradek_broker_core::log_fate::{self, LogFate, LogReach, strays};
 use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
 use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicId, TopicIdPartition, TopicPartition, Uuid};
@@ -238,7 +238,18 @@ impl LogDeletion {
 
     /// Returns whether another attempt may succeed.
     pub fn set_aside(&self, stray: &LoadRequest) -> bool {
-        let Err(error) = self.dirs.set_aside_closed(stray) else { return false };
+        self.set_aside_from(stray, strays::continues_history(self.registry.local(), &self.registry.image()))
+    }
+
+    /// `is_of_this_history`: the log was written under the present metadata.
+    fn set_aside_from(&self, stray: &LoadRequest, is_of_this_history: bool) -> bool {
+        let image = self.registry.image();
+        let name = &stray.location.partition;
+        // A log under another name than its topic's is somebody's copy.
+        let topic_id = stray.topic_id.filter(|id| is_of_this_history && image.topic_id(&name.topic) == Some(*id));
+        let id = topic_id.map(|topic_id| TopicIdPartition { topic_id, partition: name.partition });
+        let has_moved = id.is_some_and(|id| strays::has_moved_away(id, self.registry.local(), &image));
+        let Err(error) = self.dirs.set_aside_closed(stray, has_moved) else { return false };
         tracing::error!(
             event = "log.stray", partition = %stray.location.partition, %error,
             "a stray log cannot be set aside: move it out of its log directory"
@@ -253,7 +264,7 @@ impl LogDeletion {
             // It was to be erased, by metadata that has been replaced since.
             left.extend(departed.log.iter().map(|log| log.request()));
         }
-        left.retain(|request| self.set_aside(request));
+        left.retain(|request| self.set_aside_from(request, true));
         self.found.forget_closed(&departed.name, departed.id.topic_id);
         if left.is_empty() {
             return Ok(Vec::new());

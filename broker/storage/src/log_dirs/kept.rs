@@ -35,6 +35,9 @@ const OFFSETS_BYTES_MAX: u64 = 1024;
 /// Marks a stray beside which a new log of its partition was made.
 pub(super) const SUPERSEDED: &str = "superseded";
 
+/// Marks a stray that was a replica until a reassignment removed it.
+pub(super) const MOVED: &str = "moved";
+
 /// Up to so many logs are synced one by one. More share a sync of the whole file system.
 const SYNCED_ALONE_MAX: usize = 16;
 
@@ -171,7 +174,7 @@ impl LogDirs {
 
     /// Removes the files of its absence from a restored log whose name is durable. After a failure they stay without harm.
     pub fn forget_kept_offsets(&self, request: &LoadRequest) {
-        for name in [OFFSETS, SUPERSEDED] {
+        for name in [OFFSETS, SUPERSEDED, MOVED] {
             let _ = self.fs.remove_file(&request.location.dir().join(name));
         }
     }

@@ -1,8 +1,9 @@
 //! The logs that were set aside, in directories named `<topic>-<partition>.<unique>-stray`.
 //!
-//! Only an operator removes one. A stray may have been copied or changed by hand, so all its records are checked when a partition
-//! takes it back. Two optional files in it say more: `kept.checkpoint` has the log's start, and `superseded` shows that the
-//! partition has had a new log on this broker since.
+//! A stray may have been copied or changed by hand, so all its records are checked when a partition takes it back. Optional files in it
+//! say more: `kept.checkpoint` has the log's start, `superseded` shows that the partition has had a new log on this broker since, and
+//! `moved` that the log was a replica until a reassignment removed it. A stray that is not marked as dispensable stays until an operator
+//! removes it.
 //!
 //! **Invariant:** whoever renames or removes a stray claims it first, so only one does.
 
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use odradek_common::fs::write_temporary;
 use odradek_common::{LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition};
 
-use super::kept::{OFFSETS, SUPERSEDED, encode_offsets, file_sizes};
+use super::kept::{MOVED, OFFSETS, SUPERSEDED, encode_offsets, file_sizes};
 use super::{KeptLog, LogDirs};
 use crate::error::StorageError;
 use crate::log::{LoadRequest, departure};
@@ -38,6 +39,8 @@ pub struct StrayLog {
     /// The leader epoch of the last record.
     pub last_epoch: LeaderEpoch,
     pub is_superseded: bool,
+    /// It was this broker's replica until a reassignment removed that.
+    pub has_moved: bool,
     /// Set if it is no whole log, but what a cut has taken out of one.
     pub tail: Option<TailFacts>,
     /// The name of the last segment and the size of its batches, which order the logs of one leader epoch.
@@ -65,11 +68,16 @@ impl LogDirs {
     }
 
     /// As [`LogDirs::set_aside`], for a log that is counted in its directory and whose offsets are known.
-    pub fn set_aside_closed(&self, request: &LoadRequest) -> Result<(), StorageError> {
+    pub fn set_aside_closed(&self, request: &LoadRequest, has_moved: bool) -> Result<(), StorageError> {
         let location = &request.location;
         let topic_id = request.topic_id.unwrap_or_default();
         let path = self.rename_to_stray(&location.log_dir, location.dir(), &location.partition, topic_id)?;
         self.count(&location.log_dir, -1);
+        // Without the file the stray stays.
+        if has_moved && write_temporary(&*self.fs, &path.join(MOVED), &[], true).is_ok() {
+            let key = (TopicIdPartition { topic_id, partition: location.partition.partition }, path.clone());
+            self.strays.lock().entry(key).and_modify(|stray| stray.has_moved = true);
+        }
         if request.recovery.log_start > Offset::ZERO {
             // Without the file the log starts with its first segment. A full disk must not keep it in its place.
             let offsets = encode_offsets(&request.checkpoint());
@@ -93,6 +101,8 @@ impl LogDirs {
         topic_id: TopicId,
     ) -> Result<PathBuf, StorageError> {
         dir.check()?;
+        // A log that an older release has taken back still has the mark of that time.
+        let _ = self.fs.remove_file(&from.join(MOVED));
         let path = departure::set_aside(&*self.fs, dir, from, partition, topic_id)?;
         if let Some(dir) = self.online_dir(dir.id) {
             self.note_stray(dir.clone(), path.clone(), partition.clone());
@@ -133,6 +143,7 @@ impl LogDirs {
             bytes: files.iter().map(|(_, bytes)| bytes).sum(),
             last_epoch,
             is_superseded: files.iter().any(|(name, _)| name == SUPERSEDED),
+            has_moved: files.iter().any(|(name, _)| name == MOVED),
             last_segment,
             is_claimed: false,
         };

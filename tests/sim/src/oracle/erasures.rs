@@ -64,10 +64,12 @@ pub(crate) fn check(disk: &MemFs, path: &Path) {
     let tail = Path::new(&partition.to_string()).join(PARTITION_METADATA);
     let is_copy = |file: &Path| file.ends_with(&tail) && file != own && id_in(disk, file) == Some(id);
     let is_moved_within = departed.is_none() && disk.files().iter().any(|file| is_copy(file));
+    let is_stray = name.ends_with("-stray");
     LEDGER.with_borrow_mut(|ledger| {
-        let is_moved = departed.is_none() && (ledger.are_all_moved || ledger.reassigned.contains(&partition));
+        let is_replica = departed.is_none() || is_stray && disk.content(&path.join("moved")).is_ok();
+        let is_moved = is_replica && (ledger.are_all_moved || ledger.reassigned.contains(&partition));
         let is_asked = is_moved_within || is_moved || ledger.is_deleted(&partition.topic, id);
-        if !is_asked || name.ends_with("-stray") {
+        if !is_asked || is_stray && !is_moved {
             let text =
                 format!("rule 15: {} (topic id {id}) is erased, and no client has asked for that", path.display());
             ledger.broken.get_or_insert(text);
