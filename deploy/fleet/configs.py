@@ -212,7 +212,7 @@ def unit(host: Host, role: str, scope: str) -> str:
     script = quoted(f"{host.dir}/machine.sh").replace("$", "$$")
     lines += ["", "[Service]", f"ExecStart=/bin/sh {script} run {role}"]
     lines += ["Restart=on-failure", "RestartSec=5", f"TimeoutStopSec={STOP_SECONDS_MAX}", "NoNewPrivileges=yes"]
-    # With a socket for notifications, a decommissioned broker ends with 78. A restart would register it again.
+    # With a socket for notifications, an unregistered broker ends with 78. A restart would register it again.
     lines += ["NotifyAccess=main", "RestartPreventExitStatus=78"] if role == BROKER else []
     lines += ["LimitNOFILE=1048576"] if scope == "system" else []
     lines += ["", "[Install]", f"WantedBy={'multi-user' if scope == 'system' else 'default'}.target"]

@@ -1,6 +1,7 @@
 //! A broker from its registration to its shutdown.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_broker_storage::LogDirs;
 use odradek_common::BrokerEpoch;
@@ -16,6 +17,9 @@ use odradek_broker_replica::ReplicaManager;
 use odradek_broker_services::coordinators::{GroupCoordinators, TransactionCoordinators};
 use odradek_broker_services::life::Liveness;
 use odradek_broker_services::metadata::{ControllerClient, ImageWriters, MetadataCache};
+
+/// The wait for the metadata that explains why the controller has ended this registration.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A registered broker with all its parts.
 pub struct RunningBroker {
@@ -107,6 +111,18 @@ impl RunningBroker {
             never = self.report_usage() => match never {},
             first = self.replicas.failed() => Some(format!("no log directory is usable any more; {first}")),
         };
+        let is_replaced = status.borrow().replaced.is_some();
+        if is_replaced && failure.is_some() {
+            network.stop();
+            if !self.is_decommissioned().await {
+                return failure;
+            }
+            tracing::info!(
+                event = "broker.decommissioned", broker = %self.config.node_id,
+                "this broker has no replicas left and is unregistered, so it stops"
+            );
+            return None;
+        }
         if failure.is_none() {
             let deadline = self.world.instant() + self.config.life.controlled_shutdown_timeout;
             self.move_leaders_away().await;
@@ -114,6 +130,16 @@ impl RunningBroker {
         }
         network.stop();
         failure
+    }
+
+    /// Whether this broker's registration has ended because it was removed from the cluster with no replica left.
+    async fn is_decommissioned(&self) -> bool {
+        let id = self.config.node_id;
+        let mut published = self.cache.subscribe_published();
+        let has_ended = |_: &i64| self.cache.image().broker(id).is_none_or(|broker| broker.epoch != self.epoch);
+        drop(self.world.timeout(EXPLANATION_TIMEOUT, published.wait_for(has_ended)).await);
+        let image = self.cache.image();
+        image.broker(id).is_none() && image.partitions().all(|(.., partition)| !partition.replicas.contains(&id))
     }
 
     /// Reports failed log directories to the controller, which then moves their leaderships (KIP-858).

@@ -71,6 +71,10 @@ async fn run_both(
     };
     let broker = async {
         let result = odradek_broker::run(world.clone(), broker, stop.clone()).await;
+        if result.is_ok() {
+            // A decommission ends only the broker. The quorum still counts on this controller.
+            stop.wait().await;
+        }
         stop_controller.trigger();
         result.context("the broker")
     };

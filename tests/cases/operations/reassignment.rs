@@ -125,7 +125,12 @@ fn retires(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(done["state"] == "decommissioned", "{done}");
     let state = client.wait_isr("moved", 0, &[1, 2, 3])?;
     ensure!(!state.replicas.contains(&4), "{state:?}");
-    cluster.broker(4).wait_exit(Duration::from_secs(10))?;
+    let status = cluster.broker(4).wait_exit(Duration::from_secs(10))?;
+    let log = cluster.broker(4).log_text();
+    ensure!(
+        status.success() && log.contains("broker.decommissioned") && !log.contains("node.failed"),
+        "{status}: {log}"
+    );
     let brokers = ok(cluster, "broker list")?;
     ensure!(brokers["brokers"].as_array().is_some_and(|all| all.len() == 3), "{brokers}");
     refused(cluster, "broker decommission 3", "INVALID_REPLICATION_FACTOR")?;

@@ -99,7 +99,9 @@ impl DevCluster {
                 return cause(end);
             };
             self.ids.retain(|other| *other != id);
-            tracing::error!(event = "node.failed", "{:#}; the other brokers continue", cause(end));
+            if end.as_ref().is_some_and(|end| end.result.is_err()) {
+                tracing::error!(event = "node.failed", "{:#}; the other brokers continue", cause(end));
+            }
         }
     }
 
