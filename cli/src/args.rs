@@ -321,7 +321,7 @@ unregistered and its process ends. If it is started again, it joins the cluster 
     Decommission(DecommissionArgs),
     /// Put a broker into maintenance mode, so that the balancer does not replace its replicas while it is down.
     Maintenance(MaintenanceArgs),
-    /// Cancel the decommissioning of a broker. Replicas that have already moved do not return.
+    /// Cancel the decommissioning of a broker, or let a broker that you have emptied receive replicas again.
     Recommission {
         #[arg(value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,

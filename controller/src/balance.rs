@@ -76,7 +76,7 @@ impl BalanceSteward {
         let survey = surveyed.await?;
         let versions = (survey.image.offset(), survey.usage_version);
         let is_due = last.as_ref().is_none_or(|last| {
-            let may_differ = last.is_moving || last.versions != versions;
+            let may_differ = last.is_moving || balancer.is_waiting() || last.versions != versions;
             last.situation != survey.situation || may_differ && self.world.instant() >= last.next_due
         });
         if !is_due {

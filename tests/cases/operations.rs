@@ -11,6 +11,7 @@ pub mod logs;
 pub mod metrics;
 mod metrics_export;
 mod mirroring;
+mod moves;
 mod quorum;
 pub mod reassignment;
 mod registry;

@@ -23,6 +23,10 @@ const REMOVAL_MARGIN: Duration = Duration::from_secs(5);
 pub struct DirectorySample {
     pub id: Uuid,
     pub space: DiskSpace,
+    /// With less free space, the directory takes no records of clients.
+    pub free_bytes_min: u64,
+    /// The logs of deleted topics, which give way when their space is needed.
+    pub kept_bytes: u64,
     pub is_cordoned: bool,
 }
 
@@ -133,9 +137,12 @@ impl UsageTracker {
     fn disk(&self, device: u64, directories: &[DirectorySample]) -> Option<DiskUsage> {
         let mut own = directories.iter().filter(|directory| directory.space.device == device);
         let space = own.clone().map(|directory| directory.space).min_by_key(|space| space.available)?;
+        let total_bytes = space.total.saturating_sub(space.reserved);
+        let kept_bytes: u64 = own.clone().map(|directory| directory.kept_bytes).sum();
         Some(DiskUsage {
-            total_bytes: space.total.saturating_sub(space.reserved),
-            free_bytes: space.available,
+            total_bytes,
+            free_bytes: space.available.saturating_add(kept_bytes).min(total_bytes),
+            free_bytes_min: own.clone().map(|directory| directory.free_bytes_min).max()?,
             leaving_bytes: self.leaving.iter().filter(|(on, ..)| *on == device).map(|(_, bytes, _)| bytes).sum(),
             // A negative rate becomes 0.
             growth_bytes_per_second: self
@@ -159,7 +166,7 @@ mod tests {
 
     fn directory(id: u8, device: u64, is_cordoned: bool) -> DirectorySample {
         let space = DiskSpace { total: 1_100, reserved: 100, available: 600, device, ..DiskSpace::default() };
-        DirectorySample { id: Uuid([id; 16]), space, is_cordoned }
+        DirectorySample { id: Uuid([id; 16]), space, free_bytes_min: 0, kept_bytes: 0, is_cordoned }
     }
 
     fn log(partition: i32, bytes: u64) -> LogSample {

@@ -51,6 +51,7 @@ impl RunningBroker {
         let disks = changes.disks.into_iter().map(|disk| DiskReport {
             total_bytes: disk.total_bytes,
             free_bytes: disk.free_bytes,
+            free_bytes_min: Some(disk.free_bytes_min),
             leaving_bytes: disk.leaving_bytes,
             growth_bytes_per_second: disk.growth_bytes_per_second,
             is_cordoned: disk.is_cordoned,

@@ -128,7 +128,7 @@ pub struct ReassignPlanArgs {
     /// Plan only for this topic or pattern. Can be repeated.
     #[arg(long, value_name = "TOPIC")]
     pub topic: Vec<String>,
-    /// The brokers that may have replicas. Default: all that are serving.
+    /// The brokers that may have replicas. Default: all that are serving. Without --topic, the others stay empty afterwards.
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub brokers: Vec<i32>,
     /// The new replication factor. Default: the current one.
@@ -153,6 +153,9 @@ pub struct ReassignRunArgs {
     /// Show the progress until all moves are complete.
     #[arg(long, short)]
     pub watch: bool,
+    /// Show which moves would start, and the usage of each disk afterwards. Changes nothing.
+    #[arg(long, conflicts_with = "watch")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -199,12 +199,14 @@ struct BrokerEntry {
     decommissioning: bool,
     fenced_by_operator: bool,
     maintenance_until_timestamp_ms: Option<i64>,
+    emptied: bool,
 }
 
 impl BrokerEntry {
     fn state_text(&self) -> String {
         let maintenance = if self.maintenance_until_timestamp_ms.is_some() { ", in maintenance" } else { "" };
-        format!("{}{maintenance}", self.state)
+        let emptied = if self.emptied { ", kept empty" } else { "" };
+        format!("{}{emptied}{maintenance}", self.state)
     }
 }
 
@@ -231,6 +233,7 @@ impl From<BrokerDescription> for BrokerEntry {
             decommissioning: broker.decommissioning,
             fenced_by_operator: broker.fenced_by_operator,
             maintenance_until_timestamp_ms: broker.maintenance_until_timestamp_ms,
+            emptied: broker.emptied,
         }
     }
 }

@@ -7,10 +7,11 @@ use odradek_client::error::ClientError;
 use odradek_operations::cluster::brokers;
 use odradek_operations::cluster::partitions::moves::MovePace;
 use odradek_proto::admin::DecommissionStatus;
-use odradek_terminal::output;
+use odradek_terminal::output::{self, Page};
 use serde::Serialize;
 
 use super::Context;
+use super::disk_outlook::{self, DiskOutlookEntry};
 use super::pace;
 use crate::args::DecommissionArgs;
 
@@ -30,6 +31,9 @@ struct DecommissionProgress {
     bytes_left: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     seconds_left: Option<u64>,
+    /// Only in a dry run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    disks: Vec<DiskOutlookEntry>,
 }
 
 pub async fn decommission(context: &Context, command: DecommissionArgs) -> Result<(), ClientError> {
@@ -46,7 +50,10 @@ pub async fn decommission(context: &Context, command: DecommissionArgs) -> Resul
                 obstacle(&progress)
             )));
         }
-        return output::print(context.output, &progress, text);
+        let page = |progress: &DecommissionProgress| {
+            disk_outlook::append(Page::of(text(progress)), &progress.disks, context.output)
+        };
+        return output::print(context.output, &progress, page);
     }
     watch(context, admin, status, before).await
 }
@@ -87,6 +94,7 @@ fn done(context: &Context, broker_id: i32) -> Result<(), ClientError> {
         offline: Vec::new(),
         bytes_left: Some(0),
         seconds_left: None,
+        disks: Vec::new(),
     };
     output::print(context.output, &progress, text)
 }
@@ -100,6 +108,7 @@ fn progress(state: &'static str, status: &DecommissionStatus, bytes_left: Option
         offline: brokers::offline_partitions(status),
         bytes_left,
         seconds_left: None,
+        disks: disk_outlook::entries(&status.disks),
     }
 }
 
@@ -127,8 +136,13 @@ fn text(progress: &DecommissionProgress) -> String {
         }
         _ => {
             let eta = pace::text(progress.seconds_left);
-            let obstacle =
-                if progress.offline.is_empty() { String::new() } else { format!("; {}", obstacle(progress)) };
+            let obstacle = if !progress.offline.is_empty() {
+                format!("; {}", obstacle(progress))
+            } else if progress.partitions_waiting == progress.partitions_left && progress.partitions_left > 0 {
+                "; no move can begin now, and `odradek balance` shows why".to_owned()
+            } else {
+                String::new()
+            };
             format!(
                 "broker {id}: {} to go ({} waiting), {size}{eta}{obstacle}",
                 output::counted(progress.partitions_left, "partition"),
@@ -142,11 +156,16 @@ fn text(progress: &DecommissionProgress) -> String {
 struct RecommissionReport {
     broker_id: i32,
     undone: i32,
+    was_emptied: bool,
 }
 
 pub async fn recommission(context: &Context, id: i32) -> Result<(), ClientError> {
-    let undone = brokers::recommission(context, id).await?;
-    output::print(context.output, &RecommissionReport { broker_id: id, undone }, |kept| {
+    let outcome = brokers::recommission(context, id).await?;
+    let report = RecommissionReport { broker_id: id, undone: outcome.undone, was_emptied: outcome.was_emptied };
+    output::print(context.output, &report, |kept| {
+        if kept.was_emptied && kept.undone == 0 {
+            return format!("broker {id} receives replicas again");
+        }
         format!(
             "broker {} stays; {} moves were undone. Replicas that have already moved do not return: `odradek reassign \
              plan` rebalances them",

@@ -14,6 +14,7 @@ mod config;
 pub(crate) mod console;
 mod decommission;
 mod denials;
+mod disk_outlook;
 mod dlq;
 mod doctor;
 mod elect;

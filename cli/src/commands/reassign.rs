@@ -10,7 +10,7 @@ use odradek_client::error::ClientError;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::input::read_text_or_stdin;
 use odradek_operations::cluster::partitions::disks::{self as disk_moves, DiskMove};
-use odradek_operations::cluster::partitions::moves::{self, MovePace, ongoing};
+use odradek_operations::cluster::partitions::moves::{self, MoveOptions, MovePace, ongoing};
 use odradek_operations::cluster::partitions::throttle::{self, ThrottleRate};
 use odradek_proto::admin::{
     OngoingReassignment, PartitionOutcome, PlanReassignmentRequest, PlanReassignmentResponse, PlannedMove, Reassignment,
@@ -19,6 +19,7 @@ use odradek_terminal::output::{self, OutputFormat, Page, Table, ids};
 use serde::{Deserialize, Serialize};
 
 use super::Context;
+use super::disk_outlook::{self, DiskOutlookEntry};
 use super::elect::{OutcomeEntry, failure, outcome_table, partitions};
 use super::pace;
 use crate::args::{ReassignCancelArgs, ReassignCommand, ReassignPlanArgs, ReassignRunArgs};
@@ -47,6 +48,11 @@ struct ReassignmentPlan {
     /// The bytes that new replicas have to fetch. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    disks: Vec<DiskOutlookEntry>,
+    /// The brokers that stay empty afterwards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    emptied_brokers: Vec<i32>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -107,12 +113,14 @@ async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), Client
         ..Default::default()
     };
     let subject = request.topics.join(",");
-    let PlanReassignmentResponse { moves, findings, .. } = context.admin()?.call(&subject, request).await?;
+    let PlanReassignmentResponse { moves, findings, disks, emptied_brokers, .. } =
+        context.admin()?.call(&subject, request).await?;
     for finding in findings {
         output::note(&format!("warning: {}; see `{}`", finding.text, finding.next_command));
     }
     let sizes = moves::sizes(context, &moves).await;
-    let plan = plan_with_sizes(moves, &sizes);
+    let plan =
+        ReassignmentPlan { disks: disk_outlook::entries(&disks), emptied_brokers, ..plan_with_sizes(moves, &sizes) };
     output::print(context.output, &plan, |plan| text_of_plan(plan, context.output))
 }
 
@@ -124,7 +132,14 @@ fn plan_with_sizes(moves: Vec<PlannedMove>, sizes: &ReplicaSizes) -> Reassignmen
     });
     let partitions: Vec<PlanEntry> = partitions.collect();
     let bytes = partitions.iter().map(|partition| partition.bytes).sum();
-    ReassignmentPlan { version: 1, partitions, bytes, unknown: UnknownFields::new() }
+    ReassignmentPlan {
+        version: 1,
+        partitions,
+        bytes,
+        disks: Vec::new(),
+        emptied_brokers: Vec::new(),
+        unknown: UnknownFields::new(),
+    }
 }
 
 fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
@@ -137,7 +152,7 @@ fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
     let rows: Vec<Vec<String>> = plan.partitions.iter().map(row).collect();
     let moved: usize = plan.partitions.iter().map(|one| one.adding().len()).sum();
     let total = plan.bytes.map_or_else(|| "of unknown size".to_owned(), output::bytes);
-    Page::from(
+    let page = Page::from(
         Table::new(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES", "GOAL"], &rows)
             .if_empty("nothing has to move"),
     )
@@ -149,7 +164,14 @@ fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
             output::counted(moved, "replica"),
             if moved == 1 { "moves" } else { "move" }
         )
-    }))
+    }));
+    disk_outlook::append(page, &plan.disks, format).lines(emptied_lines(&plan.emptied_brokers))
+}
+
+fn emptied_lines(brokers: &[i32]) -> impl Iterator<Item = String> {
+    brokers
+        .iter()
+        .map(|id| format!("broker {id} stays empty after these moves, until `odradek broker recommission {id}`"))
 }
 
 fn read_plan(context: &Context, path: &Path) -> Result<ReassignmentPlan, ClientError> {
@@ -178,9 +200,11 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
         cancel: false,
     };
     let mut to_disks = Vec::new();
+    let mut emptied = Vec::new();
     let reassignments: Vec<Reassignment> = match &command.plan {
         Some(path) => {
-            let partitions = read_plan(context, path)?.partitions;
+            let ReassignmentPlan { partitions, emptied_brokers, .. } = read_plan(context, path)?;
+            emptied = emptied_brokers;
             for one in &partitions {
                 to_disks.extend(one.disk_moves()?);
             }
@@ -195,7 +219,15 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
             "--throttle does not limit moves between disks; the brokers' replica.alter.log.dirs.io.max.bytes.per.second does",
         );
     }
-    let mut outcomes = moves::start(context, &reassignments, command.throttle, command.keep_replication_factor).await?;
+    let options = MoveOptions {
+        rate: command.throttle,
+        keep_replication_factor: command.keep_replication_factor,
+        emptied: &emptied,
+    };
+    if command.dry_run {
+        return preview(context, &reassignments, options).await;
+    }
+    let mut outcomes = moves::start(context, &reassignments, options).await?;
     disk_moves::start_after(context, &to_disks, &mut outcomes).await?;
     report(context, outcomes, "begun", command.watch)?;
     if command.watch {
@@ -209,6 +241,28 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
         output::note("the throttle stays until `odradek reassign throttle off`");
     }
     Ok(())
+}
+
+#[derive(Serialize)]
+struct PreviewReport {
+    partitions: Vec<OutcomeEntry>,
+    disks: Vec<DiskOutlookEntry>,
+}
+
+async fn preview(context: &Context, wanted: &[Reassignment], options: MoveOptions<'_>) -> Result<(), ClientError> {
+    let response = moves::preview(context, wanted, options).await?;
+    let partitions = response.partitions.into_iter().map(OutcomeEntry::from).collect();
+    let preview = PreviewReport { partitions, disks: disk_outlook::entries(&response.disks) };
+    output::print(context.output, &preview, |preview| {
+        let outcomes = Page::from(outcome_table(&preview.partitions, "would begin").if_empty("no partition matches"));
+        disk_outlook::append(outcomes, &preview.disks, context.output).lines(emptied_lines(options.emptied))
+    })?;
+    match preview.partitions.iter().filter(|one| one.is_refused()).count() {
+        0 => Ok(()),
+        refused => {
+            Err(failure(&preview.partitions, format!("{refused} of {} partitions would be refused", wanted.len())))
+        }
+    }
 }
 
 #[derive(Serialize)]

@@ -9,6 +9,7 @@ mod partitions;
 use std::collections::BTreeMap;
 
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_metadata::is_under_replicated;
 use odradek_operations::cluster::selection;
 use odradek_operations::cluster::topics::changes;
 use odradek_operations::cluster::topics::tiers::{PartitionTiers, TierSurvey};
@@ -196,7 +197,8 @@ fn page(description: &TopicReport, format: output::OutputFormat) -> Page {
             row.extend(tier_cells(partition.tiers.unwrap_or_default(), format));
         }
     }
-    let alarms = description.partitions.iter().map(|one| one.leader.is_none() || one.isr.len() < one.replicas.len());
+    let is_short = |one: &PartitionEntry| is_under_replicated(one.isr.len(), &one.replicas, &one.adding_replicas);
+    let alarms = description.partitions.iter().map(|one| one.leader.is_none() || is_short(one));
     let mirror = description.mirror.as_ref().map(|MirrorEntry { name, state }| {
         format!("read-only copy of mirror {name} ({state}); `{}` shows its lag", command("mirror status", name))
     });

@@ -14,7 +14,7 @@ use crate::{Image, ReplayError};
 pub enum Goal {
     /// Each partition has its replicas on living brokers and disks.
     Replicas = 1,
-    /// They are in as many racks as possible.
+    /// They are spread over the racks as evenly as possible.
     Racks,
     /// No disk is above `odradek.balance.disk.percent`.
     Room,
@@ -41,7 +41,7 @@ impl Goal {
     pub fn purpose(self) -> &'static str {
         match self {
             Self::Replicas => "to replace lost replicas",
-            Self::Racks => "to use more racks",
+            Self::Racks => "to spread replicas across racks",
             Self::Room => "to relieve full disks",
             Self::Bytes => "to fill the brokers equally",
             Self::Spread => "to spread topics evenly",
@@ -67,9 +67,14 @@ pub enum HoldSubject {
     Broker(BrokerId),
     /// A broker that has been too full, and how often: at least once. It gets no replicas for evenness.
     Relieved(BrokerId, u32),
+    /// A broker that an operator has emptied. It gets no replicas.
+    Emptied(BrokerId),
     /// A partition whose move was cancelled.
     Partition(TopicIdPartition),
 }
+
+/// The value of `BalanceHoldRecord::reliefs` that stands for [`HoldSubject::Emptied`].
+const EMPTIED: u32 = u32::MAX;
 
 impl HoldSubject {
     /// The end of a pause that lasts until an operator ends it.
@@ -86,6 +91,10 @@ impl HoldSubject {
                 record.broker_id = Some(id.0);
                 record.reliefs = times;
             }
+            Self::Emptied(id) => {
+                record.broker_id = Some(id.0);
+                record.reliefs = EMPTIED;
+            }
             Self::Partition(at) => {
                 record.topic_id = at.topic_id.0.to_vec();
                 record.partition = at.partition.0;
@@ -101,6 +110,7 @@ impl HoldSubject {
             return Ok(match (record.broker_id, record.reliefs) {
                 (None, _) => Self::Cluster,
                 (Some(id), 0) => Self::Broker(BrokerId(id)),
+                (Some(id), EMPTIED) => Self::Emptied(BrokerId(id)),
                 (Some(id), times) => Self::Relieved(BrokerId(id), times),
             });
         }
@@ -127,6 +137,11 @@ impl Image {
     /// `None` unless the broker is in maintenance.
     pub fn maintenance_end(&self, id: BrokerId, now: Timestamp) -> Option<Timestamp> {
         self.balance_holds.get(&HoldSubject::Broker(id)).copied().filter(|until| *until > now)
+    }
+
+    /// Whether an operator has emptied the broker, and has not released it since.
+    pub fn is_emptied(&self, id: BrokerId) -> bool {
+        self.balance_holds.contains_key(&HoldSubject::Emptied(id))
     }
 
     /// The broker's last wait, which may have ended.

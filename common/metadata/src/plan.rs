@@ -6,10 +6,12 @@
 //!
 //! - `usage`: what brokers report of their disks
 //! - `layout`: the cluster as it will be after the moves under way, and one step in it
+//! - `disks`: the room on its disks, also for the moves and previews of operators
 //! - `repair`: the steps for replicas, racks and room; `evenness`: those for bytes and spread
 //! - `findings`: what a plan leaves out or cannot reach
 //! - `takers`: the brokers for new partitions
 
+mod disks;
 mod evenness;
 mod findings;
 mod layout;
@@ -21,11 +23,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::{ApiError, BrokerId, ErrorCode, TopicIdPartition, TopicPartition};
 
+pub use self::disks::{DiskOutlook, preview_moves};
 pub use self::findings::{Finding, FindingKind, exposed_to_one_rack};
 pub use self::layout::Layout;
 use self::layout::{FirstMoves, SlotState};
 pub use self::takers::Takers;
-pub use self::usage::{BrokerUsage, DiskUsage, PlanFacts, ReplicaUsage, Usage};
+pub use self::usage::{BrokerUsage, DiskUsage, PlanFacts, ReplicaUsage, StalledReplicas, Usage};
 use crate::balance::Goal;
 use crate::{Image, Topic};
 
@@ -98,16 +101,9 @@ pub struct Plan {
     /// For the balancer: the beginning of the plan that may start now.
     pub first: Vec<PlannedMove>,
     pub findings: Vec<Finding>,
-}
-
-impl Plan {
-    /// Adds the finding of the moves that stop producers. `min_in_sync` returns a topic's `min.insync.replicas`.
-    pub fn note_stopped_writes(&mut self, min_in_sync: impl Fn(&str) -> usize) {
-        let copies = self.moves.iter().filter(|one| one.adding().next().is_some());
-        let stopping = copies.filter(|one| one.current.len() < min_in_sync(&one.partition.topic));
-        let finding = Finding::of_partitions(FindingKind::StopsWrites, stopping.map(|one| one.partition.clone()));
-        self.findings.extend(finding);
-    }
+    /// For an operator: the disks that the moves change, and the brokers that the request takes all replicas from.
+    pub disks: Vec<DiskOutlook>,
+    pub emptied: Vec<BrokerId>,
 }
 
 /// The plan for an operator. A broker that is down keeps its replicas, unless it is lost or the request leaves it out.
@@ -126,6 +122,9 @@ pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<P
     let is_demand = !request.brokers.is_empty() || request.replication_factor.is_some();
     let names: BTreeSet<&str> = request.topics.iter().map(String::as_str).collect();
     let mut layout = Layout::for_operator(image, facts, &request.brokers, is_demand);
+    let empties = names.is_empty() && !request.brokers.is_empty();
+    let left_out = layout.nodes.iter().filter(|node| empties && node.is_vacated && node.replicas > 0);
+    let emptied = Vec::from_iter(left_out.map(|node| node.id).filter(|id| image.broker(*id).is_some()));
     for span in 0..layout.topics.len() {
         let topic = layout.topics[span].topic;
         let freedom = if names.is_empty() {
@@ -151,27 +150,29 @@ pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<P
         check_factor(&layout, index, part.slots.len(), is_whole || !is_demand)?;
     }
     let warnings = layout.warnings();
-    Ok(layout.into_plan(warnings))
+    let mut plan = layout.into_plan(warnings);
+    let (disks, of_disks) = preview_moves(image, facts, plan.moves.iter().map(|one| (one.at, &one.target[..])));
+    // The advice for a disk that is full already does not fit one that the plan fills.
+    let is_filled = |id: &BrokerId| of_disks.iter().any(|finding| finding.brokers.contains(id));
+    plan.findings.retain(|finding| finding.kind != FindingKind::DiskFull || !finding.brokers.iter().all(is_filled));
+    plan.findings.extend(of_disks);
+    Ok(Plan { disks, emptied, ..plan })
 }
 
 /// The plan of one round of the balancer.
 pub fn plan_round(image: &Image, facts: &PlanFacts, request: &RoundRequest<'_>) -> Plan {
     let mut layout = Layout::of(image, facts);
-    let mut few = Vec::new();
     for span in &mut layout.topics {
         span.min_in_sync = (request.min_in_sync)(span.topic);
         let of_topic = freedom_of(span.topic, image);
         for part in &mut layout.parts[span.parts.clone()] {
-            // A new replica would raise the number that `acks=all` waits for, and stop producers until it is in sync.
-            let would_block = part.slots.len() < span.min_in_sync;
-            few.extend(would_block.then(|| TopicPartition::new(&*span.topic.name, part.at.partition.0)));
-            let of_part = if part.size.is_none() || would_block { Freedom::Repair } else { Freedom::Any };
+            let of_part = if part.size.is_none() { Freedom::Repair } else { Freedom::Any };
             part.freedom = request.held.get(&part.at).map_or(of_part, |held| of_part.min(*held)).min(of_topic);
         }
     }
     layout.first = FirstMoves::up_to(request.repairs_max, request.copies_max, request.reorders_max);
     layout.run(request.goals);
-    layout.into_plan(Finding::of_partitions(FindingKind::FewReplicas, few))
+    layout.into_plan(None)
 }
 
 fn freedom_of(topic: &Topic, image: &Image) -> Freedom {
@@ -210,7 +211,7 @@ impl Layout<'_> {
             findings.push(relieved);
         }
         findings.extend(more);
-        Plan { moves, findings, first: self.first.moves }
+        Plan { moves, findings, first: self.first.moves, ..Plan::default() }
     }
 
     /// The relieved brokers that would get replicas without their waits. It takes those steps, so it comes last.

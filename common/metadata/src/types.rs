@@ -94,6 +94,15 @@ impl PartitionRegistration {
         self.replicas.iter().copied().filter(|id| !self.removing.contains(id)).collect()
     }
 
+    /// The number of replicas before the running reassignment. It also limits `min.insync.replicas`, so that a move never stops producers.
+    pub fn replication_factor(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding.len()).max(1)
+    }
+
+    pub fn is_under_replicated(&self) -> bool {
+        is_under_replicated(self.isr.len(), &self.replicas, &self.adding)
+    }
+
     pub fn has_leader(&self) -> bool {
         self.leader != BrokerId::NONE
     }
@@ -120,6 +129,12 @@ impl PartitionRegistration {
         let position = self.replicas.iter().position(|id| *id == replica)?;
         self.directories.get(position).copied()
     }
+}
+
+/// The one rule for all tools and metrics, which is Kafka's: the replicas that a reassignment adds are not missing yet. `adding` may
+/// have been read at another time than `replicas`.
+pub fn is_under_replicated<Id: PartialEq>(in_sync: usize, replicas: &[Id], adding: &[Id]) -> bool {
+    in_sync < replicas.iter().filter(|id| !adding.contains(id)).count()
 }
 
 /// One topic. Partitions are numbered from 0 without gaps.

@@ -33,7 +33,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "1800000",
         "[1000,...]",
-        "How long a broker must be unreachable before the balancer replaces its replicas.",
+        "How long a broker must be unreachable, or a replica out of sync without progress, before the balancer replaces the \
+         replica. Moves of the balancer and of a decommission wait this long for an unreachable target broker.",
     ),
     own(
         "odradek.balance.bytes.per.second",

@@ -124,6 +124,23 @@ settings! {
     }
 }
 
+impl LogManagerConfig {
+    /// The free bytes below which a disk of this size takes no records of clients. The percentage keeps the mark in proportion on a
+    /// small disk, and the bytes do on a large one.
+    pub fn soft_mark(&self, total_bytes: u64) -> u64 {
+        self.free_soft_bytes.min(percent_of(total_bytes, self.free_soft_percent))
+    }
+
+    /// The free bytes below which it takes no records at all.
+    pub fn hard_mark(&self, total_bytes: u64) -> u64 {
+        self.free_hard_bytes.min(percent_of(total_bytes, self.free_hard_percent))
+    }
+}
+
+fn percent_of(bytes: u64, percent: u32) -> u64 {
+    u64::try_from(u128::from(bytes) * u128::from(percent) / 100).unwrap_or(u64::MAX)
+}
+
 settings! {
     /// Resources for compaction. `TopicConfig` has the configs of a single log.
     pub struct CleanerConfig {

@@ -117,6 +117,8 @@ pub const REPAIR_NEIGHBOURS: u32 = 10_085;
 
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
+/// In AlterPartitionReassignments: the numbers of `emptied_brokers` of the admin API.
+pub const EMPTIED_BROKERS: u32 = 10_071;
 /// In DescribeCluster, to a broker. The response has the URL of that broker's schema registry, if it serves one.
 pub const REGISTRY_URL: u32 = 10_100;
 /// In DescribeCluster, between brokers: a call of the schema registry, and its reply. `odradek_broker_services::registry` defines

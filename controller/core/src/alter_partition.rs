@@ -78,7 +78,7 @@ impl Decider {
             })
             .collect();
         request.partitions.iter().for_each(|change| self.note_copies(&draft.image, change));
-        self.continue_decommissions(&mut draft, context.now.instant);
+        self.continue_decommissions(&mut draft, context.now);
         self.decide(draft, Ok(results))
     }
 

@@ -8,9 +8,11 @@
 //! controller has heard nobody, so all absences begin anew, and otherwise it simply continues.
 
 mod holds;
+mod lagging;
 mod reliefs;
 mod reports;
 mod round;
+mod withdrawals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,22 +26,27 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, TopicIdPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::features::BALANCE_RECORD_LEVEL;
-use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove, Takers};
-use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Replicas};
+use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove, StalledReplicas, Takers};
+use odradek_metadata::{BrokerRegistration, ConfigResource, Image};
 
 pub use self::holds::HOLD_AFTER_OPERATOR;
 use self::reliefs::Departure;
 pub use self::reports::UsageReport;
 use self::reports::UsageReports;
 pub use self::round::{BalanceReport, Balancer, BalancerState, FindingLevel, GoalProgress};
+use self::withdrawals::Withdrawal;
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::effective::TopicSettings;
 use crate::settings::Settings;
 
 /// Soft state of the active controller. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct BalanceState {
     pub reports: UsageReports,
+    /// The time since which `reports` are collected, and the brokers that served then.
+    reports_since: Instant,
+    inherited: Vec<BrokerId>,
+    /// As the last round has found them.
+    stalled: StalledReplicas,
     began: Instant,
     /// The brokers that are not in maintenance, and whether each was active at the last survey.
     members: Vec<(BrokerId, BrokerEpoch, bool)>,
@@ -66,9 +73,12 @@ pub struct BalanceMemory {
 }
 
 impl BalanceState {
-    pub fn new(now: Instant) -> Self {
+    pub fn new(image: &Image, now: Instant) -> Self {
         Self {
             reports: UsageReports::default(),
+            reports_since: now,
+            inherited: image.alive_brokers().map(|broker| broker.id).collect(),
+            stalled: StalledReplicas::default(),
             began: now,
             members: Vec::new(),
             calm_since: now,
@@ -114,6 +124,7 @@ pub struct Situation {
     placed_by_hand: usize,
     is_settled: bool,
     awaits_unregistered: bool,
+    awaits_reports: bool,
     has_level: bool,
 }
 
@@ -141,8 +152,9 @@ pub struct Survey {
 pub struct BalanceOrders {
     situation: Situation,
     starts: Vec<(PlannedMove, PartitionEpoch)>,
-    /// The new replicas to take back.
-    withdrawals: Vec<(TopicIdPartition, PartitionEpoch, BrokerId)>,
+    withdrawals: Vec<Withdrawal>,
+    /// `None`: they are the same as before.
+    stalled: Option<StalledReplicas>,
     /// The brokers whose waits begin or are renewed, each with the number of its wait.
     peaks: Vec<(BrokerId, u32)>,
     /// The size of all partitions, which tells a peak from a trough.
@@ -151,14 +163,14 @@ pub struct BalanceOrders {
 
 impl BalanceOrders {
     pub fn is_empty(&self) -> bool {
-        self.starts.is_empty() && self.withdrawals.is_empty() && self.peaks.is_empty()
+        self.starts.is_empty() && self.withdrawals.is_empty() && self.peaks.is_empty() && self.stalled.is_none()
     }
 }
 
-/// The serving brokers that an operator has closed to new replicas, by a maintenance or a cordon.
+/// The serving brokers that an operator has closed to new replicas, by a maintenance or a cordon, or by emptying them.
 pub fn closed_brokers(image: &Image, facts: &PlanFacts) -> Vec<BrokerId> {
     let serving = image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
-    serving.filter(|id| facts.resting.contains(id) || facts.is_cordoned(image, *id)).collect()
+    serving.filter(|id| facts.resting.contains(id) || facts.is_cordoned(image, *id) || image.is_emptied(*id)).collect()
 }
 
 /// The configs in force.
@@ -184,7 +196,13 @@ impl Decider {
     /// For a new decider. The time of the lapse counts neither as absence nor as calm.
     pub fn resume_balancer(&mut self, BalanceMemory { state, lapsed_at }: BalanceMemory) {
         let lapse = self.balancer.began.saturating_since(lapsed_at);
-        self.balancer = BalanceState { began: state.began + lapse, calm_since: state.calm_since + lapse, ..state };
+        self.balancer = BalanceState {
+            reports_since: self.balancer.reports_since,
+            inherited: std::mem::take(&mut self.balancer.inherited),
+            began: state.began + lapse,
+            calm_since: state.calm_since + lapse,
+            ..state
+        };
     }
 
     /// The input of a round. It is called at least once a second, and notes whether the brokers have changed.
@@ -224,6 +242,7 @@ impl Decider {
     fn facts_of(&self, situation: &Situation, now: Now) -> PlanFacts {
         PlanFacts {
             lost: situation.brokers_in(Standing::Lost).collect(),
+            stalled: self.balancer.stalled.clone(),
             awaits_unregistered: situation.awaits_unregistered,
             ..PlanFacts::new(&self.overlay, self.balancer.reports.usage.clone(), situation.config.clone(), now.wall)
         }
@@ -239,6 +258,14 @@ impl Decider {
             Some(earlier) if !self.liveness.has_heard(id) => absence.saturating_add(*earlier),
             _ => absence,
         }
+    }
+
+    /// Whether a move should no longer wait for this broker. A target is awaited as long as any other broker that is down.
+    pub(crate) fn is_gone(&self, image: &Image, id: BrokerId, now: Now) -> bool {
+        let Some(broker) = image.broker(id) else { return true };
+        let is_lost = || self.absence(id, now.instant) >= balance_config(&self.settings.balance, image).absence;
+        let is_closed = image.maintenance_end(id, now.wall).is_some() || image.is_emptied(id);
+        is_closed || broker.fenced && (broker.fenced_by_operator || is_lost()) && !active(Bug::DeadTargetAwaited)
     }
 
     fn excuse_outage(&mut self, now: Instant) {
@@ -265,14 +292,12 @@ impl Decider {
             _ => Standing::Absent,
         };
         let brokers: Vec<_> = image.brokers().map(|broker| (broker.clone(), standing(broker))).collect();
-        let is_gone = |(broker, standing): &&(Arc<BrokerRegistration>, Standing)| {
-            matches!(standing, Standing::Lost | Standing::Resting) || self.is_gone(image, broker.id, now.instant)
-        };
         Situation {
-            gone: brokers.iter().filter(is_gone).map(|(broker, _)| broker.id).collect(),
+            gone: image.brokers().map(|broker| broker.id).filter(|id| self.is_gone(image, *id, now)).collect(),
             placed_by_hand: self.balancer.placed_by_hand.len(),
             is_settled: now.instant.saturating_since(self.balancer.calm_since) >= config.settle,
             awaits_unregistered: now.instant.saturating_since(self.balancer.began) < config.absence,
+            awaits_reports: self.awaits_reports(now.instant),
             has_level: image.record_level() >= BALANCE_RECORD_LEVEL,
             brokers,
             holds,
@@ -282,6 +307,10 @@ impl Decider {
 
     /// Carries out the orders of a round, as far as their facts still hold.
     pub fn carry_out(&mut self, context: &mut Context<'_>, orders: &BalanceOrders) -> Decision<()> {
+        if let Some(stalled) = &orders.stalled {
+            self.balancer.stalled = stalled.clone();
+            self.balancer.reports.version += 1;
+        }
         if orders.situation != self.situation(context.now) {
             return self.answer(());
         }
@@ -291,14 +320,12 @@ impl Decider {
         };
         let mut withdrawn = 0;
         let mut departures = Vec::new();
-        for (at, _, target) in orders.withdrawals.iter().filter(|(at, epoch, _)| is_as_seen(*at, *epoch)) {
-            let partition = self.overlay.partition(at.topic_id, at.partition);
-            let is_repair = partition.is_some_and(|partition| partition.balance_goal == Some(Goal::Replicas));
-            if !is_repair && !orders.situation.gone.contains(target) {
-                departures.push((*target, *at));
+        for withdrawal in orders.withdrawals.iter().filter(|one| is_as_seen(one.at, one.epoch)) {
+            if withdrawal.is_for_room {
+                departures.push((withdrawal.target, withdrawal.at));
             }
-            if let Some(kept) = draft.withdraw(*at, *target, &self.settings) {
-                self.balancer.departures.remove(&(kept, *at));
+            if let Some(kept) = draft.withdraw(withdrawal, &self.settings) {
+                self.balancer.departures.remove(&(kept, withdrawal.at));
                 withdrawn += 1;
             }
         }
@@ -382,21 +409,5 @@ impl Draft {
         let message =
             format!("The manual partition assignment includes broker {id}, but all its log directories are cordoned.");
         Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message))
-    }
-
-    /// Takes one new replica back that is not in sync, and returns the best of the leaving ones, which stays in its place. The ISR stays.
-    fn withdraw(&mut self, at: TopicIdPartition, target: BrokerId, settings: &Settings) -> Option<BrokerId> {
-        let topic = self.image.topic(at.topic_id)?;
-        let partition = topic.partition(at.partition)?;
-        let worth = |id: &&BrokerId| (partition.isr.contains(id), partition.elr.contains(id));
-        let kept = *partition.removing.iter().max_by_key(worth)?;
-        let without = |ids: &Replicas, id: BrokerId| Replicas::from_iter(ids.iter().copied().filter(|one| *one != id));
-        let in_place = |id: BrokerId| if id == target { kept } else { id };
-        let replicas = without(&partition.replicas, kept).into_iter().map(in_place).collect();
-        let removing = without(&partition.removing, kept);
-        let adding = without(&partition.adding, target);
-        let topic_settings = TopicSettings::of(topic, &self.image, settings);
-        self.change_partition(at, topic_settings, |change| change.reassign(replicas, removing, adding));
-        Some(kept)
     }
 }

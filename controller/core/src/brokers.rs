@@ -224,6 +224,7 @@ impl Draft {
             broker_epoch: broker.epoch.0,
         }));
         self.leave(IsrDeparture::Unregistered(broker.id), settings);
+        self.release_emptied(broker.id);
     }
 
     /// A broker whose directories are all new ones (its disks were replaced): its partitions are in those from now on.

@@ -158,7 +158,8 @@ pub enum Event {
         goal: Goal,
         partitions: usize,
     },
-    /// The balancer has taken new replicas back: their brokers are gone, in maintenance or full, or the lost replicas have returned.
+    /// The balancer has taken new replicas back: their brokers are gone, closed or full, the lost replicas have returned, or repairs
+    /// go first.
     MovesWithdrawn {
         partitions: usize,
     },
@@ -229,8 +230,8 @@ impl fmt::Display for Event {
             }
             Self::MovesWithdrawn { partitions } => write!(
                 f,
-                "the balancer cancels {partitions} move(s): their targets are gone, in maintenance or full, or the \
-                 lost replicas have returned"
+                "the balancer cancels {partitions} move(s): their targets are gone, closed or full, the lost \
+                 replicas have returned, or repairs go first"
             ),
             Self::ControllerStalled { millis } => {
                 write!(f, "this controller was paused for {millis} ms; no broker is fenced for that time")
@@ -282,7 +283,7 @@ impl Decider {
             token_index: TokenIndex::default(),
             token_check_due: now,
             kept_expiry: KeptTopicExpiry::default(),
-            balancer: BalanceState::new(now),
+            balancer: BalanceState::new(&image, now),
             first_held: None,
             settings,
             replicas: ReplicaIndex::of(&image),

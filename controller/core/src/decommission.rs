@@ -2,19 +2,19 @@
 //!
 //! The broker's registration has a flag for it, which survives restarts of the broker and changes of the active controller. Each move
 //! is an ordinary reassignment: visible, throttled, and undone by a recommission. The decision that completes a move starts the next
-//! one. A move whose target broker is gone or in maintenance is planned again.
+//! one. A move whose target broker is gone or closed is planned again. No move begins that would fill its target until it
+//! refuses records.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
-use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::time::Instant;
+use odradek_common::time::Now;
 use odradek_common::{BrokerId, ErrorCode, TopicIdPartition, TopicPartition};
-use odradek_metadata::plan::Layout;
+use odradek_metadata::plan::{DiskOutlook, Layout};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration};
 
+use crate::balance::closed_brokers;
 use crate::brokers::registered;
 use crate::decider::{Context, Decider, Decision, Draft, Event, RECORDS_PER_REQUEST_MAX};
 use crate::heartbeat::change_of;
@@ -25,14 +25,24 @@ use crate::settings::Settings;
 /// clients.
 pub const MOVES_AT_ONCE: usize = 20;
 
-/// A target broker that is fenced and silent for this long is replaced. A restart takes less time, and the copied data is kept.
-const TARGET_SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The disks that a refusal names.
+const DISKS_NAMED_MAX: usize = 5;
 
 /// The state of a decommission.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DecommissionProgress {
     pub is_decommissioning: bool,
     pub left: Vec<RemainingPartition>,
+    /// Only in a preview: the disks that the moves change.
+    pub disks: Vec<DiskOutlook>,
+}
+
+/// The effects of keeping a broker in use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecommissionOutcome {
+    /// The moves of its decommission that were undone.
+    pub undone: usize,
+    pub was_emptied: bool,
 }
 
 /// A partition that the broker still holds.
@@ -59,7 +69,7 @@ pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, Api
         waits_for: partition.adding.iter().copied().filter(|id| !partition.isr.contains(id)).collect(),
         is_offline: !partition.has_leader(),
     });
-    Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect() })
+    Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect(), disks: Vec::new() })
 }
 
 impl Decider {
@@ -67,7 +77,7 @@ impl Decider {
     ///
     /// # Errors
     /// BROKER_ID_NOT_REGISTERED; INVALID_REPLICATION_FACTOR when some partition could not have as many replicas without
-    /// this broker; INVALID_REQUEST when no other broker serves.
+    /// this broker; INVALID_REQUEST when no other broker serves, or the others lack the disk space.
     pub fn decommission_broker(
         &mut self,
         context: &mut Context<'_>,
@@ -82,9 +92,10 @@ impl Decider {
         if !broker.decommissioning {
             draft.set_decommissioning(&broker, true);
         }
-        if let Err(error) = check_room(&draft, id) {
-            return self.answer(Err(error));
-        }
+        let disks = match forecast(&draft, id) {
+            Ok(disks) => disks,
+            Err(error) => return self.answer(Err(error)),
+        };
         if validate_only {
             // A replica that only an unfinished reassignment has is dropped at once, and nothing moves for it.
             draft.move_away(id, &self.settings);
@@ -92,17 +103,17 @@ impl Decider {
             let held = BTreeSet::from_iter(held);
             let mut preview = progress(&self.overlay, id);
             preview.iter_mut().for_each(|preview| preview.left.retain(|one| held.contains(&one.partition)));
-            return self.answer(preview);
+            return self.answer(preview.map(|preview| DecommissionProgress { disks, ..preview }));
         }
-        self.continue_decommissions(&mut draft, context.now.instant);
+        self.continue_decommissions(&mut draft, context.now);
         // A broker without replicas is already unregistered.
-        let progress =
-            progress(&draft.image, id).unwrap_or(DecommissionProgress { is_decommissioning: true, left: Vec::new() });
+        let progress = progress(&draft.image, id)
+            .unwrap_or(DecommissionProgress { is_decommissioning: true, ..Default::default() });
         self.decide(draft, Ok(progress))
     }
 
-    /// Cancels a decommission. Unfinished moves are undone; replicas that have moved do not return. Returns the number of undone
-    /// moves.
+    /// Cancels a decommission. Unfinished moves are undone; replicas that have moved do not return. A broker that an operator has
+    /// emptied gets replicas again.
     ///
     /// # Errors
     /// BROKER_ID_NOT_REGISTERED: the decommission is complete. The broker registers again when it is started.
@@ -110,15 +121,16 @@ impl Decider {
         &mut self,
         context: &mut Context<'_>,
         id: BrokerId,
-    ) -> Decision<Result<usize, ApiError>> {
+    ) -> Decision<Result<RecommissionOutcome, ApiError>> {
         let broker = match registered(&self.overlay, id) {
             Ok(broker) => broker.clone(),
             Err(error) => return self.answer(Err(error)),
         };
-        if !broker.decommissioning {
-            return self.answer(Ok(0));
-        }
         let mut draft = self.draft(context);
+        let was_emptied = draft.release_emptied(id);
+        if !broker.decommissioning {
+            return self.decide(draft, Ok(RecommissionOutcome { undone: 0, was_emptied }));
+        }
         draft.set_decommissioning(&broker, false);
         let moving: Vec<TopicPartition> = (draft.held(id))
             .filter(|(_, _, partition)| partition.removing.contains(&id))
@@ -126,35 +138,27 @@ impl Decider {
             .collect();
         let undone =
             moving.iter().filter(|partition| draft.cancel_reassignment(partition, &self.settings).is_ok()).count();
-        self.decide(draft, Ok(undone))
+        self.decide(draft, Ok(RecommissionOutcome { undone, was_emptied }))
     }
 
     /// Starts the next moves, and unregisters brokers without replicas.
-    pub(crate) fn continue_decommissions(&mut self, draft: &mut Draft, now: Instant) {
+    pub(crate) fn continue_decommissions(&mut self, draft: &mut Draft, now: Now) {
         let leaving = draft.image.brokers().filter(|broker| broker.decommissioning).cloned();
         let leaving: Vec<_> = leaving.collect();
         for broker in leaving {
-            let gone: Vec<BrokerId> = awaited_targets(draft, broker.id)
-                .into_iter()
-                .filter(|id| {
-                    self.is_gone(&draft.image, *id, now) || draft.image.maintenance_end(*id, draft.time).is_some()
-                })
-                .collect();
-            draft.replace_targets(broker.id, &gone, &self.settings);
-            if draft.move_away(broker.id, &self.settings) > 0 {
+            if !self.awaits_reports(now.instant) {
+                let awaited = awaited_targets(draft, broker.id).into_iter();
+                let gone = Vec::from_iter(awaited.filter(|id| self.is_gone(&draft.image, *id, now)));
+                draft.replace_targets(broker.id, &gone, &self.settings);
+                draft.move_away(broker.id, &self.settings);
+            }
+            if draft.held(broker.id).next().is_some() {
                 continue;
             }
             draft.unregister(&broker, &self.settings);
             draft.event(Event::BrokerDecommissioned { broker: broker.id });
             self.liveness.remove(broker.id);
         }
-    }
-
-    /// Whether the broker is not expected back soon.
-    pub(crate) fn is_gone(&self, image: &Image, id: BrokerId, now: Instant) -> bool {
-        let Some(broker) = image.broker(id) else { return true };
-        let is_silent = self.liveness.silence(id, now) >= TARGET_SILENCE_MAX;
-        broker.fenced && (broker.fenced_by_operator || is_silent) && !active(Bug::DeadTargetAwaited)
     }
 }
 
@@ -168,8 +172,8 @@ fn awaited((_, _, partition): ImagePartition<'_>) -> Vec<BrokerId> {
     adding.filter(|id| !partition.isr.contains(id)).collect()
 }
 
-/// Checks that another broker can take each replica of this one.
-fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
+/// Checks that another broker can take each replica of this one, and returns the disks as they will be afterwards.
+fn forecast(draft: &Draft, id: BrokerId) -> Result<Vec<DiskOutlook>, ApiError> {
     let image = &draft.image;
     if !image.brokers().any(|other| other.id != id && other.is_active() && !other.decommissioning) {
         let message = format!("Broker {id} cannot be decommissioned: no other broker serves.");
@@ -181,8 +185,10 @@ fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
         let target = partition.target_replicas();
         let at = TopicIdPartition { topic_id: topic.id, partition: index };
         if target.contains(&id) && layout.replace(at, id).is_none() {
-            let remedy = match facts.resting.iter().find(|other| **other != id && !target.contains(other)) {
-                Some(other) => format!("End the maintenance of broker {other}, add"),
+            let remedy = match closed_brokers(image, &facts).into_iter().find(|other| !target.contains(other)) {
+                Some(other) if facts.resting.contains(&other) => format!("End the maintenance of broker {other}, add"),
+                Some(other) if image.is_emptied(other) => format!("Recommission the emptied broker {other}, add"),
+                Some(other) => format!("End the cordon of broker {other}, add"),
                 None => "Add".to_owned(),
             };
             let message = format!(
@@ -194,7 +200,20 @@ fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
             return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
         }
     }
-    Ok(())
+    let overfilled = layout.overfilled_disks();
+    if overfilled.is_empty() {
+        return Ok(layout.changed_disks());
+    }
+    let usage = |disk: &DiskOutlook| {
+        let [now, afterwards] = [disk.used_bytes, disk.resulting_bytes].map(|bytes| disk.percent(bytes));
+        format!("broker {} from {now}% to {afterwards}%", disk.broker)
+    };
+    let message = format!(
+        "Broker {id} cannot be decommissioned: its replicas would fill the disks of other brokers until these refuse \
+         records ({}). Add a broker, enlarge the disks, or shorten retention.",
+        Vec::from_iter(overfilled.iter().take(DISKS_NAMED_MAX).map(usage)).join(", ")
+    );
+    Err(ApiError::new(ErrorCode::InvalidRequest, message))
 }
 
 impl Draft {
@@ -224,20 +243,24 @@ impl Draft {
             let target = gone
                 .iter()
                 .filter(|id| awaited.contains(id))
-                .fold(before.to_vec(), |target, id| layout.replace(at, *id).unwrap_or(target));
+                .fold(before.to_vec(), |target, id| layout.begin_replacement(at, *id).unwrap_or(target));
             if target != before.as_slice() {
                 self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, None, settings);
             }
         }
     }
 
-    /// Starts moves up to [`MOVES_AT_ONCE`], and returns the number of partitions that the broker still holds. A running reassignment
-    /// that would keep the replica here is replaced. A partition without a possible target is tried again later.
-    fn move_away(&mut self, id: BrokerId, settings: &Settings) -> usize {
+    /// Starts moves up to [`MOVES_AT_ONCE`]. A running reassignment that would keep the replica here is replaced. A partition
+    /// without a target that has the space is tried again later.
+    fn move_away(&mut self, id: BrokerId, settings: &Settings) {
         let image = self.image.clone();
         // A partition without a leader copies nothing, and must not take the turn of others. It gets its new replica at once,
-        // which an unclean election needs.
-        let is_copying = |partition: &PartitionRegistration| partition.has_leader() && partition.removing.contains(&id);
+        // which an unclean election needs. Nor does a move whose target is down take a turn.
+        let is_copying = |partition: &PartitionRegistration| {
+            let has_targets =
+                partition.target_replicas().iter().all(|to| !partition.adding.contains(to) || image.is_active(*to));
+            partition.has_leader() && partition.removing.contains(&id) && has_targets
+        };
         let copying = self.held(id).filter(|(_, _, partition)| is_copying(partition)).count();
         let mut room = MOVES_AT_ONCE.saturating_sub(copying);
         let facts = self.plan_facts();
@@ -248,11 +271,12 @@ impl Draft {
                 continue;
             }
             let layout = layout.get_or_insert_with(|| Layout::for_decommission(&image, &facts));
-            if let Some(target) = layout.replace(TopicIdPartition { topic_id: topic.id, partition: index }, id) {
+            if let Some(target) =
+                layout.begin_replacement(TopicIdPartition { topic_id: topic.id, partition: index }, id)
+            {
                 self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, None, settings);
                 room -= usize::from(partition.has_leader());
             }
         }
-        self.held(id).count()
     }
 }

@@ -4,7 +4,7 @@
 use odradek_common::config::validate_topic_config;
 use odradek_common::{BrokerId, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
-use odradek_metadata::{ConfigResource, Image, Topic};
+use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
 
 use crate::partition_change::Election;
 use crate::settings::Settings;
@@ -27,6 +27,11 @@ impl TopicSettings {
     /// The election that the topic allows for a partition that needs a leader.
     pub(crate) fn election(self) -> Election {
         if self.unclean_leader_election { Election::Unclean } else { Election::Online }
+    }
+
+    /// The minimum that this partition's leader goes by, or less. Eligibility must never count on more than that.
+    pub fn min_in_sync_of(self, partition: &PartitionRegistration) -> usize {
+        self.min_insync_replicas.min(partition.replication_factor())
     }
 
     pub fn of(topic: &Topic, image: &Image, settings: &Settings) -> Self {

@@ -184,7 +184,7 @@ impl Draft {
         if matches!(elected, Elected::LastKnown(_) | Elected::Unclean(_)) {
             self.note_doubt_for_registry(at);
         }
-        if after.isr.len() >= settings.min_insync_replicas && after.has_leader() {
+        if after.isr.len() >= settings.min_in_sync_of(&after) && after.has_leader() {
             // The high watermark moves on without the replicas that have left.
             self.forget_intact(at);
         }
@@ -208,12 +208,18 @@ impl Draft {
         let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
         let awaits_last_leader = |id: BrokerId| self.last_leader_waits.holds_back(image, partition, id);
         let default_directory = |id: BrokerId| default_directory(image, id);
-        let change = PartitionChange::new(partition, at, &can_lead, settings.min_insync_replicas, settings.elr_enabled)
-            .has_room(&has_room)
-            .is_furthest(&is_furthest)
-            .awaits_last_leader(&awaits_last_leader)
-            .default_directory(&default_directory);
+        let change =
+            PartitionChange::new(partition, at, &can_lead, settings.min_in_sync_of(partition), settings.elr_enabled)
+                .has_room(&has_room)
+                .is_furthest(&is_furthest)
+                .awaits_last_leader(&awaits_last_leader)
+                .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
+        if let Some(replicas) = &record.replicas {
+            for removed in partition.replicas.iter().filter(|id| !replicas.ids.contains(&id.0)) {
+                self.intact.remove(&(at, *removed));
+            }
+        }
         self.note_election(at, elected);
         let replicas = record.replicas.clone();
         self.push(Kind::PartitionChange(record));

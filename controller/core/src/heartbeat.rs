@@ -83,7 +83,7 @@ impl Decider {
                 reply.should_shut_down = true;
             } else if !message.want_fence && !broker.fenced_by_operator && caught_up && log_dir_online {
                 draft.unfence(&broker, now, &self.settings);
-                self.continue_decommissions(&mut draft, context.now.instant);
+                self.continue_decommissions(&mut draft, context.now);
             }
         } else if draft.image.broker(id).is_some_and(|broker| broker.fenced) {
             // It was fenced above, because its last directory went offline.
@@ -185,7 +185,7 @@ impl Decider {
         }
         self.move_leaders_to_room(&mut draft, now);
         self.run_due_elections(context, &mut draft);
-        self.continue_decommissions(&mut draft, context.now.instant);
+        self.continue_decommissions(&mut draft, context.now);
         self.remove_expired_tokens(&mut draft, context.now);
         self.purge_expired_topics(&mut draft, context.now);
         let checks = draft.image.alive_brokers().map(|broker| self.liveness.next_check(broker.id, now));

@@ -14,6 +14,10 @@
 //! In a topic with `flush.messages=1`, every committed record is on the disks of the complete replicas, so a reboot raises no doubt.
 //! Such a replica still does not count as intact: nothing shows whether its volume was rolled back while the machine was down.
 //!
+//! A partition with an intact replica need not wait for a broker that stays away: the longest of the reported logs is complete, and leads.
+//! Two logs must have been reported, so that one volume that was rolled back in place does not decide alone. The others get a few seconds,
+//! because they may have more records with `acks=1`.
+//!
 //! A tiered partition needs no other rule. Every leader knows the heads before its election, so a log that continues the head has a
 //! greater end than any that does not. Among the others the choice is free: such a leader restarts at the head's end by itself.
 //!
@@ -24,6 +28,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition};
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
@@ -31,6 +36,7 @@ use odradek_metadata::{Image, PartitionRegistration};
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::{TopicSettings, is_durable};
 use crate::elections::can_lead;
+use crate::last_leader::LAST_LEADER_TIMEOUT;
 use crate::ledger;
 use crate::settings::Settings;
 
@@ -72,14 +78,20 @@ struct ReportedEnd {
     broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
     end: LogEnd,
+    /// The first of its repetitions.
+    since: Instant,
 }
 
 impl LogEnds {
     fn of(&self, at: TopicIdPartition, id: BrokerId, image: &Image) -> Option<LogEnd> {
+        self.report(at, id, image).map(|report| report.end)
+    }
+
+    fn report(&self, at: TopicIdPartition, id: BrokerId, image: &Image) -> Option<&ReportedEnd> {
         let report = self.0.get(&at)?.get(&id)?;
         let is_current = image.broker(id)?.epoch == report.broker_epoch
             && image.partition(at.topic_id, at.partition)?.leader_epoch == report.leader_epoch;
-        is_current.then_some(report.end)
+        is_current.then_some(report)
     }
 
     /// The replica with the longest log among those that have reported. Of several, the first one that can lead.
@@ -114,6 +126,17 @@ impl LogEnds {
         self.longest(at, image, |id| can_lead(image, partition, id))
     }
 
+    /// The replica that leads because an intact one vouches for its log. See the module.
+    fn vouched_for(&self, at: TopicIdPartition, draft: &Draft, now: Instant) -> Option<BrokerId> {
+        let image = &draft.image;
+        let partition = image.partition(at.topic_id, at.partition).filter(|partition| !partition.has_leader())?;
+        let serving = partition.replicas.iter().copied().filter(|id| can_lead(image, partition, *id));
+        let has_waited = |report: &ReportedEnd| now.saturating_since(report.since) >= LAST_LEADER_TIMEOUT;
+        let witnesses = Vec::from_iter(serving.filter(|id| self.report(at, *id, image).is_some_and(has_waited)));
+        let is_proven = witnesses.len() > 1 && witnesses.iter().any(|id| draft.intact.contains(&(at, *id)));
+        if is_proven && partition.isr.is_empty() { self.furthest_serving(at, image).map(|(id, _)| id) } else { None }
+    }
+
     pub(crate) fn forget_outdated(&mut self, image: &Image) {
         self.0.retain(|at, _| image.partition(at.topic_id, at.partition).is_some_and(|found| !found.has_leader()));
     }
@@ -143,7 +166,7 @@ impl Draft {
         settings: TopicSettings,
     ) {
         let others = before.isr.iter().filter(|id| **id != broker).count();
-        if (before.isr.contains(&broker) || before.elr.contains(&broker)) && others < settings.min_insync_replicas {
+        if (before.isr.contains(&broker) || before.elr.contains(&broker)) && others < settings.min_in_sync_of(before) {
             self.intact.insert((at, broker));
         }
     }
@@ -215,7 +238,9 @@ impl Decider {
         let mut draft = self.draft(context);
         let lost = request.logs.iter().filter(|report| report.has_lost).map(|report| report.partition);
         draft.note_lost_kept_replicas(request.broker_id, lost);
-        let apply = |report: &LogReport| apply_report(&mut draft, &mut self.log_ends, request, report, &self.settings);
+        let now = context.now.instant;
+        let apply =
+            |report: &LogReport| apply_report(&mut draft, &mut self.log_ends, request, report, now, &self.settings);
         let results = request.logs.iter().map(apply).collect();
         self.decide(draft, Ok(results))
     }
@@ -226,6 +251,7 @@ fn apply_report(
     ends: &mut LogEnds,
     request: &ReportLogs,
     report: &LogReport,
+    now: Instant,
     settings: &Settings,
 ) -> Result<PartitionEpoch, ErrorCode> {
     let at = report.partition;
@@ -249,8 +275,9 @@ fn apply_report(
     }
     let partition = registration(draft, at)?;
     if !partition.has_leader() && report.end.log_end != Offset::NONE {
-        let end =
-            ReportedEnd { broker_epoch: request.broker_epoch, leader_epoch: partition.leader_epoch, end: report.end };
+        let since = ends.report(at, broker, &draft.image).map_or(now, |known| known.since);
+        let leader_epoch = partition.leader_epoch;
+        let end = ReportedEnd { broker_epoch: request.broker_epoch, leader_epoch, end: report.end, since };
         ends.0.entry(at).or_default().insert(broker, end);
     }
     // A broker that cannot lead yet reports again when it can.
@@ -259,6 +286,10 @@ fn apply_report(
     {
         draft.change_partition(at, topic_settings, |change| change.nominate(furthest));
         draft.locate_loss(at, end);
+    } else if topic_settings.elr_enabled
+        && let Some(complete) = ends.vouched_for(at, draft, now)
+    {
+        draft.change_partition(at, topic_settings, |change| change.eligible(complete));
     }
     Ok(registration(draft, at)?.partition_epoch)
 }

@@ -168,6 +168,14 @@ impl<'a> PartitionChange<'a> {
         self
     }
 
+    /// Makes a replica of a partition without a leader eligible. The caller knows that it has every committed record.
+    pub fn eligible(mut self, broker: BrokerId) -> Self {
+        assert!(self.elr_enabled && self.isr.is_empty(), "only a partition without an ISR gains an eligible replica");
+        self.elr.retain(|id| *id != broker);
+        self.elr.push(broker);
+        self
+    }
+
     pub fn leader_recovery_state(mut self, state: LeaderRecoveryState) -> Self {
         self.recovery_state = state;
         self

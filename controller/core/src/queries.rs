@@ -43,8 +43,8 @@ pub fn topic_summary(topic: &Topic) -> TopicSummary<'_> {
     TopicSummary {
         topic,
         partitions: topic.partition_count(),
-        replication_factor: topic.partitions().next().map_or(0, |(_, first)| first.replicas.len() as i32),
-        under_replicated: count(&|partition| partition.isr.len() < partition.replicas.len()),
+        replication_factor: topic.partitions().next().map_or(0, |(_, first)| first.replication_factor() as i32),
+        under_replicated: count(&PartitionRegistration::is_under_replicated),
         offline: count(&|partition| !partition.has_leader()),
     }
 }

@@ -7,14 +7,20 @@
 //!    another leader if the leader is one of them ([`crate::partition_change`], step 1).
 //!
 //! A reassignment without new replicas (another order, fewer replicas) completes at once. A new reassignment replaces a running one.
+//!
+//! Unlike Kafka, the controller refuses a reassignment that would fill a disk until its broker refuses records, and keeps a broker empty
+//! that an operator has emptied.
 
 use std::collections::BTreeSet;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::config::BalanceMode;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition, TopicPartition};
 use odradek_metadata::balance::Goal;
+use odradek_metadata::plan::{DiskOutlook, Layout, preview_moves};
 use odradek_metadata::{Image, PartitionRegistration, Replicas, Topic};
 
+use crate::balance::balance_config;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::TopicSettings;
 use crate::elections::can_lead;
@@ -110,7 +116,32 @@ impl Decider {
         wanted: &[Reassignment],
         allow_replication_factor_change: bool,
     ) -> Decision<Vec<ReassignmentOutcome>> {
+        self.reassign_and_empty(context, wanted, allow_replication_factor_change, &[])
+    }
+
+    /// The disks that these reassignments would change if none were refused.
+    pub fn preview_reassignments(&self, context: &Context<'_>, wanted: &[Reassignment]) -> Vec<DiskOutlook> {
+        let moves =
+            wanted.iter().filter_map(|one| Some((id_of(&self.overlay, &one.partition)?, one.replicas.as_deref()?)));
+        preview_moves(&self.overlay, &self.draft(context).plan_facts(), moves).0
+    }
+
+    /// As [`Decider::alter_partition_reassignments`], for moves that are meant to leave the `emptied` brokers without replicas.
+    pub fn reassign_and_empty(
+        &mut self,
+        context: &mut Context<'_>,
+        wanted: &[Reassignment],
+        allow_replication_factor_change: bool,
+        emptied: &[BrokerId],
+    ) -> Decision<Vec<ReassignmentOutcome>> {
         let mut draft = self.draft(context);
+        let image = self.overlay.clone();
+        let facts = draft.plan_facts();
+        let copies = |one: &Reassignment| {
+            let found = one.replicas.as_ref().zip(find(&image, &one.partition).ok());
+            found.is_some_and(|(target, (_, partition))| target.iter().any(|id| !partition.replicas.contains(id)))
+        };
+        let mut disks = (!facts.usage.is_empty() && wanted.iter().any(copies)).then(|| Layout::of(&image, &facts));
         let mut outcomes = Vec::with_capacity(wanted.len());
         for Reassignment { partition, replicas } in wanted {
             let before = find(&draft.image, partition).ok().map(|(topic, found)| {
@@ -120,7 +151,10 @@ impl Decider {
                 _ if draft.records.len() >= RECORDS_PER_REQUEST_MAX => Err(too_large()),
                 None => draft.cancel_reassignment(partition, &self.settings),
                 Some(target) => {
-                    reassign(&mut draft, partition, target, allow_replication_factor_change, &self.settings)
+                    let checked = check_reassignment(&draft, partition, target, allow_replication_factor_change);
+                    let checked =
+                        checked.and_then(|at| disks.as_mut().map_or(Ok(()), |disks| take_space(disks, at, target)));
+                    checked.map(|()| draft.reassign(partition, target, None, &self.settings))
                 }
             };
             match (before, replicas) {
@@ -131,8 +165,29 @@ impl Decider {
             }
             outcomes.push(ReassignmentOutcome { partition: partition.clone(), result });
         }
+        let accepted = outcomes.iter().filter(|one| one.result.is_ok()).map(|one| &one.partition);
+        draft.review_emptied(&image, accepted, emptied);
         self.decide(draft, outcomes)
     }
+}
+
+fn id_of(image: &Image, partition: &TopicPartition) -> Option<TopicIdPartition> {
+    Some(TopicIdPartition { topic_id: image.topic_id(&partition.topic)?, partition: partition.partition })
+}
+
+/// Counts a move in the disks, unless it would stop the writes to one.
+fn take_space(disks: &mut Layout<'_>, at: TopicIdPartition, target: &[BrokerId]) -> Result<(), ApiError> {
+    if let Some(disk) = disks.shortage(at, target) {
+        let message = format!(
+            "With the other moves, this one would fill a disk of broker {} to {}%, so that it would soon refuse records. \
+             Choose another broker, free disk space, or try again when the replicas that leave that broker are gone.",
+            disk.broker,
+            disk.percent(disk.resulting_bytes)
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
+    disks.reassign(at, target);
+    Ok(())
 }
 
 fn find<'a>(image: &'a Image, partition: &TopicPartition) -> Result<(&'a Topic, &'a PartitionRegistration), ApiError> {
@@ -146,14 +201,13 @@ fn find<'a>(image: &'a Image, partition: &TopicPartition) -> Result<(&'a Topic, 
     Ok((topic, registration))
 }
 
-fn reassign(
-    draft: &mut Draft,
+fn check_reassignment(
+    draft: &Draft,
     partition: &TopicPartition,
     target: &[BrokerId],
     allow_replication_factor_change: bool,
-    settings: &Settings,
-) -> Result<(), ApiError> {
-    let (_, registration) = find(&draft.image, partition)?;
+) -> Result<TopicIdPartition, ApiError> {
+    let (topic, registration) = find(&draft.image, partition)?;
     check_assignment(&draft.image, target, None)?;
     let replication_factor = registration.target_replicas().len();
     if !allow_replication_factor_change && replication_factor != target.len() {
@@ -161,11 +215,54 @@ fn reassign(
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
     draft.check_cordons(target.iter().filter(|id| !registration.replicas.contains(id)))?;
-    draft.reassign(partition, target, None, settings);
-    Ok(())
+    Ok(TopicIdPartition { topic_id: topic.id, partition: partition.partition })
 }
 
 impl Draft {
+    /// Decides which brokers stay empty after an operator has changed these partitions. `before` is the metadata until then.
+    ///
+    /// Kafka's tools cannot name the brokers that they empty. While the balancer acts, and would fill such a broker again, the loss of
+    /// its last replica therefore counts as well. A broker is released by a new replica, and by the cancellation of its last move.
+    fn review_emptied<'a>(
+        &mut self,
+        before: &Image,
+        changed: impl Iterator<Item = &'a TopicPartition>,
+        named: &[BrokerId],
+    ) {
+        let mut relieved = BTreeSet::new();
+        let mut given = BTreeSet::new();
+        let mut kept = BTreeSet::new();
+        let mut has_changed = false;
+        for partition in changed {
+            let (Ok((_, old)), Ok((_, new))) = (find(before, partition), find(&self.image, partition)) else {
+                continue;
+            };
+            let old_target = old.target_replicas();
+            let new_target = new.target_replicas();
+            // The end of a copy that had only begun says nothing about its broker.
+            relieved
+                .extend(old_target.iter().copied().filter(|id| !new_target.contains(id) && !old.adding.contains(id)));
+            given.extend(new_target.iter().copied().filter(|id| !old.replicas.contains(id)));
+            kept.extend(new_target.iter().copied().filter(|id| old.removing.contains(id)));
+            has_changed = true;
+        }
+        kept.retain(|id| self.image.is_emptied(*id) && self.held(*id).all(|(.., one)| !one.removing.contains(id)));
+        for id in given.union(&kept) {
+            self.release_emptied(*id);
+        }
+        let acts = balance_config(&self.balance, &self.image).mode >= BalanceMode::Repair;
+        let leaves = |id: BrokerId, one: &PartitionRegistration| {
+            one.removing.contains(&id) || one.balance_goal.is_some() && one.adding.contains(&id)
+        };
+        relieved.retain(|id| acts && self.held(*id).all(|(.., partition)| leaves(*id, partition)));
+        if has_changed {
+            relieved.extend(named.iter().copied());
+        }
+        for id in relieved.difference(&given) {
+            self.hold_emptied(*id);
+        }
+    }
+
     /// Starts a reassignment. The caller has checked that the partition exists, and that `target` names registered brokers, each once.
     /// Only the balancer names a `goal`.
     pub(crate) fn reassign(

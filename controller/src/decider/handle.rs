@@ -23,6 +23,7 @@ use crate::raft::types::NodeId;
 
 /// A heartbeat that waits longer counts as timed out. Its broker leaves a controller after 3 s without any response.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(2);
+const REPORTS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// This controller is not the active one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,6 +162,16 @@ impl DeciderHandle {
         decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<R> + Send + 'static,
     ) -> Result<R, NotActive> {
         self.decide_at(decide).await.map(|(response, _)| response)
+    }
+
+    /// Waits until moves can be checked against the brokers' disks. That takes a moment after this controller has become active.
+    pub async fn await_reports(&self) {
+        while self.is_leader()
+            && self.decide(|decider, context| decider.answer(decider.awaits_reports(context.now.instant))).await
+                == Ok(true)
+        {
+            self.world.sleep(REPORTS_INTERVAL).await;
+        }
     }
 
     /// As [`DeciderHandle::decide`], with the metadata offset at which the response holds.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use odradek_common::config::LogManagerConfig;
 use odradek_common::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition, Uuid,
 };
@@ -176,6 +177,7 @@ pub(super) fn usage_report(request: proto::ReportUsageRequest) -> Result<UsageRe
     let disks = request.disks.iter().map(|disk| DiskUsage {
         total_bytes: disk.total_bytes,
         free_bytes: disk.free_bytes,
+        free_bytes_min: disk.free_bytes_min.unwrap_or_else(|| LogManagerConfig::default().soft_mark(disk.total_bytes)),
         leaving_bytes: disk.leaving_bytes,
         growth_bytes_per_second: disk.growth_bytes_per_second,
         is_cordoned: disk.is_cordoned,

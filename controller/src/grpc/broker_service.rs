@@ -356,6 +356,9 @@ impl BrokerService for BrokerApi {
                 history::author(&sender.principal, &sender.client_id, &sender.client_address, &sender.software)
             });
             let notes = BatchNotes { author, ..BatchNotes::default() };
+            if api_key == ApiKey::AlterPartitionReassignments.code() {
+                self.decider.await_reports().await;
+            }
             let request = ForwardedRequest { api_key, version, body, attempt };
             let ((body, access), offset) = self.decider.forward(request, access, notes).await?;
             audit(&access);

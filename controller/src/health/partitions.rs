@@ -50,7 +50,7 @@ impl<'a> PartitionHealth<'a> {
     pub fn of(image: &'a Image, settings: &Settings) -> Self {
         let mut health = Self::default();
         for topic in image.topics() {
-            if topic.partitions().any(|(_, partition)| missing(partition).next().is_some()) {
+            if topic.partitions().any(|(_, partition)| is_troubled(partition)) {
                 health.add(topic, TopicSettings::of(topic, image, settings).min_insync_replicas);
             }
         }
@@ -58,7 +58,7 @@ impl<'a> PartitionHealth<'a> {
     }
 
     fn add(&mut self, topic: &'a Topic, min_insync_replicas: usize) {
-        for (index, partition) in topic.partitions().filter(|(_, partition)| missing(partition).next().is_some()) {
+        for (index, partition) in topic.partitions().filter(|(_, partition)| is_troubled(partition)) {
             let is_led = partition.has_leader();
             let is_short = partition.isr.len() < min_insync_replicas;
             let problems = [
@@ -102,6 +102,10 @@ impl<'a> PartitionHealth<'a> {
             "all coordinators can write again"
         }
     }
+}
+
+fn is_troubled(partition: &PartitionRegistration) -> bool {
+    !partition.has_leader() || partition.is_under_replicated()
 }
 
 /// The replicas that should be in sync and are not. The new replicas of a reassignment are not missing yet.

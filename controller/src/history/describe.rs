@@ -55,7 +55,7 @@ pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
     let (withdrawn, changed): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|record| batch.author.is_none() && is_withdrawal(record, before));
     changes.extend(of_balancer(&withdrawn, after, |partitions| {
-        format!("takes back new replicas of {partitions}: their brokers are gone, in maintenance or full, or the lost replicas have returned")
+        format!("takes back new replicas of {partitions}: their brokers are gone, closed or full, the lost replicas have returned, or repairs go first")
     }));
     changes.extend(records().filter_map(|record| match record {
         Kind::BalanceHold(record) => of_hold(record, batch.timestamp_ms, before),
@@ -212,6 +212,8 @@ fn of_hold(record: &BalanceHoldRecord, now_ms: i64, before: &Image) -> Option<Ch
         HoldSubject::Cluster => ("brokers".to_owned(), format!("paused the balancer for {length}")),
         HoldSubject::Broker(id) if is_end => (format!("broker/{id}"), format!("broker {id} ended its maintenance")),
         HoldSubject::Broker(id) => (format!("broker/{id}"), format!("broker {id} is in maintenance for {length}")),
+        HoldSubject::Emptied(id) if is_end => (format!("broker/{id}"), format!("broker {id} is no longer kept empty")),
+        HoldSubject::Emptied(id) => (format!("broker/{id}"), format!("broker {id} is emptied, and kept empty")),
         HoldSubject::Relieved(id, _) if !is_end => {
             ("balancer".to_owned(), format!("broker {id} has been too full, so the balancer spares it for {length}"))
         }

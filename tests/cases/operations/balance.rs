@@ -16,13 +16,13 @@ use crate::values;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// The brokers share the disk of the machine, which may be well filled.
-fn balancing(brokers: u16, mode: &str) -> Spec {
+pub(super) fn balancing(brokers: u16, mode: &str) -> Spec {
     let spec = Spec::new(1, brokers).set("odradek.balance.mode", mode).set("odradek.balance.disk.percent", 100);
     spec.set("odradek.balance.absence.ms", 1_000).set("odradek.balance.settle.ms", 0)
 }
 
 /// Waits for a state, with a finding of this kind if one is named.
-fn until(cluster: &Cluster, state: &str, kind: Option<&str>) -> Result<Value> {
+pub(super) fn until(cluster: &Cluster, state: &str, kind: Option<&str>) -> Result<Value> {
     wait_for(&format!("the balancer is {state} with {kind:?}"), LIMIT, || {
         let report = ok(cluster, "balance")?;
         let has = |kind| report["findings"].as_array().into_iter().flatten().any(|one| one["kind"] == kind);
@@ -167,9 +167,6 @@ fn brokers_are_evened_out_by_their_reported_sizes_and_a_cordoned_one_gets_nothin
             Ok(plan.lines().any(|line| line.ends_with("bytes") && line.contains(" 2 ")).then_some(()))
         })?;
         ensure_eq!(until(cluster, "advising", None)?["moves"], json!([]));
-        cli.ok("config set topic/big min.insync.replicas=2")?;
-        cli.says("reassign plan --topic big --replication-factor 2", 0, "acks=all are refused by big:0")?;
-        cli.ok("config set topic/big min.insync.replicas=1")?;
         cli.says("reassign run big:0=3", 1, "cordoned")?;
         cli.ok("config set brokers odradek.balance.mode=full")?;
         until(cluster, "balanced", None)?;

@@ -252,3 +252,28 @@ fn a_command_that_restarts_nothing_is_noticed_and_ctrl_c_is_resumed() {
             .try_for_each(|line| serde_json::from_str::<serde_json::Value>(line).map(drop).context(line.to_owned()))
     });
 }
+
+#[test]
+fn a_slow_move_is_no_trouble_for_a_roll_a_wait_or_a_list() {
+    Spec::new(1, 4).set("min.insync.replicas", 2).set("replica.fetch.max.bytes", 20_000).run(|cluster| {
+        let mut client = cluster.client();
+        for (topic, replicas) in [("orders", &[1, 2, 3][..]), ("single", &[1])] {
+            client.create_topic(&NewTopic::assigned(topic, &[replicas]))?;
+            (0..50).try_for_each(|_| client.produce(topic, 0, &crate::values("old", 10, 2_000)).map(drop))?;
+        }
+        cluster.cli().ok("reassign run orders:0=1,2,4 single:0=4 --throttle 100B/s")?;
+        client.produce("single", 0, &crate::values("during the move", 1, 10))?;
+        cluster.cli().ok("topic delete single")?;
+        cluster.broker_cli().ok("wait --in-sync --timeout 20")?;
+        for cli in [cluster.cli(), cluster.broker_cli()] {
+            let listed = cli.json("topic list")?;
+            let listed = &listed["topics"][0];
+            ensure!(listed["under_replicated_partitions"] == 0 && listed["replication_factor"] == 3, "{listed}");
+        }
+        check(&RollBench::new(cluster)?.roll("--role broker --step-timeout 40s", restart)?.0, 0, &["is complete"])?;
+        ensure_eq!(client.wait_isr("orders", 0, &[1, 2, 3])?.replicas, [1, 2, 4, 3], "the move is still running");
+        cluster.broker(2).kill()?;
+        client.wait_isr("orders", 0, &[1, 3])?;
+        Cli::bootstrap(cluster.broker(1).advertised()).says("wait --in-sync --timeout 2", 1, "out of sync")
+    });
+}

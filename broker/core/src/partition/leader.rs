@@ -107,8 +107,14 @@ pub struct LeaderState {
     high_watermark: Offset,
     /// Where this leader epoch began.
     epoch_start: Offset,
-    min_insync_replicas: usize,
+    min_insync_replicas: u32,
+    /// Without the replicas that a reassignment adds.
+    replication_factor: u32,
     lag_max: Duration,
+}
+
+fn narrowed(replicas: usize) -> u32 {
+    u32::try_from(replicas).unwrap_or(u32::MAX)
 }
 
 impl LeaderState {
@@ -134,7 +140,8 @@ impl LeaderState {
             log_end: log.log_end,
             high_watermark: log.high_watermark.min(log.log_end),
             epoch_start: log.log_end,
-            min_insync_replicas,
+            min_insync_replicas: narrowed(min_insync_replicas),
+            replication_factor: 0,
             lag_max,
         };
         state.assign(registration);
@@ -169,7 +176,7 @@ impl LeaderState {
             let log = LogEnds { log_end: self.log_end, high_watermark: self.high_watermark };
             let local = self.local;
             let epoch = self.local_broker_epoch;
-            let min_isr = self.min_insync_replicas;
+            let min_isr = self.min_insync_replicas as usize;
             let former = active(Bug::FormerFollowersCount).then(|| self.followers.clone());
             *self = Self::new(local, epoch, registration, log, min_isr, self.lag_max, now);
             if let Some(former) = former {
@@ -197,7 +204,7 @@ impl LeaderState {
 
     /// `min.insync.replicas` of the topic has changed.
     pub fn set_min_insync_replicas(&mut self, replicas: usize, brokers: &dyn Brokers, now: Instant) -> Effects {
-        self.min_insync_replicas = replicas;
+        self.min_insync_replicas = narrowed(replicas);
         self.effects(brokers, now)
     }
 
@@ -452,6 +459,7 @@ impl LeaderState {
 
     /// Adopts the replicas of the registration. The state of those that stay is kept.
     fn assign(&mut self, registration: &PartitionRegistration) {
+        self.replication_factor = narrowed(registration.replication_factor());
         self.followers.retain(|follower| registration.replicas.contains(&follower.id));
         for id in registration.replicas.iter().filter(|id| **id != self.local) {
             if !self.followers.iter().any(|follower| follower.id == *id) {
@@ -466,8 +474,9 @@ impl LeaderState {
         Effects { high_watermark: self.advance(brokers, now), proposal: None }
     }
 
+    /// Kafka counts the new replicas of a reassignment too, and so refuses the writes to a partition with few replicas while it moves.
     fn min_isr(&self) -> usize {
-        self.min_insync_replicas.min(self.followers.len() + 1)
+        self.min_insync_replicas.min(self.replication_factor) as usize
     }
 
     fn is_in_maximal_isr(&self, id: BrokerId) -> bool {

@@ -150,6 +150,17 @@ fn a_leader_alone_commits_at_once() {
 }
 
 #[test]
+fn new_replicas_raise_the_minimum_only_when_their_reassignment_has_ended() {
+    let mut scene = Scene::new(&[1], 2, 5, 5);
+    let adding = [2, 3].into_iter().map(BrokerId).collect();
+    let moving = PartitionRegistration { adding, ..registration(&[1, 2, 3], &[1], 5, 8) };
+    scene.leader.on_metadata(&moving, &scene.cluster, scene.now);
+    assert_eq!((scene.leader.check_append(-1), scene.append(8)), (Ok(()), Some(8)));
+    scene.leader.on_metadata(&registration(&[1, 2, 3], &[1], 5, 9), &scene.cluster, scene.now);
+    assert_eq!(scene.leader.check_append(-1), Err(NotEnoughReplicas { in_sync: 1, required: 2 }));
+}
+
+#[test]
 fn below_the_minimum_the_mark_stands_still() {
     let mut scene = Scene::new(&[1], 2, 5, 5);
     let refused = NotEnoughReplicas { in_sync: 1, required: 2 };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use odradek_broker_core::usage::{DirectorySample, LogSample, UsageTracker};
+use odradek_common::fs::DiskSpace;
 use odradek_node::world::DiskWork;
 
 use crate::ReplicaManager;
@@ -34,7 +35,13 @@ impl ReplicaManager {
                     dir.set_last_space(space);
                 }
             }
-            let sample = |space| DirectorySample { id: dir.id, space, is_cordoned: dir.is_cordoned() };
+            let sample = |space: DiskSpace| DirectorySample {
+                id: dir.id,
+                space,
+                free_bytes_min: self.configs.live().log.soft_mark(space.total),
+                kept_bytes: self.opener.store.kept.bytes_in(dir.id),
+                is_cordoned: dir.is_cordoned(),
+            };
             samples.extend(dir.last_space().map(sample));
         }
         samples

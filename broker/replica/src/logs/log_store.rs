@@ -7,7 +7,7 @@ use odradek_broker_core::log_source::{self, HomeDir, LogFacts, LogSource, Offlin
 use odradek_broker_storage::{LoadRequest, Log, LogDir, LogDirs, LogError};
 use odradek_common::fs::DiskSpace;
 use odradek_common::time::Timestamp;
-use odradek_common::{Offset, TopicIdPartition, Uuid};
+use odradek_common::{BrokerId, Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
 
 use super::checkpoints::DirectoryCheckpoints;
@@ -58,11 +58,14 @@ impl LogStore {
         }
     }
 
-    /// The directory for a replica that the balancer moves here, if there are several file systems. It counts on the one with most room.
+    /// The directory for a replica that the balancer or a decommission moves here, if there are several file systems. Both count on the
+    /// one with most room.
     fn roomiest_for(&self, partition: &Partition) -> Option<Uuid> {
         let image = self.registry.image();
         let registration = image.partition(partition.id.topic_id, partition.id.partition)?;
-        if registration.balance_goal.is_none() || !registration.adding.contains(&self.registry.local()) {
+        let is_retiring = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.decommissioning);
+        let is_planned = registration.balance_goal.is_some() || registration.removing.iter().any(is_retiring);
+        if !is_planned || !registration.adding.contains(&self.registry.local()) {
             return None;
         }
         let open = self.dirs.online().filter(|dir| !dir.is_cordoned() && !dir.is_still());

@@ -76,14 +76,12 @@ impl Partition {
 
 impl PartitionState {
     fn sample_leader(&self, now: Timestamp, late_after_ms: i64) -> LeaderSample {
-        let PartitionRegistration { isr, replicas, adding, removing, .. } = &*self.registration;
-        // The new replicas of a reassignment are not missing yet.
-        let expected = replicas.len().saturating_sub(adding.len());
-        let min = self.config.min_insync_replicas.min(replicas.len());
+        let PartitionRegistration { isr, adding, removing, .. } = &*self.registration;
+        let min = self.config.min_insync_replicas.min(self.registration.replication_factor());
         let log = self.log.as_ref().filter(|_| matches!(self.role, Role::Leader(_)) && !self.is_mirrored());
         LeaderSample {
             in_sync: isr.len(),
-            is_under_replicated: isr.len() < expected,
+            is_under_replicated: self.registration.is_under_replicated(),
             is_under_min_isr: isr.len() < min,
             is_at_min_isr: isr.len() == min,
             is_reassigning: !adding.is_empty() || !removing.is_empty(),

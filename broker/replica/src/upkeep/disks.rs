@@ -76,15 +76,8 @@ struct RoomMarks {
 }
 
 impl RoomMarks {
-    /// A percentage keeps the marks in proportion on a small disk, the bytes on a large one.
     fn of(config: &LogManagerConfig, total: u64) -> Self {
-        let mark = |bytes: u64, percent: u32| {
-            bytes.min(u64::try_from(u128::from(total) * u128::from(percent) / 100).unwrap_or(u64::MAX))
-        };
-        Self {
-            soft: mark(config.free_soft_bytes, config.free_soft_percent),
-            hard: mark(config.free_hard_bytes, config.free_hard_percent),
-        }
+        Self { soft: config.soft_mark(total), hard: config.hard_mark(total) }
     }
 
     /// The free bytes below which deleted topics give way. Without marks those of the default config count.

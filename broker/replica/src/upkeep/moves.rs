@@ -192,6 +192,9 @@ impl LogMoves {
         if current.id != dir.id && self.has_found(&name, dir.id) {
             return Ok(());
         }
+        if current.id != dir.id && partition.future_dir().is_none_or(|to| to.id != dir.id) {
+            self.check_space(&partition, &dir)?;
+        }
         self.give_up_found(|found| found.partition == name);
         match partition.future_dir() {
             Some(to) if to.id == dir.id => return Ok(()),
@@ -203,6 +206,25 @@ impl LogMoves {
         }
         let path = dir.path.join(future);
         self.begin_move(&partition, dir, path).map_err(|error| PartitionError::new(error.code(), error.to_string()))
+    }
+
+    /// Refuses a move that would fill a disk until it takes no records. The margin is that of moves between brokers. A copy under way
+    /// counts with its whole size.
+    fn check_space(&self, partition: &Partition, to: &LogDir) -> Result<(), PartitionError> {
+        let Some(space) = to.last_space() else { return Ok(()) };
+        let size = |partition: &Partition| partition.sample_log(self.registry.local()).map_or(0, |log| log.bytes);
+        let own = size(partition);
+        let running: u64 = self.running_to(to.id).iter().map(|one| size(one)).sum();
+        let needed = own + running + 2 * self.configs.live().log.soft_mark(space.total);
+        if own == 0 || needed <= space.available {
+            return Ok(());
+        }
+        let message = format!(
+            "log directory {} has {} bytes free, and needs {needed} for its moves; choose another one, or free disk space",
+            to.path.display(),
+            space.available
+        );
+        Err(PartitionError::new(ErrorCode::InvalidReplicaAssignment, message))
     }
 
     /// A directory by its path in DescribeLogDirs.

@@ -84,7 +84,9 @@ async fn plan(admin: &mut ClusterAdmin, topic: &str, factor: Option<i32>) -> Res
 }
 
 async fn start(context: &Context, planned: &[PlannedMove]) -> Result<(), ClientError> {
-    let outcomes = moves::start(context, &Vec::from_iter(planned.iter().map(moves::start_of)), None, false).await?;
+    let outcomes =
+        moves::start(context, &Vec::from_iter(planned.iter().map(moves::start_of)), moves::MoveOptions::default())
+            .await?;
     let Some(one) = outcomes.into_iter().find(|one| !one.error.is_empty()) else { return Ok(()) };
     Err(denials::of_items(
         [one.error.as_str()],

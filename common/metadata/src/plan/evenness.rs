@@ -238,7 +238,7 @@ impl Layout<'_> {
                 let fills_sooner = to.seconds_until_full < from.seconds_until_full.min(FILLING_SECONDS);
                 if (best.is_none() || candidate < best)
                     && self.is_new_to(part, target)
-                    && (!self.shares_rack(part, position, target) || self.shares_rack(part, position, source))
+                    && self.rack_mates(part, position, target) <= self.rack_mates(part, position, source)
                     && (self.is_crowded && weight == 0 || to.has_ample_room(bytes) && !fills_sooner)
                 {
                     best = candidate;

@@ -7,7 +7,7 @@ use odradek_common::{BrokerId, TopicPartition};
 
 use super::Freedom;
 use super::layout::{Layout, Node, SlotState};
-use super::repair::racks_of_hosts;
+use super::repair::{HostsByRack, hosts_by_rack};
 use super::usage::FILLING_SECONDS;
 use crate::Image;
 
@@ -35,7 +35,11 @@ pub enum FindingKind {
     Stalled,
     /// An operator's reassignment waits for a lost broker.
     Blocked,
-    /// Replicas share a rack, because the other racks have no room.
+    /// A decommission has no target for the remaining replicas.
+    NoTarget,
+    /// Some moves of an operator's plan would be refused, because they would fill disks until records are refused.
+    StopsWrites,
+    /// One rack has more of a partition's replicas than it must, because the other racks have no room.
     RackFull,
     /// A disk stays above its limit.
     DiskFull,
@@ -44,7 +48,11 @@ pub enum FindingKind {
     Absent,
     /// The replicas of these brokers are replaced.
     Lost,
+    /// Replicas on serving brokers are replaced, because they do not catch up.
+    NoProgress,
     Maintenance,
+    /// An operator has emptied these brokers, and they get no replicas.
+    Emptied,
     /// Partitions are left alone after a cancellation.
     Held,
     /// Partitions are only repaired after a reassignment by hand.
@@ -64,10 +72,8 @@ pub enum FindingKind {
     OneRack,
     /// The mode does not act on moves that a repair needs.
     Advice,
-    /// Partitions are only repaired, because they have fewer replicas than `min.insync.replicas`.
-    FewReplicas,
-    /// An operator's plan moves such partitions.
-    StopsWrites,
+    /// An operator's plan takes disks above their limits.
+    PassesLimit,
     /// Brokers stay below their shares, because they are nearly full or soon will be.
     LittleRoom,
     /// Partitions are larger than a broker's share.
@@ -129,7 +135,7 @@ pub fn exposed_to_one_rack(image: &Image) -> Option<Finding> {
 impl Layout<'_> {
     /// What is still wrong after all steps.
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let racks = racks_of_hosts(&self.nodes);
+        let racks = hosts_by_rack(&self.nodes);
         let mut by_kind = BTreeMap::<FindingKind, Vec<TopicPartition>>::new();
         for part in (0..self.parts.len()).filter(|part| self.parts[*part].freedom != Freedom::None) {
             if let Some(kind) = self.trouble_of(part, &racks) {
@@ -163,7 +169,7 @@ impl Layout<'_> {
         of_partitions.chain(of_brokers.into_iter().flatten()).collect()
     }
 
-    fn trouble_of(&self, index: usize, racks: &[usize]) -> Option<FindingKind> {
+    fn trouble_of(&self, index: usize, racks: &HostsByRack) -> Option<FindingKind> {
         let part = &self.parts[index];
         if part.slots.iter().any(|slot| slot.state == SlotState::Lost) {
             Some(if !part.has_source {
@@ -175,15 +181,15 @@ impl Layout<'_> {
             } else {
                 FindingKind::EligibleLeader
             })
-        } else if part.is_free() && !self.rack_sharers(index, racks).is_empty() {
+        } else if part.is_free() && self.crowding_replica(index, racks).is_some() {
             Some(FindingKind::RackFull)
         } else {
             (part.weight > 0 && part.bytes - part.weight > self.tolerance).then_some(FindingKind::Oversized)
         }
     }
 
-    /// For an operator: the brokers that are down and keep their replicas, those that lose them without a request, and those in
-    /// maintenance.
+    /// For an operator: the brokers that are down and keep their replicas, those that lose them without a request, and those that
+    /// get none because they are in maintenance or emptied.
     pub(super) fn warnings(&self) -> Vec<Finding> {
         let down = || self.nodes.iter().filter(|node| !node.is_active && node.id != BrokerId::NONE);
         let kept = down().filter(|node| !node.is_vacated && node.replicas > 0).map(|node| node.id);
@@ -194,6 +200,9 @@ impl Layout<'_> {
         let lost = Finding::of_brokers(FindingKind::Lost, lost.map(|node| node.id));
         let resting = self.nodes.iter().filter(|node| !node.is_vacated && self.facts.resting.contains(&node.id));
         let resting = Finding::of_brokers(FindingKind::Maintenance, resting.map(|node| node.id));
-        [Finding::of_brokers(FindingKind::Absent, kept), lost, resting].into_iter().flatten().collect()
+        let emptied =
+            self.nodes.iter().filter(|node| !node.is_vacated && !node.may_take && self.image.is_emptied(node.id));
+        let emptied = Finding::of_brokers(FindingKind::Emptied, emptied.map(|node| node.id));
+        [Finding::of_brokers(FindingKind::Absent, kept), lost, resting, emptied].into_iter().flatten().collect()
     }
 }

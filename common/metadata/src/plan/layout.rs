@@ -13,27 +13,13 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, TopicIdPartition, TopicPartition};
 use smallvec::SmallVec;
 
+use super::disks::Disk;
 use super::{BrokerUsage, DiskUsage, Freedom, PlanFacts, PlannedMove, ReplicaUsage};
 use crate::balance::Goal;
 use crate::{BrokerRegistration, Image, PartitionRegistration, Topic};
 
-/// Reported sizes are cut to these, so that no sum overflows.
+/// Reported sizes are cut to this, so that no sum overflows.
 const REPLICA_BYTES_MAX: u64 = 1 << 43;
-const DISK_BYTES_MAX: u64 = 1 << 54;
-
-#[derive(Debug)]
-pub(super) struct Disk {
-    pub total: i64,
-    /// `odradek.balance.disk.percent` of `total`.
-    pub limit: i64,
-    /// After all moves.
-    pub used: i64,
-    /// What it holds beside `used` until the moves are over.
-    pub leaving: i64,
-    /// Up to the limit, at the last report.
-    pub room_now: i64,
-    pub is_cordoned: bool,
-}
 
 /// A broker, registered or not.
 #[derive(Debug, Default)]
@@ -56,8 +42,9 @@ pub(super) struct Node {
     pub has_gained: bool,
     /// Empty: unknown.
     pub disks: Vec<Disk>,
-    /// The bytes of further copies that may begin now.
+    /// The bytes of further copies that may begin now: within the limit of its disks, and within their ceiling.
     pub landing_room: i64,
+    pub ceiling_room: i64,
     /// The weight of its replicas, and the weight that is its due.
     pub weight: i64,
     pub share: i64,
@@ -76,36 +63,6 @@ impl Node {
     /// Whether it may get replicas for a goal other than [`Goal::Replicas`].
     pub fn admits(&self, goal: Goal) -> bool {
         self.is_host && self.barred_from.is_none_or(|first| goal < first)
-    }
-
-    /// The disk that a broker chooses for a replica that moves to it.
-    fn roomiest(&self) -> Option<usize> {
-        let open = self.disks.iter().enumerate().filter(|(_, disk)| !disk.is_cordoned);
-        open.max_by_key(|(_, disk)| disk.limit - disk.used).map(|(index, _)| index)
-    }
-
-    /// A broker does not know the sizes of the copies that it gets, and puts each on the disk with the most room at that moment. So
-    /// copies that begin together must fit on one disk, and on each that the copies under way may make the roomiest.
-    fn least_landing_room(&self) -> i64 {
-        let open = || self.disks.iter().filter(|disk| !disk.is_cordoned);
-        let room_later = |disk: &Disk| disk.limit - disk.used - disk.leaving;
-        let most = open().map(room_later).max().unwrap_or(0);
-        open().filter(|disk| disk.room_now >= most).map(room_later).min().unwrap_or(i64::MAX)
-    }
-
-    pub fn is_overfull(&self) -> bool {
-        self.disks.iter().any(|disk| disk.used > disk.limit)
-    }
-
-    /// Whether further bytes keep it within its limit. An unknown disk has room, because a repair needs no measurements.
-    pub fn has_room(&self, bytes: i64) -> bool {
-        self.roomiest().is_none_or(|index| self.disks[index].used + bytes <= self.disks[index].limit)
-    }
-
-    /// As [`Node::has_room`], with a margin, so that a little growth does not move the replica on.
-    pub fn has_ample_room(&self, bytes: i64) -> bool {
-        let fits = |disk: &Disk| disk.used + bytes <= disk.limit - disk.limit / 16;
-        !self.is_filling && self.roomiest().is_none_or(|index| fits(&self.disks[index]))
     }
 }
 
@@ -147,10 +104,14 @@ pub(super) struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// Whether it may move for any goal.
+    /// Whether nothing but the states of its replicas may keep it from moving.
+    pub fn is_unheld(&self) -> bool {
+        self.freedom == Freedom::Any && !self.is_busy && self.has_source
+    }
+
+    /// Whether any of its replicas may move for any goal.
     pub fn is_free(&self) -> bool {
-        let may_move = self.freedom == Freedom::Any && !self.is_busy && self.has_source;
-        may_move && self.slots.iter().all(|slot| slot.state == SlotState::Sound)
+        self.is_unheld() && self.slots.iter().all(|slot| slot.state == SlotState::Sound)
     }
 }
 
@@ -162,7 +123,7 @@ pub(super) struct TopicSpan<'a> {
 }
 
 /// The steps of a plan that may begin now. Repairs are independent of each other. Any other step relies on all before it, so the
-/// first one that cannot begin ends the list.
+/// first one that cannot begin ends the list. So does a repair, which shares the throttle with no other copy.
 #[derive(Default)]
 pub(super) struct FirstMoves {
     pub moves: Vec<PlannedMove>,
@@ -190,7 +151,7 @@ impl FirstMoves {
         };
         let is_admitted = can_begin && *left > 0;
         *left -= usize::from(is_admitted);
-        if !is_admitted {
+        if !is_admitted || goal == Goal::Replicas {
             self.copies_left = 0;
         }
         if is_copy || !is_admitted {
@@ -234,7 +195,7 @@ impl<'a> Layout<'a> {
         layout
     }
 
-    pub(super) fn of(image: &'a Image, facts: &'a PlanFacts) -> Self {
+    pub fn of(image: &'a Image, facts: &'a PlanFacts) -> Self {
         Self::with_nodes(image, facts, |_, _| {})
     }
 
@@ -267,16 +228,17 @@ impl<'a> Layout<'a> {
         for broker in image.brokers() {
             let id = broker.id;
             let disks = facts.usage.get(&id).into_iter().flat_map(|usage| &usage.disks);
+            let is_leaving = broker.decommissioning || image.is_emptied(id);
             let mut node = Node {
                 id,
                 rack: broker.rack.as_deref().and_then(|rack| racks.get(rack).copied()),
                 is_active: broker.is_active(),
-                may_take: broker.is_active() && !broker.decommissioning && !is_closed(image, facts, id),
+                may_take: broker.is_active() && !is_leaving && !is_closed(image, facts, id),
                 is_vacated: facts.lost.contains(&id),
                 is_filling: filling.contains(&id),
                 seconds_until_full: facts.seconds_until_full(id),
                 barred_from: facts.relieved.get(&id).map(|relief| relief.barred_from()),
-                disks: disks.map(|disk| disk_of(disk, facts.config.disk_percent)).collect(),
+                disks: disks.map(|disk| Disk::of(disk, facts.config.disk_percent)).collect(),
                 ..Node::default()
             };
             adjust(&mut node, broker);
@@ -322,7 +284,8 @@ impl<'a> Layout<'a> {
         }
         for (node, rest) in self.nodes.iter_mut().zip(reports) {
             rest.into_iter().flatten().for_each(|(_, replica)| note_leaving(node, replica));
-            node.landing_room += node.least_landing_room();
+            node.landing_room += node.least_landing_room(|disk| disk.limit);
+            node.ceiling_room += node.least_landing_room(|disk| disk.ceiling);
         }
     }
 
@@ -351,20 +314,23 @@ impl<'a> Layout<'a> {
         let bytes = size.unwrap_or(0) as i64;
         let mut slots = SmallVec::<[Slot; 3]>::new();
         for (index, report) in members {
-            let state = self.state_of(index, registration);
+            let state = self.state_of(index, at, registration);
+            let is_unreachable = state == SlotState::Lost && self.has_failed_disk(self.nodes[index].id, registration);
             let node = &mut self.nodes[index];
             let disk = match report {
-                _ if state == SlotState::Lost && !node.is_vacated => None,
+                _ if is_unreachable && !node.is_vacated => None,
                 Some(report) => Some(report.disk).filter(|disk| *disk < node.disks.len()),
                 None => node.roomiest(),
             };
             if let Some(disk) = disk {
                 // A replica that catches up will have the whole size.
                 node.disks[disk].used += (bytes - report.map_or(0, |report| bytes_of(&report))).max(0);
+                node.disks[disk].replicas += 1;
             }
             if report.is_none() && node.disks.len() > 1 && registration.adding.contains(&node.id) {
                 // The disk of this copy is not known yet.
                 node.landing_room -= bytes;
+                node.ceiling_room -= bytes;
             }
             node.replicas += 1;
             node.leaders += i64::from(slots.is_empty());
@@ -386,13 +352,13 @@ impl<'a> Layout<'a> {
         });
     }
 
-    fn state_of(&self, node: usize, partition: &PartitionRegistration) -> SlotState {
+    fn state_of(&self, node: usize, at: TopicIdPartition, partition: &PartitionRegistration) -> SlotState {
         let Node { id, is_active, is_vacated, .. } = self.nodes[node];
         if is_vacated {
             SlotState::Lost
         } else if is_active && partition.isr.contains(&id) {
             SlotState::Sound
-        } else if is_active && self.has_failed_disk(id, partition) {
+        } else if is_active && self.has_lost_replica(id, at, partition) {
             SlotState::Lost
         } else if is_active && partition.adding.contains(&id) {
             SlotState::Sound
@@ -401,7 +367,12 @@ impl<'a> Layout<'a> {
         }
     }
 
-    pub(super) fn has_failed_disk(&self, id: BrokerId, partition: &PartitionRegistration) -> bool {
+    /// Whether the replica is lost although its broker serves.
+    fn has_lost_replica(&self, id: BrokerId, at: TopicIdPartition, partition: &PartitionRegistration) -> bool {
+        self.has_failed_disk(id, partition) || self.facts.stalled.contains(&(at, id))
+    }
+
+    fn has_failed_disk(&self, id: BrokerId, partition: &PartitionRegistration) -> bool {
         let is_online = |directory| self.image.broker(id).is_none_or(|broker| broker.has_online_directory(directory));
         partition.directory(id).is_some_and(|directory| !is_online(directory))
     }
@@ -460,6 +431,7 @@ impl<'a> Layout<'a> {
             let disk = &mut self.nodes[node].disks[disk];
             disk.used -= size.unwrap_or(0) as i64;
             disk.leaving += size.unwrap_or(0) as i64;
+            disk.is_changed = true;
         }
     }
 
@@ -471,8 +443,9 @@ impl<'a> Layout<'a> {
         self.edit(part, goal, |slots| slots[position] = Slot { node, disk, state: SlotState::Sound });
         let Some(disk) = disk else { return true };
         let node = &mut self.nodes[node];
-        node.disks[disk].used += self.parts[part].bytes;
+        node.disks[disk].receive(self.parts[part].bytes);
         node.landing_room -= self.parts[part].bytes;
+        node.ceiling_room -= self.parts[part].bytes;
         node.landing_room >= 0
     }
 
@@ -491,20 +464,26 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Whether another replica of the partition than that at `position` is in the rack of `node`, and stays there.
-    pub(super) fn shares_rack(&self, part: usize, position: usize, node: usize) -> bool {
-        let rack = self.nodes[node].rack;
-        let is_beside = |(other, slot): (usize, &Slot)| {
-            other != position && slot.state != SlotState::Lost && self.nodes[slot.node].rack == rack
+    /// The number of the partition's replicas that stay in the rack of `node`, without the one at `position`. A move to a rack with no
+    /// more of them than its source has never lowers the number of rack failures that the partition survives.
+    pub(super) fn rack_mates(&self, part: usize, position: usize, node: usize) -> usize {
+        let Some(rack) = self.nodes[node].rack else { return 0 };
+        let is_beside = |(other, slot): &(usize, &Slot)| {
+            *other != position && slot.state != SlotState::Lost && self.nodes[slot.node].rack == Some(rack)
         };
-        rack.is_some() && self.parts[part].slots.iter().enumerate().any(is_beside)
+        self.parts[part].slots.iter().enumerate().filter(is_beside).count()
     }
 
-    /// Whether the partition may get a replica on this broker. One that has it on a failed disk would not make another.
+    /// Whether the partition may get a replica on this broker. One that has lost it would not make another.
     pub(super) fn is_new_to(&self, part: usize, node: usize) -> bool {
-        let Part { slots, registration, goal, .. } = &self.parts[part];
-        let has_lost_it = *goal == Some(Goal::Replicas) && self.has_failed_disk(self.nodes[node].id, registration);
+        let Part { at, slots, registration, goal, .. } = &self.parts[part];
+        let has_lost_it =
+            *goal == Some(Goal::Replicas) && self.has_lost_replica(self.nodes[node].id, *at, registration);
         !has_lost_it && slots.iter().all(|slot| slot.node != node)
+    }
+
+    pub(super) fn part_at(&self, at: TopicIdPartition) -> Option<usize> {
+        self.parts.binary_search_by_key(&at, |part| part.at).ok()
     }
 
     pub(super) fn name_of(&self, part: usize) -> TopicPartition {
@@ -536,14 +515,6 @@ impl<'a> Layout<'a> {
 /// Whether an operator has closed the broker to new replicas.
 fn is_closed(image: &Image, facts: &PlanFacts, id: BrokerId) -> bool {
     facts.resting.contains(&id) || facts.is_cordoned(image, id)
-}
-
-fn disk_of(usage: &DiskUsage, percent: u64) -> Disk {
-    let total = usage.total_bytes.min(DISK_BYTES_MAX) as i64;
-    let used = usage.used_bytes().min(DISK_BYTES_MAX) as i64;
-    let leaving = used.min(usage.leaving_bytes.min(DISK_BYTES_MAX) as i64);
-    let limit = total * percent.min(100) as i64 / 100;
-    Disk { total, limit, used: used - leaving, leaving, room_now: limit - used, is_cordoned: usage.is_cordoned }
 }
 
 fn bytes_of(replica: &ReplicaUsage) -> i64 {

@@ -1,6 +1,7 @@
-//! The steps for the first three goals: living replicas, many racks, and disks with room.
+//! The steps for the first three goals: living replicas, evenly used racks, and disks with room.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use odradek_common::{BrokerId, TopicIdPartition};
 
@@ -9,11 +10,29 @@ use super::layout::{Layout, Node, Slot, SlotState};
 use crate::balance::Goal;
 
 impl Layout<'_> {
-    /// Replaces one replica of a partition, at the same position, and returns the new list. `None` if no broker may take it.
+    /// Replaces one replica of a partition, at the same position, and returns the new list. `None` if no broker may take it. A
+    /// forecast: it takes a broker whose disk is too small if there is no other.
     pub fn replace(&mut self, at: TopicIdPartition, leaving: BrokerId) -> Option<Vec<BrokerId>> {
-        let part = self.parts.binary_search_by_key(&at, |part| part.at).ok()?;
+        self.replace_if(at, leaving, |_, _| true)
+    }
+
+    /// As [`Layout::replace`], for a move that begins now. `None` also while the best broker lacks the space.
+    pub fn begin_replacement(&mut self, at: TopicIdPartition, leaving: BrokerId) -> Option<Vec<BrokerId>> {
+        self.replace_if(at, leaving, |node, bytes| bytes == 0 || bytes <= node.ceiling_room)
+    }
+
+    fn replace_if(
+        &mut self,
+        at: TopicIdPartition,
+        leaving: BrokerId,
+        fits: fn(&Node, i64) -> bool,
+    ) -> Option<Vec<BrokerId>> {
+        let part = self.part_at(at)?;
         let position = self.parts[part].slots.iter().position(|slot| self.nodes[slot.node].id == leaving)?;
         let node = self.best_target(part, position, |_, _| true)?;
+        if !fits(&self.nodes[node], self.parts[part].bytes) {
+            return None;
+        }
         self.shift(part, position, node, Goal::Replicas);
         Some(self.target_of(part))
     }
@@ -24,7 +43,7 @@ impl Layout<'_> {
             let slots = &self.parts[part].slots;
             let dispensable = |position: &usize| {
                 let Slot { node, state, .. } = slots[*position];
-                (state == SlotState::Lost, state == SlotState::Lagging, self.shares_rack(part, *position, node))
+                (state == SlotState::Lost, state == SlotState::Lagging, self.rack_mates(part, *position, node))
             };
             let position = (0..slots.len()).max_by_key(dispensable).unwrap_or(0);
             self.release(part, position);
@@ -36,8 +55,8 @@ impl Layout<'_> {
         }
     }
 
-    /// The best of the brokers that are `allowed`, which is told whether a broker would share a rack with another replica.
-    fn best_target(&mut self, part: usize, position: usize, allowed: impl Fn(&Node, bool) -> bool) -> Option<usize> {
+    /// The best of the brokers that are `allowed`, which is told how many of the other replicas are in a broker's rack.
+    fn best_target(&mut self, part: usize, position: usize, allowed: impl Fn(&Node, usize) -> bool) -> Option<usize> {
         self.count_topic(self.parts[part].span);
         let bytes = self.parts[part].bytes;
         let weight = self.parts[part].weight;
@@ -45,12 +64,13 @@ impl Layout<'_> {
             if !node.may_take || !self.is_new_to(part, index) {
                 return None;
             }
-            let shares_rack = self.shares_rack(part, position, index);
-            let harm = (!node.is_host, !node.has_room(bytes), shares_rack, node.is_filling, node.barred_from.is_some());
+            let mates = self.rack_mates(part, position, index);
+            let danger = (!node.can_hold(bytes), !node.is_host, mates);
+            let harm = (danger, !node.has_room(bytes), node.is_filling, node.barred_from.is_some());
             let is_over = weight > 0 && node.excess() + weight > self.tolerance / 4;
             let leaders = if position == 0 { node.leaders } else { 0 };
             let load = (is_over, node.topic_replicas, weight.signum() * node.excess(), node.replicas, leaders);
-            allowed(node, shares_rack).then_some((harm, load, index))
+            allowed(node, mates).then_some((harm, load, index))
         };
         self.nodes.iter().enumerate().filter_map(rank).min().map(|(_, _, index)| index)
     }
@@ -88,13 +108,19 @@ impl Layout<'_> {
         let mut lost = Vec::from_iter((0..part.slots.len()).filter(|at| part.slots[*at].state == SlotState::Lost));
         lost.sort_by_key(is_eligible);
         if lost.last().is_some_and(is_eligible) {
-            let sound = part.slots.iter().filter(|slot| slot.state == SlotState::Sound).count();
             let targets = self.new_brokers(index).filter(|node| node.has_room(part.bytes)).count();
-            if sound + lost.len().min(targets) < self.topics[part.span].min_in_sync.min(part.slots.len()) {
+            if !self.has_enough_with(index, lost.len().min(targets)) {
                 lost.retain(|position| !is_eligible(position));
             }
         }
         lost
+    }
+
+    /// Whether so many new replicas would give the partition its `min.insync.replicas`.
+    fn has_enough_with(&self, part: usize, new: usize) -> bool {
+        let part = &self.parts[part];
+        let sound = part.slots.iter().filter(|slot| slot.state == SlotState::Sound).count();
+        sound + new >= self.topics[part.span].min_in_sync.min(part.slots.len())
     }
 
     /// The brokers that could get a replica of the partition, whatever their room.
@@ -103,34 +129,39 @@ impl Layout<'_> {
         self.nodes.iter().enumerate().filter(is_new).map(|(_, node)| node)
     }
 
-    /// The positions of the replicas that share a rack, if a host is in a rack that the partition lacks.
-    pub(super) fn rack_sharers(&self, part: usize, racks: &[usize]) -> Vec<usize> {
+    /// The position of a replica in the partition's most crowded rack, if a free host is in a rack with at least two replicas fewer.
+    pub(super) fn crowding_replica(&self, part: usize, racks: &HostsByRack) -> Option<usize> {
         let slots = &self.parts[part].slots;
-        let shares = |position: &usize| self.shares_rack(part, *position, slots[*position].node);
-        let lacks = |rack: &usize| slots.iter().all(|slot| self.nodes[slot.node].rack != Some(*rack));
-        if racks.iter().any(lacks) { (0..slots.len()).filter(shares).collect() } else { Vec::new() }
+        let mates = |position: usize| self.rack_mates(part, position, slots[position].node);
+        let load = |position: &usize| {
+            let node = &self.nodes[slots[*position].node];
+            (mates(*position), node.excess(), node.replicas)
+        };
+        let position = (0..slots.len()).max_by_key(load)?;
+        let most = mates(position);
+        let is_better = |(rack, hosts): (&usize, &usize)| {
+            let own = slots.iter().map(|slot| &self.nodes[slot.node]).filter(|node| node.rack == Some(*rack));
+            own.clone().count() < most && own.filter(|node| node.is_host).count() < *hosts
+        };
+        (most > 0 && racks.iter().any(is_better)).then_some(position)
     }
 
     /// [`Goal::Racks`].
     pub(super) fn spread_over_racks(&mut self) {
-        let racks = racks_of_hosts(&self.nodes);
+        let racks = hosts_by_rack(&self.nodes);
         for part in 0..self.parts.len() {
             while self.parts[part].is_free() {
-                let sharers = self.rack_sharers(part, &racks);
-                let load = |position: &usize| {
-                    let node = &self.nodes[self.parts[part].slots[*position].node];
-                    (node.excess(), node.replicas)
-                };
-                let Some(position) = sharers.into_iter().max_by_key(load) else { break };
+                let Some(position) = self.crowding_replica(part, &racks) else { break };
+                let mates_before = self.rack_mates(part, position, self.parts[part].slots[position].node);
                 let bytes = self.parts[part].bytes;
                 let needs_room = !self.is_crowded || self.parts[part].weight > 0;
-                let is_other_rack = |node: &Node, shares_rack: bool| {
+                let is_emptier_rack = |node: &Node, mates: usize| {
                     node.admits(Goal::Racks)
                         && node.rack.is_some()
-                        && !shares_rack
+                        && mates < mates_before
                         && (!needs_room || node.has_room(bytes))
                 };
-                let Some(node) = self.best_target(part, position, is_other_rack) else { break };
+                let Some(node) = self.best_target(part, position, is_emptier_rack) else { break };
                 self.step(part, position, node, Goal::Racks);
             }
         }
@@ -142,8 +173,9 @@ impl Layout<'_> {
             return;
         }
         let mut crowding = Vec::new();
-        for (index, part) in self.parts.iter().enumerate().filter(|(_, part)| part.size > Some(0) && part.is_free()) {
-            let positions = (0..part.slots.len()).filter(|position| self.overfill(index, *position) > 0);
+        for (index, part) in self.parts.iter().enumerate().filter(|(_, part)| part.size > Some(0)) {
+            let positions =
+                (0..part.slots.len()).filter(|at| self.overfill(index, *at) > 0 && self.may_relieve(index, *at));
             crowding.extend(positions.map(|position| (index, position)));
         }
         crowding.sort_by_key(|(part, _)| Reverse(self.parts[*part].bytes));
@@ -153,14 +185,23 @@ impl Layout<'_> {
             if self.overfill(part, position) < if must_fit { bytes } else { 1 } {
                 continue;
             }
-            let shared_before = self.shares_rack(part, position, self.parts[part].slots[position].node);
-            let is_roomy = |node: &Node, shares_rack: bool| {
-                node.admits(Goal::Room) && node.has_ample_room(bytes) && (shared_before || !shares_rack)
+            let mates_before = self.rack_mates(part, position, self.parts[part].slots[position].node);
+            let is_roomy = |node: &Node, mates: usize| {
+                node.admits(Goal::Room) && node.has_ample_room(bytes) && mates <= mates_before
             };
             if let Some(node) = self.best_target(part, position, is_roomy) {
                 self.step(part, position, node, Goal::Room);
             }
         }
+    }
+
+    /// Whether a replica may leave its full disk. One that lags there may too, because it cannot catch up before the disk has room.
+    fn may_relieve(&self, index: usize, position: usize) -> bool {
+        let part = &self.parts[index];
+        let Slot { node, state, .. } = part.slots[position];
+        let node = &self.nodes[node];
+        let is_needed = part.registration.elr.contains(&node.id) && !self.has_enough_with(index, 1);
+        part.is_free() || part.is_unheld() && state == SlotState::Lagging && node.is_active && !is_needed
     }
 
     /// The bytes by which a replica's disk is above its limit.
@@ -170,9 +211,13 @@ impl Layout<'_> {
     }
 }
 
-pub(super) fn racks_of_hosts(nodes: &[Node]) -> Vec<usize> {
-    let mut racks: Vec<usize> = nodes.iter().filter(|node| node.is_host).filter_map(|node| node.rack).collect();
-    racks.sort_unstable();
-    racks.dedup();
+/// The number of hosts in each rack.
+pub(super) type HostsByRack = BTreeMap<usize, usize>;
+
+pub(super) fn hosts_by_rack(nodes: &[Node]) -> HostsByRack {
+    let mut racks = HostsByRack::new();
+    for rack in nodes.iter().filter(|node| node.is_host).filter_map(|node| node.rack) {
+        *racks.entry(rack).or_default() += 1;
+    }
     racks
 }

@@ -1,6 +1,7 @@
 //! The brokers that get new partitions.
 //!
-//! They are judged once for all topics of a request. A cordoned broker gets none. One in maintenance or without room is the last resort.
+//! They are judged once for all topics of a request. A cordoned broker gets none. One that is emptied, in maintenance or
+//! without room is the last resort.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +14,10 @@ use crate::{BrokerRegistration, Image};
 /// In the order in which brokers are left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Readiness {
-    /// Needed only if the others are too few.
+    /// These two are needed only if the others are too few.
+    Emptied,
     Resting,
-    /// Needed also if the others are in too few racks.
+    /// Needed also if the others cannot spread the replicas as evenly over the racks.
     Full,
     Ready,
 }
@@ -39,6 +41,7 @@ impl Takers {
         let has_room = |id| Some(!facts.roomiest(id)?.is_above(facts.config.disk_percent) && !filling.contains(&id));
         let has_any_room = usable().any(|broker| broker.is_active() && has_room(broker.id) == Some(true));
         let readiness = |id| match has_room(id) {
+            _ if image.is_emptied(id) => Readiness::Emptied,
             _ if facts.resting.contains(&id) => Readiness::Resting,
             Some(false) if has_any_room => Readiness::Full,
             _ => Readiness::Ready,
@@ -59,10 +62,13 @@ impl Takers {
         let mut takers = Vec::new();
         for (readiness, broker) in &self.usable {
             let rack = broker.rack.as_deref();
-            let adds_rack = *readiness == Readiness::Full && racks.get(&rack) == Some(&1) && racks.len() <= replicas;
+            // An even spread takes one broker of each rack in turn. It needs this rack's last one unless the turns until then have a spare.
+            let turns = racks.get(&rack).copied().unwrap_or(0);
+            let within_turns: usize = racks.values().map(|brokers| turns.min(*brokers)).sum();
+            let evens_racks = *readiness == Readiness::Full && within_turns <= replicas;
             if *readiness == Readiness::Ready
                 || all <= replicas
-                || broker.is_active() && (active <= replicas || adds_rack)
+                || broker.is_active() && (active <= replicas || evens_racks)
             {
                 takers.push(&**broker);
                 continue;

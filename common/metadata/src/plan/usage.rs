@@ -17,7 +17,10 @@ pub(super) const FILLING_SECONDS: u64 = 3_600;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
     pub total_bytes: u64,
+    /// With the logs of deleted topics, which give way.
     pub free_bytes: u64,
+    /// With less, the broker refuses records.
+    pub free_bytes_min: u64,
     /// Of replicas that have left, and whose files are about to be removed.
     pub leaving_bytes: u64,
     pub growth_bytes_per_second: u64,
@@ -29,8 +32,19 @@ impl DiskUsage {
         self.total_bytes.saturating_sub(self.free_bytes)
     }
 
+    /// The usage that no move may exceed. It stays clear of `free_bytes_min` by as much again, because logs grow while they move.
+    pub fn ceiling_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.free_bytes_min.saturating_mul(2))
+    }
+
+    /// The usage that the planner aims to stay below.
+    pub fn limit_bytes(&self, percent: u64) -> u64 {
+        let share = u128::from(self.total_bytes) * u128::from(percent) / 100;
+        u64::try_from(share).unwrap_or(u64::MAX).min(self.ceiling_bytes())
+    }
+
     pub fn is_above(&self, percent: u64) -> bool {
-        u128::from(self.used_bytes()) * 100 > u128::from(self.total_bytes) * u128::from(percent)
+        self.used_bytes() > self.limit_bytes(percent)
     }
 
     /// Whether it is within a sixteenth of the limit, or above it.
@@ -72,13 +86,15 @@ impl BrokerUsage {
 
     /// The disk that the broker chooses for a replica that moves to it.
     fn roomiest(&self, percent: u64) -> Option<&DiskUsage> {
-        let limit = |disk: &DiskUsage| i128::from(disk.total_bytes) * i128::from(percent) / 100;
-        self.open_disks().max_by_key(|disk| limit(disk) - i128::from(disk.used_bytes()))
+        self.open_disks().max_by_key(|disk| i128::from(disk.limit_bytes(percent)) - i128::from(disk.used_bytes()))
     }
 }
 
 /// The reports of all brokers. Cheap to clone.
 pub type Usage = Arc<BTreeMap<BrokerId, Arc<BrokerUsage>>>;
+
+/// Replicas on serving brokers that are out of sync and have copied nothing for `odradek.balance.absence.ms`. Cheap to clone.
+pub type StalledReplicas = Arc<BTreeSet<(TopicIdPartition, BrokerId)>>;
 
 #[derive(Clone, Debug, Default)]
 pub struct PlanFacts {
@@ -86,6 +102,8 @@ pub struct PlanFacts {
     pub config: BalanceConfig,
     /// The brokers that have been silent for `odradek.balance.absence.ms`.
     pub lost: BTreeSet<BrokerId>,
+    /// They count as lost too.
+    pub stalled: StalledReplicas,
     /// The brokers in maintenance. They keep their replicas, and get no others.
     pub resting: BTreeSet<BrokerId>,
     /// The brokers that wait after they have been too full.
@@ -103,6 +121,7 @@ impl PlanFacts {
             usage,
             config,
             lost: BTreeSet::new(),
+            stalled: StalledReplicas::default(),
             resting: ids().filter(|id| image.maintenance_end(*id, now).is_some()).collect(),
             relieved: ids().filter_map(relief).collect(),
             awaits_unregistered: true,

@@ -1,5 +1,8 @@
 //! Plans: what they move and why, and that they end.
 
+#[path = "plan/safety.rs"]
+mod safety;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -322,16 +325,20 @@ fn a_plan_gives_a_broker_in_maintenance_nothing_even_if_it_is_named() {
 }
 
 #[test]
-fn a_plan_names_the_moves_that_stop_producers() {
-    let mut scene = Scene::of(&[None; 4]);
-    scene.add_on(&[1], &[GIB; 4]);
-    scene.add_on(&[1, 2], &[GIB; 4]);
-    let mut plan = scene.plan();
-    plan.note_stopped_writes(|_| 1);
-    assert_eq!(kinds(&plan), []);
-    plan.note_stopped_writes(|_| 2);
-    assert_eq!((kinds(&plan), plan.findings[0].count), (vec![FindingKind::StopsWrites], 3));
-    assert!(plan.findings[0].partitions.iter().all(|one| one.topic == "topic-0"), "{:?}", plan.findings);
+fn a_full_broker_gets_new_partitions_if_their_racks_would_be_uneven_without_it() {
+    let mut scene = Scene::of(&[Some("a"), Some("a"), Some("a"), Some("b"), Some("b")]);
+    scene.brokers[4].foreign = 900 * GIB;
+    let takers = Takers::of(&scene.image(), &scene.facts());
+    assert_eq!([3, 4].map(|replicas| takers.for_replicas(replicas).len()), [4, 5]);
+}
+
+#[test]
+fn fewer_replicas_are_taken_from_the_most_crowded_rack() {
+    let mut scene = Scene::of(&[Some("a"), Some("a"), Some("a"), Some("b"), Some("b")]);
+    scene.add_on(&[1, 2, 3, 4, 5], &[GIB]);
+    let request = PlanRequest { replication_factor: Some(4), ..Default::default() };
+    let moves = plan(&scene.image(), &scene.facts(), &request).expect("a plan").moves;
+    assert_eq!(moves[0].target, [1, 2, 4, 5].map(BrokerId));
 }
 
 #[test]
@@ -433,7 +440,7 @@ fn sizes_that_drift_move_nothing() {
 }
 
 /// Racks of unequal size, small and full disks, dead brokers, and topics that are placed anyhow.
-fn any_scene(rng: &mut SplitMix64) -> Scene {
+fn any_scene(rng: &mut SplitMix64, factor_max: usize) -> Scene {
     let racks = [None, Some("a"), Some("b"), Some("c")];
     let kinds_of_racks = 1 + rng.below(4);
     let mut scene =
@@ -444,7 +451,7 @@ fn any_scene(rng: &mut SplitMix64) -> Scene {
         let used = 1 + rng.below(brokers as u64) as usize;
         let largest = [1, 10 * MIB, 5 * GIB, 100 * GIB][rng.below(4) as usize];
         let sizes = Vec::from_iter((0..1 + rng.below(12)).map(|_| rng.below(largest)));
-        scene.add(used, 1 + rng.below(used.min(3) as u64) as usize, sizes);
+        scene.add(used, 1 + rng.below(used.min(factor_max) as u64) as usize, sizes);
     }
     let held = scene.bytes();
     for (broker, held) in scene.brokers.iter_mut().zip(held) {
@@ -465,7 +472,7 @@ proptest! {
     #[test]
     fn a_plan_on_its_own_result_is_empty(seed in any::<u64>()) {
         let rng = &mut SplitMix64::new(seed);
-        let mut scene = any_scene(rng);
+        let mut scene = any_scene(rng, 3);
         // Other moves are under way already.
         let earlier = scene.round(rng.below(4) as usize).first;
         scene.start(&earlier);
@@ -481,7 +488,7 @@ proptest! {
     #[test]
     fn the_balancer_ends_and_no_lower_goal_undoes_a_higher_one(seed in any::<u64>()) {
         let rng = &mut SplitMix64::new(seed);
-        let before = any_scene(rng);
+        let before = any_scene(rng, 3);
         let mut scene = before.clone();
         let moves = scene.balance(1 + rng.below(20) as usize, rng);
         prop_assert_eq!(scene.round(20).moves, vec![]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use odradek_client::admin::Admin;
 use odradek_client::error::ClientError;
 use odradek_client::text::{bytes, counted, some_of};
-use odradek_metadata::plan::{Finding, FindingKind, Plan, PlannedMove};
+use odradek_metadata::plan::{DiskOutlook, Finding, FindingKind, Plan, PlannedMove};
 use odradek_proto::admin::{self as proto, DescribeBalanceRequest, PauseBalanceRequest, SetMaintenanceRequest};
 
 use crate::insight::lag::command;
@@ -40,7 +40,21 @@ pub fn plan_response(plan: &Plan) -> proto::PlanReassignmentResponse {
     proto::PlanReassignmentResponse {
         moves: plan.moves.iter().map(move_listing).collect(),
         findings: plan.findings.iter().map(|finding| finding_listing(finding, DETAIL)).collect(),
+        disks: plan.disks.iter().map(disk_listing).collect(),
+        emptied_brokers: plan.emptied.iter().map(|id| id.0).collect(),
         ..Default::default()
+    }
+}
+
+pub fn disk_listing(disk: &DiskOutlook) -> proto::DiskOutlook {
+    proto::DiskOutlook {
+        broker_id: disk.broker.0,
+        disk: i32::try_from(disk.disk).unwrap_or(i32::MAX),
+        total_bytes: disk.total_bytes,
+        used_bytes: disk.used_bytes,
+        resulting_bytes: disk.resulting_bytes,
+        is_above_limit: disk.is_above_limit,
+        is_nearly_full: disk.is_above_ceiling,
     }
 }
 
@@ -97,7 +111,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
     let or_open = if finding.brokers.is_empty() {
         String::new()
     } else {
-        format!(", or end the maintenance or the cordon of {brokers}")
+        format!(", or open {brokers} again: end the maintenance or the cordon, or run `odradek broker recommission`")
     };
     match finding.kind {
         FindingKind::Outage => (
@@ -130,7 +144,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::NoRoom => (
             "no_room",
             format!(
-                "{stays}: no other broker has enough disk space; add disks or a broker, or raise \
+                "{stays}: no other broker has enough disk space; enlarge a disk, add a disk or a broker, or raise \
                  odradek.balance.disk.percent{or_open}"
             ),
             odradek("broker log-dirs"),
@@ -150,15 +164,17 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::RackFull => (
             "rack_full",
             format!(
-                "replicas share a rack in {partitions}: the other racks have no disk space; add disks or a broker there"
+                "the replicas of {partitions} are unevenly spread across racks: the other racks have no disk space; enlarge a \
+                 disk or add a broker there"
             ),
             odradek("broker log-dirs"),
         ),
         FindingKind::DiskFull => (
             "disk_full",
             format!(
-                "{brokers} {has} a disk above odradek.balance.disk.percent, and no permitted move relieves it; remove strays, \
-                 add disks or a broker, or shorten retention"
+                "{brokers} {has} a disk above odradek.balance.disk.percent, and no permitted move relieves it; enlarge the \
+                 disk, add a broker, shorten retention or remove stray logs; a further disk helps only after `odradek reassign \
+                 disk` has moved replicas onto it"
             ),
             odradek("broker log-dirs"),
         ),
@@ -212,21 +228,45 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
             format!("the next moves need disk space that other replicas are about to free: {partitions}"),
             odradek("broker log-dirs"),
         ),
-        FindingKind::FewReplicas => (
-            "few_replicas",
+        FindingKind::NoTarget => (
+            "no_target",
             format!(
-                "a move would stop the producers of {partitions}, so only lost replicas are replaced; raise the replication factor \
-                 to min.insync.replicas"
+                "the decommission of {brokers} waits, because no other broker can take {partitions}; add or start a broker, or \
+                 enlarge a disk"
             ),
-            describe,
+            odradek(&format!("broker decommission {broker} --dry-run")),
+        ),
+        FindingKind::NoProgress => (
+            "no_progress",
+            format!(
+                "the replicas of {partitions} on {brokers} have copied nothing for too long, so they count as lost"
+            ),
+            odradek(&format!("broker log-dirs {broker}")),
+        ),
+        FindingKind::Emptied if finding.count > 0 => (
+            "emptied",
+            format!("{brokers} {is} kept empty, but still {has} {partitions}; reassign them, or release the broker"),
+            odradek(&format!("broker recommission {broker}")),
+        ),
+        FindingKind::Emptied => (
+            "emptied",
+            format!("an operator has emptied {brokers}, so no replicas are placed there"),
+            odradek(&format!("broker recommission {broker}")),
         ),
         FindingKind::StopsWrites => (
             "stops_writes",
             format!(
-                "producers with acks=all are refused by {partitions} until the new replicas are in sync: there are \
-                 fewer replicas than min.insync.replicas; lower it during the move"
+                "the moves of {partitions} will be refused, because they would fill a disk of {brokers} until it takes no \
+                 records; add a broker or enlarge the disk, or plan again after the other moves"
             ),
-            describe,
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::PassesLimit => (
+            "passes_limit",
+            format!(
+                "the moves take a disk of {brokers} above odradek.balance.disk.percent; add a broker or enlarge the disk"
+            ),
+            odradek("broker log-dirs"),
         ),
         FindingKind::Relieved => (
             "relieved",
@@ -258,14 +298,16 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::LittleRoom => (
             "little_room",
             format!(
-                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so balancing moves no replicas there"
+                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so balancing moves no replicas there; \
+                 enlarge the disk or remove stray logs"
             ),
             odradek("broker log-dirs"),
         ),
         FindingKind::Oversized => (
             "oversized",
             format!(
-                "a broker's share is smaller than {partitions}; the rest is balanced, and more partitions would help"
+                "a broker's share is smaller than {partitions}; the rest is balanced; shorten the topic's retention, or \
+                 add partitions and wait for its records to expire"
             ),
             describe,
         ),

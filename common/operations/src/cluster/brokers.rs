@@ -6,7 +6,7 @@ use odradek_common::config::{HostPort, SecurityProtocol};
 use odradek_node::World;
 use odradek_proto::admin::{
     BrokerDescription, DecommissionBrokerRequest, DecommissionStatus, DescribeDecommissionRequest, ListBrokersRequest,
-    RecommissionBrokerRequest,
+    RecommissionBrokerRequest, RecommissionBrokerResponse,
 };
 
 use super::ClusterAdmin;
@@ -89,10 +89,10 @@ pub async fn bytes_left(client: &Client, status: &DecommissionStatus) -> Option<
     left.sum()
 }
 
-/// Stops a decommission, and returns the number of moves that this cancels.
-pub async fn recommission(client: &Client, id: i32) -> Result<i32, ClientError> {
+/// Stops a decommission, and lets an emptied broker receive replicas again.
+pub async fn recommission(client: &Client, id: i32) -> Result<RecommissionBrokerResponse, ClientError> {
     let request = RecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
-    Ok(client.controllers("broker recommission").await?.call("recommission", request).await?.undone)
+    client.controllers("broker recommission").await?.call("recommission", request).await
 }
 
 /// The partitions that a decommission waits for because they have no leader, as `TOPIC:PARTITION`.

@@ -43,7 +43,7 @@ pub fn of_topics(
             let copies = partition.replicas.len().saturating_sub(adding);
             let leader = partition.has_leader().then_some(partition.leader.0);
             let isr = partition.isr.iter().map(|id| id.0);
-            match nodes.partition(StoredPartition { leader, isr, copies, adding, min_isr }) {
+            match nodes.partition(StoredPartition { leader, isr, copies, min_isr }) {
                 PartitionState::Offline => facts.offline += 1,
                 PartitionState::BelowMinIsr => facts.below_min_isr += 1,
                 PartitionState::UnderReplicated => facts.under_replicated += 1,

@@ -23,8 +23,6 @@ use odradek_wire::{
 
 use super::{BrokerClient, ClusterCall};
 
-const MIN_IN_SYNC: &str = "min.insync.replicas";
-
 impl ClusterCall for proto::ElectLeadersRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
         assert!(!self.validate_only, "Kafka's ElectLeaders has no dry run");
@@ -57,13 +55,15 @@ impl ClusterCall for proto::AlterReassignmentsRequest {
             let replicas = (!one.cancel).then(|| one.replicas.clone());
             (&one.topic, ReassignablePartition { partition_index: one.partition(), replicas, ..Default::default() })
         }));
+        let emptied = self.emptied_brokers.iter().map(|id| i64::from(*id));
+        let emptied = (emptied.len() > 0).then(|| own::numbers_field(own::EMPTIED_BROKERS, emptied));
         let request = AlterPartitionReassignmentsRequest {
             timeout_ms: brokers.timeout_ms(),
             allow_replication_factor_change: !self.keep_replication_factor,
             topics: topics
                 .map(|(name, partitions)| ReassignableTopic { name, partitions, ..Default::default() })
                 .collect(),
-            ..Default::default()
+            unknown_tagged_fields: Vec::from_iter(emptied),
         };
         let response = brokers.call((self.keep_replication_factor.into(), 1), &request).await?;
         check("reassignments", response.error_code, response.error_message)?;
@@ -102,13 +102,7 @@ impl ClusterCall for proto::PlanReassignmentRequest {
             replication_factor: usize::try_from(self.replication_factor).ok().filter(|factor| *factor > 0),
         };
         let facts = PlanFacts { usage: usage_of(&image, &ReplicaSizes::fetch(brokers).await), ..PlanFacts::default() };
-        let mut plan = plan(&image, &facts, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
-        let topics = BTreeSet::from_iter(plan.moves.iter().map(|one| &one.partition.topic));
-        let resources = topics.into_iter().map(|topic| (proto::ConfigResourceType::Topic, topic.clone())).collect();
-        let configs = super::configs::effective(brokers, resources, &[MIN_IN_SYNC]).await?;
-        plan.note_stopped_writes(|topic| {
-            configs.get(topic).and_then(|all| all.get(MIN_IN_SYNC)?.parse().ok()).unwrap_or(1)
-        });
+        let plan = plan(&image, &facts, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
         Ok(super::balance::plan_response(&plan))
     }
 }

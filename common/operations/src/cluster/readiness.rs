@@ -3,7 +3,7 @@
 //! The controllers' list is not enough: after all nodes were killed, it shows the dead brokers as serving. A broker responds only
 //! when its metadata contains its new registration, so its own answer never describes its predecessor.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -12,11 +12,14 @@ use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::security::NodeKind;
+use odradek_metadata::is_under_replicated;
 use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
 use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
 use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse};
+use odradek_wire::{
+    DescribeConfigsRequest, DescribeQuorumRequest, ListPartitionReassignmentsRequest, MetadataResponse,
+};
 
 use super::discovery::{NodeAddress, NodeClient, check};
 use super::identity::wrong_protocol;
@@ -28,7 +31,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Kafka's `ConfigResource.Type`.
 const TOPIC_RESOURCE: i8 = 2;
 
-/// `in_sync` also waits until all replicas are in sync.
+/// `in_sync` also waits until no partition is under-replicated.
 pub async fn wait(cluster: &Client, in_sync: bool) -> Result<(), ClientError> {
     let brokers = BTreeSet::from_iter(cluster.target()?.addresses.brokers);
     let timeout = cluster.options.timeout;
@@ -104,11 +107,22 @@ async fn check_partitions(
 ) -> Result<(), ClientError> {
     let leaderless = view.topics.iter().flat_map(|topic| names(topic, |partition| partition.leader_id < 0));
     refuse_any(leaderless, "no leader")?;
-    let is_short = |partition: &MetadataResponsePartition| partition.isr_nodes.len() < partition.replica_nodes.len();
-    if in_sync {
-        return refuse_any(view.topics.iter().flat_map(|topic| names(topic, is_short)), "replicas out of sync");
+    let mut all = view.topics.iter().flat_map(|topic| &topic.partitions);
+    if all.all(|partition| partition.isr_nodes.len() >= partition.replica_nodes.len()) {
+        return Ok(());
     }
-    let short: Vec<_> = view.topics.iter().filter(|topic| topic.partitions.iter().any(is_short)).collect();
+    let adding = added_replicas(client, broker).await?;
+    let is_short = |topic: &MetadataResponseTopic, partition: &MetadataResponsePartition| {
+        let of_topic = adding.get(topic.name.as_deref().unwrap_or_default());
+        let adding = of_topic.and_then(|all| all.get(&partition.partition_index)).map_or(&[][..], Vec::as_slice);
+        is_under_replicated(partition.isr_nodes.len(), &partition.replica_nodes, adding)
+    };
+    if in_sync {
+        let short = view.topics.iter().flat_map(|topic| names(topic, move |partition| is_short(topic, partition)));
+        return refuse_any(short, "replicas out of sync");
+    }
+    let short = view.topics.iter().filter(|topic| topic.partitions.iter().any(|partition| is_short(topic, partition)));
+    let short = Vec::from_iter(short);
     let resources = short.iter().map(|topic| DescribeConfigsResource {
         resource_type: TOPIC_RESOURCE,
         resource_name: topic.name.clone().unwrap_or_default(),
@@ -119,9 +133,24 @@ async fn check_partitions(
     let results = if short.is_empty() { Vec::new() } else { client.call(broker, 4, &request).await?.results };
     let refusing = short.into_iter().zip(results).flat_map(|(topic, result)| {
         let min = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()).unwrap_or(1);
-        names(topic, move |partition| is_short(partition) && partition.isr_nodes.len() < min)
+        names(topic, move |partition| is_short(topic, partition) && partition.isr_nodes.len() < min)
     });
     refuse_any(refusing, "fewer replicas in sync than min.insync.replicas")
+}
+
+/// The replicas that reassignments add, by topic and partition. A refusal names none, so that they count as missing.
+async fn added_replicas(
+    client: &NodeClient,
+    broker: &HostPort,
+) -> Result<BTreeMap<String, BTreeMap<i32, Vec<i32>>>, ClientError> {
+    let timeout_ms = i32::try_from(client.remaining().as_millis()).unwrap_or(i32::MAX);
+    let request = ListPartitionReassignmentsRequest { timeout_ms, topics: None, ..Default::default() };
+    let mut adding = BTreeMap::new();
+    for topic in client.call(broker, 0, &request).await?.topics {
+        let partitions = topic.partitions.into_iter().map(|one| (one.partition_index, one.adding_replicas));
+        adding.insert(topic.name.to_string(), partitions.collect());
+    }
+    Ok(adding)
 }
 
 /// New topics and producer ids need a controller.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::relaying::{check, only, outcome};
 use odradek_common::{ErrorCode, Uuid};
+use odradek_metadata::is_under_replicated;
 use odradek_proto::admin::{self as proto, ConfigResourceType};
 use odradek_wire::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
 use odradek_wire::create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
@@ -105,19 +106,30 @@ async fn await_partitions(brokers: &mut BrokerClient, topic: &str, count: i32) {
 
 impl ClusterCall for proto::ListTopicsRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        let topics = brokers.metadata(None).await?.topics.into_iter();
-        let topics = topics.filter(|topic| self.include_internal || !topic.is_internal).map(|topic| {
+        let topics = brokers.metadata(None).await?.topics;
+        let mut all = topics.iter().flat_map(|topic| &topic.partitions);
+        let may_move = all.any(|one| one.isr_nodes.len() < one.replica_nodes.len());
+        let moves = if may_move { super::partitions::ongoing_if_known(brokers).await } else { Vec::new() };
+        let adding: BTreeMap<_, _> = moves.iter().map(|one| ((&*one.topic, one.partition), &one.adding[..])).collect();
+        let topics = topics.into_iter().filter(|topic| self.include_internal || !topic.is_internal).map(|topic| {
+            let name = topic.name.map(String::from).unwrap_or_default();
             let partitions = || topic.partitions.iter();
+            let adding = |index: i32| adding.get(&(&*name, index)).copied().unwrap_or_default();
+            let short = partitions().filter(|one| {
+                is_under_replicated(one.isr_nodes.len(), &one.replica_nodes, adding(one.partition_index))
+            });
+            let under_replicated = short.count() as i32;
             let first = partitions().find(|one| one.partition_index == 0);
+            let settled = first.iter().flat_map(|first| &first.replica_nodes).filter(|id| !adding(0).contains(id));
+            let replication_factor = settled.count() as i32;
             proto::TopicListing {
                 topic_id: topic.topic_id.to_string(),
                 partitions: partitions().len() as i32,
-                replication_factor: first.map_or(0, |first| first.replica_nodes.len() as i32),
+                replication_factor,
                 internal: topic.is_internal,
-                under_replicated: partitions().filter(|one| one.isr_nodes.len() < one.replica_nodes.len()).count()
-                    as i32,
+                under_replicated,
                 offline: partitions().filter(|one| one.leader_id < 0).count() as i32,
-                name: topic.name.map(String::from).unwrap_or_default(),
+                name,
             }
         });
         let mut topics: Vec<_> = topics.collect();

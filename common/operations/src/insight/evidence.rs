@@ -110,10 +110,8 @@ pub enum PartitionState {
 pub struct StoredPartition<I> {
     pub leader: Option<i32>,
     pub isr: I,
-    /// The replicas that are meant to be in sync.
+    /// The replicas that are meant to be in sync, without those that a reassignment adds.
     pub copies: usize,
-    /// The replicas that a reassignment adds. They are out of sync by design, and count for `acks=all` all the same.
-    pub adding: usize,
     pub min_isr: usize,
 }
 
@@ -190,7 +188,7 @@ impl NodeStates {
         let has_successor = self.doubt == Some(MetadataDoubt::Outdated) && in_sync > 0;
         if self.broker(leader) == BrokerState::Silent && !has_successor {
             PartitionState::Offline
-        } else if in_sync < (stored.copies + stored.adding).min(stored.min_isr) {
+        } else if in_sync < stored.copies.min(stored.min_isr) {
             PartitionState::BelowMinIsr
         } else if in_sync < stored.copies {
             PartitionState::UnderReplicated
@@ -229,10 +227,7 @@ mod tests {
             roll_call: Some((&roll_call, time)),
         };
         let nodes = evidence.judge(age_ms);
-        (
-            nodes.broker(1),
-            nodes.partition(StoredPartition { leader: Some(1), isr: 1..=3, copies: 3, adding: 0, min_isr: 2 }),
-        )
+        (nodes.broker(1), nodes.partition(StoredPartition { leader: Some(1), isr: 1..=3, copies: 3, min_isr: 2 }))
     }
 
     #[test]

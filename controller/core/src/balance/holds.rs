@@ -1,11 +1,12 @@
-//! How operators hold the balancer back: by a pause, a broker's maintenance, a cancelled move, or a reassignment of their own.
+//! How operators hold the balancer back: by a pause, a broker's maintenance, a cancelled move, a reassignment of their own, or
+//! by emptying a broker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::time::{Instant, Timestamp};
-use odradek_common::{ErrorCode, TopicIdPartition};
+use odradek_common::{BrokerId, ErrorCode, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::balance::HoldSubject;
 use odradek_metadata::features::{BALANCE_RECORD_LEVEL, RECORDS};
@@ -60,7 +61,10 @@ impl Decider {
         let mut draft = self.draft(context);
         draft.hold(subject, until);
         if (subject, until) == (HoldSubject::Cluster, HoldSubject::ENDED) {
-            let released = draft.image.balance_holds().filter(|(held, _)| !matches!(held, HoldSubject::Broker(_)));
+            let released = draft
+                .image
+                .balance_holds()
+                .filter(|(held, _)| !matches!(held, HoldSubject::Broker(_) | HoldSubject::Emptied(_)));
             for (held, _) in Vec::from_iter(released) {
                 draft.push(held.record(HoldSubject::ENDED));
             }
@@ -74,6 +78,22 @@ impl Decider {
 impl Draft {
     pub(crate) fn hold_cancelled(&mut self, at: TopicIdPartition) {
         self.hold(HoldSubject::Partition(at), after(self.time, HOLD_AFTER_OPERATOR));
+    }
+
+    /// Keeps replicas from a broker until it is released. Below the balancer's record level, nothing moves by itself.
+    pub(crate) fn hold_emptied(&mut self, id: BrokerId) {
+        if self.image.record_level() >= BALANCE_RECORD_LEVEL && self.image.broker(id).is_some() {
+            self.hold(HoldSubject::Emptied(id), HoldSubject::FOR_EVER);
+        }
+    }
+
+    /// Returns whether the broker was emptied.
+    pub(crate) fn release_emptied(&mut self, id: BrokerId) -> bool {
+        let was_emptied = self.image.is_emptied(id);
+        if was_emptied {
+            self.push(HoldSubject::Emptied(id).record(HoldSubject::ENDED));
+        }
+        was_emptied
     }
 
     /// Also removes the holds that have run out.

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::OrdMap;
 use odradek_common::api_error::ApiError;
+use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, TopicIdPartition};
 use odradek_metadata::PartitionRegistration;
 use odradek_metadata::plan::{DiskUsage, ReplicaUsage, Usage};
@@ -15,6 +17,8 @@ use crate::decider::{Decider, Decision};
 
 /// A broker's replicas beyond this number stay unknown.
 const REPLICAS_MAX: usize = 1_000_000;
+/// A new active controller has the first reports within this time. Brokers of release 0.3.0 send none.
+const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsageReport {
@@ -67,6 +71,14 @@ impl UsageReports {
 }
 
 impl Decider {
+    /// Whether this controller has only just become active, and lacks the report of a broker that served before. A move that began now
+    /// could not be checked against that broker's disks.
+    pub fn awaits_reports(&self, now: Instant) -> bool {
+        let state = &self.balancer;
+        let is_awaited = |id: &BrokerId| self.overlay.is_active(*id) && !state.reports.last.contains_key(id);
+        now < state.reports_since + FIRST_REPORTS_TIMEOUT && state.inherited.iter().any(is_awaited)
+    }
+
     /// Takes in a report. Returns whether the broker has to begin anew.
     ///
     /// # Errors
@@ -114,7 +126,13 @@ impl Decider {
 /// Whether a plan would be about the same with both. Other files change the free space all the time.
 fn is_alike((old, new): (&DiskUsage, &DiskUsage)) -> bool {
     let fixed = |disk: &DiskUsage| {
-        (disk.total_bytes, disk.leaving_bytes, disk.is_cordoned, disk.growth_bytes_per_second.checked_ilog2())
+        (
+            disk.total_bytes,
+            disk.free_bytes_min,
+            disk.leaving_bytes,
+            disk.is_cordoned,
+            disk.growth_bytes_per_second.checked_ilog2(),
+        )
     };
     fixed(old) == fixed(new) && old.free_bytes.abs_diff(new.free_bytes) <= new.total_bytes / 1_000
 }

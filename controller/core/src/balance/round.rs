@@ -13,6 +13,7 @@ use odradek_metadata::plan::{
 use odradek_metadata::{PartitionRegistration, Topic};
 
 use super::holds::{HOLD_AFTER_OPERATOR, after};
+use super::lagging::LaggingReplicas;
 use super::{BalanceOrders, Standing, Survey, closed_brokers};
 use crate::decommission::MOVES_AT_ONCE;
 use crate::effective::configured_min_insync;
@@ -87,29 +88,44 @@ pub struct BalanceReport {
 pub struct Balancer {
     /// What each running move has copied, and since when.
     copied: BTreeMap<TopicIdPartition, (u64, Instant)>,
+    lagging: LaggingReplicas,
 }
 
 /// A move of the balancer under way.
-struct RunningMove<'a> {
-    planned: PlannedMove,
-    partition: &'a PartitionRegistration,
+pub(super) struct RunningMove<'a> {
+    pub planned: PlannedMove,
+    pub partition: &'a PartitionRegistration,
     copied_bytes: u64,
+    /// Its target is down. It copies nothing meanwhile, and does not take the turn of other moves.
+    pub awaits_target: bool,
 }
 
 impl Balancer {
+    /// Whether a later round may differ from the last one although nothing has changed but the time.
+    pub fn is_waiting(&self) -> bool {
+        !self.lagging.is_empty()
+    }
+
     pub fn round(&mut self, survey: &Survey) -> (BalanceOrders, BalanceReport) {
         let mode = survey.situation.config.mode;
         let (running, holders) = survey.scan();
         let mut findings = survey.silences(&holders);
         findings.extend(exposed_to_one_rack(&survey.image));
         findings.extend(self.stalled(&running, survey.now.instant));
+        let stalled = self.lagging.watch(survey);
+        findings.extend(survey.finding_of_stalled(&stalled));
+        findings.extend(survey.stuck_decommissions());
         let mut plan = Plan::default();
+        let mut open = Vec::new();
         if mode == BalanceMode::Off {
-            findings.retain(|finding| matches!(finding.kind, FindingKind::RackSilent | FindingKind::OneRack));
+            use FindingKind::{NoTarget, OneRack, RackSilent};
+            findings.retain(|finding| matches!(finding.kind, RackSilent | OneRack | NoTarget));
         } else {
             let (held, hold) = survey.held_partitions();
             findings.extend(hold.into_iter().chain(survey.waits(&holders)));
-            let open = if survey.situation.is_unsure() { Vec::new() } else { open_goals(mode, &findings) };
+            if !survey.situation.is_unsure() {
+                open = open_goals(mode, &findings);
+            }
             plan = survey.plan(&open, &running, &held);
             if running.is_empty() && plan.first.is_empty() {
                 findings.extend(survey.awaited_room(&plan, &open));
@@ -132,19 +148,19 @@ impl Balancer {
         let advised = plan.moves.iter().filter(|one| one.goal <= Goal::Room && !goals_of(mode).contains(&one.goal));
         findings.extend(Finding::of_partitions(FindingKind::Advice, advised.map(|one| one.partition.clone())));
 
-        let state = state_of(mode, &findings, &goals, !running.is_empty() || !plan.first.is_empty());
+        let state =
+            state_of(mode, &findings, &goals, running.iter().any(|one| !one.awaits_target) || !plan.first.is_empty());
         let mut findings = Vec::from_iter(findings.into_iter().map(|finding| (level_of(&finding, mode), finding)));
         findings.sort_by_key(|(level, finding)| (*level, finding.kind));
         let with_epoch = |planned: PlannedMove| {
             let epoch = survey.image.partition(planned.at.topic_id, planned.at.partition)?.partition_epoch;
             Some((planned, epoch))
         };
-        let withdrawal =
-            |one: &RunningMove<'_>| Some((one.planned.at, one.partition.partition_epoch, survey.needless_target(one)?));
         let orders = BalanceOrders {
             situation: survey.situation.clone(),
+            withdrawals: survey.withdrawals(&running, &plan, &open),
             starts: plan.first.into_iter().filter_map(with_epoch).collect(),
-            withdrawals: running.iter().filter_map(withdrawal).collect(),
+            stalled: (stalled != survey.facts.stalled).then_some(stalled),
             peaks: survey.peaks(),
             stored_bytes: survey.stored_bytes(),
         };
@@ -155,7 +171,7 @@ impl Balancer {
     fn stalled(&mut self, running: &[RunningMove<'_>], now: Instant) -> Option<Finding> {
         let before = std::mem::take(&mut self.copied);
         let mut stalled = Vec::new();
-        for RunningMove { planned, copied_bytes, .. } in running {
+        for RunningMove { planned, copied_bytes, .. } in running.iter().filter(|one| !one.awaits_target) {
             let unchanged = before.get(&planned.at).filter(|(bytes, _)| bytes == copied_bytes);
             let since = unchanged.map_or(now, |(_, since)| *since);
             self.copied.insert(planned.at, (*copied_bytes, since));
@@ -184,7 +200,8 @@ impl Survey {
             };
             let copies = partition.adding.iter().filter_map(|id| self.facts.replica(*id, at));
             let copied_bytes = copies.fold(0, |sum, replica| replica.bytes.saturating_add(sum));
-            running.push(RunningMove { planned, partition, copied_bytes });
+            let awaits_target = partition.adding.iter().any(|id| !self.image.is_active(*id));
+            running.push(RunningMove { planned, partition, copied_bytes, awaits_target });
         }
         (running, holders)
     }
@@ -224,6 +241,7 @@ impl Survey {
                 HoldSubject::Broker(id) if self.image.broker(*id).is_some() => {
                     Finding::of_brokers(FindingKind::Maintenance, [*id])
                 }
+                HoldSubject::Emptied(id) => Some(self.finding_of_emptied(*id, holders)),
                 _ => None,
             };
             let until = Some(*until).filter(|until| *until != HoldSubject::FOR_EVER);
@@ -241,6 +259,33 @@ impl Survey {
             findings.push(Finding { until, ..Finding::new(FindingKind::Settling) });
         }
         findings
+    }
+
+    /// It names the partitions that stay on the broker, such as those that have come since the operator's plan.
+    fn finding_of_emptied(&self, id: BrokerId, holders: &BTreeSet<BrokerId>) -> Finding {
+        let staying = if holders.contains(&id) { self.staying_on(id) } else { Vec::new() };
+        let finding = Finding::of_partitions(FindingKind::Emptied, staying);
+        Finding { brokers: vec![id], ..finding.unwrap_or_else(|| Finding::new(FindingKind::Emptied)) }
+    }
+
+    /// The partitions that have a replica on the broker, which no reassignment removes.
+    fn staying_on(&self, id: BrokerId) -> Vec<TopicPartition> {
+        let held =
+            self.image.partitions().filter(|(.., one)| one.replicas.contains(&id) && !one.removing.contains(&id));
+        held.map(|(topic, index, _)| TopicPartition::new(&*topic.name, index.0)).collect()
+    }
+
+    /// A decommission begins each move as soon as it can. So one that moves nothing has no target with enough space.
+    fn stuck_decommissions(&self) -> Vec<Finding> {
+        let is_moving = |id: &BrokerId| self.image.partitions().any(|(.., partition)| partition.removing.contains(id));
+        let idle = self
+            .situation
+            .brokers_in(Standing::Decommissioning)
+            .filter(|id| !self.situation.awaits_reports && !is_moving(id));
+        let finding = |id| {
+            Some(Finding { brokers: vec![id], ..Finding::of_partitions(FindingKind::NoTarget, self.staying_on(id))? })
+        };
+        idle.filter_map(finding).collect()
     }
 
     /// A cancellation stops even a repair. After a reassignment by hand, lost replicas are still replaced.
@@ -267,7 +312,7 @@ impl Survey {
         (held.into_iter().map(|(at, (freedom, _))| (at, freedom)).collect(), findings)
     }
 
-    /// Adds the serving brokers that are in maintenance or cordoned to the findings of repairs without a target.
+    /// Adds the serving brokers that are closed to new replicas to the findings of repairs without a target.
     fn name_closed_brokers(&self, findings: &mut [Finding]) {
         use FindingKind::{EligibleLeader, NoBroker, NoRoom};
         for finding in findings.iter_mut().filter(|one| matches!(one.kind, NoBroker | NoRoom | EligibleLeader)) {
@@ -326,38 +371,18 @@ impl Survey {
 
     fn plan(&self, goals: &[Goal], running: &[RunningMove<'_>], held: &BTreeMap<TopicIdPartition, Freedom>) -> Plan {
         let at_once = MOVES_AT_ONCE.max(2 * self.situation.brokers.len());
-        let repairs = running.iter().filter(|one| one.planned.goal == Goal::Replicas).count();
+        let copying = || running.iter().filter(|one| !one.awaits_target);
+        let repairs = copying().filter(|one| one.planned.goal == Goal::Replicas).count();
         let request = RoundRequest {
             goals,
             repairs_max: at_once.saturating_sub(repairs),
             // A repair gets the whole throttle.
-            copies_max: if repairs > 0 { 0 } else { at_once.saturating_sub(running.len()) },
+            copies_max: if repairs > 0 { 0 } else { at_once.saturating_sub(copying().count()) },
             reorders_max: if running.is_empty() { ELECTIONS_PER_BALANCE_MAX } else { 0 },
             held,
             min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image, &self.settings),
         };
         plan_round(&self.image, &self.facts, &request)
-    }
-
-    /// A new replica that the move should give up: its broker is gone, in maintenance or full, or the lost replica has caught up first.
-    fn needless_target(&self, RunningMove { planned, partition, .. }: &RunningMove<'_>) -> Option<BrokerId> {
-        let has_returned =
-            planned.goal == Goal::Replicas && partition.removing.iter().any(|id| partition.isr.contains(id));
-        let is_full = |id: BrokerId| {
-            let disk = self
-                .facts
-                .replica(id, planned.at)
-                .and_then(|replica| self.facts.usage.get(&id)?.disks.get(replica.disk));
-            disk.is_some_and(|disk| disk.is_above(self.facts.config.disk_percent))
-        };
-        let is_gone = |id: BrokerId| match self.image.broker(id).zip(partition.directory(id)) {
-            Some((broker, directory)) => self.situation.gone.contains(&id) || !broker.has_online_directory(directory),
-            None => true,
-        };
-        // A replica that has been in sync may have the only copy of some records.
-        let is_dispensable =
-            |id: &BrokerId| partition.has_leader() && !partition.isr.contains(id) && !partition.elr.contains(id);
-        partition.adding.iter().copied().filter(is_dispensable).find(|id| has_returned || is_gone(*id) || is_full(*id))
     }
 }
 
@@ -401,10 +426,8 @@ fn progress(mode: BalanceMode, running: &[RunningMove<'_>], planned: &[PlannedMo
 
 fn needs_person(kind: FindingKind) -> bool {
     use FindingKind::*;
-    matches!(
-        kind,
-        Outage | OldLevel | NoSource | NoBroker | NoRoom | EligibleLeader | Stalled | Blocked | RackFull | DiskFull
-    )
+    matches!(kind, NoSource | NoBroker | NoRoom | EligibleLeader | NoTarget | RackFull | DiskFull)
+        || matches!(kind, Outage | OldLevel | Stalled | Blocked)
 }
 
 /// Only a balancer that is meant to act makes the cluster unhealthy, so an upgrade changes no verdict.
@@ -412,8 +435,9 @@ fn level_of(finding: &Finding, mode: BalanceMode) -> FindingLevel {
     use FindingKind::*;
     match finding.kind {
         RackSilent if finding.brokers.len() > 1 => FindingLevel::Problem,
-        RackSilent | OneRack | Advice => FindingLevel::Note,
-        Placed | FewReplicas | Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
+        RackSilent | OneRack | Advice | Emptied => FindingLevel::Note,
+        NoTarget if mode < BalanceMode::Repair => FindingLevel::Note,
+        Placed | Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
         _ if mode < BalanceMode::Repair => FindingLevel::Detail,
         kind if needs_person(kind) => FindingLevel::Problem,
         _ => FindingLevel::Note,

@@ -1,11 +1,11 @@
 //! AlterPartitionReassignments and ListPartitionReassignments in Kafka's encoding.
 
 use odradek_common::security::{Operation, Resource};
-use odradek_common::{PartitionIndex, TopicPartition};
+use odradek_common::{BrokerId, PartitionIndex, TopicPartition};
 use odradek_metadata::Replicas;
 use odradek_wire::{
     alter_partition_reassignments_request as request, alter_partition_reassignments_response as response,
-    list_partition_reassignments_request as list_request, list_partition_reassignments_response as list_response,
+    list_partition_reassignments_request as list_request, list_partition_reassignments_response as list_response, own,
 };
 
 use super::{broker_ids, error_fields};
@@ -37,7 +37,10 @@ impl Decider {
         });
         let wanted: Vec<Reassignment> = wanted.collect();
         let allowed = request.allow_replication_factor_change;
-        self.alter_partition_reassignments(context, &wanted, allowed).map(|outcomes| {
+        let emptied =
+            own::field(&request.unknown_tagged_fields, own::EMPTIED_BROKERS).into_iter().flat_map(own::numbers);
+        let emptied = Vec::from_iter(emptied.filter_map(|id| i32::try_from(id).ok()).map(BrokerId));
+        self.reassign_and_empty(context, &wanted, allowed, &emptied).map(|outcomes| {
             let mut outcomes = outcomes.into_iter();
             let responses = request.topics.into_iter().map(|topic| {
                 let partitions = outcomes.by_ref().take(topic.partitions.len()).map(|outcome| {

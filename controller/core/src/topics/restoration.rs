@@ -206,10 +206,11 @@ fn substitute(replicas: &Replicas, index: PartitionIndex, image: &Image) -> Opti
     let mut free: Vec<_> = image.brokers().filter(is_free).collect();
     let start = usize::try_from(index.0).ok()?.checked_rem(free.len())?;
     free.rotate_left(start);
-    let shares_rack = |broker: &&Arc<BrokerRegistration>| {
-        replicas.iter().filter_map(|id| image.broker(*id)).any(|other| other.rack == broker.rack)
+    let harm = |broker: &&Arc<BrokerRegistration>| {
+        let rack_mates = replicas.iter().filter_map(|id| image.broker(*id)).filter(|other| other.rack == broker.rack);
+        (image.is_emptied(broker.id), rack_mates.count())
     };
-    free.into_iter().min_by_key(shares_rack).map(|broker| broker.id)
+    free.into_iter().min_by_key(harm).map(|broker| broker.id)
 }
 
 /// Sets ISR, ELR and leader. A partition without an ISR gets its leader from the usual election afterwards.

@@ -1,5 +1,10 @@
 //! The balancer: when it moves, when it waits, and what it says.
 
+#[path = "balance/remedies.rs"]
+mod remedies;
+#[path = "balance/safety.rs"]
+mod safety;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,6 +15,7 @@ use odradek_controller_core::balance::BalancerState::*;
 use odradek_controller_core::balance::{BalanceReport, Balancer, BalancerState, FindingLevel, UsageReport};
 use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
+use odradek_controller_core::decommission::DecommissionProgress;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::heartbeat::Heartbeat;
 use odradek_controller_core::reassignment::Reassignment;
@@ -18,7 +24,7 @@ use odradek_controller_core::{ApiError, Context, Decider, Decision, Settings};
 use odradek_metadata::ConfigResource;
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::features::RECORDS;
-use odradek_metadata::plan::{DiskUsage, FindingKind, ReplicaUsage};
+use odradek_metadata::plan::{DiskUsage, FindingKind, Plan, PlanRequest, PlannedMove, ReplicaUsage, plan};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
 use crate::cluster::{Broker, Cluster, code, settings};
@@ -40,6 +46,8 @@ struct Scene {
     /// The bytes of other files on the disks that also count their replicas.
     foreign: BTreeMap<i32, u64>,
     sizes: BTreeMap<&'static str, u64>,
+    /// The size of the replicas that are out of sync on these brokers.
+    lagging: BTreeMap<i32, u64>,
     /// The moves that have begun.
     moves: usize,
     wall_ahead_ms: i64,
@@ -60,6 +68,7 @@ impl Scene {
             full: BTreeSet::new(),
             foreign: BTreeMap::new(),
             sizes: BTreeMap::new(),
+            lagging: BTreeMap::new(),
             moves: 0,
             wall_ahead_ms: 0,
         };
@@ -111,6 +120,29 @@ impl Scene {
         self.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, true)).remove(0).result
     }
 
+    /// The plan of an operator who names these brokers.
+    fn plan_for(&self, named: &[i32]) -> Plan {
+        let request = PlanRequest { brokers: brokers(named), ..PlanRequest::default() };
+        plan(&self.cluster.image, &self.cluster.decider.plan_facts(self.now()), &request).expect("a plan")
+    }
+
+    /// Returns the refusals.
+    fn run_plan(&mut self, plan: &Plan) -> Vec<ApiError> {
+        let wanted =
+            |one: &PlannedMove| Reassignment { partition: one.partition.clone(), replicas: Some(one.target.clone()) };
+        let wanted = Vec::from_iter(plan.moves.iter().map(wanted));
+        let outcomes = self.run(|decider, context| decider.reassign_and_empty(context, &wanted, true, &plan.emptied));
+        outcomes.into_iter().filter_map(|one| one.result.err()).collect()
+    }
+
+    fn decommission(&mut self, id: i32, is_dry_run: bool) -> Result<DecommissionProgress, ApiError> {
+        self.run(|decider, context| decider.decommission_broker(context, BrokerId(id), is_dry_run))
+    }
+
+    fn recommission(&mut self, id: i32) {
+        self.run(|decider, context| decider.recommission_broker(context, BrokerId(id))).expect("registered");
+    }
+
     fn hold(&mut self, subject: HoldSubject, seconds: Option<u64>) -> Result<Option<Timestamp>, ApiError> {
         self.run(|decider, context| decider.hold_balancer(context, subject, seconds.map(Duration::from_secs)))
     }
@@ -126,7 +158,8 @@ impl Scene {
                 self.cluster.image.partitions().filter(|(.., partition)| partition.replicas.contains(&broker.id));
             let replicas = held.map(|(topic, partition, found)| {
                 let size = self.sizes.get(&*topic.name).copied().unwrap_or(10 * GIB);
-                let bytes = if found.adding.contains(&broker.id) { GIB } else { size };
+                let lagging = self.lagging.get(&id).copied().filter(|_| !found.isr.contains(&broker.id));
+                let bytes = if found.adding.contains(&broker.id) { GIB } else { lagging.unwrap_or(size) };
                 (TopicIdPartition { topic_id: topic.id, partition }, Some(ReplicaUsage { disk: 0, bytes }))
             });
             let replicas = Vec::from_iter(replicas);
@@ -139,7 +172,12 @@ impl Scene {
             let report = UsageReport {
                 broker_id: broker.id,
                 broker_epoch: broker.epoch,
-                disks: vec![DiskUsage { total_bytes: 1_000 * GIB, free_bytes, ..DiskUsage::default() }],
+                disks: vec![DiskUsage {
+                    total_bytes: 1_000 * GIB,
+                    free_bytes,
+                    free_bytes_min: GIB,
+                    ..DiskUsage::default()
+                }],
                 replicas,
                 ..UsageReport::default()
             };
@@ -581,6 +619,7 @@ fn an_outage_is_no_absence_so_the_broker_that_boots_last_keeps_its_replicas() {
     it.kill(&[5, 6]);
     it.pass(3 * LONG);
     it.start(5);
+    it.catch_up(&[]);
     assert_eq!((summary(&it.pass(15)), it.moves), ((Waiting, vec![FindingKind::Absent]), 0));
     assert_eq!((it.pass(10).state, it.moves), (Moving, 1));
 }
@@ -868,14 +907,11 @@ fn a_deleted_topic_takes_its_moves_along() {
 }
 
 #[test]
-fn a_topic_whose_producers_a_move_would_stop_is_only_repaired() {
+fn a_topic_with_fewer_replicas_than_its_minimum_is_balanced_too() {
     let mut it = Scene::new("full", &[""; 2]);
     it.create("single", &[&[1], &[1], &[1], &[1]], &[]);
-    assert_eq!(summary(&it.pass(LONG)).1, [FindingKind::FewReplicas]);
-    assert_eq!(it.moves, 0, "min.insync.replicas is 2");
-    it.set(ConfigResource::topic("single"), "min.insync.replicas", "1").expect("valid");
-    it.finish();
-    assert_eq!(it.count_on(2), 2);
+    it.pass(LONG);
+    assert_eq!((summary(&it.finish()), it.count_on(2)), ((Balanced, vec![]), 2), "min.insync.replicas is 2");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use odradek_common::{ApiError, BrokerId, ErrorCode, PartitionIndex, TopicPartition};
 use odradek_controller_core::Event;
-use odradek_controller_core::decommission::{DecommissionProgress, MOVES_AT_ONCE, progress};
+use odradek_controller_core::decommission::{DecommissionProgress, MOVES_AT_ONCE, RecommissionOutcome, progress};
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::NewTopic;
 use odradek_metadata::Image;
@@ -83,6 +83,8 @@ fn a_broker_is_emptied_bit_by_bit_and_then_unregistered() {
     cluster.change_leader(crate::cluster::settings(&["min.insync.replicas=2"]));
     let four = cluster.start_after(4, brokers[3].epoch);
     let brokers = [&brokers[..3], &[four]].concat();
+    // No broker reports its disks here, so the new controller waits for a moment.
+    cluster.now = cluster.now + std::time::Duration::from_secs(3);
     let mut rounds = 0;
     while replicas_on(&cluster.image, 4) > 0 {
         let progress = progress(&cluster.image, BrokerId(4)).expect("registered");
@@ -109,12 +111,15 @@ fn a_broker_is_kept_after_all() {
     let before = cluster.image.clone();
     let held = decommission(&mut cluster, 3).expect("there is room").left.len();
     let undone = cluster.run(|decider, context| decider.recommission_broker(context, BrokerId(3)));
-    assert_eq!(undone, Ok(held));
+    assert_eq!(undone, Ok(RecommissionOutcome { undone: held, was_emptied: false }));
     for ((_, _, was), (_, _, is)) in before.partitions().zip(cluster.image.partitions()) {
         let sorted = |ids: &[BrokerId]| ids.iter().copied().collect::<std::collections::BTreeSet<_>>();
         assert_eq!((sorted(&was.replicas), &was.isr), (sorted(&is.replicas), &is.isr));
     }
-    assert_eq!(cluster.run(|decider, context| decider.recommission_broker(context, BrokerId(3))), Ok(0));
+    assert_eq!(
+        cluster.run(|decider, context| decider.recommission_broker(context, BrokerId(3))),
+        Ok(Default::default())
+    );
     let gone = cluster.run(|decider, context| decider.recommission_broker(context, BrokerId(9)));
     assert_eq!(code(gone), ErrorCode::BrokerIdNotRegistered);
 }
@@ -245,7 +250,9 @@ fn a_plan_keeps_racks_apart() {
 fn a_move_whose_taker_is_gone_is_planned_anew() {
     use std::time::Duration;
 
-    let (mut cluster, brokers) = Cluster::with_brokers(5);
+    let mut cluster =
+        Cluster::new(crate::cluster::settings(&["min.insync.replicas=2", "odradek.balance.absence.ms=90000"]));
+    let brokers = Vec::from_iter((1..=5).map(|id| cluster.start(id)));
     cluster.create_on("t", &[1, 2]);
     let [mut one, mut two, three, mut four, mut five] = brokers.try_into().expect("five");
     cluster.create_on("u", &[5]);
@@ -253,7 +260,7 @@ fn a_move_whose_taker_is_gone_is_planned_anew() {
     decommission(&mut cluster, 1).expect("there is room");
     assert_eq!(adding(&cluster), [BrokerId(3)]);
     cluster.kill(&three);
-    cluster.pass(Duration::from_secs(20), &mut [&mut one, &mut two, &mut four, &mut five]);
+    cluster.pass(Duration::from_secs(80), &mut [&mut one, &mut two, &mut four, &mut five]);
     assert_eq!((cluster.fenced(), adding(&cluster)), (vec![3], vec![BrokerId(3)]), "a restart may be under way");
     cluster.pass(Duration::from_secs(20), &mut [&mut one, &mut two, &mut four, &mut five]);
     let partition = cluster.partition("t").clone();

@@ -1,7 +1,8 @@
 //! Logs that lack records: who leads then.
 
-use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::Event;
+use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::losses::{LogEnd, LogReport, ReportLogs};
 
 use crate::cluster::{Broker, Cluster, settings};
@@ -131,4 +132,63 @@ fn an_unclean_election_takes_the_longest_log_that_was_reported() {
     let unclean = odradek_controller_core::elect_leaders::ElectionType::Unclean;
     cluster.run(|decider, context| decider.elect_leaders(context, unclean, None));
     assert_eq!(cluster.state("t"), "leader 2 isr [2] recovering");
+}
+
+/// All three brokers are killed in turn, and the first two return with their files. Broker 3 stays away, and is the only eligible one.
+fn two_of_three_return(has_kept_cache: bool) -> (Cluster, [Broker; 2]) {
+    let mut cluster = Cluster::new(settings(&["min.insync.replicas=2"]));
+    cluster.has_losses = true;
+    let start = |cluster: &mut Cluster, id: i32, files_id: u64| {
+        let request = RegisterBroker { files_id, stored_offset: 1, ..cluster.registration(id) };
+        let epoch = cluster.register(&request).expect("registered");
+        let mut broker = Broker { id: BrokerId(id), epoch, incarnation: request.incarnation, stream: epoch.0 as u64 };
+        cluster.beat(&mut broker).expect("registered");
+        broker
+    };
+    let brokers = [1, 2, 3].map(|id| start(&mut cluster, id, id as u64));
+    cluster.create_on("t", &[1, 2, 3]);
+    for broker in &brokers {
+        cluster.kill(broker);
+        cluster.refuse(broker);
+        cluster.tick();
+    }
+    let returned = [1, 2].map(|id| start(&mut cluster, id, id as u64 + if has_kept_cache { 0 } else { 10 }));
+    assert_eq!(cluster.state("t"), "leader -1 isr [] elr [3] last 3");
+    (cluster, returned)
+}
+
+/// These brokers report their log ends for six seconds.
+fn keep_reporting(cluster: &mut Cluster, brokers: &mut [Broker; 2], ends: [Option<i64>; 2]) {
+    for _ in 0..7 {
+        for (broker, end) in brokers.iter().zip(ends) {
+            end.into_iter().for_each(|end| _ = report(cluster, broker, false, (0, end)).expect("taken down"));
+        }
+        cluster.pass(std::time::Duration::from_secs(1), &mut Vec::from_iter(brokers.iter_mut()));
+    }
+}
+
+#[test]
+fn an_intact_replica_ends_the_wait_for_a_broker_that_stays_away() {
+    for (ends, expected) in [([60, 70], "leader 2 isr [2] elr [3]"), ([80, 70], "leader 1 isr [1] elr [3]")] {
+        let (mut cluster, mut brokers) = two_of_three_return(true);
+        for (broker, end) in brokers.iter().zip(ends) {
+            report(&mut cluster, broker, false, (0, end)).expect("taken down");
+        }
+        assert!(!cluster.partition("t").has_leader(), "the last leader may be about to return with more");
+        keep_reporting(&mut cluster, &mut brokers, ends.map(Some));
+        assert_eq!((cluster.state("t").as_str(), cluster.image.losses().all().count()), (expected, 0));
+    }
+}
+
+#[test]
+fn nobody_is_elected_without_an_intact_replica_and_a_second_log() {
+    for (has_kept_cache, ends) in [(false, [Some(60), Some(70)]), (true, [Some(60), None]), (true, [None, Some(70)])] {
+        let (mut cluster, mut brokers) = two_of_three_return(has_kept_cache);
+        keep_reporting(&mut cluster, &mut brokers, ends);
+        assert_eq!(cluster.state("t"), "leader -1 isr [] elr [3] last 3", "{has_kept_cache} {ends:?}");
+    }
+    let (mut cluster, mut brokers) = two_of_three_return(true);
+    report(&mut cluster, &brokers[1], true, (0, 10)).expect("taken down");
+    keep_reporting(&mut cluster, &mut brokers, [Some(60), Some(10)]);
+    assert!(!cluster.partition("t").has_leader(), "the intact replica has turned out to be short");
 }

@@ -8,6 +8,7 @@ use odradek_common::BrokerId;
 use odradek_common::security::{Operation, Resource};
 use odradek_controller_core::decommission::{self, DecommissionProgress};
 use odradek_controller_core::{ApiError, guards, queries};
+use odradek_operations::cluster::balance::disk_listing;
 use odradek_proto::admin as proto;
 use tonic::Status;
 use tonic::codegen::BoxStream;
@@ -44,6 +45,7 @@ pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::Lis
             decommissioning: broker.decommissioning,
             fenced_by_operator: broker.fenced_by_operator,
             maintenance_until_timestamp_ms: call.image.maintenance_end(broker.id, now).map(|until| until.0),
+            emptied: call.image.is_emptied(broker.id),
         }
     });
     Ok(proto::ListBrokersResponse { brokers: brokers.collect(), ..Default::default() })
@@ -85,6 +87,7 @@ pub async fn decommission(
     call: Call,
     request: proto::DecommissionBrokerRequest,
 ) -> Result<proto::DecommissionStatus, Status> {
+    call.api.decider.await_reports().await;
     let decided = call.decide(request, move |decider, context, request| {
         let id = BrokerId(request.broker_id());
         decider
@@ -99,10 +102,11 @@ pub async fn recommission(
     request: proto::RecommissionBrokerRequest,
 ) -> Result<proto::RecommissionBrokerResponse, Status> {
     let decided = call.decide(request, move |decider, context, request| {
-        decider.recommission_broker(context, BrokerId(request.broker_id())).map(|undone| {
-            let undone = undone.map_err(|error| status_of_state(&error))?;
+        decider.recommission_broker(context, BrokerId(request.broker_id())).map(|outcome| {
+            let outcome = outcome.map_err(|error| status_of_state(&error))?;
             Ok(proto::RecommissionBrokerResponse {
-                undone: i32::try_from(undone).unwrap_or(i32::MAX),
+                undone: i32::try_from(outcome.undone).unwrap_or(i32::MAX),
+                was_emptied: outcome.was_emptied,
                 ..Default::default()
             })
         })
@@ -154,6 +158,7 @@ fn decommission_status(
         broker_id: id.0,
         decommissioning: progress.is_decommissioning,
         partitions: left.collect(),
+        disks: progress.disks.iter().map(disk_listing).collect(),
         ..Default::default()
     })
 }

@@ -7,12 +7,11 @@ use odradek_client::relay::status::{self, status};
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
 use odradek_controller_core::balance::closed_brokers;
-use odradek_controller_core::effective::configured_min_insync;
 use odradek_controller_core::elect_leaders::ElectionType;
 use odradek_controller_core::reassignment::{Reassignment, ongoing};
 use odradek_metadata::Image;
 use odradek_metadata::plan::{PlanFacts, PlanRequest, plan};
-use odradek_operations::cluster::balance::plan_response;
+use odradek_operations::cluster::balance::{disk_listing, plan_response};
 use odradek_operations::cluster::losses::listing;
 use odradek_proto::admin as proto;
 use tonic::Status;
@@ -66,14 +65,13 @@ pub async fn plan_reassignment(
         replication_factor: (replication_factor > 0).then_some(replication_factor),
     };
     let AdminApi { world, decider, .. } = &call.api;
-    let asked = decider
-        .decide(|decider, context| decider.answer((decider.plan_facts(context.now), decider.settings().clone())));
-    let known = if request.needs_sizes {
-        Some(asked.await.map_err(not_active)?)
+    let asked = || decider.decide(|decider, context| decider.answer(decider.plan_facts(context.now)));
+    let facts = if request.needs_sizes {
+        decider.await_reports().await;
+        Some(asked().await.map_err(not_active)?)
     } else {
-        world.timeout(FACTS_TIMEOUT, asked).await.ok().and_then(Result::ok)
+        world.timeout(FACTS_TIMEOUT, asked()).await.ok().and_then(Result::ok)
     };
-    let (facts, settings) = known.unzip();
     let image = call.image.clone();
     let now = world.timestamp();
     // Raft's thread serves the calls, and a large plan takes a while.
@@ -83,12 +81,7 @@ pub async fn plan_reassignment(
             ..PlanFacts::new(&image, Default::default(), Default::default(), now)
         };
         let facts = facts.unwrap_or_else(of_metadata);
-        let mut plan = plan(&image, &facts, &wanted).map_err(|error| with_closed_brokers(error, &image, &facts))?;
-        if let Some(settings) = settings {
-            plan.note_stopped_writes(|name| {
-                image.topic_by_name(name).map_or(1, |topic| configured_min_insync(topic, &image, &settings))
-            });
-        }
+        let plan = plan(&image, &facts, &wanted).map_err(|error| with_closed_brokers(error, &image, &facts))?;
         Ok(plan_response(&plan))
     });
     planned.await.map_err(|error: ApiError| status(&error))
@@ -103,7 +96,7 @@ fn with_closed_brokers(error: ApiError, image: &Image, facts: &PlanFacts) -> Api
     let closed = Vec::from_iter(closed.iter().map(BrokerId::to_string)).join(", ");
     ApiError::new(
         error.code,
-        format!("{} A maintenance or a cordon keeps replicas from broker(s) {closed}.", error.message),
+        format!("{} Broker(s) {closed} are in maintenance, cordoned or emptied, and receive none.", error.message),
     )
 }
 
@@ -111,6 +104,7 @@ pub async fn alter_reassignments(
     call: Call,
     request: proto::AlterReassignmentsRequest,
 ) -> Result<proto::AlterReassignmentsResponse, Status> {
+    call.api.decider.await_reports().await;
     let decided = call.decide(request, move |decider, context, request| {
         let may_change = !request.keep_replication_factor;
         let wanted = request.reassignments.into_iter().map(|one| Reassignment {
@@ -118,9 +112,12 @@ pub async fn alter_reassignments(
             replicas: (!one.cancel).then(|| one.replicas.into_iter().map(BrokerId).collect()),
         });
         let wanted: Vec<Reassignment> = wanted.collect();
-        decider.alter_partition_reassignments(context, &wanted, may_change).map(|outcomes| {
+        let disks = if request.validate_only { decider.preview_reassignments(context, &wanted) } else { Vec::new() };
+        let disks = disks.iter().map(disk_listing).collect();
+        let emptied = Vec::from_iter(request.emptied_brokers.into_iter().map(BrokerId));
+        decider.reassign_and_empty(context, &wanted, may_change, &emptied).map(|outcomes| {
             let partitions = outcomes.into_iter().map(|one| outcome(one.partition, one.result)).collect();
-            Ok(proto::AlterReassignmentsResponse { partitions, ..Default::default() })
+            Ok(proto::AlterReassignmentsResponse { partitions, disks, ..Default::default() })
         })
     });
     decided.await

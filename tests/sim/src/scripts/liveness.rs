@@ -40,6 +40,7 @@ const SETTINGS: &[&str] = &[
     "group.consumer.migration.policy=bidirectional",
     "replica.socket.timeout.ms=10000",
     "replica.lag.time.max.ms=10000",
+    "odradek.balance.absence.ms=30000",
 ];
 
 /// No other broker can take over the transactions, which would complete them.

@@ -86,13 +86,18 @@ fn headline(v: &Reader, broker: &BrokerDescription, states: &NodeStates) -> Stri
 
 fn buttons(v: &Visit, broker: &BrokerDescription, all: &[BrokerDescription], is_kafka: bool) -> Markup {
     let id = broker.broker_id;
-    let others = all.iter().filter(|other| other.broker_id != id && !other.fenced && !other.decommissioning);
+    let others =
+        all.iter().filter(|other| other.broker_id != id && !other.fenced && !other.decommissioning && !other.emptied);
     let others = id_list(&Vec::from_iter(others.map(|other| other.broker_id)));
     html! {
         p.buttons {
             @if !others.is_empty() {
                 @let url = Url::new(Reassign::PATH).with("brokers", &others);
                 (ui::action(v, &url, v.t("Move all replicas away…", "迁走所有副本…")))
+            }
+            @if broker.emptied {
+                @let url = Url::new(decommission::Recommission::PATH).with("id", id);
+                (ui::action(v, &url, v.t("Use the broker again…", "恢复使用该 Broker…")))
             }
             @if is_kafka {
                 span.soft { (decommission::absent_on_kafka(v)) }

@@ -6,8 +6,8 @@ use odradek_operations::cluster::brokers;
 use odradek_proto::admin::{BrokerDescription, ListBrokersRequest};
 
 use super::MOVES;
+use super::plan::disk_effect;
 use crate::prelude::*;
-use crate::watch::ClusterSnapshot;
 
 pub struct Decommission;
 
@@ -51,7 +51,8 @@ impl Action for Decommission {
         );
         Ok(preview
             .effects((!offline.is_empty()).then(|| ActionEffect::bad(v.t("offline", "离线"), stuck).note(remedy)))
-            .effects(effects(v, &broker, bytes, &snapshot))
+            .effects(effects(v, &broker, bytes))
+            .effects(disk_effect(v, &status.disks))
             .undo(v.t(
                 "Stop it while it runs; moved replicas do not return. After its end, start the broker again.",
                 "进行期间可以停止，已迁走的副本不会迁回。完成后重新启动该 Broker 即可再次加入。",
@@ -66,12 +67,7 @@ impl Action for Decommission {
     }
 }
 
-fn effects(
-    v: &Reader,
-    broker: &BrokerDescription,
-    bytes: Option<u64>,
-    snapshot: &ClusterSnapshot,
-) -> Vec<ActionEffect> {
+fn effects(v: &Reader, broker: &BrokerDescription, bytes: Option<u64>) -> Vec<ActionEffect> {
     let count = v.counted(broker.replicas, "replica moves|replicas move", "个副本");
     let size = bytes.map_or_else(|| v.t("of unknown size", "大小未知").to_owned(), |bytes| v.bytes(bytes));
     let moves =
@@ -81,12 +77,6 @@ fn effects(
         "迁移分批进行，期间各分区的副本数不会减少。",
     );
     let mut effects = vec![ActionEffect::plain(v.t("copies", "复制"), moves).note(note)];
-    let others = snapshot.brokers.iter().filter(|other| other.is_alive && other.id != broker.broker_id);
-    let free = others.flat_map(|other| &other.disks).filter_map(|disk| disk.free_bytes).reduce(u64::saturating_add);
-    if let Some(free) = free.filter(|free| Some(*free) < bytes).map(|free| v.bytes(free)) {
-        let text = tr!(v, "The other brokers have only {free} free", "其他 Broker 只剩 {free} 可用空间");
-        effects.push(ActionEffect::bad(v.t("disks", "磁盘"), html! { b { (text) } }));
-    }
     if broker.leaders > 0 {
         let count = v.counted(broker.leaders, "partition changes its|partitions change their", "个分区");
         effects
@@ -117,6 +107,11 @@ impl Action for Recommission {
             .facts((id, status.decommissioning))
             .button(&title)
             .back(links::broker(id));
+        if !status.decommissioning && broker.emptied {
+            let text = v.t("The broker receives replicas again.", "该 Broker 将重新接收副本。");
+            let undo = v.t("Move all its replicas away again.", "再次迁走其所有副本即可。");
+            return Ok(preview.effects([ActionEffect::plain(v.t("replicas", "副本"), text)]).undo(undo));
+        }
         if !status.decommissioning {
             return Ok(preview.refuse(v.t("The broker is not being decommissioned.", "该 Broker 没有在下线。")));
         }

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_operations::cluster::partitions::{moves, throttle};
+use odradek_operations::cluster::partitions::moves::{self, MoveOptions};
+use odradek_operations::cluster::partitions::throttle;
 use odradek_operations::undo::readable_value;
-use odradek_proto::admin::{PartitionOutcome, PlannedMove};
+use odradek_proto::admin::{DiskOutlook, PartitionOutcome, PlannedMove, Reassignment};
 
 use super::MOVES;
 use crate::pages::topics::configs::policy::below_min_isr;
@@ -14,21 +15,62 @@ use crate::watch::{ClusterSnapshot, TopicSummary};
 
 /// The moves that a preview lists, and that a command names one by one.
 pub const MOVES_SHOWN_MAX: usize = 50;
+/// The wait for the controllers' dry run. A firewall may drop the packets to them.
+const PREVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
 
 pub struct MovePlan {
     pub moves: Vec<PlannedMove>,
     /// The throttle in bytes per second.
     pub rate: Option<u64>,
+    /// The brokers that stay empty afterwards.
+    pub emptied: Vec<i32>,
 }
 
 impl MovePlan {
+    pub fn new(moves: Vec<PlannedMove>, rate: Option<u64>) -> Self {
+        Self { moves, rate, emptied: Vec::new() }
+    }
+
+    fn requests(&self) -> (Vec<Reassignment>, MoveOptions<'_>) {
+        let options = MoveOptions { rate: self.rate, keep_replication_factor: false, emptied: &self.emptied };
+        (self.moves.iter().map(moves::start_of).collect(), options)
+    }
+
+    /// The effects that only Odradek's controllers know. The preview does without them if none responds.
+    async fn effects_by_controllers(&self, v: &Visit, chosen: &TopicSelection) -> Vec<ActionEffect> {
+        if chosen.snapshot.is_kafka() {
+            return Vec::new();
+        }
+        let (requests, options) = self.requests();
+        let response =
+            moves::preview(&chosen.client.within(PREVIEW_TIMEOUT), &requests, options).await.unwrap_or_default();
+        let mut effects = Vec::new();
+        let refused = Vec::from_iter(response.partitions.iter().filter(|one| !one.error.is_empty()));
+        if let Some(first) = refused.first() {
+            let count = v.counted(refused.len(), "move", "个迁移");
+            let text = tr!(v, "The cluster will refuse {count}.", "集群将拒绝 {count}。");
+            effects.push(ActionEffect::bad(v.t("refused", "拒绝"), text).note(ui::message(&first.message)));
+        }
+        effects.extend(disk_effect(v, &response.disks));
+        for id in &self.emptied {
+            let text = tr!(
+                v,
+                "Broker {id} stays empty until you release it on its page.",
+                "Broker {id} 将保持为空，直到在其页面上恢复使用。"
+            );
+            effects.push(ActionEffect::plain(v.t("broker", "Broker"), text));
+        }
+        effects
+    }
+
     /// The preview without its command. `chosen` holds the topics of all moves.
-    pub fn preview(self, v: &Visit, chosen: &TopicSelection, headline: Markup) -> Preview<Self> {
+    pub async fn preview(self, v: &Visit, chosen: &TopicSelection, headline: Markup) -> Preview<Self> {
         let mut sum = MoveEffects::default();
         for (planned, topic) in self.moves.iter().filter_map(|one| Some((one, chosen.topic(&one.topic)?))) {
             sum.add(planned, topic);
         }
-        let effects = sum.effects(v, &chosen.snapshot, self.rate);
+        let mut effects = sum.effects(v, &chosen.snapshot, self.rate);
+        effects.extend(self.effects_by_controllers(v, chosen).await);
         let topics = BTreeSet::from_iter(self.moves.iter().map(|one| one.topic.as_str()));
         let ids: Vec<_> = topics.iter().filter_map(|name| Some(chosen.topic(name)?.id)).collect();
         let mut audit = format!("move {} partitions of {}", self.moves.len(), Vec::from_iter(topics).join(", "));
@@ -50,14 +92,36 @@ impl MovePlan {
     }
 
     pub async fn start(self, v: &Visit) -> PageResult<Done> {
-        let requests = Vec::from_iter(self.moves.iter().map(moves::start_of));
-        let outcomes = moves::start(&v.cluster().await?, &requests, self.rate, false).await?;
+        let (requests, options) = self.requests();
+        let outcomes = moves::start(&v.cluster().await?, &requests, options).await?;
         v.console.watcher.refresh().await;
         done(&outcomes, "", |count| {
             let count = v.counted(count, "partition", "个分区");
             tr!(v, "Started to move {count}.", "已开始迁移 {count}。")
         })
     }
+}
+
+/// The usage of each disk before and after some moves, the fullest first.
+pub fn disk_effect(v: &Reader, disks: &[DiskOutlook]) -> Option<ActionEffect> {
+    let percent = |disk: &DiskOutlook, bytes: u64| bytes.saturating_mul(100).div_ceil(disk.total_bytes.max(1));
+    let mut disks = Vec::from_iter(disks);
+    disks.sort_by_key(|disk| std::cmp::Reverse(percent(disk, disk.resulting_bytes)));
+    let fullest = percent(disks.first()?, disks.first()?.resulting_bytes);
+    let usage = |disk: &&DiskOutlook| {
+        let id = disk.broker_id;
+        let [now, afterwards] = [disk.used_bytes, disk.resulting_bytes].map(|bytes| percent(disk, bytes));
+        html! { (tr!(v, "broker {id}: {now}% → {afterwards}%", "Broker {id}：{now}% → {afterwards}%")) }
+    };
+    let label = v.t("disks", "磁盘");
+    let text = tr!(
+        v,
+        "The fullest of the affected disks will be {fullest}% full.",
+        "受影响的磁盘中，最高使用率将为 {fullest}%。"
+    );
+    let is_crowded = disks.iter().any(|disk| disk.is_above_limit && disk.resulting_bytes > disk.used_bytes);
+    let effect = if is_crowded { ActionEffect::warn(label, text) } else { ActionEffect::plain(label, text) };
+    Some(effect.note(ui::some_of(v, disks.iter().map(usage))))
 }
 
 /// The result of a change of partitions. The error `harmless` means that a partition needed no change.

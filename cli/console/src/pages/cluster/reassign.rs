@@ -50,24 +50,24 @@ impl Action for Reassign {
         let request =
             PlanReassignmentRequest { topics, brokers: brokers.clone(), needs_sizes: true, ..Default::default() };
         let planned = chosen.client.admin()?.call("plan", request).await.map_err(|error| at_field("brokers", error))?;
-        let mut plan = MovePlan { moves: planned.moves, rate };
+        let mut plan = MovePlan { moves: planned.moves, rate, emptied: planned.emptied_brokers };
         // A topic that was created since the selection has no previewed id.
         plan.moves.retain(|one| chosen.topic(&one.topic).is_some());
         let shown = match plan.moves.len() {
-            1..=MOVES_SHOWN_MAX => run_command(v, &plan, &[]),
+            1..=MOVES_SHOWN_MAX if plan.emptied.is_empty() => run_command(v, &plan, &[]),
             _ => {
                 let mut words = vec!["reassign".to_owned(), "plan".to_owned(), "--output=json".to_owned()];
                 words.extend(typed.iter().map(|topic| format!("--topic={topic}")));
                 words.extend(
                     (!brokers.is_empty()).then(|| format!("--brokers={}", odradek_client::text::ids(&brokers))),
                 );
-                let run = run_command(v, &MovePlan { moves: Vec::new(), rate }, &["--plan", "-"]);
+                let run = run_command(v, &MovePlan::new(Vec::new(), rate), &["--plan", "-"]);
                 format!("{} | {run}", v.console.command(words.iter().map(String::as_str)))
             }
         };
         let label = chosen.label(v);
         let headline = say!(v, { "Spread the replicas of " (label) }, { "均衡 " (label) " 的副本" });
-        Ok(plan.preview(v, &chosen, headline).command(shown).back(Url::new(MOVES)))
+        Ok(plan.preview(v, &chosen, headline).await.command(shown).back(Url::new(MOVES)))
     }
 
     async fn apply(v: &Visit, plan: MovePlan) -> PageResult<Done> {
@@ -130,10 +130,10 @@ impl Action for MovePartition {
             ));
         }
         let headline = Self::headline(v, &planned);
-        let mut plan = MovePlan { moves: vec![planned], rate };
+        let mut plan = MovePlan::new(vec![planned], rate);
         let shown = run_command(v, &plan, &[]);
         plan.moves.retain(|one| one.target != one.current);
-        Ok(plan.preview(v, &chosen, headline).command(shown).back(chosen.home()))
+        Ok(plan.preview(v, &chosen, headline).await.command(shown).back(chosen.home()))
     }
 
     async fn apply(v: &Visit, plan: MovePlan) -> PageResult<Done> {

@@ -160,13 +160,13 @@ impl Action for ChangeReplicas {
         let chosen = TopicSelection::with_usage(v, &[v.required("name")?]).await?;
         let topic = chosen.only(v)?;
         let moves = plan_factor(&mut chosen.client.admin()?, &topic.name, factor).await;
-        let plan = MovePlan { moves: moves.map_err(|error| at_field("replicas", error))?, rate };
+        let plan = MovePlan::new(moves.map_err(|error| at_field("replicas", error))?, rate);
         let name = ui::name(&topic.name);
         let count = v.counted(factor, "replica", "个副本");
         let headline =
             say!(v, { "Keep " (count) " of each partition of " (name) }, { "为 " (name) " 的每个分区保留 " (count) });
         let flags = ["--replication-factor", &factor.to_string()];
-        let preview = plan.preview(v, &chosen, headline).back(chosen.home());
+        let preview = plan.preview(v, &chosen, headline).await.back(chosen.home());
         let preview = preview.command(v.console.command_on(&["topic", "alter"], &[&topic.name], &flags));
         Ok(match rate {
             Some(rate) => preview.command(v.console.command(["reassign", "throttle", &rate_word(rate)])),

@@ -118,7 +118,6 @@ fn state(partition: &PartitionSummary, policy: &LogPolicy, nodes: &NodeStates) -
         leader: *leader,
         isr: isr.iter().copied(),
         copies: replicas.len(),
-        adding: 0,
         min_isr: policy.min_isr,
     })
 }

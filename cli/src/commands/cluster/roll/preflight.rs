@@ -42,7 +42,6 @@ impl PartitionRisk {
 
 pub fn partition_risks(survey: &ClusterSurvey, broker: i32) -> Vec<PartitionRisk> {
     let at_risk = |partition: &SurveyedPartition| {
-        // A reassignment may complete during the restart, so the replicas that it removes do not count.
         let staying: Vec<i32> =
             partition.replicas.iter().copied().filter(|id| !partition.removing.contains(id)).collect();
         // Leaders limit the minimum to the number of replicas.
@@ -51,6 +50,12 @@ pub fn partition_risks(survey: &ClusterSurvey, broker: i32) -> Vec<PartitionRisk
             .iter()
             .filter(|id| **id != broker)
             .partition(|id| partition.isr.contains(id) && survey.is_serving(**id));
+        // A reassignment may complete during the restart, but only when all its new replicas are in sync. Until then the old ones count.
+        let others = partition.isr.iter().filter(|id| **id != broker && survey.is_serving(**id)).count();
+        let arriving = waits_for.iter().filter(|id| partition.adding.contains(id)).count();
+        if others >= partition.min_isr.max(1) && in_sync.len() + arriving >= min_isr {
+            return None;
+        }
         let catching_up = waits_for.iter().filter(|id| survey.is_serving(**id)).count();
         let cause = match in_sync.len() {
             left if left >= min_isr => return None,
@@ -71,7 +76,8 @@ pub fn partition_risks(survey: &ClusterSurvey, broker: i32) -> Vec<PartitionRisk
 pub fn further_replicas(survey: &ClusterSurvey, risks: &[PartitionRisk]) -> Vec<Reassignment> {
     let short = risks.iter().filter(|risk| risk.cause == RiskCause::TooFewReplicas);
     let short: BTreeSet<_> = short.map(|risk| (&risk.topic, risk.partition)).collect();
-    let usable = survey.brokers.values().filter(|one| survey.is_serving(one.broker_id) && !one.decommissioning);
+    let usable =
+        survey.brokers.values().filter(|one| survey.is_serving(one.broker_id) && !one.decommissioning && !one.emptied);
     let mut loads: BTreeMap<i32, i32> = usable.map(|one| (one.broker_id, one.replicas)).collect();
     let rack = |id: &i32| survey.brokers.get(id).and_then(|broker| broker.rack.as_ref());
     let mut moves = Vec::new();
@@ -84,9 +90,10 @@ pub fn further_replicas(survey: &ClusterSurvey, risks: &[PartitionRisk]) -> Vec<
             continue;
         }
         while replicas.len() <= partition.min_isr {
-            let shares_rack = |id: &i32| rack(id).is_some() && replicas.iter().any(|other| rack(other) == rack(id));
+            let rack_mates =
+                |id: &i32| replicas.iter().filter(|other| rack(id).is_some() && rack(other) == rack(id)).count();
             let candidates = loads.iter_mut().filter(|(id, _)| !replicas.contains(id));
-            let Some((id, load)) = candidates.min_by_key(|(id, load)| (shares_rack(id), **load)) else { break };
+            let Some((id, load)) = candidates.min_by_key(|(id, load)| (rack_mates(id), **load)) else { break };
             *load += 1;
             replicas.push(*id);
         }
@@ -193,6 +200,15 @@ mod tests {
             (survey(&[2, 1], &[1], &[1], 1), Some((ReplicasBehind, 0))),
         ] {
             assert_eq!(partition_risks(&survey, 1).first().map(|risk| (risk.cause, risk.in_sync_left)), expected);
+        }
+    }
+
+    #[test]
+    fn a_slow_move_is_no_risk_while_the_old_replicas_are_in_sync() {
+        for (isr, is_at_risk) in [(&[1, 2, 3][..], false), (&[1, 2], true)] {
+            let mut survey = survey(&[1, 2, 4, 3], isr, &[3], 2);
+            survey.partitions[0].adding = vec![4];
+            assert_eq!(!partition_risks(&survey, 1).is_empty(), is_at_risk, "{isr:?}");
         }
     }
 

@@ -11,6 +11,7 @@ use odradek_client::admin::{self, Admin};
 use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
+use odradek_metadata::is_under_replicated;
 use odradek_node::{World, grpc};
 use odradek_operations::cluster::facts::MIN_ISR;
 use odradek_operations::cluster::{BrokerClient, brokers, configs};
@@ -19,7 +20,6 @@ use odradek_proto::admin::{
     QuorumStatusRequest, QuorumStatusResponse, TopicListing,
 };
 use odradek_proto::call::AdminCall;
-use odradek_wire::MetadataResponse;
 use tonic::transport::Channel;
 
 use crate::args::cluster::RollRole;
@@ -279,9 +279,7 @@ impl ClusterSurveyor {
             }
         }
         let request = ListTopicsRequest { include_internal: true, ..Default::default() };
-        if let Some(topic) = disputed_topic(&metadata, &self.ask(active, request, self.timeout).await?.topics) {
-            return Err(ClientError::failed(format!("a broker and the active controller disagree on topic {topic}")));
-        }
+        let listed = self.ask(active, request, self.timeout).await?.topics;
         let moves = self.ask(active, ListReassignmentsRequest::default(), self.timeout).await?.reassignments;
         let mut moves: BTreeMap<_, _> =
             moves.into_iter().map(|one| ((one.topic, one.partition), (one.adding, one.removing))).collect();
@@ -303,6 +301,9 @@ impl ClusterSurveyor {
             }));
         }
         partitions.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+        if let Some(topic) = disputed_topic(&partitions, &listed) {
+            return Err(ClientError::failed(format!("a broker and the active controller disagree on topic {topic}")));
+        }
         Ok(partitions)
     }
 }
@@ -315,13 +316,16 @@ fn members(status: &QuorumStatusResponse) -> BTreeMap<i32, (HostPort, bool)> {
 }
 
 /// A topic whose health differs between a broker's metadata and the controller's list.
-fn disputed_topic<'a>(metadata: &MetadataResponse, listed: &'a [TopicListing]) -> Option<&'a str> {
-    let health = metadata.topics.iter().map(|topic| {
-        let short = topic.partitions.iter().filter(|one| one.isr_nodes.len() < one.replica_nodes.len());
-        (topic.name.as_deref().unwrap_or_default(), (topic.partitions.len() as i32, short.count() as i32))
-    });
-    let health: BTreeMap<_, _> = health.collect();
-    let differs = |topic: &&TopicListing| health.get(&*topic.name) != Some(&(topic.partitions, topic.under_replicated));
+fn disputed_topic<'a>(partitions: &[SurveyedPartition], listed: &'a [TopicListing]) -> Option<&'a str> {
+    let by_topic = partitions.chunk_by(|a, b| a.topic == b.topic).map(|all| (all[0].topic.as_str(), all));
+    let by_topic: BTreeMap<_, _> = by_topic.collect();
+    let differs = |topic: &&TopicListing| {
+        let all = by_topic.get(&*topic.name).copied().unwrap_or_default();
+        let short = all.iter().filter(|one| is_under_replicated(one.isr.len(), &one.replicas, &one.adding)).count();
+        // Controllers up to release 0.4.0 count the new replicas of a reassignment as missing.
+        let incomplete = all.iter().filter(|one| one.isr.len() < one.replicas.len()).count();
+        all.len() as i32 != topic.partitions || ![short as i32, incomplete as i32].contains(&topic.under_replicated)
+    };
     listed.iter().find(differs).map(|topic| topic.name.as_str())
 }
 

@@ -5,8 +5,8 @@ use odradek_client::error::ClientError;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_common::time::Instant;
 use odradek_proto::admin::{
-    AlterReassignmentsRequest, ListReassignmentsRequest, OngoingReassignment, PartitionName, PartitionOutcome,
-    PlanReassignmentRequest, PlannedMove, Reassignment,
+    AlterReassignmentsRequest, AlterReassignmentsResponse, ListReassignmentsRequest, OngoingReassignment,
+    PartitionName, PartitionOutcome, PlanReassignmentRequest, PlannedMove, Reassignment,
 };
 
 use super::throttle;
@@ -31,18 +31,51 @@ pub fn start_of(planned: &PlannedMove) -> Reassignment {
     Reassignment { topic, partition: Some(planned.partition), replicas, cancel: false }
 }
 
-/// Starts moves, after their throttle if they have a `rate`. Returns the outcome of each partition.
+/// How moves are started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MoveOptions<'a> {
+    /// The throttle in bytes per second.
+    pub rate: Option<u64>,
+    pub keep_replication_factor: bool,
+    /// The brokers that the moves empty, and that are to stay empty.
+    pub emptied: &'a [i32],
+}
+
+impl MoveOptions<'_> {
+    fn request(self, moves: &[Reassignment]) -> AlterReassignmentsRequest {
+        AlterReassignmentsRequest {
+            reassignments: moves.to_vec(),
+            keep_replication_factor: self.keep_replication_factor,
+            emptied_brokers: self.emptied.to_vec(),
+            ..Default::default()
+        }
+    }
+}
+
+/// The outcome that [`start`] would have, and the disks afterwards. Only Odradek's controllers know them.
+pub async fn preview(
+    client: &Client,
+    moves: &[Reassignment],
+    options: MoveOptions<'_>,
+) -> Result<AlterReassignmentsResponse, ClientError> {
+    if moves.is_empty() {
+        return Ok(AlterReassignmentsResponse::default());
+    }
+    let request = AlterReassignmentsRequest { validate_only: true, ..options.request(moves) };
+    client.controllers("reassign run --dry-run").await?.call("reassignments", request).await
+}
+
+/// Starts moves, after their throttle if they have one. Returns the outcome of each partition.
 pub async fn start(
     client: &Client,
     moves: &[Reassignment],
-    rate: Option<u64>,
-    keep_replication_factor: bool,
+    options: MoveOptions<'_>,
 ) -> Result<Vec<PartitionOutcome>, ClientError> {
     let mut admin = client.admin()?;
-    if let Some(rate) = rate {
+    if let Some(rate) = options.rate {
         throttle::set(&mut admin, &mut client.brokers().await?, moves, rate).await?;
     }
-    alter(&mut admin, moves, keep_replication_factor).await
+    alter(&mut admin, moves, options).await
 }
 
 /// Cancels the moves of these topics and partitions. Returns the outcome of each.
@@ -51,19 +84,17 @@ pub async fn cancel(
     partitions: impl IntoIterator<Item = (String, i32)>,
 ) -> Result<Vec<PartitionOutcome>, ClientError> {
     let request = |(topic, index)| Reassignment { topic, partition: Some(index), replicas: Vec::new(), cancel: true };
-    alter(admin, &Vec::from_iter(partitions.into_iter().map(request)), false).await
+    alter(admin, &Vec::from_iter(partitions.into_iter().map(request)), MoveOptions::default()).await
 }
 
 async fn alter(
     admin: &mut ClusterAdmin,
     reassignments: &[Reassignment],
-    keep_replication_factor: bool,
+    options: MoveOptions<'_>,
 ) -> Result<Vec<PartitionOutcome>, ClientError> {
     let mut done = Vec::with_capacity(reassignments.len());
     for piece in reassignments.chunks(PAGE) {
-        let request =
-            AlterReassignmentsRequest { reassignments: piece.to_vec(), keep_replication_factor, ..Default::default() };
-        let answer = admin.call("reassignments", request).await;
+        let answer = admin.call("reassignments", options.request(piece)).await;
         let mut outcomes = answer.map_err(|error| with_progress(error, done.len(), reassignments.len()))?.partitions;
         if admin.in_doubt() && piece.iter().all(|one| one.cancel) {
             // An earlier attempt, whose response was lost, may have cancelled the move.
