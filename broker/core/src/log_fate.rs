@@ -66,13 +66,22 @@ pub(crate) fn later_elections(
     known.filter(move |loss| loss.is_of_election() && loss.leader_epoch > last_epoch).chain(ledger.overflow())
 }
 
+/// The damage that readers skip, and that no operator has acknowledged.
+pub(crate) fn open_damage(id: TopicIdPartition, ledger: &LossLedger) -> impl Iterator<Item = &Loss> {
+    ledger.of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged)
+}
+
 /// Whether a log may have records that the ledger counts as lost. A move sets such a log aside.
 pub fn may_have_lost_records(id: TopicIdPartition, log: LogReach, image: &Image) -> bool {
-    let damaged =
-        image.losses().of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged);
-    later_elections(id, log.last_epoch, image.losses())
-        .chain(damaged)
-        .any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
+    let mut losses = later_elections(id, log.last_epoch, image.losses()).chain(open_damage(id, image.losses()));
+    losses.any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
+}
+
+/// Whether a log that a replica has replaced by a new copy is erased. `in_sync_to` is the high watermark of that copy, once it is in
+/// the ISR.
+pub fn erases_replaced(id: TopicIdPartition, replaced: LogReach, in_sync_to: Option<Offset>, image: &Image) -> bool {
+    let is_copied = in_sync_to >= Some(replaced.high_watermark) && !may_have_lost_records(id, replaced, image);
+    is_copied || image.is_removed_topic(id.topic_id)
 }
 
 /// Those of a log's offsets that the partition's head has, with that head. The new replicas of a move may lack these records, so the

@@ -5,6 +5,12 @@
 //!
 //! **Invariant:** each committed record that a plan removes was deleted on request, exists elsewhere, or is set aside.
 //!
+//! Compaction can make a follower's records wrong although their epochs agree with the leader's. Such a log is copied again:
+//!
+//! - The leader has dropped a tombstone or a marker that the follower never received ([`CutReason::Skips`]).
+//! - The leader's log lacks the start of an epoch, and so seems to include the follower's uncommitted records ([`CutReason::LastBatch`]).
+//! - The follower loses committed records, for which its cleaner may have dropped earlier values.
+//!
 //! Retention, compaction and DeleteRecords follow a config or a request, and need no plan. `log_fate` decides about whole logs that
 //! no partition uses.
 
@@ -18,15 +24,15 @@ use std::ops::Range;
 
 use odradek_common::remote::RemoteHead;
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{BrokerId, Offset};
-use odradek_metadata::losses::{Loss, LossCause, LossLedger};
+use odradek_common::{BrokerId, LeaderEpoch, Offset};
+use odradek_metadata::losses::{Loss, LossLedger};
 use odradek_records::BatchHeader;
 
 pub use self::history::{PartitionHistory, has_epoch_gap};
 pub use self::local_log::{EpochStart, LocalLog};
 use self::plan::ErasureGrounds;
 pub use self::plan::{LogChange, TruncationPlan, loss_of_tail};
-use crate::log_fate::later_elections;
+use crate::log_fate::{later_elections, open_damage};
 use crate::partition::mirrored::MirrorHold;
 use crate::partition::{EpochEnd, follower};
 
@@ -50,7 +56,22 @@ pub enum CutReason {
     /// The histories part at the end of this epoch, or earlier.
     Diverges(EpochEnd),
     /// The local log's last batch, and the leader's batch in its place or the next one. Both have passed their checksums.
-    LastBatch { own: BatchHeader, of_leader: BatchHeader },
+    LastBatch {
+        own: BatchHeader,
+        of_leader: BatchHeader,
+        /// The leader's present epoch.
+        leader_epoch: LeaderEpoch,
+        /// The leader has named a `forgotten_to` after the log's end.
+        is_forgetful: bool,
+    },
+    /// The leader's records after the log's end lack the offset `skipped`, and it may have forgotten deletions before `forgotten_to`.
+    Skips { skipped: Offset, forgotten_to: Offset },
+    /// The offset of the leader's first batch from the local log's start on.
+    FirstBatch(Offset),
+    /// The local log has damage that only a new copy can repair.
+    Damaged,
+    /// The leader's log starts here, so it cannot show whether earlier records belong to its history.
+    Incomparable(Offset),
     /// The upstream has no records from this offset on.
     EndsAt(Offset),
     /// The upstream has none of the local records, and continues at this offset.
@@ -73,26 +94,42 @@ pub struct StoreEvidence {
     pub is_refused: bool,
 }
 
+/// Why a log cannot be reconciled before the metadata changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CutRefusal {
+    /// The leader of a mirrored partition discards or skips records only if the metadata names them.
+    #[error(transparent)]
+    Mirror(#[from] MirrorHold),
+    /// The replica could be elected with a part of its log.
+    #[error("the replica has to leave the ISR before it copies the log again")]
+    InSync,
+}
+
 /// Returns `None` if the log stays as it is.
-///
-/// # Errors
-/// The leader of a mirrored partition discards or skips records only if the metadata names them.
 pub fn reconcile(
     local: &LocalLog<'_>,
     upstream: Upstream,
     reason: CutReason,
     history: PartitionHistory,
     ledger: &LossLedger,
-) -> Result<Option<TruncationPlan>, MirrorHold> {
+) -> Result<Option<TruncationPlan>, CutRefusal> {
     let facts = ReplicaFacts { local, upstream, history, ledger };
     let plan = match reason {
         CutReason::Diverges(other) => facts.diverged_at(local.common_end(other))?,
-        CutReason::LastBatch { own, of_leader } => match local.last_epoch_start() {
-            Some(start) if follower::is_forked(&own, &of_leader) => facts.diverged_at(start)?,
+        CutReason::LastBatch { own, of_leader, leader_epoch, is_forgetful } => match local.last_epoch_start() {
+            Some(start) if has_epoch_gap(local.last_epoch(), leader_epoch) && follower::is_forked(&own, &of_leader) => {
+                facts.diverged_at(start)?
+            }
+            _ if is_forgetful && facts.may_hide_divergence(&own, &of_leader) => Some(facts.copied_again()?),
             _ => None,
         },
+        CutReason::Skips { skipped, forgotten_to } if skipped < forgotten_to => Some(facts.copied_again()?),
+        CutReason::Skips { .. } => None,
+        CutReason::FirstBatch(first) => facts.with_missing_start(first)?,
+        CutReason::Damaged => Some(facts.copied_again()?),
+        CutReason::Incomparable(start) => facts.without_lost(start),
         CutReason::EndsAt(end) => facts.truncated(end, end)?,
-        CutReason::StartsAt(start) => facts.restarted(start)?,
+        CutReason::StartsAt(start) => Some(facts.restarted(start)?),
         CutReason::DeletedBefore(start) => facts.without_deleted(start),
         CutReason::Stored(store) => facts.restarted_after_store(store),
     };
@@ -110,66 +147,131 @@ struct ReplicaFacts<'a> {
 }
 
 impl ReplicaFacts<'_> {
-    fn diverged_at(&self, to: Offset) -> Result<Option<TruncationPlan>, MirrorHold> {
+    fn diverged_at(&self, to: Offset) -> Result<Option<TruncationPlan>, CutRefusal> {
         // The last record differs, also if this log no longer has its epoch.
         self.truncated(to, to.min(self.local.end.plus(-1)))
     }
 
     /// Removes the records from `to` on. `differs_from` is the first offset at which the upstream has another record, or none.
-    fn truncated(&self, to: Offset, differs_from: Offset) -> Result<Option<TruncationPlan>, MirrorHold> {
+    fn truncated(&self, to: Offset, differs_from: Offset) -> Result<Option<TruncationPlan>, CutRefusal> {
         let local = self.local;
-        if let Some(plan) = self.mirror_copied_again(differs_from)? {
+        self.check_source_cut(differs_from)?;
+        if let Some(plan) = self.mirror_copied_again(differs_from) {
             return Ok(Some(plan));
         }
         if to >= local.end {
             return Ok(None);
         }
         let change = LogChange::Truncate(to);
-        Ok(Some(if self.upstream == Upstream::Original {
-            TruncationPlan::new(local, change, ErasureGrounds::Duplicate)
-        } else if self.may_be_committed(to) {
-            TruncationPlan::new(local, change, ErasureGrounds::Uncommitted).with_tail(Some(to..local.end))
+        if self.upstream == Upstream::Original {
+            return Ok(Some(TruncationPlan::new(local, change, ErasureGrounds::Duplicate)));
+        }
+        let plan = if to > local.start && local.may_have_cleaned_from(to) && !active(Bug::CompactedLogCutInPlace) {
+            self.copied_again()?
         } else {
             TruncationPlan::new(local, change, ErasureGrounds::Uncommitted)
-        }))
+        };
+        Ok(Some(plan.with_tail(self.may_be_committed(to).then_some(to..local.end))))
     }
 
-    /// A compacted mirror that loses committed records is copied again from its start. The cleaner may have removed earlier values of
-    /// their keys, which the source still has.
-    fn mirror_copied_again(&self, from: Offset) -> Result<Option<TruncationPlan>, MirrorHold> {
-        let local = self.local;
-        let Some(mirrored) = local.mirror else { return Ok(None) };
-        if self.upstream == Upstream::Source {
-            mirrored.check_cut(from.max(Offset::ZERO))?;
+    /// The log starts again without records. The old one stays on the disk until the new one is in sync.
+    fn copied_again(&self) -> Result<TruncationPlan, CutRefusal> {
+        if self.local.is_electable {
+            return Err(CutRefusal::InSync);
         }
-        let is_committed = self.upstream == Upstream::Source
-            || mirrored.discardable_from().is_some_and(|first| from <= first)
-            || Some(from) < local.cleaned_to.max(Some(local.high_watermark));
+        let change = LogChange::Restart(Offset::ZERO);
+        Ok(TruncationPlan::new(self.local, change, ErasureGrounds::Uncommitted).keeping_replaced())
+    }
+
+    /// A compacted mirror is emptied on all replicas at once, in sync or not, and copied from its source again.
+    fn mirror_copied_again(&self, from: Offset) -> Option<TruncationPlan> {
+        let local = self.local;
+        let mirrored = local.mirror?;
+        if self.history != PartitionHistory::Foreign && self.upstream != Upstream::Source {
+            return None;
+        }
+        let is_permitted = mirrored.discardable_from().is_some_and(|first| from <= first);
+        let is_committed = self.upstream == Upstream::Source || is_permitted || local.may_have_cleaned_from(from);
         let is_copied_again = local.is_compacted && from < local.end && is_committed;
         let change = LogChange::Restart(mirrored.uploaded_end);
-        Ok(is_copied_again.then(|| TruncationPlan::new(local, change, ErasureGrounds::Requested)))
+        is_copied_again.then(|| TruncationPlan::new(local, change, ErasureGrounds::Requested))
     }
 
-    fn restarted(&self, start: Offset) -> Result<Option<TruncationPlan>, MirrorHold> {
-        let local = self.local;
-        if let (Upstream::Source, Some(mirrored)) = (self.upstream, local.mirror) {
-            if start > local.end {
-                mirrored.check_start(start)?;
-            } else if let Some(plan) = self.mirror_copied_again(local.start.min(start))? {
-                return Ok(Some(plan));
-            }
+    /// Checks that an operator has given up the records that a source has lost.
+    fn check_source_cut(&self, from: Offset) -> Result<(), MirrorHold> {
+        match (self.upstream, self.local.mirror) {
+            (Upstream::Source, Some(mirrored)) => mirrored.check_cut(from.max(Offset::ZERO)),
+            _ => Ok(()),
         }
-        let grounds =
-            if self.upstream == Upstream::Original { ErasureGrounds::Duplicate } else { ErasureGrounds::Requested };
-        Ok(Some(TruncationPlan::new(local, LogChange::Restart(start), grounds)))
+    }
+
+    /// Whether the `last` batch may be of another history, and lies before the leader's first known batch of a later epoch. That epoch
+    /// may have begun earlier.
+    fn may_hide_divergence(&self, last: &BatchHeader, of_leader: &BatchHeader) -> bool {
+        let local = self.local;
+        let may_differ = local.high_watermark < local.end || local.mirror.is_some() || self.lost_tail().is_some();
+        may_differ && of_leader.base_offset > last.last_offset() && of_leader.leader_epoch > last.leader_epoch
+    }
+
+    /// An electable replica keeps its hole: it may be the only one with the later records.
+    fn with_missing_start(&self, leader_first: Offset) -> Result<Option<TruncationPlan>, CutRefusal> {
+        let has_more = self.local.missing_to.is_some_and(|end| leader_first < end);
+        if has_more && !self.local.is_electable { self.copied_again().map(Some) } else { Ok(None) }
+    }
+
+    /// Sets the lost records aside before the leader's start deletes them.
+    fn without_lost(&self, leader_start: Offset) -> Option<TruncationPlan> {
+        let tail = self.lost_tail().filter(|tail| tail.start < leader_start);
+        if tail.is_some() && !self.local.is_electable { Some(self.restarted_keeping_lost(leader_start)) } else { None }
+    }
+
+    fn restarted_keeping_lost(&self, start: Offset) -> TruncationPlan {
+        let local = self.local;
+        let plan = TruncationPlan::new(local, LogChange::Restart(start), ErasureGrounds::Requested);
+        if !self.may_be_last_copy() {
+            return plan;
+        }
+        let is_unlocated = self.later_elections().any(|loss| loss.from.is_none());
+        let is_here = |loss: &Loss| loss.from.is_none_or(|from| from < local.end) && loss.to > Some(local.start);
+        let has_damaged = open_damage(local.id, self.ledger).any(is_here);
+        let plan = plan.with_tail(self.lost_tail());
+        if is_unlocated || has_damaged { plan.keeping_replaced() } else { plan }
+    }
+
+    /// The records that a later election is known to have lost.
+    fn lost_tail(&self) -> Option<Range<Offset>> {
+        let from = self.later_elections().filter_map(|loss| loss.from).min()?.max(self.local.start);
+        (from < self.local.end && self.may_be_last_copy()).then_some(from..self.local.end)
+    }
+
+    /// A mirror's records are also at its source, and its epochs cannot be compared with those of the ledger.
+    fn may_be_last_copy(&self) -> bool {
+        self.local.start < self.local.end
+            && self.history != PartitionHistory::Foreign
+            && !active(Bug::LostRecordsErased)
+    }
+
+    fn restarted(&self, start: Offset) -> Result<TruncationPlan, CutRefusal> {
+        let local = self.local;
+        let change = LogChange::Restart(start);
+        match (self.upstream, local.mirror) {
+            (Upstream::Original, _) => return Ok(TruncationPlan::new(local, change, ErasureGrounds::Duplicate)),
+            (Upstream::Source, Some(mirrored)) if start > local.end => mirrored.check_start(start)?,
+            (Upstream::Source, Some(_)) => {
+                let from = local.start.min(start);
+                self.check_source_cut(from)?;
+                if let Some(plan) = self.mirror_copied_again(from) {
+                    return Ok(plan);
+                }
+            }
+            _ => return Ok(self.restarted_keeping_lost(start)),
+        }
+        Ok(TruncationPlan::new(local, change, ErasureGrounds::Requested))
     }
 
     /// A leader of release 0.4.0 or earlier that has lost its first segments starts later without a request.
     fn without_deleted(&self, leader_start: Offset) -> Option<TruncationPlan> {
-        let is_its_damage = |loss: &&Loss| {
-            loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged && loss.to == Some(leader_start)
-        };
-        let damaged = self.ledger.of_partition(self.local.id).filter(is_its_damage);
+        let damaged = open_damage(self.local.id, self.ledger).filter(|loss| loss.to == Some(leader_start));
         let start = damaged.filter_map(|loss| loss.from).fold(leader_start, Offset::min);
         (start > self.local.start)
             .then(|| TruncationPlan::new(self.local, LogChange::MoveStart(start), ErasureGrounds::Requested))
@@ -209,7 +311,7 @@ impl ReplicaFacts<'_> {
     /// A follower's high watermark lags, so after an unclean election or a recovery of the quorum the records above it may be
     /// committed too.
     fn may_be_committed(&self, from: Offset) -> bool {
-        let may_be_committed = from < self.local.high_watermark
+        let may_be_committed = Some(from) < self.local.cleaned_to.max(Some(self.local.high_watermark))
             || self.history.has_recovery_after(self.local.last_epoch())
             || self.later_elections().next().is_some();
         may_be_committed && !active(Bug::NameProvesLog)

@@ -5,6 +5,8 @@
 //! Elections and tails are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
 //! the next reader or the next round. The controller ignores what it knows.
 
+mod replaced;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,17 +52,23 @@ impl LedgerReporter {
     pub async fn run(self: Arc<Self>) {
         let mut reported = BTreeSet::<PathBuf>::new();
         let mut may_have_tails = true;
+        let mut may_have_replaced = true;
         let mut lost_objects = 0;
         loop {
             self.world.sleep_aligned(INTERVAL).await;
-            let image = self.registry.image();
-            if !image.records_losses() {
-                continue;
-            }
             if self.dirs.online().filter(|dir| dir.findings.take_new_tail()).count() > 0 {
                 let dirs = self.dirs.clone();
                 self.world.on_lane(DiskWork::Upkeep, move || dirs.find_strays()).await;
                 may_have_tails = true;
+                may_have_replaced = true;
+            }
+            self.report_short().await;
+            if may_have_replaced {
+                may_have_replaced = self.erase_replaced();
+            }
+            let image = self.registry.image();
+            if !image.records_losses() {
+                continue;
             }
             // The controller ignores a tail of uploaded records until their objects are known to be lost.
             let mut open = Vec::from_iter(image.losses().all().filter(|loss| loss.cause == LossCause::LostObject));

@@ -173,7 +173,7 @@ impl ReplicaManager {
             moves.clone(),
             opener.clone(),
         ));
-        let retention = Arc::new(Retention::new(world.clone(), registry.clone(), flusher.clone()));
+        let retention = Arc::new(Retention::new(world.clone(), registry.clone(), flusher.clone(), checkpoints.clone()));
         let cleaner = Arc::new(LogCleaner::new(
             world.clone(),
             registry.clone(),
@@ -327,6 +327,7 @@ impl ReplicaManager {
             let high_watermarks = checkpoints.clone().run_high_watermarks(dir.clone(), interval, directories.clone());
             tasks.spawn("high watermark checkpoint", high_watermarks);
             tasks.spawn("log checkpoint", checkpoints.clone().run_logs(dir.clone(), config.clone()));
+            tasks.spawn("log start checkpoint", checkpoints.clone().run_starts(dir.clone()));
             tasks.spawn("log retention", retention.clone().run(dir.id, config.log.retention_check_interval));
             tasks.spawn("log tidying", upkeep.clone().tidy(dir.id));
             let expiry_interval = config.log.producer_id_expiration_check_interval;

@@ -131,6 +131,7 @@ impl LogOpener {
                 self.store.found.trust(partition.id, is_current);
                 self.fetchers.on_role_changed(&partition, effects);
                 self.directories.report(partition.id, directory);
+                self.store.checkpoints.request_starts(directory);
                 self.held.on_change();
             }
             // Deleted while it was being opened.

@@ -28,7 +28,7 @@ use odradek_broker_core::partition::{
     Reader, check_leader_epoch,
 };
 use odradek_broker_core::purgatory::OffsetWaiters;
-use odradek_broker_core::reconcile::{CutReason, StoreEvidence, Upstream};
+use odradek_broker_core::reconcile::{CutReason, CutRefusal, StoreEvidence, Upstream};
 use odradek_broker_storage::{
     ActiveProducer, AppendOrigin, CheckpointOffsets, EpochEndOffset, FlushJob, Log, LogConfig, LogDir, LogError,
     PartitionCheckpoint, ReadOutcome, ReadSlice, Room, StorageError,
@@ -193,6 +193,8 @@ pub(super) struct PartitionEffects {
     pub is_newly_awaited: bool,
     /// After new metadata: the log does not continue the records in the store.
     pub is_behind_head: bool,
+    /// After a response of the leader: the log's start has moved, and is to be stored.
+    pub has_new_start: bool,
 }
 
 /// A partition's entries in the checkpoints of a log directory.

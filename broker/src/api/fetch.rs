@@ -27,7 +27,7 @@ use odradek_wire::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
     PartitionData,
 };
-use odradek_wire::{Records, Str};
+use odradek_wire::{Records, Str, own};
 
 use super::dispatch::ClientRequest;
 use super::leaders::Leaders;
@@ -426,6 +426,9 @@ fn partition_data(
     if let Some(diverging) = result.diverging_epoch {
         data.diverging_epoch =
             EpochEndOffset { epoch: diverging.epoch.0, end_offset: diverging.end.0, ..EpochEndOffset::default() };
+    }
+    if let Some(forgotten_to) = result.forgotten_to {
+        data.unknown_tagged_fields.extend([own::numbers_field(own::FORGOTTEN_TO, [forgotten_to.0])]);
     }
     let tells_leader = matches!(result.error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch);
     if version >= LEADER_HINTS

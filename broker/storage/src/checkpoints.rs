@@ -26,7 +26,7 @@ use odradek_common::{Offset, TopicId, TopicPartition, Uuid};
 pub const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 /// Each partition's high watermark.
 pub const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
-/// Log starts above the first segment's base offset.
+/// Each log's start. It is stored before the files below it are removed.
 pub const LOG_STARTS: &str = "log-start-offset-checkpoint";
 /// End of each log's last compaction. Logs that were never compacted have no line.
 pub const CLEANED_TO: &str = "cleaner-offset-checkpoint";
@@ -44,7 +44,7 @@ pub struct PartitionCheckpoint {
     pub partition: TopicPartition,
     pub recovery_point: Offset,
     pub high_watermark: Offset,
-    /// `None` if it is the first segment's base offset.
+    /// `None` if the log was last opened by a release that did not store it.
     pub log_start: Option<Offset>,
     /// `None` if the log was never compacted.
     pub cleaned_to: Option<Offset>,

@@ -12,6 +12,7 @@
 //! - Tombstones and transaction markers until their delete horizon, which is written into their batch when a cleaning first finds
 //!   them (KIP-534).
 //! - The last batch of each active producer, without records, because it has the producer's sequence.
+//! - The first batch of each leader epoch, without records, so that a copy of the log knows where the epoch begins.
 //! - The last batch of each segment, without records, so that there is no gap between segments.
 //!
 //! Offsets never change. Kafka's `Cleaner` and `LogCleaner`.
@@ -28,7 +29,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use odradek_common::fs::{File, OpenMode};
-use odradek_common::{Offset, time::Timestamp};
+use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 use odradek_records::{BatchError, BatchHeader, BatchSlice, BuildError, HEADER_BYTES, slices};
 
 use crate::config::LogConfig;
@@ -160,6 +161,14 @@ pub struct Replacement {
     /// Base and size of each source.
     pub(crate) sources: Vec<(i64, u64)>,
     pub(crate) truncations: u64,
+    pub(crate) forgotten_to: Offset,
+}
+
+impl Replacement {
+    /// The end of the last batch that has lost a tombstone or a marker; 0 if none has.
+    pub fn forgotten_to(&self) -> Offset {
+        self.forgotten_to
+    }
 }
 
 #[derive(Debug)]
@@ -205,6 +214,12 @@ pub struct Cleaning {
     /// Buffers for the bytes read and for the hashes of a batch's keys, reused by each step.
     buffer: Vec<u8>,
     hashes: Vec<(KeyHash, i64)>,
+    /// Tombstones and markers from this offset on stay, whatever their age.
+    forgettable_to: Offset,
+    /// The end of the last batch of the present segment that has lost one.
+    forgotten_to: Offset,
+    /// Of the last batch that the second phase has read.
+    last_epoch: LeaderEpoch,
     phase: CleaningPhase,
     stats: CleanStats,
 }
@@ -244,9 +259,17 @@ impl Cleaning {
             latest: first_dirty - 1,
             buffer: Vec::new(),
             hashes: Vec::new(),
+            forgettable_to: Offset(i64::MAX),
+            forgotten_to: Offset::ZERO,
+            last_epoch: LeaderEpoch::NONE,
             phase: CleaningPhase::Map { source, position: 0, transactions },
             stats: CleanStats::default(),
         }
+    }
+
+    /// Keeps the tombstones and markers from `offset` on, which a follower has yet to copy.
+    pub fn forget_only_before(&mut self, offset: Offset) {
+        self.forgettable_to = offset;
     }
 
     pub fn stats(&self) -> CleanStats {

@@ -80,7 +80,7 @@ pub use producer_snapshot::{is_producer_snapshot, snapshot_producers};
 pub use producer_state::{CompletedTxn, ProducerStates, UnverifiedBatch};
 pub use read_mode::ColdRange;
 pub use recovery::{Damage, Recovery, RecoveryReport};
-pub use tail::TailFacts;
+pub use tail::{ReplacedFacts, TailFacts};
 pub use timestamp_lookup::{TimestampLookup, TimestampOffset};
 pub use txn_index::AbortedTxn;
 pub use write_back::WriteBackQueue;

@@ -15,6 +15,7 @@ mod cleaning;
 pub(crate) mod departure;
 mod export;
 mod flush;
+mod forgotten;
 mod gaps;
 mod indexes;
 mod large;
@@ -81,7 +82,7 @@ pub struct Log {
     /// Ascending by base offset, never empty. The last one is active. Lookups outside the log share them.
     segments: Vec<Arc<Segment>>,
     /// The first segments, while their files are renamed for deletion.
-    leaving: Option<LeavingSegments>,
+    leaving: Option<Box<LeavingSegments>>,
     /// Incremented when segments are cut or replaced.
     changes: u64,
     recent: VecDeque<BatchPosition>,
@@ -100,6 +101,8 @@ pub struct Log {
     dir_unsynced: bool,
     /// End of the last cleaning, as in the checkpoint; `None`: there was none.
     cleaned_to: Option<Offset>,
+    /// See [`Log::forgotten_to`].
+    forgotten_to: Offset,
     /// `None`: recovery had nothing to do.
     recovery: Option<Box<RecoveryReport>>,
 }
@@ -146,6 +149,12 @@ impl Log {
     /// The first offset that can be read from this log. A tiered partition may have earlier ones in its store.
     pub fn log_start(&self) -> Offset {
         self.log_start
+    }
+
+    /// The offsets from the log's start to its first segment, if somebody has removed the files in between.
+    pub fn missing_start(&self) -> Option<std::ops::Range<Offset>> {
+        let first = Offset(self.segments.first()?.base);
+        (first > self.log_start).then_some(self.log_start..first)
     }
 
     /// The offset of the next record.
@@ -271,11 +280,10 @@ impl Log {
     }
 
     pub fn checkpoint_offsets(&self) -> CheckpointOffsets {
-        let first = self.segments.first().map_or(0, |segment| segment.base);
         CheckpointOffsets {
             recovery_point: self.recovery_point,
             high_watermark: self.high_watermark,
-            log_start: (self.log_start.0 > first).then_some(self.log_start),
+            log_start: Some(self.log_start),
             cleaned_to: self.cleaned_to,
         }
     }

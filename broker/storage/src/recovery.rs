@@ -45,8 +45,10 @@ pub(crate) const CONTROL_BATCH_BYTES_MAX: usize = 64 * 1024;
 pub struct Recovery {
     /// All records below are durable.
     pub recovery_point: Offset,
-    /// The log start after DeleteRecords or retention. The first segment's base offset counts if it is higher.
+    /// The log start after DeleteRecords or retention.
     pub log_start: Offset,
+    /// `false`: the checkpoint has no start for this log, and the first segment's base offset counts if it is higher.
+    pub is_start_stored: bool,
     /// The last process has marked its shutdown as clean.
     pub clean: bool,
     /// End of the last compaction, if there was one.
@@ -60,6 +62,7 @@ impl Recovery {
     pub const NEW: Self = Self {
         recovery_point: Offset::ZERO,
         log_start: Offset::ZERO,
+        is_start_stored: false,
         clean: true,
         cleaned_to: None,
         committed: Offset::ZERO,

@@ -15,6 +15,19 @@
 //! ```
 //!
 //! A repeated cut finds the same name. So a crash in the middle leaves each record in the log or in the tail, or in both.
+//!
+//! A log that its replica copies again is kept in the same way, as `<topic>-<partition>.<topic id>-replaced-<end>-<epoch>-stray`. Its
+//! file is `replaced`, so the ledger does not take it for lost records:
+//!
+//! ```text
+//! replaced:
+//!     0
+//!     4
+//!     topic-id 3Fv0Zq1kQ0a8c2vGk9m2xw
+//!     high-watermark 1000
+//!     end 1100
+//!     last-epoch 4
+//! ```
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
@@ -30,6 +43,7 @@ use crate::partition_dir::PartitionDir;
 use crate::segment::LOG_SUFFIX;
 
 const FILE: &str = "tail";
+const REPLACED_FILE: &str = "replaced";
 const FILE_BYTES_MAX: u64 = 1024;
 const COPIED_BYTES: u64 = 1 << 20;
 
@@ -67,9 +81,43 @@ impl TailFacts {
     }
 }
 
+/// How far a log reached when its replica began to copy it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplacedFacts {
+    pub topic_id: TopicId,
+    pub high_watermark: Offset,
+    pub end: Offset,
+    pub last_epoch: LeaderEpoch,
+}
+
+impl ReplacedFacts {
+    fn encode(&self) -> String {
+        let Self { topic_id, high_watermark, end, last_epoch } = self;
+        format!("0\n4\ntopic-id {topic_id}\nhigh-watermark {high_watermark}\nend {end}\nlast-epoch {last_epoch}\n")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let lines = parse_lines(bytes).ok()?;
+        let value = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        Some(Self {
+            topic_id: value("topic-id ")?.parse().ok()?,
+            high_watermark: Offset(value("high-watermark ")?.parse().ok()?),
+            end: Offset(value("end ")?.parse().ok()?),
+            last_epoch: LeaderEpoch(value("last-epoch ")?.parse().ok()?),
+        })
+    }
+
+    /// `None` for a stray that is no replaced log.
+    pub(crate) fn read(fs: &dyn Fs, stray: &Path) -> Option<Self> {
+        Self::decode(&read_file(fs, &stray.join(REPLACED_FILE), FILE_BYTES_MAX).ok()?)
+    }
+}
+
 /// A tail that is being filled. Each of its files is durable before the log gives it up.
 pub(crate) struct KeptTail {
     path: PathBuf,
+    /// It takes all segments of the log.
+    pub is_whole: bool,
 }
 
 impl KeptTail {
@@ -97,7 +145,33 @@ impl KeptTail {
             remedy = "`odradek log dump PATH --records` prints them, and `odradek broker strays` removes them",
             "records that may be committed are truncated from the log, and kept in {}", path.display()
         );
-        Ok(Self { path })
+        Ok(Self { path, is_whole: false })
+    }
+
+    /// Begins a replaced log. It never shares a directory with an earlier one, whose segments may have the same names.
+    pub fn begin_replaced(
+        dir: &PartitionDir,
+        partition: &TopicPartition,
+        facts: &ReplacedFacts,
+    ) -> Result<Self, StorageError> {
+        let path_of = |attempt: usize| {
+            let repeated = if attempt == 0 { String::new() } else { format!("-{attempt}") };
+            let unique = format!("{}-replaced-{}-{}{repeated}", facts.topic_id, facts.end, facts.last_epoch);
+            dir.log_dir.path.join(departed_name(partition, &unique, STRAY_SUFFIX, NAME_BYTES_ENCRYPTED))
+        };
+        let make = || {
+            let mut attempt = 0;
+            while dir.fs.exists(&path_of(attempt).join(REPLACED_FILE))? {
+                attempt += 1;
+            }
+            let path = path_of(attempt);
+            dir.fs.create_dir_all(&path)?;
+            write_file_atomically(&*dir.fs, &path.join(REPLACED_FILE), facts.encode().as_bytes())?;
+            dir.fs.sync_dir(&dir.log_dir.path).map(|()| path)
+        };
+        let path = dir.log_dir.guard("writing", || path_of(0), make())?;
+        dir.log_dir.findings.note_tail();
+        Ok(Self { path, is_whole: true })
     }
 
     /// Copies these bytes of a segment, whose first batch has the offset `first`.
@@ -162,5 +236,18 @@ mod tests {
         let facts = TailFacts { topic_id: Uuid([7; 16]), offsets, last_epoch: LeaderEpoch(4), is_damaged: false };
         assert_eq!((facts.encode().as_str(), TailFacts::decode(GOLDEN.as_bytes())), (GOLDEN, Some(facts.clone())));
         assert_eq!(TailFacts::decode(&GOLDEN.as_bytes()[..40]), None);
+    }
+
+    #[test]
+    fn version_0_of_a_replaced_logs_file_is_read_and_written_unchanged() {
+        const GOLDEN: &str = "0\n4\ntopic-id BwcHBwcHBwcHBwcHBwcHBw\nhigh-watermark 1000\nend 1100\nlast-epoch 4\n";
+        let facts = ReplacedFacts {
+            topic_id: Uuid([7; 16]),
+            high_watermark: Offset(1000),
+            end: Offset(1100),
+            last_epoch: LeaderEpoch(4),
+        };
+        assert_eq!((facts.encode().as_str(), ReplacedFacts::decode(GOLDEN.as_bytes())), (GOLDEN, Some(facts)));
+        assert!((0..GOLDEN.len()).all(|len| ReplacedFacts::decode(&GOLDEN.as_bytes()[..len]).is_none()));
     }
 }

@@ -76,6 +76,17 @@ pub fn is_same_history(copied: &BatchHeader, found: &BatchHeader) -> bool {
         || (kept(found) == kept(copied) && (is_cleaned(found) || is_cleaned(copied)))
 }
 
+/// The first offset from `end` on that these batches skip, as compaction leaves them.
+pub fn first_skipped(mut end: Offset, batches: impl IntoIterator<Item = BatchHeader>) -> Option<Offset> {
+    for batch in batches {
+        if batch.base_offset > end || batch.record_count <= batch.last_offset_delta {
+            return Some(end);
+        }
+        end = batch.next_offset();
+    }
+    None
+}
+
 /// The high watermark that a follower may adopt: never beyond its log's end, and never backwards.
 pub fn high_watermark(own: Offset, leader: Offset, log_end: Offset) -> Offset {
     own.max(leader.min(log_end))

@@ -15,6 +15,7 @@ use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, Part
 use odradek_metadata::{PartitionRegistration, Replicas};
 
 mod follower_progress;
+mod forgetting;
 mod nearest;
 
 use follower_progress::FollowerProgress;

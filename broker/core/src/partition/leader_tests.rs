@@ -478,3 +478,30 @@ fn a_handover_below_the_minimum_isr_waits_for_the_logs_of_the_followers() {
     assert!(scene.leader.is_replicated(Offset(10), BrokerId(2)));
     assert_eq!(scene.mark(), 8);
 }
+
+#[test]
+fn the_cleaner_waits_for_a_vouched_follower_only_while_its_broker_is_active() {
+    let mut scene = Scene::new(&[1, 2], 1, 100, 100);
+    let told = |scene: &mut Scene, offset: i64| {
+        let fetch = FollowerFetch {
+            replica: BrokerId(3),
+            broker_epoch: BrokerEpoch(30),
+            fetch_offset: Offset(offset),
+            log_start: Offset(0),
+            leader_log_end: Offset(100),
+        };
+        let told = scene.leader.screen_follower(&fetch, Offset(50), false);
+        scene.fetch(3, offset);
+        told.map(|offset| offset.0)
+    };
+    assert_eq!(told(&mut scene, 20), Some(50));
+    assert_eq!(scene.leader.forgettable_to(&scene.cluster), None, "it is no use to wait for that log");
+    assert_eq!([0, 10, 20].map(|offset| told(&mut scene, offset)), [None; 3], "a copy from the start");
+    assert_eq!(scene.leader.forgettable_to(&scene.cluster), Some(Offset(20)));
+    scene.leader.on_forgotten(Offset(20));
+    assert_eq!(told(&mut scene, 30), None);
+    scene.cluster.set(3, 30, false);
+    assert_eq!(scene.leader.forgettable_to(&scene.cluster), None);
+    scene.leader.on_forgotten(Offset(31));
+    assert_eq!(told(&mut scene, 40), Some(50));
+}

@@ -19,7 +19,8 @@ impl PartitionHistory {
         let Some(topic) = image.topic(id.topic_id).filter(|topic| topic.mirrored().is_none()) else {
             return Self::Foreign;
         };
-        let first = LeaderEpoch(0);
+        // The epochs that a promotion has skipped are no recovery.
+        let first = topic.promotion().map_or(LeaderEpoch(0), |promotion| promotion.leader_epoch);
         topic.partition(id.partition).map_or(Self::Foreign, |found| Self::Own { first, current: found.leader_epoch })
     }
 

@@ -27,6 +27,10 @@ pub struct LocalLog<'a> {
     pub is_compacted: bool,
     /// The end of the last cleaning.
     pub cleaned_to: Option<Offset>,
+    /// The files of the offsets from `start` to this one are missing.
+    pub missing_to: Option<Offset>,
+    /// The replica is in the ISR or the ELR.
+    pub is_electable: bool,
     /// Set if the topic is mirrored, or has been.
     pub mirror: Option<MirroredLog<'a>>,
 }
@@ -64,6 +68,11 @@ impl LocalLog<'_> {
     pub(super) fn last_epoch_start(&self) -> Option<Offset> {
         let last_epoch = self.last_epoch();
         Some(self.epochs.iter().rfind(|entry| entry.epoch == last_epoch)?.start.max(self.start))
+    }
+
+    /// Whether a cleaner may have dropped earlier values because of the records from this offset on.
+    pub(super) fn may_have_cleaned_from(&self, offset: Offset) -> bool {
+        self.is_compacted && Some(offset) < self.cleaned_to.max(Some(self.high_watermark))
     }
 
     pub(super) fn continues(&self, head: &RemoteHead) -> bool {

@@ -40,6 +40,7 @@ pub struct TruncationPlan {
     change: LogChange,
     grounds: ErasureGrounds,
     tail: Option<Range<Offset>>,
+    keeps_replaced: bool,
 }
 
 impl TruncationPlan {
@@ -51,11 +52,22 @@ impl TruncationPlan {
             change,
             grounds,
             tail: None,
+            keeps_replaced: false,
         }
     }
 
     pub(super) fn with_tail(self, tail: Option<Range<Offset>>) -> Self {
         Self { tail, ..self }
+    }
+
+    pub(super) fn keeping_replaced(self) -> Self {
+        assert!(matches!(self.change, LogChange::Restart(_)), "only a whole log is replaced");
+        Self { keeps_replaced: true, ..self }
+    }
+
+    /// Whether the removed records before the tail stay on the disk until `log_fate::erases_replaced` releases them.
+    pub fn keeps_replaced(&self) -> bool {
+        self.keeps_replaced
     }
 
     /// The offsets of the log that the plan was made for.
@@ -91,6 +103,7 @@ impl TruncationPlan {
     /// Whether the plan may remove a committed record at this offset.
     pub fn accounts_for(&self, offset: Offset) -> bool {
         self.grounds != ErasureGrounds::Uncommitted
+            || self.keeps_replaced
             || self.tail.as_ref().is_some_and(|tail| tail.contains(&offset))
             || active(Bug::NameProvesLog)
     }

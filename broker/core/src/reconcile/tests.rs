@@ -1,6 +1,6 @@
 //! One table for each reason of a cut.
 
-use odradek_common::{LeaderEpoch, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_common::{PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::proto::Record;
 use odradek_metadata::{Image, RECOVERY_EPOCH_GAP};
 
@@ -22,6 +22,8 @@ fn log() -> LocalLog<'static> {
         epochs: vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(10) }],
         is_compacted: false,
         cleaned_to: None,
+        missing_to: None,
+        is_electable: false,
         mirror: None,
     }
 }
@@ -83,4 +85,54 @@ fn a_start_at_the_head_keeps_what_the_store_lacks_or_has_replaced() {
         let store = StoreEvidence { head, restart: head.end, unstored: unstored.map(Offset), is_refused: true };
         assert_eq!(tail(CutReason::Stored(store), history, loss), expected, "{what}");
     }
+}
+
+fn plan_of(local: &LocalLog<'_>, reason: CutReason, loss: Option<Loss>) -> Result<Option<TruncationPlan>, CutRefusal> {
+    reconcile(local, LEADER, reason, ELECTED, &ledger(loss))
+}
+
+#[test]
+fn a_log_is_copied_again_only_outside_the_isr_and_stays_until_then() {
+    let compacted = LocalLog { is_compacted: true, missing_to: Some(Offset(20)), ..log() };
+    let skips = |skipped| CutReason::Skips { skipped: Offset(skipped), forgotten_to: Offset(130) };
+    for reason in [skips(129), CutReason::Damaged, CutReason::EndsAt(Offset(99)), CutReason::FirstBatch(Offset(19))] {
+        let plan = plan_of(&compacted, reason, None).expect("it is outside").expect("a plan");
+        assert_eq!((plan.change(), plan.keeps_replaced()), (LogChange::Restart(Offset::ZERO), true), "{reason:?}");
+        let expected = if matches!(reason, CutReason::FirstBatch(_)) { Ok(None) } else { Err(CutRefusal::InSync) };
+        assert_eq!(
+            plan_of(&LocalLog { is_electable: true, ..compacted.clone() }, reason, None),
+            expected,
+            "{reason:?}"
+        );
+    }
+    for reason in [skips(130), CutReason::FirstBatch(Offset(20))] {
+        assert_eq!(plan_of(&compacted, reason, None), Ok(None), "{reason:?}");
+    }
+    let uncommitted = plan_of(&compacted, CutReason::EndsAt(Offset(100)), None).expect("allowed").expect("a plan");
+    assert_eq!((uncommitted.change(), uncommitted.tail()), (LogChange::Truncate(Offset(100)), None));
+}
+
+#[test]
+fn a_log_behind_its_leaders_start_keeps_what_the_ledger_misses() {
+    let damaged = |from, to| Some(Loss::of_range(LossCause::DamagedSegment, AT, Offset(from)..Offset(to)));
+    for (what, loss, tail, is_replaced) in [
+        ("no loss", None, None, false),
+        ("an unclean election", election(5, Some(110)), Some(Offset(110)..Offset(120)), false),
+        ("whose leader has not reported", election(5, None), None, true),
+        ("whose leader had all", election(5, Some(120)), None, false),
+        ("before the last record", election(4, Some(50)), None, false),
+        ("damage elsewhere", damaged(50, 60), None, true),
+        ("of later offsets", damaged(120, 130), None, false),
+    ] {
+        let plan = plan_of(&log(), CutReason::StartsAt(Offset(200)), loss).expect("allowed").expect("a plan");
+        assert_eq!((plan.tail(), plan.keeps_replaced()), (tail, is_replaced), "{what}");
+    }
+}
+
+#[test]
+fn a_promotion_is_no_recovery() {
+    let promoted = |current| PartitionHistory::Own { first: LeaderEpoch(1_000_000), current: LeaderEpoch(current) };
+    assert!(!promoted(1_000_003).has_recovery_after(LeaderEpoch(4)));
+    assert!(promoted(1_000_003 + RECOVERY_EPOCH_GAP).has_recovery_after(LeaderEpoch(4)));
+    assert!(RECOVERED.has_recovery_after(LeaderEpoch(4)) && !RECOVERED.has_recovery_after(LeaderEpoch::NONE));
 }

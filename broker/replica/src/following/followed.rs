@@ -49,6 +49,8 @@ pub struct FollowedPartition {
     source_epoch: Option<LeaderEpoch>,
     /// The log was compared with the leader's, and nothing has failed since. At a source, this holds for one connection.
     is_checked: bool,
+    /// The leader may have forgotten deletions after the end of this log.
+    is_forgetful: bool,
     /// The leader's high watermark from its last response; -1: not known yet.
     pub high_watermark: Offset,
     state: FollowedState,
@@ -62,14 +64,16 @@ impl FollowedPartition {
 
     fn needs_check(&self) -> bool {
         let may_be_forked = has_epoch_gap(self.position.last_epoch, self.following.epoch);
-        !self.is_checked && (self.source_epoch.is_some() || may_be_forked)
+        !self.is_checked
+            && (self.source_epoch.is_some() || may_be_forked || self.is_forgetful || self.position.lacks_start)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FollowedState {
     Fetching,
-    /// At a source, and after a recovery of the quorum: the log is compared with the leader's first.
+    /// The log is compared with the leader's first: at a source, after a recovery of the quorum, if its first files are missing, and
+    /// if the leader may have forgotten deletions.
     Unchecked,
     /// In a durable topic: the next fetch waits until the log is on disk, as its position acknowledges the records.
     Syncing,
@@ -125,6 +129,7 @@ impl FollowedPartitions {
             position: target.position,
             source_epoch: target.source_epoch,
             is_checked: false,
+            is_forgetful: false,
             high_watermark: Offset::NONE,
             state: FollowedState::Fetching,
             backoff: self.backoff,
@@ -215,6 +220,21 @@ impl FollowedPartitions {
             followed.is_checked = true;
             self.want(id);
         }
+    }
+
+    /// Notes whether a response names forgotten deletions. Returns `false` if the log has to be compared before it is continued.
+    pub fn note_forgetful(&mut self, id: TopicIdPartition, is_forgetful: bool) -> bool {
+        let Some(followed) = self.all.get_mut(&id) else { return true };
+        let is_news = !std::mem::replace(&mut followed.is_forgetful, is_forgetful) && is_forgetful;
+        if is_news {
+            followed.is_checked = false;
+            self.want(id);
+        }
+        !is_news
+    }
+
+    pub fn is_forgetful(&self, id: TopicIdPartition) -> bool {
+        self.all.get(&id).is_some_and(|followed| followed.is_forgetful)
     }
 
     /// The connection has ended. At a source, the next one may lead to other logs.

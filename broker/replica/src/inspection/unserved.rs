@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use odradek_broker_storage::StrayLog;
+use odradek_common::TopicIdPartition;
 use odradek_metadata::Image;
 use odradek_node::unserved::{StrayDescription, StrayStanding, UnservedLogs};
 
@@ -64,7 +65,8 @@ impl ReplicaManager {
 }
 
 fn description(stray: &StrayLog, image: &Image) -> StrayDescription {
-    let id = stray.place.id;
+    let topic_id = stray.replaced.map_or(stray.place.id.topic_id, |facts| facts.topic_id);
+    let id = TopicIdPartition { topic_id, ..stray.place.id };
     let standing = if stray.tail.is_some() {
         StrayStanding::Tail
     } else if image.partition(id.topic_id, id.partition).is_some() {

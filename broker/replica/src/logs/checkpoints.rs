@@ -3,9 +3,10 @@
 //! A file has a line for every log in its directory, and is written as a whole. Partitions and found logs
 //! save their lines beforehand, so that no partition is locked while a file is written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_broker_storage::{CheckpointOffsets, LogDir, LogDirs, PartitionCheckpoint, Room, StorageError};
@@ -14,6 +15,7 @@ use odradek_common::{Offset, Uuid};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::directories::ReplicaDirectories;
 use super::found_logs::FoundLogs;
@@ -24,6 +26,18 @@ use crate::registry::PartitionRegistry;
 /// restarted often would never get to it.
 pub const FIRST_ROUND_AFTER: Duration = Duration::from_secs(30);
 
+/// The least time between two writes of the log starts that nobody waits for.
+const STARTS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The writes of one directory's log starts. Callers that wait at the same time share one.
+#[derive(Default)]
+struct StartWrites {
+    begun: AtomicU64,
+    /// The number of the last write that has succeeded. Locked during a write, and before `LogDir::order_checkpoints`.
+    completed: Mutex<u64>,
+    requested: Notify,
+}
+
 pub struct DirectoryCheckpoints {
     world: World,
     dirs: Arc<LogDirs>,
@@ -31,11 +45,13 @@ pub struct DirectoryCheckpoints {
     found: Arc<FoundLogs>,
     /// The directories in which some partition may owe a checkpoint: only there are all of them asked.
     owing: Mutex<BTreeSet<Uuid>>,
+    starts: BTreeMap<Uuid, StartWrites>,
 }
 
 impl DirectoryCheckpoints {
     pub fn new(world: World, dirs: Arc<LogDirs>, registry: Arc<PartitionRegistry>, found: Arc<FoundLogs>) -> Self {
-        Self { world, dirs, registry, found, owing: Mutex::default() }
+        let starts = dirs.dirs().map(|dir| (dir.id, StartWrites::default())).collect();
+        Self { world, dirs, registry, found, owing: Mutex::default(), starts }
     }
 
     /// Writes checkpoints of a directory with the lines of all logs in it.
@@ -54,12 +70,56 @@ impl DirectoryCheckpoints {
         write(&self.dirs, dir, &lines)
     }
 
+    // ---- log starts ----
+
+    /// Stores the starts that the logs of a directory have saved by now. Call it on the disk pool.
+    pub fn store_starts(&self, dir: &LogDir) -> Result<(), StorageError> {
+        let Some(writes) = self.starts.get(&dir.id) else { return Ok(()) };
+        let begun_before = writes.begun.load(Ordering::SeqCst);
+        let mut completed = writes.completed.lock();
+        if *completed <= begun_before {
+            let number = writes.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            self.write(dir, LogDirs::write_log_starts)?;
+            *completed = number;
+        }
+        Ok(())
+    }
+
+    /// Has the starts of a directory stored soon: a log is new there, or has followed its leader's start.
+    pub fn request_starts(&self, dir: Uuid) {
+        if let Some(writes) = self.starts.get(&dir) {
+            writes.requested.notify_one();
+        }
+    }
+
+    /// Serves those requests. Runs for as long as the broker.
+    pub async fn run_starts(self: Arc<Self>, dir: Arc<LogDir>) {
+        let Some(writes) = self.starts.get(&dir.id) else { return };
+        loop {
+            writes.requested.notified().await;
+            let own = self.clone();
+            let of = dir.clone();
+            // After a failure `run_logs` tries again, and logs the error.
+            let _ = self.world.on_lane(DiskWork::Upkeep.on(dir.id), move || own.store_starts(&of)).await;
+            self.world.sleep(STARTS_INTERVAL.max(self.registry.pass_interval())).await;
+        }
+    }
+
     // ---- after a truncation ----
 
     /// Writes the offsets that a truncation has moved back. On a full disk the checkpoint is owed, and the partition takes no records before
     /// it is written.
     pub fn write_truncated(&self, dir: &LogDir, moved: MovedBack) -> Result<(), StorageError> {
+        if moved.log_start.is_gt() {
+            self.request_starts(dir.id);
+        }
+        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark && moved.log_start.is_ge() {
+            return Ok(());
+        }
         let written = self.write(dir, |dirs, dir, lines| {
+            if moved.log_start.is_lt() {
+                dirs.write_log_starts(dir, lines)?;
+            }
             if moved.recovery_point {
                 dirs.write_recovery_points(dir, lines)?;
             }
@@ -93,7 +153,15 @@ impl DirectoryCheckpoints {
             return true;
         }
         let is_paid = self
-            .write_truncated(dir, MovedBack { recovery_point: true, cleaned_to: true, high_watermark: true })
+            .write_truncated(
+                dir,
+                MovedBack {
+                    recovery_point: true,
+                    cleaned_to: true,
+                    high_watermark: true,
+                    log_start: std::cmp::Ordering::Less,
+                },
+            )
             .is_ok();
         if is_paid {
             owing.iter().for_each(|partition| partition.checkpoint_is_paid());

@@ -72,17 +72,40 @@ impl Partition {
     }
 
     /// Opens the segments that are to be cleaned. `None`: there are none by now. Flush the log before.
-    pub fn begin_cleaning(&self, config: CleanerConfig, now: Timestamp) -> Result<Option<Cleaning>, CleanError> {
+    pub fn begin_cleaning(
+        &self,
+        config: CleanerConfig,
+        image: &Image,
+        now: Timestamp,
+    ) -> Result<Option<Cleaning>, CleanError> {
         let (view, cleaned_to) = self.with_cleaned_log(|log| Ok((log.view(), log.cleaned_to())))?;
         let cleanable = self.settle_cleaning(&view, view.cleanable(cleaned_to, now))?;
         let Some(cleanable) = cleanable else { return Ok(None) };
         let batches = self.with_cleaned_log(|log| Ok(log.last_batches()))?;
-        self.settle_cleaning(&view, view.begin_cleaning(&cleanable, batches, config, now)).map(Some)
+        let mut cleaning = self.settle_cleaning(&view, view.begin_cleaning(&cleanable, batches, config, now))?;
+        if let Role::Leader(leader) = &self.inner.lock().role
+            && let Some(offset) = leader.forgettable_to(image)
+        {
+            cleaning.forget_only_before(offset);
+        }
+        Ok(Some(cleaning))
     }
 
     /// Puts a cleaned segment in the place of its sources: in the log at once, in the directory without the partition's lock.
-    pub fn replace_segments(&self, replacement: Replacement) -> Result<DeferredDelete, CleanError> {
-        let replaced = self.with_cleaned_log(|log| log.begin_replacement(replacement))?;
+    pub fn replace_segments(&self, replacement: Replacement, image: &Image) -> Result<DeferredDelete, CleanError> {
+        let replaced = self.with_compacted_replica(|log, role| {
+            if self.is_copied() {
+                return Err(CleanError::Superseded);
+            }
+            if let Role::Leader(leader) = role {
+                // A follower may have begun its copy during the cleaning.
+                if leader.forgettable_to(image).is_some_and(|end| end < replacement.forgotten_to()) {
+                    return Err(CleanError::Superseded);
+                }
+                leader.on_forgotten(replacement.forgotten_to());
+            }
+            log.begin_replacement(replacement)
+        })?;
         replaced.run().or_else(|error| self.with_compacted_log(|_| Err(error.into())))
     }
 
@@ -111,11 +134,18 @@ impl Partition {
 
     /// Works on the log while it serves and is compacted; an error of the disk takes the partition offline.
     fn with_compacted_log<T>(&self, work: impl FnOnce(&mut Log) -> Result<T, CleanError>) -> Result<T, CleanError> {
+        self.with_compacted_replica(|log, _| work(log))
+    }
+
+    fn with_compacted_replica<T>(
+        &self,
+        work: impl FnOnce(&mut Log, &mut Role) -> Result<T, CleanError>,
+    ) -> Result<T, CleanError> {
         let mut guard = self.lock_end();
         let inner = &mut *guard;
         let serves = matches!(inner.role, Role::Leader(_) | Role::Follower(_)) && inner.config.log.cleanup_compact;
         let Some(log) = inner.log.as_mut().filter(|_| serves) else { return Err(CleanError::Superseded) };
-        let result = work(log);
+        let result = work(log, &mut inner.role);
         self.save(log);
         if let (Err(error), Some(_)) = (&result, log.failure()) {
             let effects = inner.go_offline(error.to_string());
@@ -123,6 +153,17 @@ impl Partition {
             effects.wake.fire();
         }
         result
+    }
+}
+
+impl PartitionState {
+    /// The offset that this leader tells a follower which may lack forgotten deletions.
+    pub(super) fn screen_follower(&mut self, fetch: &FollowerFetch) -> Option<Offset> {
+        let (Role::Leader(leader), Some(log)) = (&mut self.role, &self.log) else { return None };
+        if !log.was_compacted() {
+            return None;
+        }
+        leader.screen_follower(fetch, log.forgotten_to(), self.registration.elr.contains(&fetch.replica))
     }
 }
 

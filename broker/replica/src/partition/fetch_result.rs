@@ -21,6 +21,8 @@ pub struct FetchResult {
     pub log_start: Offset,
     /// Where the reader's history diverges from the leader's (KIP-595).
     pub diverging_epoch: Option<EpochEnd>,
+    /// For a follower that may lack deletions which this log has forgotten: they lie before this offset.
+    pub forgotten_to: Option<Offset>,
     /// With NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH (KIP-951).
     pub current_leader: Option<CurrentLeader>,
     /// For a read-committed reader: the aborted transactions within the records.
@@ -77,6 +79,7 @@ impl FetchResult {
             last_stable_offset: Offset::NONE,
             log_start: Offset::NONE,
             diverging_epoch: None,
+            forgotten_to: None,
             current_leader: None,
             aborted: None,
             records: None,

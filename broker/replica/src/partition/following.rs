@@ -22,6 +22,8 @@ impl Following {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FollowerState {
     pub following: Following,
+    /// The replica is in the ISR or the ELR.
+    pub is_electable: bool,
     /// From the leader's last response.
     pub leader_high_watermark: Offset,
 }
@@ -35,6 +37,8 @@ pub(crate) struct FetchPosition {
     pub last_epoch: LeaderEpoch,
     /// Whether the leader may count this position: in a durable topic, the whole log is on disk.
     pub is_flushed: bool,
+    /// The files of the first offsets are missing.
+    pub lacks_start: bool,
 }
 
 /// The end of a follower's log when it sent a fetch. The response is used only while the log still ends there. The
@@ -70,6 +74,17 @@ pub(crate) enum FollowError {
     NoRoom(#[from] NoRoom),
     #[error(transparent)]
     Held(#[from] MirrorHold),
+    #[error("{}", CutRefusal::InSync)]
+    InSync,
+}
+
+impl From<CutRefusal> for FollowError {
+    fn from(refusal: CutRefusal) -> Self {
+        match refusal {
+            CutRefusal::Mirror(hold) => Self::Held(hold),
+            CutRefusal::InSync => Self::InSync,
+        }
+    }
 }
 
 impl FollowError {
@@ -79,7 +94,7 @@ impl FollowError {
             Self::NoRoom(_) => true,
             Self::Append(odradek_broker_storage::AppendError::Log(error)) | Self::Log(error) => error.is_full(),
             Self::Storage(error) => error.is_full(),
-            Self::Superseded | Self::Append(_) | Self::Held(_) => false,
+            Self::Superseded | Self::Append(_) | Self::Held(_) | Self::InSync => false,
         }
     }
 }
@@ -147,6 +162,9 @@ impl Partition {
             if guard.registration.adding.contains(&context.local) {
                 self.traffic.broker.reassignment_bytes_in.add(bytes);
             }
+        }
+        if let (Ok((_, PartitionEffects { has_new_start: true, .. })), Some(log)) = (&result, &guard.log) {
+            self.save(log);
         }
         if let (Err(_), true, Some(log)) = (&result, is_written, &mut guard.log)
             && let Err(error) = log.abandon_append()
@@ -264,6 +282,7 @@ impl PartitionState {
             let moved = apply_plan(self.follower_log(following)?.0, &plan, &[], context.now.wall);
             moved.map_err(|error| self.on_follow_error(error.into()))?;
             self.notify_quietly();
+            effects.has_new_start = true;
         }
         let (log, _) = self.follower_log(following)?;
         Ok((position(log, is_durable), effects))
@@ -276,5 +295,6 @@ pub(super) fn position(log: &Log, is_durable: bool) -> FetchPosition {
     // Not the latest epoch that was assigned: this replica may have led without appending.
     let last_epoch = if log_end > log_start { log.epoch_at(log_end.plus(-1)) } else { None };
     let is_flushed = !is_durable || log.recovery_point() >= log_end;
-    FetchPosition { log_start, log_end, last_epoch: last_epoch.unwrap_or(LeaderEpoch::NONE), is_flushed }
+    let lacks_start = log.missing_start().is_some();
+    FetchPosition { log_start, log_end, last_epoch: last_epoch.unwrap_or(LeaderEpoch::NONE), is_flushed, lacks_start }
 }

@@ -49,6 +49,13 @@ impl Partition {
         self.inner.lock().registration.isr.contains(&local)
     }
 
+    /// The high watermark of a replica that is in the ISR and serves.
+    pub fn in_sync_to(&self, local: BrokerId) -> Option<Offset> {
+        let inner = self.inner.lock();
+        let (_, log) = inner.replica(LeaderEpoch::NONE).ok()?;
+        inner.registration.isr.contains(&local).then(|| log.high_watermark())
+    }
+
     /// Looks for members of the ISR that lag.
     pub fn tick(&self, context: PartitionContext<'_>) -> PartitionEffects {
         let mut inner = self.inner.lock();
@@ -123,10 +130,15 @@ impl PartitionState {
                 leader => Upstream::Leader(leader),
             };
             let following = Following { upstream, epoch: registration.leader_epoch };
+            let is_electable = registration.isr.contains(&context.local) || registration.elr.contains(&context.local);
             let mut wake = Wake::default();
-            if self.following() != Some(following) {
-                wake = self.drain(ErrorCode::NotLeaderOrFollower);
-                self.role = Role::Follower(FollowerState { following, leader_high_watermark: Offset::ZERO });
+            match &mut self.role {
+                Role::Follower(follower) if follower.following == following => follower.is_electable = is_electable,
+                _ => {
+                    wake = self.drain(ErrorCode::NotLeaderOrFollower);
+                    let leader_high_watermark = Offset::ZERO;
+                    self.role = Role::Follower(FollowerState { following, is_electable, leader_high_watermark });
+                }
             }
             self.truncate_as_before_epochs(context.now.wall);
             return PartitionEffects { wake, is_behind_head, ..PartitionEffects::default() };

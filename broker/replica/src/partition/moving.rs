@@ -134,6 +134,13 @@ impl Partition {
         Some(copy.log)
     }
 
+    /// The log has started again, so its copy does too. Call it while the log is being cut, without the partition's lock.
+    pub(super) fn disown_future(&self) {
+        if let Some(copy) = &mut *self.future.lock() {
+            copy.is_named = false;
+        }
+    }
+
     /// Whether a copy of the log is made. It changes under the partition's lock, but for the end.
     pub fn is_moving(&self) -> bool {
         self.is_moving.load(Ordering::Acquire) && !active(Bug::CompactedWhileMoved)
@@ -160,7 +167,7 @@ impl Partition {
             if copy.log.log_end() > Offset::ZERO {
                 tracing::info!(
                     event = "move.restarted", partition = %self.name,
-                    "the log was compacted since its copy was begun: copying it again"
+                    "the log was compacted or replaced since its copy was begun: copying it again"
                 );
                 cut_future(&mut copy.log, CutReason::StartsAt(Offset::ZERO), &[], now)?;
             }
@@ -230,7 +237,9 @@ impl Partition {
         let mut guard = self.lock_end();
         let inner = &mut *guard;
         let mut slot = self.future.lock();
-        let future = &mut slot.as_mut().ok_or(CopyError::Superseded)?.log;
+        let LogCopy { log: future, is_named: true } = &mut **slot.as_mut().ok_or(CopyError::Superseded)? else {
+            return Ok(SwapOutcome::NotYet);
+        };
         let mut is_caught_up = false;
         for _ in 0..=LAST_PIECES_MAX {
             let (next, bounds) = inner.next_of_copy(position(future, false), true)?;
@@ -290,10 +299,6 @@ impl PartitionState {
         let own = log.leader_epoch_end_offset(copy.last_epoch);
         let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
         let next = match follower::divergence(copy.last_epoch, copy.log_end, own, log.log_start()) {
-            // A mirror copies such a log again after a cut.
-            Divergence::At(_) if self.is_mirrored() && log.config().cleanup_compact => {
-                CopyStep::StartAt(log.log_start(), log.view())
-            }
             Divergence::At(end) => CopyStep::Truncate(end),
             Divergence::OutOfRange => CopyStep::StartAt(log.log_start(), log.view()),
             Divergence::None if copy.log_end < log.log_start() || copy.log_end > log.log_end() => {

@@ -41,19 +41,15 @@ impl Partition {
                 if let Some(subscription) = subscription {
                     result.is_idle = inner.subscribe(subscription, entry, params, &result);
                 }
-                let mut effects = match (counts && result.diverging_epoch.is_none(), params.replica) {
-                    (true, Some((replica, broker_epoch))) => inner.on_follower_fetch(
-                        &FollowerFetch {
-                            replica,
-                            broker_epoch,
-                            fetch_offset: entry.fetch_offset,
-                            log_start: entry.log_start,
-                            leader_log_end,
-                        },
-                        context,
-                    ),
-                    _ => PartitionEffects::default(),
-                };
+                let mut effects = PartitionEffects::default();
+                if let (Some((replica, broker_epoch)), None) = (params.replica, result.diverging_epoch) {
+                    let FetchEntry { fetch_offset, log_start, .. } = *entry;
+                    let fetch = FollowerFetch { replica, broker_epoch, fetch_offset, log_start, leader_log_end };
+                    result.forgotten_to = inner.screen_follower(&fetch);
+                    if counts {
+                        effects = inner.on_follower_fetch(&fetch, context);
+                    }
+                }
                 effects.is_newly_awaited = self.note_waiting(inner, params, result.len(), context.now.instant);
                 (result, effects)
             }

@@ -12,14 +12,21 @@ use super::*;
 const SEGMENTS_AT_ONCE: usize = 32;
 
 impl Partition {
-    /// Makes damaged indexes anew, then drops some of the segments that retention no longer keeps. `None`: there are none. The local
-    /// retention of a tiered partition stops at `stored_end`. Before they go, `note_empty` gets their last offsets without records.
+    /// As [`Partition::expire`] and [`Partition::remove_expired`], for segments that the object store has up to `stored_end`. Their
+    /// absence is no damage, so the start need not be stored first.
     pub fn delete_old_segments(
         &self,
         now: Timestamp,
         stored_end: Offset,
         note_empty: impl FnOnce(Range<Offset>),
     ) -> Option<DeferredDelete> {
+        self.remove_expired(self.expire(now, stored_end, note_empty)?, now)
+    }
+
+    /// Makes damaged indexes anew, then moves the log's start past some of the segments that retention no longer keeps, and returns it.
+    /// `None`: there are none. The local retention of a tiered partition stops at `stored_end`. Before they go,
+    /// `note_empty` gets their last offsets without records.
+    pub fn expire(&self, now: Timestamp, stored_end: Offset, note_empty: impl FnOnce(Range<Offset>)) -> Option<Offset> {
         self.rebuild_damaged_indexes()?;
         self.look_for_holes();
         let (view, limits) = {
@@ -37,9 +44,17 @@ impl Partition {
             note_empty(offsets);
         }
         // Tiering may have been switched on or off meanwhile, and then other segments are the only copies.
-        let begin =
-            |log: &mut Log, current| if current == limits { log.begin_removal(&view, count, now) } else { Ok(None) };
-        let mut removal = self.with_log_and(|inner| inner.retention_limits(stored_end), begin).flatten()?;
+        let expire = |log: &mut Log, current| {
+            Ok((current == limits && log.expire(&view, count, now)? > 0).then(|| log.log_start()))
+        };
+        self.with_log_and(|inner| inner.retention_limits(stored_end), expire).flatten()
+    }
+
+    /// Drops some of the segments before `start`, which is stored. `None`: there are none.
+    pub fn remove_expired(&self, start: Offset, now: Timestamp) -> Option<DeferredDelete> {
+        let view = self.view()?;
+        let count = view.count_before(start).min(SEGMENTS_AT_ONCE);
+        let mut removal = self.with_log(|log| log.begin_removal(&view, count, now)).flatten()?;
         let result = removal.run();
         self.with_log(|log| {
             let deferred = log.complete_removal(removal);

@@ -237,9 +237,12 @@ impl PartitionState {
 
     /// Moves the local start up to that of the head, which DeleteRecords and retention of both tiers raise.
     pub(super) fn follow_head_start(&mut self) {
+        let uploaded_end = self.head().map_or(Offset::ZERO, |head| head.end);
         let (Some(start), Some(log)) = (self.binding_head().map(|head| head.start), &mut self.log) else {
             return;
         };
+        // Local retention removes uploaded segments without storing the start first.
+        log.skip_missing_before(uploaded_end);
         // Its only error is that of a log that has ended, which other operations report.
         let _ = log.delete_records_before(start.min(log.high_watermark()));
     }

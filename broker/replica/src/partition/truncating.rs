@@ -46,6 +46,8 @@ pub(crate) struct MovedBack {
     pub cleaned_to: bool,
     /// A start would take a log that ends below it for one that has lost records.
     pub high_watermark: bool,
+    /// The new log start, compared with the former one. A higher one can be stored later.
+    pub log_start: std::cmp::Ordering,
 }
 
 impl Partition {
@@ -111,15 +113,16 @@ impl Partition {
         let before = log.checkpoint_offsets();
         self.log_cut(log, plan, cut.reason);
         apply_plan(log, plan, &cut.producers, now)?;
+        if matches!(plan.change(), LogChange::Restart(_)) {
+            self.disown_future();
+        }
         self.save(log);
         let moved = MovedBack {
             recovery_point: log.recovery_point() < before.recovery_point,
             cleaned_to: log.cleaned_to() < before.cleaned_to,
             high_watermark: log.high_watermark() < before.high_watermark,
+            log_start: Some(log.log_start()).cmp(&before.log_start),
         };
-        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark {
-            return Ok(false);
-        }
         match checkpoint(log.log_dir(), moved) {
             Err(error) if error.is_full() => Ok(true),
             result => result.map(|()| false).map_err(FollowError::from),
@@ -131,6 +134,18 @@ impl Partition {
         let from = log.log_end();
         match (plan.change(), reason) {
             (LogChange::MoveStart(_), _) => {}
+            (LogChange::Restart(Offset::ZERO), _) if plan.keeps_replaced() => {
+                let reason = match reason {
+                    CutReason::Skips { .. } => "the leader may have compacted away deletions that it lacks",
+                    CutReason::FirstBatch(_) => "the files of its first records are missing",
+                    CutReason::Damaged => "it is corrupt",
+                    _ => "it is compacted, and its last records may differ from the leader's",
+                };
+                tracing::warn!(
+                    event = "log.copied_again", %partition, end = %from, bytes = log.size_bytes(), reason,
+                    "the replica copies its log again, and keeps the old one as a stray log until it is in sync"
+                );
+            }
             (LogChange::Truncate(to), CutReason::EndsAt(_)) => {
                 tracing::warn!(event = "log.truncated", %partition, %from, %to, "the leader's log is shorter");
             }
@@ -159,7 +174,8 @@ impl PartitionState {
         image: &Image,
     ) -> Result<Option<TruncationPlan>, FollowError> {
         let Some(log) = &self.log else { return Ok(None) };
-        let local = LocalLog { mirror: self.mirrored_log(log), ..local_log(log) };
+        let is_electable = !matches!(&self.role, Role::Follower(follower) if !follower.is_electable);
+        let local = LocalLog { is_electable, mirror: self.mirrored_log(log), ..local_log(log) };
         Ok(reconcile(&local, following.upstream, reason, PartitionHistory::of(id, image), image.losses())?)
     }
 
@@ -179,8 +195,10 @@ fn local_log(log: &Log) -> LocalLog<'static> {
         high_watermark: log.high_watermark(),
         end: log.log_end(),
         epochs: log.epoch_entries().iter().map(|entry| EpochStart { epoch: entry.epoch, start: entry.start }).collect(),
-        is_compacted: log.config().cleanup_compact,
+        is_compacted: log.was_compacted(),
         cleaned_to: log.cleaned_to(),
+        missing_to: log.missing_start().map(|missing| missing.end),
+        is_electable: false,
         mirror: None,
     }
 }
@@ -217,7 +235,11 @@ pub(super) fn apply_plan(
                 }
                 log.truncate_keeping_tail(tail.start.max(log.log_start()), now)?;
             }
-            log.restart_with_producers(start, producers, now)
+            if plan.keeps_replaced() {
+                log.restart_keeping_records(start, now)
+            } else {
+                log.restart_with_producers(start, producers, now)
+            }
         }
     }
 }

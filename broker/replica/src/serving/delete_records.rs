@@ -1,18 +1,25 @@
 //! DeleteRecords over many partitions.
 //!
 //! A deletion waits, in its partition, for the least log start of the leader and of every living follower (the low
-//! watermark). It moves with the followers' fetches, which say where their logs begin, and with brokers that go.
+//! watermark). It moves with the followers' fetches, which say where their logs begin, and with brokers that go. The leader
+//! answers only after it has stored its own start, and each follower stores its start a moment after it has followed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::purgatory::WaiterId;
-use odradek_common::{ErrorCode, Offset, TopicIdPartition};
+use odradek_broker_storage::LogDir;
+use odradek_common::{ErrorCode, Offset, TopicIdPartition, Uuid};
+use odradek_node::world::DiskWork;
 
 use crate::ReplicaManager;
 use crate::partition::Partition;
 use crate::partition::waiting::{DeleteWaiter, Join};
 use crate::requests::{DeletedRecords, Outcome};
+
+/// Kafka answers a request without a timeout at once if no follower has to be waited for. The disk gets this long anyway.
+const STORE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Takes the waiters of a deletion back when it is dropped.
 #[derive(Debug, Default)]
@@ -42,6 +49,7 @@ impl ReplicaManager {
         let image = self.registry.image();
         let (join, receiver) = Join::new(entries.len(), DeletedRecords::failed(ErrorCode::RequestTimedOut));
         let mut guard = DeleteGuard::default();
+        let mut dirs = BTreeMap::<Uuid, (Arc<LogDir>, Vec<usize>)>::new();
         for (part, (id, offset)) in entries.into_iter().enumerate() {
             let waiter = DeleteWaiter { join: join.clone(), part };
             let has_schemas = image.topic(id.topic_id).is_some_and(|topic| image.is_registry_topic(&topic.name));
@@ -55,6 +63,9 @@ impl ReplicaManager {
                     };
                     let context = self.registry.context(&image);
                     let deleted = partition.delete_records(offset, waiter, commit_start, note_request, context);
+                    if let (Ok(_), Some(dir)) = (&deleted, partition.saved_dir()) {
+                        dirs.entry(dir.id).or_insert((dir, Vec::new())).1.push(part);
+                    }
                     if let Ok(Some(id)) = deleted {
                         guard.waiters.push((partition, id));
                     }
@@ -67,6 +78,31 @@ impl ReplicaManager {
                 join.settle(part, DeletedRecords::failed(error.code));
             }
         }
-        join.outcome(receiver, guard, &self.world, timeout)
+        let outcome = join.outcome(receiver, guard, &self.world, timeout);
+        if dirs.is_empty() {
+            return outcome;
+        }
+        let writes = Vec::from_iter(dirs.into_values().map(|(dir, parts)| {
+            let world = self.world.clone();
+            let checkpoints = self.opener.store.checkpoints.clone();
+            async move {
+                let stored = world.on_lane(DiskWork::Request.on(dir.id), move || checkpoints.store_starts(&dir));
+                let error = match world.timeout(timeout.max(STORE_TIMEOUT_MIN), stored).await {
+                    // A deletion is how a full disk gets room again.
+                    Ok(Err(error)) if !error.is_full() => Some(ErrorCode::KafkaStorageError),
+                    Ok(_) => None,
+                    Err(_) => Some(ErrorCode::RequestTimedOut),
+                };
+                (error, parts)
+            }
+        }));
+        Outcome::Waiting(Box::pin(async move {
+            let (mut results, writes) = futures::future::join(outcome.wait(), futures::future::join_all(writes)).await;
+            for (error, parts) in writes {
+                let Some(error) = error else { continue };
+                parts.into_iter().for_each(|part| results[part] = DeletedRecords::failed(error));
+            }
+            results
+        }))
     }
 }

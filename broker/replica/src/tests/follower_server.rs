@@ -208,6 +208,11 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
                 log_start_offset: result.log_start.0,
                 diverging_epoch: diverging.unwrap_or_default(),
                 records: Some(Records::Bytes(read(result).into())),
+                unknown_tagged_fields: result
+                    .forgotten_to
+                    .into_iter()
+                    .map(|to| odradek_wire::own::numbers_field(odradek_wire::own::FORGOTTEN_TO, [to.0]))
+                    .collect(),
                 ..PartitionData::default()
             }],
             ..FetchableTopicResponse::default()

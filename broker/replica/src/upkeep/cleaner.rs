@@ -251,7 +251,7 @@ impl LogCleaner {
 
     fn begin_cleaning(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<Option<(Cleaning, Offset)>, CleanError> {
         let config = share(&self.configs.live(), self.world.cores(), &mut self.world.rng());
-        let begun = partition.begin_cleaning(config, self.registry.deletion_time())?;
+        let begun = partition.begin_cleaning(config, &self.registry.image(), self.registry.deletion_time())?;
         Ok(begun.map(|cleaning| {
             let from = cleaning.first_dirty();
             (cleaning, from)
@@ -264,7 +264,9 @@ impl LogCleaner {
         }
         match cleaning.step()? {
             CleanProgress::Bytes(_) => Ok(CleaningStep::More),
-            CleanProgress::Segment(replacement) => partition.replace_segments(*replacement).map(CleaningStep::Replaced),
+            CleanProgress::Segment(replacement) => {
+                partition.replace_segments(*replacement, &self.registry.image()).map(CleaningStep::Replaced)
+            }
             CleanProgress::Done(to) => {
                 partition.complete_cleaning(cleaning, to)?;
                 self.write_cleaned_to(partition);
@@ -364,14 +366,21 @@ impl LogCleaner {
 
     fn delete_old_compacted_segments(self: &Arc<Self>) -> Vec<DeferredDelete> {
         let now = self.registry.deletion_time();
-        let mut all = Vec::new();
+        let mut claims = Vec::new();
+        let mut expired = Vec::new();
         for partition in self.registry.all().iter() {
             // A log that is being cleaned has its turn after that.
             let Some(claim) = partition.is_compacted().then(|| CleaningClaim::take(self, partition)).flatten() else {
                 continue;
             };
-            all.extend(self.retention.delete_old_segments(&claim.partition, now));
+            if let Some(log) = self.retention.expire(partition, now) {
+                expired.push(log);
+                claims.push(claim);
+            }
         }
-        all
+        let stored = self.retention.store_starts(expired);
+        let removals = stored.iter().filter_map(|log| self.retention.remove(log, now)).collect();
+        drop(claims);
+        removals
     }
 }

@@ -1,8 +1,11 @@
 //! Deletes the segments that retention no longer keeps: every `log.retention.check.interval.ms` in each log directory. Compacted
 //! logs are looked at by the cleaner instead, between cleanings, as in Kafka. The uploaded segments of a tiered partition are
 //! left to tiered storage, which looks at their objects first.
+//!
+//! A round moves the starts of all logs, stores them with one write, and only then removes files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::logs::{FIRST_ROUND_AFTER, LogFlusher, remove_later};
+use crate::logs::{DirectoryCheckpoints, FIRST_ROUND_AFTER, LogFlusher, remove_later};
 use crate::partition::Partition;
 use crate::registry::PartitionRegistry;
 
@@ -24,18 +27,33 @@ const PIECE: Duration = Duration::from_millis(500);
 /// Partitions that are looked at in one go on the disk pool.
 const LOOKED_AT_ONCE: usize = 64;
 
+/// A log with segments before its `start`.
+pub struct ExpiredLog {
+    partition: Arc<Partition>,
+    start: Offset,
+}
+
+/// An expired log whose files may be removed.
+pub struct RemovableLog(ExpiredLog);
+
 pub struct Retention {
     world: World,
     registry: Arc<PartitionRegistry>,
     flusher: Arc<LogFlusher>,
+    checkpoints: Arc<DirectoryCheckpoints>,
     /// The tiered partitions with segments beyond their local retention.
     evictions: Mutex<BTreeSet<TopicIdPartition>>,
     has_evictions: Notify,
 }
 
 impl Retention {
-    pub fn new(world: World, registry: Arc<PartitionRegistry>, flusher: Arc<LogFlusher>) -> Self {
-        Self { world, registry, flusher, evictions: Mutex::default(), has_evictions: Notify::new() }
+    pub fn new(
+        world: World,
+        registry: Arc<PartitionRegistry>,
+        flusher: Arc<LogFlusher>,
+        checkpoints: Arc<DirectoryCheckpoints>,
+    ) -> Self {
+        Self { world, registry, flusher, checkpoints, evictions: Mutex::default(), has_evictions: Notify::new() }
     }
 
     pub fn request_eviction(&self, partition: TopicIdPartition) {
@@ -51,64 +69,112 @@ impl Retention {
 
     /// Runs for as long as the broker.
     pub async fn run(self: Arc<Self>, dir: Uuid, interval: Duration) {
-        let lane = DiskWork::Upkeep.on(dir);
         let mut pause = interval.min(FIRST_ROUND_AFTER);
         loop {
             self.world.sleep(pause).await;
             pause = interval;
-            for batch in self.registry.in_dir(dir).chunks(LOOKED_AT_ONCE) {
-                let mut batch = batch.to_vec();
-                while !batch.is_empty() {
-                    let own = self.clone();
-                    let deferred;
-                    (batch, deferred) = self.world.on_lane(lane, move || own.run_piece(batch)).await;
-                    deferred.into_iter().for_each(|deferred| self.remove_later(deferred));
-                }
+            let mut partitions = self.registry.in_dir(dir);
+            while !partitions.is_empty() {
+                partitions = self.run_pass(dir, partitions).await;
             }
         }
     }
 
-    /// Returns the logs in which there may be more to do, and the files that are to be removed.
-    fn run_piece(&self, partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, Vec<DeferredDelete>) {
-        let now = self.registry.deletion_time();
-        let end = self.world.instant() + PIECE;
+    /// Returns the logs in which there may be more to do.
+    async fn run_pass(self: &Arc<Self>, dir: Uuid, partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
+        let expire = |own: &Self, partition: Arc<Partition>, now: Timestamp| {
+            if partition.is_compacted() { None } else { own.expire(&partition, now) }
+        };
+        let expired = self.in_pieces(dir, partitions, expire).await;
+        if expired.is_empty() {
+            return Vec::new();
+        }
+        let own = self.clone();
+        let stored = self.world.on_lane(DiskWork::Upkeep.on(dir), move || own.store_starts(expired)).await;
+        let remove = |own: &Self, log: RemovableLog, now: Timestamp| Some((own.remove(&log, now)?, log.0.partition));
         let mut left = Vec::new();
-        let mut all = Vec::new();
-        for partition in partitions {
-            if self.world.instant() >= end {
-                left.push(partition);
-            } else if !partition.is_compacted()
-                && let Some(deferred) = self.delete_old_segments(&partition, now)
-            {
-                all.push(deferred);
-                left.push(partition);
-            }
+        for (deferred, partition) in self.in_pieces(dir, stored, remove).await {
+            self.remove_later(deferred);
+            left.push(partition);
         }
-        (left, all)
+        left
     }
 
-    /// Drops some of the segments that retention no longer keeps. `None`: there are none. Call it on the disk pool.
-    pub fn delete_old_segments(&self, partition: &Arc<Partition>, now: Timestamp) -> Option<DeferredDelete> {
+    /// Works on each item on the disk pool, and lets other work of the directory run in between.
+    async fn in_pieces<T: Send + 'static, U: Send + 'static>(
+        self: &Arc<Self>,
+        dir: Uuid,
+        items: Vec<T>,
+        work: fn(&Self, T, Timestamp) -> Option<U>,
+    ) -> Vec<U> {
+        let mut items = items.into_iter();
+        let mut results = Vec::new();
+        while items.len() > 0 {
+            let own = self.clone();
+            let piece = move || {
+                let now = own.registry.deletion_time();
+                let end = own.world.instant() + PIECE;
+                for item in items.by_ref().take(LOOKED_AT_ONCE) {
+                    results.extend(work(&own, item, now));
+                    if own.world.instant() >= end {
+                        break;
+                    }
+                }
+                (items, results)
+            };
+            (items, results) = self.world.on_lane(DiskWork::Upkeep.on(dir), piece).await;
+        }
+        results
+    }
+
+    /// Moves a log's start past some of the segments that retention no longer keeps. `None`: there are none. Call it on the disk pool,
+    /// as the following functions.
+    pub fn expire(&self, partition: &Arc<Partition>, now: Timestamp) -> Option<ExpiredLog> {
         if partition.close_old_segment(now) {
             self.flusher.flush_later(partition);
         }
         if partition.evictable(now).is_some() {
             self.request_eviction(partition.id);
         }
-        self.delete_stored_segments(partition, Offset::ZERO, now)
+        let start = partition.expire(now, Offset::ZERO, |offsets| self.note_empty(partition, offsets))?;
+        Some(ExpiredLog { start, partition: partition.clone() })
     }
 
-    /// As [`Retention::delete_old_segments`], for a tiered partition whose objects up to `stored_end` were just read.
+    /// Stores the starts of these logs, with one write for each directory. On a full disk the files are removed first: a crash in
+    /// between only causes a needless repair.
+    pub fn store_starts(&self, expired: Vec<ExpiredLog>) -> Vec<RemovableLog> {
+        let mut dirs = BTreeMap::new();
+        let may_remove = |log: &ExpiredLog| {
+            let Some(dir) = log.partition.saved_dir() else { return false };
+            *dirs
+                .entry(dir.id)
+                .or_insert_with(|| self.checkpoints.store_starts(&dir).err().is_none_or(|it| it.is_full()))
+        };
+        expired.into_iter().filter(may_remove).map(RemovableLog).collect()
+    }
+
+    /// Drops some of the segments before the stored start. `None`: there are none.
+    pub fn remove(&self, RemovableLog(log): &RemovableLog, now: Timestamp) -> Option<DeferredDelete> {
+        self.after_removal(&log.partition, log.partition.remove_expired(log.start, now)?)
+    }
+
+    /// Drops some segments of a tiered partition whose objects up to `stored_end` were just read.
     pub fn delete_stored_segments(
         &self,
         partition: &Arc<Partition>,
         stored_end: Offset,
         now: Timestamp,
     ) -> Option<DeferredDelete> {
-        let deferred = partition.delete_old_segments(now, stored_end, |offsets| {
-            let mut known = self.registry.harmless_deletions.lock();
-            known.entry(partition.id).or_default().note_empty(offsets.start.0..offsets.end.0);
-        })?;
+        let note_empty = |offsets| self.note_empty(partition, offsets);
+        self.after_removal(partition, partition.delete_old_segments(now, stored_end, note_empty)?)
+    }
+
+    fn note_empty(&self, partition: &Partition, offsets: Range<Offset>) {
+        let mut known = self.registry.harmless_deletions.lock();
+        known.entry(partition.id).or_default().note_empty(offsets.start.0..offsets.end.0);
+    }
+
+    fn after_removal(&self, partition: &Arc<Partition>, deferred: DeferredDelete) -> Option<DeferredDelete> {
         // A flush that ended meanwhile may have been in vain.
         if partition.owes_flush() {
             self.flusher.flush_later(partition);

@@ -7,6 +7,7 @@ use std::io::IoSlice;
 use std::ops::Range;
 
 use odradek_common::fs::OpenMode;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{
     BatchHeader, BatchSlice, Codec, Compression, DECOMPRESSED_BYTES_MAX, RawRecord, RecordError, payload, raw_records,
@@ -136,7 +137,8 @@ impl Cleaning {
         let sources = self.sources.get(range).unwrap_or_default();
         segment.created = sources.last().map_or(self.now, |source| source.created);
         let sources = sources.iter().map(|source| (source.base, source.size)).collect();
-        Ok(Replacement { dir: self.dir.clone(), segment, sources, truncations: self.truncations })
+        let forgotten_to = std::mem::replace(&mut self.forgotten_to, Offset::ZERO);
+        Ok(Replacement { dir: self.dir.clone(), segment, sources, truncations: self.truncations, forgotten_to })
     }
 
     /// Returns what remains of a batch: all of it, some records, an empty batch, or nothing.
@@ -149,8 +151,11 @@ impl Cleaning {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
         let horizon = header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let is_expired = horizon.is_some_and(|horizon| horizon <= self.now);
-        let keep_empty = is_last || self.is_last_of_producer(header);
+        let is_expired =
+            horizon.is_some_and(|horizon| horizon <= self.now) && header.next_offset() <= self.forgettable_to;
+        let begins_epoch = std::mem::replace(&mut self.last_epoch, header.leader_epoch) != header.leader_epoch;
+        let keep_empty =
+            is_last || (begins_epoch && !active(Bug::CompactionHidesEpochs)) || self.is_last_of_producer(header);
         self.stats.records_read += header.record_count as u64;
         let unreadable = |error: RecordError| self.unreadable(header, &error);
         let payload = if !is_obsolete || (is_control && !is_expired) {
@@ -165,6 +170,11 @@ impl Cleaning {
             for record in raw_records(header, payload) {
                 kept.push(record.map_err(unreadable)?);
             }
+        }
+        let is_deletion =
+            if is_control { is_obsolete && header.record_count > 0 } else { kept.iter().any(|kept| !kept.has_value) };
+        if is_expired && is_deletion {
+            self.forgotten_to = header.next_offset();
         }
         if !is_control {
             self.drop_superseded(&mut kept, is_expired);

@@ -172,6 +172,7 @@ impl Log {
                 return Err(AppendError::UnexpectedOffset { first, last, log_start, log_end });
             }
         }
+        self.note_received(headers);
         let mut rolled = false;
         let mut pending = headers.as_slice();
         let mut rest = *records;

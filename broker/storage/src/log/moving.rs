@@ -128,6 +128,7 @@ impl Log {
         assert_eq!(self.topic_id, current.topic_id, "a copy replaces a log of its own topic");
         assert_eq!(self.partition, current.partition, "a copy replaces the log of its own partition");
         self.producers.take_over_markers(&current.producers);
+        self.forgotten_to = current.forgotten_to;
         let dir = self.dir.clone();
         let from = dir.path.clone();
         let root = dir.log_dir.path.clone();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use odradek_common::fs::{Fs, write_temporary};
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, TopicId, TopicPartition, time::Timestamp};
 
 use crate::checkpoints::{self, PARTITION_METADATA, PartitionCheckpoint, encode_topic_id, write_file_unsynced};
@@ -66,12 +67,12 @@ impl LoadRequest {
 
     /// The offsets from the checkpoint files, which keep them while the log is not open.
     pub fn checkpoint(&self) -> PartitionCheckpoint {
-        let Recovery { recovery_point, log_start, cleaned_to, .. } = self.recovery;
+        let Recovery { recovery_point, log_start, is_start_stored, cleaned_to, .. } = self.recovery;
         PartitionCheckpoint {
             partition: self.location.partition.clone(),
             recovery_point,
             high_watermark: self.high_watermark,
-            log_start: Some(log_start).filter(|start| start.0 > 0),
+            log_start: (is_start_stored || log_start.0 > 0).then_some(log_start),
             cleaned_to,
         }
     }
@@ -149,9 +150,11 @@ impl Log {
         // A log that is not used yet has no open files.
         segments.iter_mut().for_each(Segment::release);
         let first = segments.first().map_or(log_end, |segment| Offset(segment.base));
-        let log_start = recovery.log_start.max(first);
-        epochs.truncate_start(log_start);
-        producers.on_log_start(log_start.0);
+        let first_present = recovery.log_start.max(first);
+        let is_stored = recovery.is_start_stored && !active(Bug::FirstFileIsStart);
+        let log_start = if is_stored { recovery.log_start } else { first_present };
+        epochs.truncate_start(first_present);
+        producers.on_log_start(first_present.0);
         let recovery_point =
             if recovery.clean && report.damage.is_none() { log_end } else { recovery.recovery_point.min(log_end) };
         let mut segments: Vec<_> = segments.into_iter().map(Arc::new).collect();
@@ -177,6 +180,7 @@ impl Log {
             names_unsynced: has_changed || is_new || !recovery.clean,
             dir_unsynced: is_new || !recovery.clean,
             cleaned_to: recovery.cleaned_to,
+            forgotten_to: log_end,
             recovery: (report != RecoveryReport::NOTHING).then(|| Box::new(report)),
         }
     }
@@ -205,6 +209,7 @@ impl Log {
             recovery: Recovery {
                 recovery_point: self.recovery_point,
                 log_start: self.log_start,
+                is_start_stored: true,
                 clean: false,
                 cleaned_to: self.cleaned_to,
                 ..Recovery::NEW

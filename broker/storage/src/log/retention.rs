@@ -1,9 +1,10 @@
 //! Removes the first segments of a log: retention by time and size, and DeleteRecords.
 //!
 //! 1. Without the partition's lock, [`LogView::count_old`] counts the segments to remove.
-//! 2. With the lock, [`Log::begin_removal`] moves the log's start behind them. From now on nobody reads them.
-//! 3. Without the lock, [`SegmentRemoval::run`] renames their files, the oldest segment first, and of each segment the log first,
-//!    so that a crash leaves a log without a gap.
+//! 2. With the lock, [`Log::expire`] moves the log's start behind them. From now on nobody reads them. The owner stores the new start,
+//!    because a start takes files that are missing after the stored one for damage.
+//! 3. After [`Log::begin_removal`], and without the lock, [`SegmentRemoval::run`] renames their files, the oldest segment first, and of
+//!    each segment the log first, so that a crash leaves a log without a gap.
 //! 4. With the lock, [`Log::complete_removal`] removes the renamed segments from the log. After a failure the others are below
 //!    the log's start, and the next removal includes them.
 //!
@@ -109,6 +110,11 @@ impl LogView {
             count += 1;
         }
         Ok(count)
+    }
+
+    /// How many closed segments end at or before `offset` and the log's start.
+    pub fn count_before(&self, offset: Offset) -> usize {
+        self.segments.iter().skip(1).take_while(|next| next.base <= offset.min(self.log_start).0).count()
     }
 
     /// The offsets of the first `count` segments that are still readable.
@@ -249,14 +255,9 @@ impl Log {
         result.map(|()| deferred).map_err(LogError::from)
     }
 
-    /// Moves the log's start behind the first `count` segments of the view. Returns `None` if there is nothing to remove, or
-    /// if the log or its config has changed since the view.
-    pub fn begin_removal(
-        &mut self,
-        view: &LogView,
-        mut count: usize,
-        now: Timestamp,
-    ) -> Result<Option<SegmentRemoval>, LogError> {
+    /// Moves the log's start behind the first `count` segments of the view, and returns how many it has passed. That is none if the
+    /// log or its config has changed since the view.
+    pub fn expire(&mut self, view: &LogView, mut count: usize, now: Timestamp) -> Result<usize, LogError> {
         self.check_online()?;
         let first = |segments: &[Arc<Segment>]| segments.first().map(|segment| segment.base);
         let is_current = self.is_as_viewed(view)
@@ -264,7 +265,7 @@ impl Log {
             && *self.config == *view.config
             && self.leaving.is_none();
         if count == 0 || !is_current {
-            return Ok(None);
+            return Ok(0);
         }
         // A log always has an active segment. If all segments are to be removed, a new one is created. On a full disk the
         // last one is kept until the others are removed.
@@ -277,11 +278,29 @@ impl Log {
                 };
             count -= usize::from(!is_closed);
         }
+        if count > 0 {
+            self.move_log_start(self.base_after(count));
+        }
+        Ok(count)
+    }
+
+    fn base_after(&self, count: usize) -> Offset {
+        self.segments.get(count).map_or(self.log_end, |segment| Offset(segment.base))
+    }
+
+    /// As [`Log::expire`], and returns the job that renames the files of those segments.
+    pub fn begin_removal(
+        &mut self,
+        view: &LogView,
+        count: usize,
+        now: Timestamp,
+    ) -> Result<Option<SegmentRemoval>, LogError> {
+        let count = self.expire(view, count, now)?;
         if count == 0 {
             return Ok(None);
         }
-        let start = self.segments.get(count).map_or(self.log_end, |segment| Offset(segment.base));
-        self.move_log_start(self.log_start.max(start));
+        let start = self.base_after(count);
+        assert!(start <= self.log_start, "only segments before the log's start are removed");
         let mut bases = Vec::with_capacity(count);
         let mut leaving = LeavingSegments { end: start.0, is_unsynced: false };
         for segment in self.segments.iter_mut().take(count) {
@@ -291,7 +310,7 @@ impl Log {
                 Arc::make_mut(segment).forget_unsynced();
             }
         }
-        self.leaving = Some(leaving);
+        self.leaving = Some(Box::new(leaving));
         Ok(Some(SegmentRemoval {
             dir: self.dir.clone(),
             bases,
@@ -319,7 +338,9 @@ impl Log {
 
     /// Ends an interrupted removal: the remaining segments are synced like all others.
     pub(super) fn keep_leaving(&mut self) {
-        let Some(LeavingSegments { end, is_unsynced: true }) = self.leaving.take() else { return };
+        let Some(LeavingSegments { end, is_unsynced: true }) = self.leaving.take().map(|leaving| *leaving) else {
+            return;
+        };
         let left = self.segments.iter_mut().take_while(|segment| segment.base < end);
         left.for_each(|segment| Arc::make_mut(segment).mark_unsynced());
     }
@@ -343,6 +364,13 @@ impl Log {
         }
         self.move_log_start(offset);
         Ok(true)
+    }
+
+    /// Moves the log's start past the missing offsets before `offset`, which tiered storage has.
+    pub fn skip_missing_before(&mut self, offset: Offset) {
+        if let Some(missing) = self.missing_start() {
+            self.move_log_start(offset.min(missing.end));
+        }
     }
 
     /// The next append or flush writes the file of the epochs, because a start removes outdated ones as well.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
 use crate::error::{LogError, StorageError};
-use crate::log::Log;
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
+use crate::log::{Log, moving};
 use crate::partition_dir::SegmentSwap;
 use crate::producer_snapshot;
 use crate::read_mode::ReadMode;
 use crate::recovery::{remove_segment, replay_batch};
 use crate::segment::Segment;
-use crate::tail::{KeptTail, TailFacts};
+use crate::tail::{KeptTail, ReplacedFacts, TailFacts};
 
 impl Log {
     /// Removes the records from `offset` on, including the whole batch that contains `offset`. Returns whether records were
@@ -76,7 +76,8 @@ impl Log {
         // Segments below the log's start are deleted, although their files may still exist.
         let first_kept = self.segments.get(self.segment_index(self.log_start));
         if first_kept.is_none_or(|first| first.base > offset.0) {
-            self.begin_anew(offset, tail, now)?;
+            // A cut into missing offsets must not raise the start.
+            self.begin_anew(offset.min(self.log_start), tail, now)?;
             return Ok(true);
         }
         let dir = self.dir.clone();
@@ -107,6 +108,7 @@ impl Log {
         self.log_start = self.log_start.min(end);
         self.recovery_point = self.recovery_point.min(end);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(end));
+        self.forgotten_to = self.forgotten_to.min(end);
         self.high_watermark = self.high_watermark.clamp(self.log_start, end);
         self.check_offsets();
         self.epochs.truncate_end(end);
@@ -127,6 +129,23 @@ impl Log {
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         self.check_online()?;
         self.begin_anew(offset, None, now).inspect_err(|error| self.end_after(error))
+    }
+
+    /// As [`Log::truncate_fully_and_start_at`], and keeps the segments beside the log as a replaced log (`crate::tail`). Renames them,
+    /// and so needs no room for records.
+    pub fn restart_keeping_records(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
+        self.check_online()?;
+        if self.size_bytes() == 0 || self.dir.is_gone() {
+            return self.truncate_fully_and_start_at(offset, now);
+        }
+        let facts = ReplacedFacts {
+            topic_id: self.topic_id,
+            high_watermark: self.high_watermark,
+            end: self.log_end,
+            last_epoch: self.epoch_at(self.log_end.plus(-1)).unwrap_or(LeaderEpoch::NONE),
+        };
+        let kept = KeptTail::begin_replaced(&self.dir, &self.partition, &facts)?;
+        self.begin_anew(offset, Some(&kept), now).inspect_err(|error| self.end_after(error))
     }
 
     /// As [`Log::truncate_fully_and_start_at`], for a replica whose earlier records are in tiered storage. `producer_snapshot` is
@@ -156,11 +175,13 @@ impl Log {
             return Ok(());
         }
         self.end_work(&mut no_cleaning)?;
+        // The log may get other records at the offsets that its copy in another directory has.
+        moving::disown_copy(&dir)?;
         self.recent.clear();
         while let Some(segment) = self.segments.last() {
-            // The tail has the records of the first segment already.
+            // A tail that begins inside the log has the records of its first segment already.
             if let Some(tail) = tail
-                && segment.base > self.log_start.0
+                && (tail.is_whole || segment.base > self.log_start.0)
             {
                 tail.take(&dir, segment.base)?;
             }
@@ -172,6 +193,7 @@ impl Log {
         self.log_start = offset;
         self.log_end = offset;
         self.high_watermark = offset;
+        self.forgotten_to = Offset::ZERO;
         self.recovery_point = self.recovery_point.min(offset);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(offset));
         self.check_offsets();

@@ -37,7 +37,19 @@ impl LogDirs {
     pub fn write_checkpoints(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {
         self.write_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))?;
         self.write_checkpoint(dir, HIGH_WATERMARKS, logs, |log| Some(log.high_watermark))?;
-        self.write_checkpoint(dir, LOG_STARTS, logs, |log| log.log_start)
+        self.write_log_starts(dir, logs)
+    }
+
+    /// Writes only the log starts. They are also written while logs are being opened, and for a moment such a log is in no list of its
+    /// owner. So a log that `logs` lacks keeps its line while its directory exists.
+    pub fn write_log_starts(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {
+        dir.check()?;
+        let mut unlisted = self.read_lines(dir, &dir.path.join(LOG_STARTS))?;
+        logs.iter().for_each(|log| _ = unlisted.remove(&log.partition));
+        unlisted.retain(|partition, _| self.fs.exists(&dir.path.join(partition.to_string())).unwrap_or(true));
+        let listed = logs.iter().filter_map(|log| Some((&log.partition, log.log_start?)));
+        let lines = Vec::from_iter(listed.chain(unlisted.iter().map(|(partition, start)| (partition, *start))));
+        self.replace_lines(dir, LOG_STARTS, &lines)
     }
 
     /// Writes only the recovery points, for truncations.

@@ -55,6 +55,7 @@ impl DirCheckpoints {
         let offset = |map: &BTreeMap<TopicPartition, Offset>| map.get(partition).copied().unwrap_or_default();
         request.recovery.recovery_point = offset(&self.recovery_points);
         request.recovery.log_start = offset(&self.log_starts);
+        request.recovery.is_start_stored = self.log_starts.contains_key(partition);
         request.recovery.cleaned_to = self.cleaned_to.get(partition).copied();
         request.high_watermark = offset(&self.high_watermarks);
     }

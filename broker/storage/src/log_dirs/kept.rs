@@ -215,6 +215,7 @@ fn decode_offsets(bytes: &[u8]) -> (Recovery, Offset) {
         clean: false,
         recovery_point: offset("recovery-point").unwrap_or_default(),
         log_start: offset("log-start").unwrap_or_default(),
+        is_start_stored: offset("log-start").is_some(),
         cleaned_to: offset("cleaned-to"),
         ..Recovery::NEW
     };

@@ -2,8 +2,8 @@
 //!
 //! A stray may have been copied or changed by hand, so all its records are checked when a partition takes it back. Optional files in it
 //! say more: `kept.checkpoint` has the log's start, `superseded` shows that the partition has had a new log on this broker since, and
-//! `moved` that the log was a replica until a reassignment removed it. A stray that is not marked as dispensable stays until an operator
-//! removes it.
+//! `moved` that the log was a replica until a reassignment removed it. A stray that is neither dispensable nor replaced by a new copy
+//! stays until an operator removes it.
 //!
 //! **Invariant:** whoever renames or removes a stray claims it first, so only one does.
 
@@ -22,7 +22,7 @@ use crate::log_dir::LogDir;
 use crate::names::{KEPT_SUFFIX, STRAY_SUFFIX, parse_partition};
 use crate::recovery::Recovery;
 use crate::segment::LOG_SUFFIX;
-use crate::tail::TailFacts;
+use crate::tail::{ReplacedFacts, TailFacts};
 use crate::{checkpoints, files};
 
 pub(super) type StrayMap = BTreeMap<(TopicIdPartition, PathBuf), StrayLog>;
@@ -43,6 +43,8 @@ pub struct StrayLog {
     pub has_moved: bool,
     /// Set if it is no whole log, but what a cut has taken out of one.
     pub tail: Option<TailFacts>,
+    /// Set if its replica has begun to copy the log again.
+    pub replaced: Option<ReplacedFacts>,
     /// The name of the last segment and the size of its batches, which order the logs of one leader epoch.
     last_segment: Option<(String, u64)>,
     is_claimed: bool,
@@ -138,6 +140,7 @@ impl LogDirs {
             .map(|(name, bytes)| (name.clone(), files::written_len(&*self.fs, &path.join(name)).unwrap_or(*bytes)));
         let stray = StrayLog {
             tail: TailFacts::read(&*self.fs, &path),
+            replaced: ReplacedFacts::read(&*self.fs, &path),
             place: KeptLog { id: TopicIdPartition { topic_id, partition: name.partition }, dir, path },
             topic: name.topic,
             bytes: files.iter().map(|(_, bytes)| bytes).sum(),

@@ -818,3 +818,43 @@ fn a_swap_is_completed_or_undone_at_every_operation() {
         }
     }
 }
+
+#[test]
+fn a_copy_of_a_compacted_log_knows_its_epochs_and_what_it_has_never_seen() {
+    let mut log = Home::memory(&MemFs::new()).open(&compacted(), Recovery::NEW);
+    for epoch in [0, 0, 3, 3, 3, 5] {
+        log.append_as_leader(&records(&[("a", Some("1"))]), LeaderEpoch(epoch), AppendOrigin::Client, NOW)
+            .expect("appended");
+    }
+    clean(&mut log, None, NOW);
+    assert_eq!(log.forgotten_to(), Offset::ZERO, "a replaced value is no loss");
+    let mut copy = Home::memory(&MemFs::new()).open(&compacted(), Recovery::NEW);
+    let slice = log.read(Offset::ZERO, 1 << 20, log.log_end(), true).expect("readable");
+    copy.append_as_follower(&log.load(&slice).expect("loaded"), LeaderEpoch(5), NOW).expect("appended");
+    assert_eq!(copy.epoch_entries(), log.epoch_entries());
+    assert_eq!((content(&copy), copy.forgotten_to()), (lines(&[(5, "a", Some("1"))]), Offset(6)));
+}
+
+#[test]
+fn an_expired_tombstone_is_dropped_only_before_the_limit_and_then_counts_as_forgotten() {
+    let mut log = Home::memory(&MemFs::new()).open(&compacted(), Recovery::NEW);
+    for key in ["a", "b"] {
+        append(&mut log, &records(&[(key, None)])).expect("appended");
+    }
+    let cleaned_to = clean(&mut log, None, NOW);
+    let later = Timestamp(NOW.0 + RETENTION_MS);
+    append(&mut log, &records(&[("c", Some("1"))])).expect("appended");
+    log.roll(None, later).expect("rolled");
+    commit(&mut log);
+    let cleanable = log.cleanable(Some(cleaned_to), later).expect("online").expect("a dirty segment");
+    let mut cleaning = log.begin_cleaning(&cleanable, CLEANER, later).expect("begun");
+    cleaning.forget_only_before(Offset(1));
+    loop {
+        match cleaning.step().expect("a step") {
+            CleanProgress::Bytes(_) => {}
+            CleanProgress::Segment(replacement) => drop(log.replace_segments(*replacement).expect("replaced")),
+            CleanProgress::Done(_) => break,
+        }
+    }
+    assert_eq!((content(&log), log.forgotten_to()), (lines(&[(1, "b", None), (2, "c", Some("1"))]), Offset(1)));
+}

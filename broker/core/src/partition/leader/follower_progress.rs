@@ -42,6 +42,8 @@ pub(super) struct FollowerProgress {
     /// The leader's log end at its last fetch.
     leader_end_at_last_fetch: Offset,
     pub broker_epoch: Option<BrokerEpoch>,
+    /// Its log needs nothing that the leader's cleaner has dropped.
+    pub is_vouched_for: bool,
 }
 
 impl FollowerProgress {
@@ -54,6 +56,7 @@ impl FollowerProgress {
             last_fetch: None,
             leader_end_at_last_fetch: Offset::NONE,
             broker_epoch: None,
+            is_vouched_for: false,
         }
     }
 

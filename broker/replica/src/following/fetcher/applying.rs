@@ -1,6 +1,7 @@
 //! How a fetcher applies the leader's responses: it appends the records, and cuts logs that differ from the leader's.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use odradek_broker_core::reconcile::CutReason;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use odradek_node::world::DiskWork;
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
+use odradek_wire::own;
 
 use super::FetcherContext;
 use super::requests::{list_offset, local_start};
@@ -33,6 +35,17 @@ enum FollowUp {
     Diverging(Arc<Partition>, Following, Cut),
     /// Apply the metadata, as the role has changed.
     Superseded(Arc<Partition>, Following),
+}
+
+/// The reasons for which a log with these offsets may have to start again, instead of being continued by the response.
+fn doubts(data: &PartitionData, log: Range<Offset>, forgotten_to: Option<Offset>) -> impl Iterator<Item = CutReason> {
+    let leader_start = Offset(data.log_start_offset);
+    let skips = forgotten_to.and_then(|forgotten_to| {
+        let records = data.records.as_ref()?.as_bytes()?;
+        let headers = odradek_records::slices(records).map_while(|batch| Some(batch.ok()?.header));
+        Some(CutReason::Skips { skipped: follower::first_skipped(log.end, headers)?, forgotten_to })
+    });
+    (leader_start > log.start).then_some(CutReason::Incomparable(leader_start)).into_iter().chain(skips)
 }
 
 impl FetcherTask {
@@ -131,17 +144,29 @@ impl FetcherTask {
     }
 
     async fn apply_partition(&mut self, id: TopicIdPartition, data: &PartitionData) -> FollowUp {
-        let (partition, following, fetched_from) = {
-            let all = self.fetcher.followed.lock();
+        let forgotten_to = own::field(&data.unknown_tagged_fields, own::FORGOTTEN_TO);
+        let forgotten_to = forgotten_to.and_then(|field| own::numbers(field).next()).map(Offset);
+        let (partition, following, fetched_from, log_start) = {
+            let mut all = self.fetcher.followed.lock();
             let Some(followed) = all.fetching(id) else { return FollowUp::Done };
             let Some(sent) = all.session.sent(id) else { return FollowUp::Done };
             if sent.current_leader_epoch != followed.following.epoch {
                 return FollowUp::Done;
             }
             let fetched_from = FetchedFrom { fetch_offset: sent.fetch_offset, last_epoch: sent.last_fetched_epoch };
-            (followed.partition.clone(), followed.following, fetched_from)
+            let fetched = (followed.partition.clone(), followed.following, fetched_from, sent.log_start);
+            if !all.note_forgetful(id, forgotten_to.is_some()) {
+                return FollowUp::Done;
+            }
+            fetched
         };
         let error = ErrorCode::from_code(data.error_code);
+        if error == ErrorCode::None
+            && let Some(reason) = doubts(data, log_start..fetched_from.fetch_offset, forgotten_to)
+                .find(|reason| partition.needs_cut(following, *reason, &self.context.registry.image()))
+        {
+            return FollowUp::Diverging(partition, following, Cut::after(fetched_from, reason));
+        }
         let diverging = (data.diverging_epoch.epoch >= 0).then_some(EpochEnd {
             epoch: LeaderEpoch(data.diverging_epoch.epoch),
             end: Offset(data.diverging_epoch.end_offset),
@@ -238,6 +263,11 @@ impl FetcherTask {
         match result {
             Ok((position, mut effects)) => {
                 std::mem::take(&mut effects.wake).fire();
+                if effects.has_new_start
+                    && let Some(dir) = partition.saved_dir()
+                {
+                    self.context.checkpoints.request_starts(dir.id);
+                }
                 if position.is_flushed {
                     self.context.flusher.carry_out(partition, effects);
                 }
@@ -246,6 +276,11 @@ impl FetcherTask {
                 FollowUp::Done
             }
             Err(FollowError::Superseded) => FollowUp::Superseded(partition.clone(), following),
+            Err(FollowError::InSync) => {
+                self.context.registry.losses.add_short(partition.id, following.epoch);
+                self.pause_partition(partition.id, following);
+                FollowUp::Done
+            }
             Err(error) if partition.is_offline() => {
                 tracing::error!(event = "replica.failed", partition = %partition.name, %error, "a replica is offline");
                 self.fetcher.followed.lock().give_up(partition.id, following);

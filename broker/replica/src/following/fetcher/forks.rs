@@ -1,43 +1,46 @@
-//! Compares a follower's last batch with its leader's, if that batch is from before a recovery of the quorum.
+//! Compares a follower's log with its leader's where leader epochs cannot show a difference. It does not fetch meanwhile, so it cannot
+//! join the ISR.
 //!
-//! Two histories of the metadata may have given one leader epoch to two leaders. Their logs then agree in epochs and offsets, and
-//! differ in records. The follower cuts such an epoch off, and compares again. It does not fetch meanwhile, so it cannot join the ISR.
+//! - Two histories of the metadata may have given one leader epoch to two leaders. Their logs then agree in epochs and offsets, and
+//!   differ in records. So the last batch is compared if it is from before a recovery of the quorum.
+//! - A compacted leader may not know where an epoch began. So the last batch is also compared if the leader has forgotten later offsets.
+//! - A log whose first files are missing asks whether the leader has their records.
 
 use std::sync::Arc;
 
 use odradek_broker_core::reconcile::CutReason;
-use odradek_common::ErrorCode;
+use odradek_common::{ErrorCode, Offset};
 use odradek_node::world::DiskWork;
 use odradek_records::BatchHeader;
 
-use super::requests::{PollError, connect, last_headers};
+use super::requests::{LeaderHeaders, PollError, connect, headers_at};
 use super::task::{FetcherTask, log_refusal};
 use crate::following::followed::FetchTarget;
-use crate::partition::{Cut, Partition};
+use crate::partition::{Cut, FetchPosition, Partition};
 
 /// The other partitions of the fetcher wait for one request of this size.
 pub(super) const COMPARED_PARTITIONS_MAX: usize = 64;
 
 impl FetcherTask {
     pub(super) async fn find_forks(&mut self, asked: &[(Arc<Partition>, FetchTarget)]) -> Result<(), PollError> {
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            none => none.insert(connect(&self.fetcher.id, &self.context).await?),
-        };
-        let answers = last_headers(&self.context, connection, asked).await.inspect_err(|_| {
-            asked.iter().for_each(|(partition, target)| self.pause_partition(partition.id, target.following));
-        })?;
-        if answers.values().any(|answer| matches!(answer, Err(ErrorCode::ClusterAuthorizationFailed))) {
-            log_refusal(self.fetcher.id.leader, ErrorCode::ClusterAuthorizationFailed);
-        }
+        let last = self.ask_headers(asked, |position| position.log_end.plus(-1)).await?;
+        let lacking = Vec::from_iter(asked.iter().filter(|(_, target)| target.position.lacks_start).cloned());
+        let first = self.ask_headers(&lacking, |position| position.log_start).await?;
         let mut cuts = Vec::new();
         for (partition, target) in asked {
-            let Some(Ok(of_leader)) = answers.get(&partition.name) else {
+            let first = if target.position.lacks_start { first.get(&partition.name).copied() } else { Some(Ok(None)) };
+            let (Some(Ok(last)), Some(Ok(first))) = (last.get(&partition.name).copied(), first) else {
                 self.pause_partition(partition.id, target.following);
                 continue;
             };
-            match self.cut_of_fork(partition, *target, *of_leader).await {
-                Some(cut) => cuts.push((partition.clone(), target.following, cut)),
+            let of_last = self.compared_last(partition, *target, last).await;
+            let of_first = first.map(|header| CutReason::FirstBatch(header.base_offset));
+            let image = self.context.registry.image();
+            let is_needed = |reason: &CutReason| partition.needs_cut(target.following, *reason, &image);
+            match of_last.into_iter().chain(of_first).find(is_needed) {
+                Some(reason) => {
+                    cuts.push((partition.clone(), target.following, Cut::after(target.fetched_from(), reason)));
+                }
                 None => self.fetcher.followed.lock().on_checked(partition.id, *target),
             }
         }
@@ -45,20 +48,40 @@ impl FetcherTask {
         Ok(())
     }
 
+    async fn ask_headers(
+        &mut self,
+        asked: &[(Arc<Partition>, FetchTarget)],
+        offset: fn(FetchPosition) -> Offset,
+    ) -> Result<LeaderHeaders, PollError> {
+        if asked.is_empty() {
+            return Ok(LeaderHeaders::new());
+        }
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(connect(&self.fetcher.id, &self.context).await?),
+        };
+        let answers = headers_at(&self.context, connection, asked, offset).await.inspect_err(|_| {
+            asked.iter().for_each(|(partition, target)| self.pause_partition(partition.id, target.following));
+        })?;
+        if answers.values().any(|answer| matches!(answer, Err(ErrorCode::ClusterAuthorizationFailed))) {
+            log_refusal(self.fetcher.id.leader, ErrorCode::ClusterAuthorizationFailed);
+        }
+        Ok(answers)
+    }
+
     /// A batch that is missing or damaged on one side proves nothing.
-    async fn cut_of_fork(
+    async fn compared_last(
         &self,
         partition: &Arc<Partition>,
         target: FetchTarget,
         of_leader: Option<BatchHeader>,
-    ) -> Option<Cut> {
+    ) -> Option<CutReason> {
         let of_leader = of_leader?;
         let last = target.position.log_end.plus(-1);
         let read = partition.clone();
         let own = self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.verified_header_at(last));
         let own = BatchHeader::parse(&own.await?).ok()?;
-        let reason = CutReason::LastBatch { own, of_leader };
-        let is_needed = partition.needs_cut(target.following, reason, &self.context.registry.image());
-        is_needed.then(|| Cut::after(target.fetched_from(), reason))
+        let is_forgetful = self.fetcher.followed.lock().is_forgetful(partition.id);
+        Some(CutReason::LastBatch { own, of_leader, leader_epoch: target.following.epoch, is_forgetful })
     }
 }

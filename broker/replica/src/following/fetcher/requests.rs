@@ -17,7 +17,7 @@ use odradek_wire::{ApiVersionsRequest, RawTaggedField, Str, own};
 use super::{FetcherContext, FetcherId};
 use crate::following::followed::FetchTarget;
 use crate::following::source::trouble::SourceTrouble;
-use crate::partition::{Partition, RestartPoint};
+use crate::partition::{FetchPosition, Partition, RestartPoint};
 use crate::requests::timestamp;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
@@ -147,17 +147,18 @@ pub(super) async fn local_start(
 }
 
 /// `None`: the leader has no such batch, or is of a release up to 0.3.0.
-type LeaderHeaders = BTreeMap<TopicPartition, Result<Option<BatchHeader>, ErrorCode>>;
+pub(super) type LeaderHeaders = BTreeMap<TopicPartition, Result<Option<BatchHeader>, ErrorCode>>;
 
-/// Looks up the leader's batch in the place of each partition's last one.
-pub(super) async fn last_headers(
+/// Looks up the leader's batch at one offset of each partition's log, or the next one.
+pub(super) async fn headers_at(
     context: &FetcherContext,
     connection: &mut Connection,
     asked: &[(Arc<Partition>, FetchTarget)],
+    offset: fn(FetchPosition) -> Offset,
 ) -> io::Result<LeaderHeaders> {
     let topics = Vec::from_iter(asked.iter().map(|(partition, target)| {
-        let last = own::numbers_field(own::BATCH_HEADER, [target.position.log_end.0 - 1]);
-        offset_query(partition, target.following.epoch, timestamp::LATEST, vec![last])
+        let wanted = own::numbers_field(own::BATCH_HEADER, [offset(target.position).0]);
+        offset_query(partition, target.following.epoch, timestamp::LATEST, vec![wanted])
     }));
     Ok(listed_headers(&ask_offsets(context, connection, topics).await?))
 }
