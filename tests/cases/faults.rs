@@ -15,3 +15,4 @@ mod mistakes;
 mod outages;
 mod refused_starts;
 mod restart;
+mod returning;

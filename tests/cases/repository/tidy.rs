@@ -882,8 +882,13 @@ fn the_modules_of_the_replicas_import_in_one_direction() {
 
 #[test]
 fn a_replica_truncates_only_by_a_plan() {
-    let words =
-        [".truncate_to(", ".truncate_keeping_tail(", ".truncate_fully_and_start_at(", ".restart_with_producers("];
+    let words = [
+        ".truncate_to(",
+        ".truncate_keeping_tail(",
+        ".truncate_fully_and_start_at(",
+        ".restart_with_producers(",
+        ".restart_keeping_records(",
+    ];
     let problems = occurrences("broker/replica/src", &words, &["broker/replica/src/partition/truncating.rs"]);
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }

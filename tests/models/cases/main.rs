@@ -6,3 +6,4 @@ mod replication;
 mod share_partitions;
 mod tiering;
 mod transactions;
+mod truncation;
