@@ -80,6 +80,12 @@ bugs! {
     CompactedLogCutInPlace = "compacted-log-cut-in-place", noticed by "compacted-log-cut-in-place";
     /// A follower behind its leader's log start erases records that the ledger counts as lost.
     LostRecordsErased = "lost-records-erased", noticed by "lost-records-erased";
+    /// A replica that is marked as corrupt stays the leader, although another member of the ISR is whole.
+    MarkedLeaderStays = "marked-leader-stays", noticed by "marked-leader-stays";
+    /// A reassignment removes replicas while one that remains is marked as corrupt.
+    MoveEndsDespiteDamage = "move-ends-despite-damage", noticed by "move-ends-despite-damage";
+    /// A replica leaves the ISR for its repair, although the partition cannot spare it.
+    RepairLeavesSmallIsr = "repair-leaves-small-isr", noticed by "repair-leaves-small-isr";
     /// A leader that leads again uses its followers' offsets from its previous term.
     FormerFollowersCount = "former-followers-count", noticed by "missed-leader";
     /// A group is lost if the record of its first JoinGroup is committed too late.

@@ -191,6 +191,7 @@ fn log_report(report: &LogReport) -> proto::LogReport {
         has_lost: report.has_lost,
         last_epoch: report.last_epoch.0,
         log_end: report.log_end.0,
+        leaves_for_repair_at: None,
     }
 }
 

@@ -55,6 +55,12 @@ pub const UNSERVED_LOGS: u32 = 10_021;
 /// In AlterReplicaLogDirs: the paths of stray logs that the broker is to remove, as a JSON array. The response has an
 /// `odradek_node::unserved::StrayRemoval`.
 pub const REMOVE_STRAYS: u32 = 10_022;
+/// In DescribeLogDirs. The response has, in each directory, an `odradek.admin.v2.LogDirIntegrity`.
+pub const LOG_DIR_INTEGRITY: u32 = 10_023;
+/// In DescribeLogDirs, with one partition in its topics: an offset. The broker checks the segment of its replica that has this offset.
+/// The response has no directories, but an error code, the offset of the next segment or -1, the bytes that were read, 1 if the log may
+/// have been compacted or else 0, and the start and the end of each range in which the replica is corrupt.
+pub const CHECK_REPLICA: u32 = 10_024;
 /// In a record of `__consumer_offsets` that copies a committed offset to another key: the position of the original record in
 /// the same log, one number. The copy is as old as that record.
 pub const OFFSET_COPIED_FROM: u32 = 10_011;

@@ -26,6 +26,7 @@ use odradek_metadata::{Image, ResourceType};
 
 use crate::access::Access;
 use crate::balance::BalanceState;
+use crate::damage::ReportedMarks;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::last_leader::LastLeaderWaits;
 use crate::liveness::{FenceReason, Liveness};
@@ -128,6 +129,10 @@ pub enum Event {
     LeadersLeaveFullDirectories {
         partitions: usize,
     },
+    /// Leaders whose replicas are marked as corrupt were replaced.
+    LeadersLeaveCorruptReplicas {
+        partitions: usize,
+    },
     /// A broker's log lacks records that it had. An error.
     RecordsLost {
         topic: String,
@@ -205,6 +210,9 @@ impl fmt::Display for Event {
             Self::LeadersLeaveFullDirectories { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
             }
+            Self::LeadersLeaveCorruptReplicas { partitions } => {
+                write!(f, "{partitions} partition(s) get a new leader because their leader's replica is corrupt")
+            }
             Self::RecordsLost { topic, partition, broker } => write!(
                 f,
                 "broker {broker} has lost records of {topic}-{partition}: it copies them from another replica, and leads only \
@@ -256,6 +264,7 @@ pub struct Decider {
     pub(crate) full: FullDirectories,
     /// The metadata offset at which every leader had room, or no other member of its ISR had.
     pub(crate) room_checked_at: Option<i64>,
+    pub(crate) marks: ReportedMarks,
     pub(crate) request_outcomes: RequestOutcomes,
     pub(crate) mutations: MutationQuotas,
     /// The record levels of the other controllers, as far as they answered last.
@@ -298,6 +307,7 @@ impl Decider {
             intact: IntactReplicas::new(),
             full: FullDirectories::default(),
             room_checked_at: None,
+            marks: ReportedMarks::default(),
             request_outcomes,
         }
     }
@@ -345,6 +355,7 @@ impl Decider {
             last_leader_waits: self.last_leader_waits.clone(),
             intact: self.intact.clone(),
             full: self.full.clone(),
+            marks: self.marks.clone(),
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
             mutations: self.mutations.clone(),
             voter_levels: self.voter_levels.clone(),
@@ -369,6 +380,7 @@ impl Decider {
             confirms_loss: false,
             rebooted: None,
             full: self.full.clone(),
+            marks: self.marks.clone(),
             usage: self.balancer.reports.usage.clone(),
             balance: self.settings.balance.clone(),
             takers: OnceCell::new(),
@@ -433,6 +445,7 @@ pub(crate) struct Draft {
     pub(crate) rebooted: Option<BrokerId>,
     /// The directories without room.
     pub(crate) full: FullDirectories,
+    pub(crate) marks: ReportedMarks,
     pub(crate) usage: Usage,
     /// Without the dynamic configs.
     pub(crate) balance: BalanceConfig,

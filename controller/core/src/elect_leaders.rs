@@ -99,6 +99,7 @@ fn elect(
     let preferred = registration.preferred_replica();
     let is_full = election == ElectionType::Preferred && !draft.full.has_room(&draft.image, registration, preferred);
     let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
+    let is_marked = election == ElectionType::Preferred && draft.marks.is_marked(at, registration, preferred);
     let furthest = if change == Election::Unclean { log_ends.furthest_serving(at, &draft.image) } else { None };
     let changed = draft.change_partition(at, topic_settings, |builder| match furthest {
         Some((furthest, _)) => builder.election(change).nominate(furthest),
@@ -114,6 +115,13 @@ fn elect(
                 "Broker {preferred}, the preferred leader of {partition}, is out of disk space, or has had free space \
                  for less than {} s; free or add space there.",
                 ROOM_HOLD.as_secs()
+            );
+            Err(ApiError::new(unavailable, message))
+        }
+        None if is_marked => {
+            let message = format!(
+                "The replica of {partition} on broker {preferred}, its preferred leader, is corrupt; `odradek status` \
+                 shows the state of its repair."
             );
             Err(ApiError::new(unavailable, message))
         }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::proto::record::Kind;
@@ -72,7 +73,8 @@ impl Draft {
         let affected = self.select_held(broker, |partition| {
             let is_named =
                 [&partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(&broker));
-            is_named || partition.is_contested()
+            // A reassignment may have kept an absent replica as the source of a repair.
+            is_named || partition.is_contested() || partition.removing.contains(&broker)
         });
         self.update(affected, departure, settings);
         if !matches!(departure, IsrDeparture::Crashed(_)) {
@@ -205,12 +207,18 @@ impl Draft {
         let image = &self.image;
         let can_lead = |id: BrokerId| can_lead(image, partition, id);
         let has_room = |id: BrokerId| self.full.has_room(image, partition, id);
+        let is_whole = |id: BrokerId| !self.marks.is_marked(at, partition, id) || active(Bug::MarkedLeaderStays);
+        let holds_move = |remaining: &[BrokerId], removing: &[BrokerId]| {
+            self.marks.holds_move(image, at, partition, remaining, removing)
+        };
         let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
         let awaits_last_leader = |id: BrokerId| self.last_leader_waits.holds_back(image, partition, id);
         let default_directory = |id: BrokerId| default_directory(image, id);
         let change =
             PartitionChange::new(partition, at, &can_lead, settings.min_in_sync_of(partition), settings.elr_enabled)
                 .has_room(&has_room)
+                .is_whole(&is_whole)
+                .holds_move(&holds_move)
                 .is_furthest(&is_furthest)
                 .awaits_last_leader(&awaits_last_leader)
                 .default_directory(&default_directory);

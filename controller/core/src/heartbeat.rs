@@ -14,6 +14,7 @@ use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid, optional_assert};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId};
 
+use crate::damage::BrokerMarks;
 use crate::decider::{Context, Decider, Decision, Draft, Event, RECORDS_PER_REQUEST_MAX};
 use crate::liveness::{FenceReason, StreamId, TICK_INTERVAL, TICK_INTERVAL_MAX, Verdict};
 use crate::settings::Settings;
@@ -31,6 +32,8 @@ pub struct Heartbeat {
     pub offline_log_dirs: Vec<DirectoryId>,
     /// Online directories without room for clients' records.
     pub full_log_dirs: Vec<DirectoryId>,
+    /// The replicas that are marked as corrupt.
+    pub marks: BrokerMarks,
     /// The longest pause before the next message. `None` from a broker of a released version.
     pub next_heartbeat: Option<Duration>,
     /// The time that the sender needs to open a stream on a new connection.
@@ -70,7 +73,8 @@ impl Decider {
         liveness.heard(stream, message.metadata_offset, now);
         liveness.reconnect_time = message.reconnect_time;
         let shutdown_offset = liveness.shutdown_offset;
-        if liveness.full.heard(&message.full_log_dirs, now) {
+        let has_new_marks = self.marks.heard(id, &message.marks);
+        if liveness.full.heard(&message.full_log_dirs, now) || has_new_marks {
             self.liveness.tick_due = self.liveness.tick_due.min(now);
         }
 
@@ -184,6 +188,7 @@ impl Decider {
             draft.fence(&broker, reason, &self.settings);
         }
         self.move_leaders_to_room(&mut draft, now);
+        self.review_marks(&mut draft);
         self.run_due_elections(context, &mut draft);
         self.continue_decommissions(&mut draft, context.now);
         self.remove_expired_tokens(&mut draft, context.now);

@@ -34,6 +34,7 @@ pub mod brokers;
 pub mod campaign;
 pub mod configs;
 pub mod create_partitions;
+pub mod damage;
 mod decider;
 pub mod decommission;
 pub mod directories;

@@ -4,7 +4,7 @@
 //! The input is the partition's registration and the wanted changes. The output is one record with the differences, or none. The
 //! steps and their order are Kafka's, because the fields depend on one another:
 //!
-//! 1. A reassignment whose new replicas are all in sync completes.
+//! 1. A reassignment whose new replicas are all in sync completes, unless a remaining replica awaits a repair ([`crate::damage`]).
 //! 2. Members that leave an ISR which is (or becomes) smaller than `min.insync.replicas` become eligible leader
 //!    replicas: the high watermark no longer advances, so they have all records below it.
 //! 3. A leader is elected: from the ISR; if that is empty, from the ELR, where the last leader takes precedence; if both are
@@ -19,9 +19,9 @@ use odradek_metadata::{DirectoryId, LeaderRecoveryState, PartitionRegistration, 
 /// Which replicas an election may choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Election {
-    /// The preferred replica if it can lead and has room; otherwise as `Online`.
+    /// The preferred replica if it can lead, has room and is whole; otherwise as `Online`.
     Preferred,
-    /// The current leader if it can lead; otherwise the first in-sync replica. Replicas with room take precedence.
+    /// The current leader if it can lead; otherwise the first in-sync replica. Replicas with room take precedence, and then whole ones.
     Online,
     /// As `Online`; if no in-sync replica can lead, any replica.
     Unclean,
@@ -54,6 +54,8 @@ pub struct PartitionChange<'a> {
     at: TopicIdPartition,
     can_lead: &'a dyn Fn(BrokerId) -> bool,
     has_room: &'a dyn Fn(BrokerId) -> bool,
+    is_whole: &'a dyn Fn(BrokerId) -> bool,
+    holds_move: &'a dyn Fn(&[BrokerId], &[BrokerId]) -> bool,
     is_furthest: &'a dyn Fn(BrokerId) -> bool,
     awaits_last_leader: &'a dyn Fn(BrokerId) -> bool,
     min_insync_replicas: usize,
@@ -87,6 +89,8 @@ impl<'a> PartitionChange<'a> {
             at,
             can_lead,
             has_room: &|_| true,
+            is_whole: &|_| true,
+            holds_move: &|_, _| false,
             is_furthest: &|_| true,
             awaits_last_leader: &|_| false,
             min_insync_replicas,
@@ -111,6 +115,18 @@ impl<'a> PartitionChange<'a> {
     /// without.
     pub fn has_room(mut self, has_room: &'a dyn Fn(BrokerId) -> bool) -> Self {
         self.has_room = has_room;
+        self
+    }
+
+    /// `is_whole` says whether a replica is free of known corruption.
+    pub fn is_whole(mut self, is_whole: &'a dyn Fn(BrokerId) -> bool) -> Self {
+        self.is_whole = is_whole;
+        self
+    }
+
+    /// `holds` says, of the remaining and the leaving replicas of a reassignment, whether the former may still need the latter.
+    pub fn holds_move(mut self, holds: &'a dyn Fn(&[BrokerId], &[BrokerId]) -> bool) -> Self {
+        self.holds_move = holds;
         self
     }
 
@@ -239,6 +255,9 @@ impl<'a> PartitionChange<'a> {
         if isr.is_empty() || replicas.is_empty() || !awaited.iter().all(|id| isr.contains(id)) {
             return;
         }
+        if (self.holds_move)(&replicas, &self.removing) {
+            return;
+        }
         (self.isr, self.replicas) = (isr, replicas);
         self.removing.clear();
         self.adding.clear();
@@ -290,14 +309,13 @@ impl<'a> PartitionChange<'a> {
         // An unclean election must not pass over a member of the ELR, because it would then choose a replica with fewer records.
         let may_wait = last_leader.is_some() && self.election != Election::Unclean;
         let waits = |id: BrokerId| may_wait && (self.awaits_last_leader)(id);
-        // If no replica has room, the current leader stays.
-        let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && (self.has_room)(**id);
+        // A leader without room stops all producers, and a corrupt one only some readers. Among equals, the current leader stays.
+        let flaws = |id: &BrokerId| (!(self.has_room)(*id), !(self.is_whole)(*id));
+        let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (false, false);
         let preferred = self.replicas.first().filter(is_wanted).copied();
         let candidates = preferred.into_iter().chain([self.partition.leader]).chain(self.replicas.iter().copied());
-        let mut able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id) && !waits(*id));
-        if let Some(first) = able.next() {
-            let with_room = std::iter::once(first).chain(able).find(|id| (self.has_room)(*id));
-            let leader = with_room.unwrap_or(first);
+        let able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id) && !waits(*id));
+        if let Some(leader) = able.clone().find(|id| flaws(id) == (false, false)).or_else(|| able.min_by_key(flaws)) {
             return (leader, Elected::Clean(leader));
         }
         if let Some(leader) = self.last_known_leader() {

@@ -315,6 +315,15 @@ impl Draft {
             }
         }
         let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
+        let is_marked = |id: &BrokerId| self.marks.is_marked(at, registration, *id);
+        if isr.iter().any(is_marked) && isr.iter().all(is_marked) && !registration.isr.iter().all(is_marked) {
+            let message = format!(
+                "Unable to revert partition assignment for {}:{} because only its new replicas are intact; try again when \
+                 `odradek status` shows no corrupt replica.",
+                partition.topic, partition.partition
+            );
+            return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+        }
         self.change_partition(at, topic_settings, |change| {
             change.election(topic_settings.election()).isr(isr).reassign(replicas, Replicas::new(), Replicas::new())
         });

@@ -14,6 +14,8 @@ mod campaign;
 mod cluster;
 #[path = "main/configs.rs"]
 mod configs;
+#[path = "main/damage.rs"]
+mod damage;
 #[path = "main/decommission.rs"]
 mod decommission;
 #[path = "main/failover.rs"]

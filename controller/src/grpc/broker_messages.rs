@@ -12,6 +12,7 @@ use odradek_controller_core::ApiError;
 use odradek_controller_core::alter_partition::{IsrChange, IsrResult};
 use odradek_controller_core::balance::UsageReport;
 use odradek_controller_core::brokers::RegisterBroker;
+use odradek_controller_core::damage::BrokerMarks;
 use odradek_controller_core::handover::{HANDOVER_PAUSE_MAX, Handover};
 use odradek_controller_core::heartbeat::{Heartbeat, HeartbeatReply};
 use odradek_controller_core::losses::{LogEnd, LogReport};
@@ -82,11 +83,19 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
         want_shutdown: request.want_shutdown,
         offline_log_dirs: uuids(&request.offline_log_dirs, "offline_log_dirs")?,
         full_log_dirs: uuids(&request.full_log_dirs, "full_log_dirs")?,
+        marks: BrokerMarks {
+            replicas: request.marked_replicas.iter().map(marked_replica).collect::<Result<_, _>>()?,
+            directories: uuids(&request.marked_log_dirs, "marked_log_dirs")?.into_iter().collect(),
+        },
         reconnect_time: Duration::from_millis(request.reconnect_ms.into()),
         next_heartbeat: (request.next_heartbeat_ms > 0)
             .then(|| Duration::from_millis(request.next_heartbeat_ms.into())),
         silent_peers: peers.map(|peer| (BrokerId(peer.broker_id), BrokerEpoch(peer.broker_epoch))).collect(),
     })
+}
+
+fn marked_replica(replica: &proto::MarkedReplica) -> Result<TopicIdPartition, Status> {
+    Ok(TopicIdPartition { topic_id: uuid(&replica.topic_id, "topic_id")?, partition: PartitionIndex(replica.partition) })
 }
 
 pub(super) fn liveness_response(reply: Result<HeartbeatReply, ApiError>, applied: i64) -> proto::LivenessResponse {

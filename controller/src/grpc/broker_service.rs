@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::security::Resource;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::access::Access;
 use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::losses::ReportLogs;
-use odradek_controller_core::{ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
+use odradek_controller_core::{Context, Decider, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
 use odradek_metadata::losses::Loss;
 use odradek_node::World;
 use odradek_proto::broker as proto;
@@ -223,10 +223,24 @@ impl BrokerService for BrokerApi {
             broker_epoch: BrokerEpoch(request.broker_epoch),
             logs: request.logs.iter().map(log_report).collect::<Result<_, Status>>()?,
         };
-        let decided = self.decider.decide(move |decider, context| decider.report_logs(context, &wanted)).await?;
+        let departures = wanted.logs.iter().zip(&request.logs);
+        let departures = departures.filter_map(|(log, sent)| Some((log.partition, LeaderEpoch(sent.leaves_for_repair_at?))));
+        let departures = Vec::from_iter(departures);
+        let has_left = !departures.is_empty();
+        if has_left && departures.len() < wanted.logs.len() {
+            return Err(Status::invalid_argument("all logs of a request have leaves_for_repair_at, or none has"));
+        }
+        let decide = move |decider: &mut Decider, context: &mut Context<'_>| {
+            if has_left {
+                decider.leave_for_repair(context, wanted.broker_id, wanted.broker_epoch, &departures)
+            } else {
+                decider.report_logs(context, &wanted)
+            }
+        };
+        let decided = self.decider.decide(decide).await?;
         let result = |result: Result<PartitionEpoch, ErrorCode>| match result {
-            Ok(epoch) => proto::LogReportResult { error_code: 0, partition_epoch: epoch.0 },
-            Err(code) => proto::LogReportResult { error_code: i32::from(code.code()), partition_epoch: -1 },
+            Ok(epoch) => proto::LogReportResult { error_code: 0, partition_epoch: epoch.0, has_left },
+            Err(code) => proto::LogReportResult { error_code: i32::from(code.code()), partition_epoch: -1, has_left: false },
         };
         Ok(Response::new(match decided {
             Ok(results) => {

@@ -66,6 +66,9 @@ pub fn log_decision(events: &[Event]) {
             Event::LeadersLeaveFullDirectories { partitions } => {
                 tracing::warn!(event = "election.full_disk", partitions, "{event}")
             }
+            Event::LeadersLeaveCorruptReplicas { partitions } => {
+                tracing::warn!(event = "election.corrupt_replica", partitions, "{event}")
+            }
             Event::ControllerStalled { .. } => tracing::warn!(event = "controller.paused", "{event}"),
         }
     }

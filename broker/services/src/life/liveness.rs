@@ -450,6 +450,8 @@ impl LivenessStream {
             want_shutdown: report.wants_shutdown,
             offline_log_dirs: ids(&report.offline_log_dirs),
             full_log_dirs: ids(&report.full_log_dirs),
+            marked_replicas: Vec::new(),
+            marked_log_dirs: Vec::new(),
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),

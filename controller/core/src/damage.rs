@@ -1,0 +1,189 @@
+//! Keeps leadership and reassignments from relying on replicas that are marked as corrupt.
+//!
+//! A broker marks a replica in which it has found damage, and repairs it from the others. The replica stays in the ISR, because it has
+//! the newest records, but refuses reads of the damaged offsets. So another member of the ISR leads, if one is whole. A reassignment
+//! keeps its old replicas meanwhile, because they may be the only source for the repair.
+//!
+//! Brokers report their marks on their liveness streams. The reports are soft state of the active controller.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, TopicIdPartition};
+use odradek_metadata::{DirectoryId, Image, PartitionRegistration};
+
+use crate::decider::{Context, Decider, Decision, Draft, Event};
+use crate::effective::{TopicSettings, TopicSettingsCache};
+use crate::elections::{ELECTIONS_PER_BALANCE_MAX, IsrDeparture, can_lead};
+use crate::settings::Settings;
+
+/// The marks of one broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BrokerMarks {
+    pub replicas: BTreeSet<TopicIdPartition>,
+    /// These have too many marks for a heartbeat. All their replicas count as marked.
+    pub directories: BTreeSet<DirectoryId>,
+}
+
+impl BrokerMarks {
+    fn is_empty(&self) -> bool {
+        self.replicas.is_empty() && self.directories.is_empty()
+    }
+}
+
+/// The marks of all brokers that this controller has heard. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReportedMarks {
+    brokers: imbl::OrdMap<BrokerId, Arc<BrokerMarks>>,
+    /// The brokers whose partitions have not been reviewed since their marks changed.
+    changed: imbl::OrdSet<BrokerId>,
+    /// The metadata offset of the last complete review.
+    reviewed_at: Option<i64>,
+}
+
+impl ReportedMarks {
+    /// Takes in a heartbeat's marks. Returns whether they have changed.
+    pub fn heard(&mut self, id: BrokerId, marks: &BrokerMarks) -> bool {
+        let known = self.brokers.get(&id);
+        let has_changed = known.map_or(!marks.is_empty(), |known| **known != *marks);
+        if has_changed || known.is_none() {
+            self.brokers.insert(id, Arc::new(marks.clone()));
+            self.changed.insert(id);
+        }
+        has_changed
+    }
+
+    pub fn is_marked(&self, at: TopicIdPartition, partition: &PartitionRegistration, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|marks| {
+            marks.replicas.contains(&at)
+                || partition.directory(id).is_some_and(|directory| marks.directories.contains(&directory))
+        })
+    }
+
+    /// Whether the replica is marked, or this controller cannot know yet. A broker that is down is no such replica: a reassignment must
+    /// be able to replace one of two dead brokers, and it ends only with a remaining replica in sync.
+    pub fn is_in_doubt(
+        &self,
+        image: &Image,
+        at: TopicIdPartition,
+        partition: &PartitionRegistration,
+        id: BrokerId,
+    ) -> bool {
+        image.is_alive(id) && (!self.brokers.contains_key(&id) || self.is_marked(at, partition, id))
+    }
+
+    /// Whether a reassignment has to keep the replicas that it is `removing`. Those of unregistered brokers can repair nothing.
+    pub fn holds_move(
+        &self,
+        image: &Image,
+        at: TopicIdPartition,
+        partition: &PartitionRegistration,
+        remaining: &[BrokerId],
+        removing: &[BrokerId],
+    ) -> bool {
+        removing.iter().any(|id| image.broker(*id).is_some())
+            && remaining.iter().any(|id| self.is_in_doubt(image, at, partition, *id))
+            && !active(Bug::MoveEndsDespiteDamage)
+    }
+}
+
+impl Decider {
+    /// Replaces marked leaders, and completes the reassignments that have waited for a repair or for a broker's first heartbeat.
+    pub(crate) fn review_marks(&mut self, draft: &mut Draft) {
+        let mut brokers = BTreeSet::from_iter(self.marks.changed.iter().copied());
+        if self.marks.reviewed_at != Some(self.overlay.offset()) {
+            brokers.extend(self.marks.brokers.iter().filter(|(_, marks)| !marks.is_empty()).map(|(id, _)| *id));
+        }
+        let mut affected = BTreeSet::new();
+        for broker in brokers {
+            for (topic, index, partition) in draft.held(broker) {
+                let at = TopicIdPartition { topic_id: topic.id, partition: index };
+                if !partition.removing.is_empty() || draft.has_better_leader(at, partition) {
+                    affected.insert(at);
+                }
+            }
+        }
+        let records_max = draft.records.len() + ELECTIONS_PER_BALANCE_MAX;
+        let mut cache = TopicSettingsCache::default();
+        let mut replaced = 0;
+        while draft.records.len() < records_max
+            && let Some(at) = affected.pop_first()
+        {
+            let Some(settings) = cache.get(at, &draft.image, &self.settings) else { continue };
+            let Some(before) = draft.image.partition(at.topic_id, at.partition).cloned() else { continue };
+            draft.depart(at, settings, IsrDeparture::None);
+            let is_replaced = draft.image.partition(at.topic_id, at.partition).is_some_and(|now| now.leader != before.leader);
+            replaced += usize::from(is_replaced && draft.marks.is_marked(at, &before, before.leader));
+        }
+        if replaced > 0 {
+            draft.event(Event::LeadersLeaveCorruptReplicas { partitions: replaced });
+        }
+        // The partitions beyond the limit follow with the next tick.
+        if affected.is_empty() {
+            self.marks.changed.clear();
+            self.marks.reviewed_at = Some(self.overlay.offset());
+        }
+    }
+
+    /// Lets replicas leave ISR and ELR, so that they can copy their logs anew. Each names the epoch of the leader that has checked its
+    /// own log. The response has each partition's epoch afterwards.
+    ///
+    /// # Errors
+    /// STALE_BROKER_EPOCH for the whole request. By partition: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER for
+    /// a broker that is no follower, FENCED_LEADER_EPOCH, and NOT_ENOUGH_REPLICAS if the partition cannot spare the replica now.
+    pub fn leave_for_repair(
+        &mut self,
+        context: &mut Context<'_>,
+        broker: BrokerId,
+        epoch: BrokerEpoch,
+        replicas: &[(TopicIdPartition, LeaderEpoch)],
+    ) -> Decision<Result<Vec<Result<PartitionEpoch, ErrorCode>>, ApiError>> {
+        if let Err(error) = self.check_broker_epoch(broker, epoch) {
+            return self.answer(Err(error));
+        }
+        let mut draft = self.draft(context);
+        let results = replicas.iter().map(|(at, epoch)| draft.leave_for_repair(*at, broker, *epoch, &self.settings));
+        let results = results.collect();
+        self.decide(draft, Ok(results))
+    }
+}
+
+impl Draft {
+    fn has_better_leader(&self, at: TopicIdPartition, partition: &PartitionRegistration) -> bool {
+        let is_marked = |id| self.marks.is_marked(at, partition, id);
+        is_marked(partition.leader)
+            && partition.isr.iter().any(|id| !is_marked(*id) && can_lead(&self.image, partition, *id))
+    }
+
+    fn leave_for_repair(
+        &mut self,
+        at: TopicIdPartition,
+        broker: BrokerId,
+        leader_epoch: LeaderEpoch,
+        settings: &Settings,
+    ) -> Result<PartitionEpoch, ErrorCode> {
+        let topic = self.image.topic(at.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+        let partition = topic.partition(at.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        if !partition.replicas.contains(&broker) || partition.leader == broker {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        if partition.leader_epoch != leader_epoch || !partition.has_leader() {
+            return Err(ErrorCode::FencedLeaderEpoch);
+        }
+        let settings = TopicSettings::of(topic, &self.image, settings);
+        let is_in_doubt = |id: &BrokerId| self.marks.is_in_doubt(&self.image, at, partition, *id);
+        let others = || partition.replicas.iter().filter(|id| **id != broker);
+        let stops_producers = others().filter(|id| partition.isr.contains(id)).count() < settings.min_in_sync_of(partition);
+        let has_other_left = others().any(|id| !partition.isr.contains(id) && is_in_doubt(id));
+        let is_needed = partition.isr.contains(&broker) && (stops_producers || has_other_left);
+        if is_in_doubt(&partition.leader) || is_needed && !active(Bug::RepairLeavesSmallIsr) {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        self.intact.remove(&(at, broker));
+        self.change_partition(at, settings, |change| change.lost(broker));
+        let after = self.image.partition(at.topic_id, at.partition);
+        after.map(|partition| partition.partition_epoch).ok_or(ErrorCode::UnknownTopicOrPartition)
+    }
+}
