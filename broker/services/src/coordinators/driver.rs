@@ -421,7 +421,7 @@ impl<S: DrivenShard> Driver<S> {
                 Err(error) => {
                     tracing::error!(
                         event = "coordinator.load_failed", recurring = "",
-                        remedy = "check this replica with `odradek log verify`, or let another one lead",
+                        remedy = "a corrupt replica gives way to a whole one and is repaired; if this lasts, see `odradek status`",
                         partition = self.partition.name, %error, ?pause,
                         "a coordinator could not be loaded; trying again"
                     );

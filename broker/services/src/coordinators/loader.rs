@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use odradek_broker_core::coordinator::{LoadError, Runtime, Shard};
 use odradek_common::rng::Rng;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_node::world::DiskWork;
-use odradek_records::{BatchError, DECOMPRESSED_BYTES_MAX, slices};
+use odradek_records::DECOMPRESSED_BYTES_MAX;
 use tokio::sync::watch;
 
+use super::checked_reads::{CheckedLog, ReadFailure};
 use super::driver::{DrivenShard, Driver};
-use odradek_broker_replica::{FileRange, PartitionError};
+use odradek_broker_replica::PartitionError;
 
 /// Between two checks whether the replica leads yet: the metadata may be ahead of it. A failover waits for this.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(10);
@@ -32,16 +32,14 @@ pub(super) struct LoadedShard<S: Shard> {
 pub(super) enum LoadFailure {
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("its file cannot be read: {0}")]
-    Io(#[from] std::io::Error),
-    #[error("its log cannot be read: {0}")]
-    Log(ErrorCode),
+    #[error(transparent)]
+    Read(#[from] ReadFailure),
 }
 
 impl LoadFailure {
     /// Whether the partition got another leader or epoch during the load.
     pub fn is_lost_leadership(&self) -> bool {
-        matches!(self, Self::Log(ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower))
+        matches!(self, Self::Read(ReadFailure::Log(ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower)))
     }
 }
 
@@ -59,24 +57,18 @@ pub(super) async fn load<S: DrivenShard>(
         match replicas.watch_commits(partition.id, epoch) {
             Ok(commits) => break commits,
             Err(error) if is_early(&error) => world.sleep(LEADERSHIP_INTERVAL).await,
-            Err(error) => return Err(LoadFailure::Log(error.code)),
+            Err(error) => return Err(ReadFailure::Log(error.code).into()),
         }
     };
     let mut runtime = Box::new(runtime);
     runtime.load_committed(*commits.borrow());
     let described = replicas.describe_partition(partition.id);
     let start = described.map_or(Offset::ZERO, |replica| replica.log_start);
+    let log = CheckedLog { replicas: replicas.clone(), id: partition.id, epoch };
     let read = |next| {
-        let reader = replicas.clone();
-        let id = partition.id;
+        let log = log.clone();
         let bytes_max = partition.load_bytes;
-        move || {
-            let found = reader.read_as_coordinator(id, epoch, next, bytes_max).map_err(LoadFailure::Log)?;
-            match found.records {
-                Some(range) => Ok::<_, LoadFailure>(whole_batches(&range)?),
-                None => Ok(Bytes::new()),
-            }
-        }
+        move || log.read(next, bytes_max)
     };
     if S::IS_COMPACTED && commits.borrow().0 - start.0 >= SURVEYED_OFFSETS {
         let mut rng = world.rng();
@@ -116,23 +108,6 @@ pub(super) async fn load<S: DrivenShard>(
         "a coordinator is loaded"
     );
     Ok(LoadedShard { runtime, commits, log_end: next })
-}
-
-/// The complete batches of a range.
-fn whole_batches(range: &FileRange) -> Result<Bytes, std::io::Error> {
-    let mut bytes = vec![0; range.len];
-    range.file.read_exact_at(&mut bytes, range.position)?;
-    let mut whole = 0;
-    for batch in slices(&bytes) {
-        match batch {
-            Ok(batch) => whole += batch.bytes.len(),
-            // Damaged batches stay, so that the load reports them.
-            Err(BatchError::Incomplete { .. }) if whole > 0 => break,
-            Err(_) => whole = range.len,
-        }
-    }
-    bytes.truncate(whole);
-    Ok(bytes.into())
 }
 
 /// Whether an error passes when this broker has become the leader.

@@ -5,7 +5,7 @@
 //! - [`ShareStates`] has the share coordinators, and reaches those of other brokers.
 //! - `driver` holds a core [`Runtime`](odradek_broker_core::coordinator::Runtime) behind one lock. The task of a request decides
 //!   and appends in place. One more task per driver loads the partition, and then reports the high watermark and the time.
-//! - `loader` replays the partition from its log.
+//! - `loader` replays the partition from its log, which `checked_reads` reads.
 //! - [`MarkerSender`] sends transaction markers to the leaders of partitions, [`MarkerWriter`] writes those of this broker's
 //!   partitions, and [`Peers`] connects to other brokers. [`ProducerIds`] hands out unused producer ids.
 //! - [`LagWatch`] measures the lag of groups, for metrics. `counters` has the other metrics.
@@ -13,6 +13,7 @@
 //! **Invariant:** a driver belongs to one leader epoch, which fences its appends. Its lock is not held across an await. A
 //! partition's lock is taken under it, never the other way round.
 
+pub(crate) mod checked_reads;
 mod counters;
 mod driver;
 mod groups;

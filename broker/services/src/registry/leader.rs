@@ -12,12 +12,13 @@ use odradek_broker_replica::{Isolation, PartitionError, Reader, timestamp};
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::registry::{REGISTRY_FEATURE, SCHEMAS_TOPIC};
-use odradek_records::{BatchError, slices};
+use odradek_records::slices;
 use odradek_registry::{Decision, LogProgress, Problem, RegistryError, RegistryRequest, TopicCondition};
 
 use super::calls::{CallError, LogExtent};
 use super::follower::FollowedState;
 use super::{RegistryLeader, SchemaRegistry, outcome_unknown, unavailable};
+use crate::coordinators::checked_reads::{CheckedLog, ReadFailure};
 
 const READ_BYTES_MAX: usize = 1 << 20;
 /// A writer that goes on overwriting cannot keep the leader busy.
@@ -171,15 +172,9 @@ impl SchemaRegistry {
             return Ok((LogExtent::Records { next: from, committed }, Bytes::new()));
         }
         let read = move || {
-            let found = replicas.read_as_coordinator(partition, epoch, from, READ_BYTES_MAX);
-            let mut bytes = Vec::new();
-            if let Some(range) = found.map_err(|code| refused(code.into()))?.records {
-                bytes.resize(range.len, 0);
-                range.file.read_exact_at(&mut bytes, range.position).map_err(unreadable)?;
-            }
-            let (length, next) = committed_part(&bytes, committed).map_err(unreadable)?;
-            bytes.truncate(length);
-            Ok::<_, RegistryError>((LogExtent::Records { next, committed }, bytes.into()))
+            let bytes = CheckedLog { replicas, id: partition, epoch }.read(from, READ_BYTES_MAX).map_err(unreadable)?;
+            let (length, next) = committed_part(&bytes, committed);
+            Ok::<_, RegistryError>((LogExtent::Records { next, committed }, bytes.slice(..length)))
         };
         self.parts.world.on_disk(read).await
     }
@@ -204,27 +199,19 @@ impl SchemaRegistry {
 }
 
 /// The length of the whole batches below `committed`, and the offset after them.
-fn committed_part(bytes: &[u8], committed: Offset) -> Result<(usize, Offset), BatchError> {
-    let mut length = 0;
+fn committed_part(bytes: &[u8], committed: Offset) -> (usize, Offset) {
+    let batches = slices(bytes).map_while(Result::ok).take_while(|batch| batch.header.next_offset() <= committed);
     // Without a batch, compaction has removed the rest.
-    let mut next = committed;
-    for batch in slices(bytes) {
-        match batch {
-            Ok(batch) if batch.header.next_offset() <= committed => {
-                length += batch.bytes.len();
-                next = batch.header.next_offset();
-            }
-            Err(error) if length == 0 => return Err(error),
-            _ => break,
-        }
-    }
-    Ok((length, next))
+    batches.fold((0, committed), |(length, _), batch| (length + batch.bytes.len(), batch.header.next_offset()))
 }
 
 fn refused(error: PartitionError) -> RegistryError {
     unavailable(format_args!("the leader of {SCHEMAS_TOPIC} is not ready: {error}"))
 }
 
-fn unreadable(error: impl std::fmt::Display) -> RegistryError {
-    unavailable(format_args!("the log of {SCHEMAS_TOPIC} cannot be read: {error}"))
+fn unreadable(failure: ReadFailure) -> RegistryError {
+    match failure {
+        ReadFailure::Log(code) => refused(code.into()),
+        failure => unavailable(format_args!("{SCHEMAS_TOPIC} is not available: {failure}")),
+    }
 }

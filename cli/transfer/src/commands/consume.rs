@@ -75,6 +75,7 @@ pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), 
         readers.iter_mut().for_each(|reader| reader.summarize(is_complete));
     }
     interrupt.exit_if_caught();
+    readers.iter().try_for_each(|reader| reader.consumer.check_complete())?;
     decoding::check_all_decoded(readers.iter().filter_map(|reader| reader.decoder.as_ref()))
 }
 

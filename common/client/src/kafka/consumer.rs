@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use odradek_common::ErrorCode;
@@ -16,6 +17,7 @@ use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 use odradek_wire::{Str, Uuid};
 
+use super::continuity::{self, Continuity};
 use super::leaders::{EARLIEST, LATEST};
 use super::{AttemptFailure, BrokerConnection, TopicClient, batches};
 use crate::error::{ClientError, ErrorKind};
@@ -98,6 +100,10 @@ pub struct Consumer {
     returned_at: Instant,
     /// See [`Self::codec`].
     codecs: BTreeMap<i32, Codec>,
+    /// Whether gaps between batches are normal. `None` until the first gap.
+    may_be_compacted: Option<bool>,
+    /// See [`Self::check_complete`].
+    missing_offsets: u64,
 }
 
 impl Consumer {
@@ -115,6 +121,8 @@ impl Consumer {
             backoff: Backoff::REQUEST,
             returned_at: cluster.brokers.world.instant(),
             codecs: BTreeMap::new(),
+            may_be_compacted: None,
+            missing_offsets: 0,
             cluster,
         }
     }
@@ -153,14 +161,31 @@ impl Consumer {
     /// Returns the next records of each partition in order. The list is empty if there is nothing new; `None` means the end.
     pub async fn next(&mut self) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
         let Some(found) = self.next_batches().await? else { return Ok(None) };
-        let decode = |FetchedBatches { partition, batches, offsets, .. }| match batches::decode(&batches, &offsets) {
-            Ok(records) => Ok(FetchedRecords { partition, records, offsets }),
-            Err(error) => {
-                let topic = &self.cluster.topic;
-                Err(ClientError::failed(format!("{topic}-{partition}, from offset {}: {error}", offsets.start)))
+        let mut decoded = Vec::with_capacity(found.len());
+        for FetchedBatches { partition, batches, offsets, .. } in found {
+            match batches::decode(&batches, &offsets).map_err(|error| error.to_string()) {
+                Ok(records) => decoded.push(FetchedRecords { partition, records, offsets }),
+                Err(error) => {
+                    self.await_whole_leader(partition, &offsets, &error).await?;
+                    let end = self.unread.get(&partition).map_or(offsets.end, |unread| unread.end);
+                    self.unread.insert(partition, offsets.start..end);
+                    self.behind.insert(partition);
+                }
             }
-        };
-        found.into_iter().map(decode).collect::<Result<_, _>>().map(Some)
+        }
+        Ok(Some(decoded))
+    }
+
+    /// Fails if the read has passed offsets that are missing from a topic without compaction. Each gap was reported when it was met.
+    pub fn check_complete(&self) -> Result<(), ClientError> {
+        if self.missing_offsets == 0 {
+            return Ok(());
+        }
+        Err(ClientError::failed(format!(
+            "{} has no records at {} of those that were read; see `odradek loss list` and `odradek topic verify {0}`",
+            self.cluster.topic,
+            crate::text::counted(self.missing_offsets as usize, "offset")
+        )))
     }
 
     /// Like `next`, for a caller that opens the batches itself.
@@ -269,12 +294,18 @@ impl Consumer {
             code if code.is_retriable() => return self.recover(AttemptFailure::Refused(code)).await.map(|()| None),
             code => return Err(ClientError::kafka(code, &name, None)),
         }
-        self.deadline = self.cluster.brokers.world.instant() + self.cluster.brokers.timeout;
-        self.backoff.reset();
         let bytes = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
         let received_bytes = bytes.len();
-        let (batches, next) = batches::select(bytes, data.aborted_transactions.unwrap_or_default(), &wanted)
-            .map_err(|error| ClientError::failed(format!("{name}, from offset {}: {error}", wanted.start)))?;
+        let Some(bytes) = self.continuous(partition, &wanted, bytes, data.high_watermark).await? else { return Ok(None) };
+        let selected = batches::select(bytes, data.aborted_transactions.unwrap_or_default(), &wanted);
+        let (batches, next) = match selected.map_err(|error| error.to_string()) {
+            Ok(selected) => selected,
+            Err(error) => {
+                return self.await_whole_leader(partition, &(wanted.start..wanted.start + 1), &error).await.map(|()| None);
+            }
+        };
+        self.deadline = self.cluster.brokers.world.instant() + self.cluster.brokers.timeout;
+        self.backoff.reset();
         self.unread.insert(partition, next..wanted.end);
         let rank = |batch: &&Batch| (batch.header.attributes.is_compressed(), batch.bytes.len());
         let codec = batches.iter().max_by_key(rank).and_then(|batch| batch.header.attributes.codec());
@@ -292,6 +323,66 @@ impl Consumer {
             offsets: wanted.start..next,
             received_bytes,
         }))
+    }
+
+    /// The batches whose offsets can be trusted. `None`: the partition has to be fetched again.
+    async fn continuous(
+        &mut self,
+        partition: i32,
+        wanted: &Range<i64>,
+        bytes: Bytes,
+        high_watermark: i64,
+    ) -> Result<Option<Bytes>, ClientError> {
+        let mut from = wanted.start;
+        loop {
+            let gap = match continuity::judge(&bytes, from, high_watermark, self.may_be_compacted == Some(true)) {
+                Continuity::Trusted(length) => return Ok(Some(bytes.slice(..length))),
+                Continuity::Misplaced(base) => {
+                    let error = format!("the next batch claims offset {base}, so the log is corrupt");
+                    return self.await_whole_leader(partition, &(from..from + 1), &error).await.map(|()| None);
+                }
+                Continuity::Gap(base) => from..base,
+            };
+            if self.may_be_compacted.is_none() {
+                let policy = self.cluster.topic_config("cleanup.policy").await;
+                self.may_be_compacted = policy.map(|policy| policy.contains("compact"));
+            }
+            // The leader also knows of an earlier policy, and needs no permission to read configs.
+            if self.may_be_compacted != Some(true) && self.is_leader_corrupt(partition, &(from..from + 1)).await {
+                return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await.map(|()| None);
+            }
+            if !*self.may_be_compacted.get_or_insert(true) {
+                let end = gap.end.min(wanted.end);
+                eprintln!("odradek: {}-{partition}: offsets {from} to {} are missing", self.cluster.topic, end - 1);
+                self.missing_offsets += end.abs_diff(from);
+                from = gap.end;
+            }
+        }
+    }
+
+    /// Handles batches that cannot be read. Fails with `error` unless the leader confirms the corruption, and so gives way to another
+    /// replica or is repaired.
+    async fn await_whole_leader(&mut self, partition: i32, offsets: &Range<i64>, error: &str) -> Result<(), ClientError> {
+        if self.is_leader_corrupt(partition, offsets).await {
+            return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await;
+        }
+        Err(ClientError::failed(format!("{}-{partition}, from offset {}: {error}", self.cluster.topic, offsets.start)))
+    }
+
+    /// Has the leader check the segments with these offsets and the one before. A missing segment shows at the end of its predecessor.
+    async fn is_leader_corrupt(&mut self, partition: i32, offsets: &Range<i64>) -> bool {
+        let cluster = &self.cluster;
+        let mut next = Some((offsets.start - 1).max(0));
+        while let Some(offset) = next.filter(|offset| *offset < offsets.end) {
+            let checked = cluster.brokers.check_segment(cluster.leader(partition), &cluster.topic, partition, offset).await;
+            let Ok(Some(check)) = checked else { return false };
+            if check.corrupt.iter().any(|range| range.end > offsets.start) {
+                return true;
+            }
+            self.may_be_compacted = Some(check.may_be_compacted);
+            next = check.next;
+        }
+        false
     }
 
     /// Reads the leaders again. Fails if there was no response during the whole `--timeout`.

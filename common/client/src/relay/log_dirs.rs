@@ -9,6 +9,7 @@ use odradek_proto::admin as proto;
 use odradek_wire::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use odradek_wire::describe_log_dirs_response::DescribeLogDirsResult;
 use odradek_wire::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest, own};
+use prost::Message as _;
 
 use crate::relay::client::no_broker;
 use crate::relay::leaders::{by_topic, check_exists};
@@ -37,7 +38,7 @@ pub async fn read(
         named if named.is_empty() => Some(relay.brokers()).filter(|all| !all.is_empty()).ok_or_else(no_broker)?,
         named => named.into_iter().map(|id| relay.broker(id)).collect::<Result<_, _>>()?,
     };
-    let unknown_tagged_fields = vec![own::numbers_field(own::UNSERVED_BYTES, [])];
+    let unknown_tagged_fields = [own::UNSERVED_BYTES, own::LOG_DIR_INTEGRITY].map(|tag| own::numbers_field(tag, [])).into();
     let everything = DescribeLogDirsRequest { topics: None, unknown_tagged_fields };
     let (responses, silent) = relay.ask_all(&peers, DESCRIBE_LOG_DIRS, &everything).await;
     let silent =
@@ -70,6 +71,8 @@ fn log_dir(broker: BrokerId, dir: &DescribeLogDirsResult, topics: &BTreeSet<Stri
     proto::LogDir {
         kept_bytes: unserved.next(),
         stray_bytes: unserved.next(),
+        integrity: own::field(&dir.unknown_tagged_fields, own::LOG_DIR_INTEGRITY)
+            .and_then(|field| proto::LogDirIntegrity::decode(field.clone()).ok()),
         broker_id: broker.0,
         path: dir.log_dir.to_string(),
         error: outcome(&checked(dir.error_code, &dir.log_dir)).0,

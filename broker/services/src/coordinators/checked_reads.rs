@@ -1,0 +1,105 @@
+//! Reads an internal topic's log for a coordinator or the schema registry, and returns only batches that were checked.
+//!
+//! The replica checks bytes that come from the disk, but trusts those in the page cache. A wrong value in an internal topic would be
+//! served for as long as its coordinator runs, so every checksum and every offset is checked again here.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odradek_broker_replica::ReplicaManager;
+use odradek_client::kafka::continuity::{self, Continuity};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
+use odradek_records::{BatchError, slices};
+
+/// The reason why a log cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadFailure {
+    #[error("its file cannot be read: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("its log cannot be read: {0}")]
+    Log(ErrorCode),
+    #[error("its log is corrupt at offset {0}: {1}")]
+    Corrupt(Offset, BatchFault),
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BatchFault {
+    #[error(transparent)]
+    Invalid(#[from] BatchError),
+    #[error("the next batch claims offset {0}")]
+    Misplaced(i64),
+}
+
+/// A log that this broker leads.
+#[derive(Clone)]
+pub(crate) struct CheckedLog {
+    pub replicas: Arc<ReplicaManager>,
+    pub id: TopicIdPartition,
+    pub epoch: LeaderEpoch,
+}
+
+impl CheckedLog {
+    /// The next whole batches, or none at the log's end. It waits for the disk.
+    pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
+        let found = self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
+        let Some(range) = &found.records else { return Ok(Bytes::new()) };
+        let mut bytes = vec![0; range.len];
+        range.file.read_exact_at(&mut bytes, range.position)?;
+        let length = sound_length(&bytes, from, found.bound).map_err(|fault| ReadFailure::Corrupt(from, fault))?;
+        bytes.truncate(length);
+        Ok(bytes.into())
+    }
+}
+
+/// The length of the valid batches at the start of `bytes`. A fault after them is left to the next read, which begins with it.
+fn sound_length(bytes: &[u8], from: Offset, log_end: Offset) -> Result<usize, BatchFault> {
+    let trusted = match continuity::judge(bytes, from.0, log_end.0, true) {
+        Continuity::Trusted(length) => length,
+        Continuity::Gap(base) | Continuity::Misplaced(base) => return Err(BatchFault::Misplaced(base)),
+    };
+    if let Some(Ok(first)) = slices(bytes).next()
+        && first.header.next_offset() <= from
+    {
+        return Err(BatchFault::Misplaced(first.header.base_offset.0));
+    }
+    let mut length = 0;
+    for batch in slices(&bytes[..trusted]) {
+        match batch.and_then(|batch| batch.header.check_crc(batch.bytes).map(|()| batch.bytes.len())) {
+            Ok(size) => length += size,
+            Err(error) if length == 0 => return Err(error.into()),
+            Err(_) => break,
+        }
+    }
+    Ok(length)
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::time::Timestamp;
+    use odradek_records::RecordBatchBuilder;
+
+    use super::*;
+
+    fn batch(base: i64) -> Vec<u8> {
+        let mut builder = RecordBatchBuilder::new().base_offset(Offset(base));
+        builder.append(Timestamp(5), Some(b"group"), Some(b"1234"));
+        builder.build().unwrap().to_vec()
+    }
+
+    /// The leader epoch is not loaded, and no checksum covers it.
+    const LEADER_EPOCH: std::ops::Range<usize> = 12..16;
+
+    #[test]
+    fn no_flipped_bit_is_loaded() {
+        let size = batch(0).len();
+        let whole = [batch(0), batch(1), batch(2)].concat();
+        assert_eq!(sound_length(&whole, Offset(0), Offset(3)), Ok(3 * size));
+        assert_eq!(sound_length(&whole[..3 * size - 1], Offset(0), Offset(3)), Ok(2 * size));
+        for bit in (0..size * 8).filter(|bit| !LEADER_EPOCH.contains(&(bit / 8))) {
+            let mut bytes = whole.clone();
+            bytes[size + bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(sound_length(&bytes, Offset(0), Offset(3)), Ok(size), "bit {bit}");
+            assert!(sound_length(&bytes[size..], Offset(1), Offset(3)).is_err(), "bit {bit}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Asks a broker to check one segment of a replica for corruption ([`own::CHECK_REPLICA`]).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use odradek_common::ErrorCode;
+use odradek_wire::describe_log_dirs_request::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use odradek_wire::{RawTaggedField, own};
+
+use super::{AttemptFailure, BrokerClient};
+
+/// The versions with tagged fields.
+const DESCRIBE_LOG_DIRS: (i16, i16) = (2, 4);
+/// Added to the client's timeout. A busy disk needs it for a segment of 1 GiB.
+const READING_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The result of the check of one segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SegmentCheck {
+    /// The first offset of the next segment. `None` after the last one.
+    pub next: Option<i64>,
+    pub read_bytes: u64,
+    /// The log may have gaps that are no damage.
+    pub may_be_compacted: bool,
+    /// The offsets at which the replica is known to be corrupt, in any segment.
+    pub corrupt: Vec<Range<i64>>,
+}
+
+impl SegmentCheck {
+    /// The field of the response.
+    pub fn field(outcome: Result<Self, ErrorCode>) -> RawTaggedField {
+        let (code, check) = outcome.map_or_else(|code| (code, Self::default()), |check| (ErrorCode::None, check));
+        let head = [code.code().into(), check.next.unwrap_or(-1), check.read_bytes as i64, check.may_be_compacted.into()];
+        let ranges = check.corrupt.into_iter().flat_map(|range| [range.start, range.end]);
+        own::numbers_field(own::CHECK_REPLICA, head.into_iter().chain(ranges))
+    }
+
+    fn of(fields: &[RawTaggedField]) -> Option<Result<Self, ErrorCode>> {
+        let numbers = Vec::from_iter(own::numbers(own::field(fields, own::CHECK_REPLICA)?));
+        let ([code, next, read_bytes, may_be_compacted], ranges) = numbers.split_first_chunk()?;
+        if *code != 0 {
+            return Some(Err(i16::try_from(*code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code)));
+        }
+        Some(Ok(Self {
+            next: (*next >= 0).then_some(*next),
+            read_bytes: read_bytes.unsigned_abs(),
+            may_be_compacted: *may_be_compacted != 0,
+            corrupt: ranges.as_chunks::<2>().0.iter().map(|[start, end]| *start..*end).collect(),
+        }))
+    }
+}
+
+impl BrokerClient {
+    /// Has a broker check the segment with this offset. The broker marks and repairs what it finds. `None`: it cannot check, as Apache
+    /// Kafka and releases up to 0.4.0.
+    pub async fn check_segment(
+        &self,
+        broker: i32,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+    ) -> Result<Option<SegmentCheck>, AttemptFailure> {
+        let topic = DescribableLogDirTopic { topic: topic.into(), partitions: vec![partition], ..Default::default() };
+        let unknown_tagged_fields = vec![own::numbers_field(own::CHECK_REPLICA, [offset])];
+        let request = DescribeLogDirsRequest { topics: Some(vec![topic]), unknown_tagged_fields };
+        let response = self.call_broker(broker, self.timeout + READING_TIME_MAX, DESCRIBE_LOG_DIRS, &request).await?;
+        SegmentCheck::of(&response.unknown_tagged_fields).transpose().map_err(AttemptFailure::Refused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_round_trips() {
+        let check = SegmentCheck { next: Some(9), read_bytes: 70, may_be_compacted: true, corrupt: vec![1..3, 5..6] };
+        for outcome in [Ok(check), Ok(SegmentCheck::default()), Err(ErrorCode::NotLeaderOrFollower)] {
+            assert_eq!(SegmentCheck::of(&[SegmentCheck::field(outcome.clone())]), Some(outcome));
+        }
+        assert_eq!(SegmentCheck::of(&[own::numbers_field(own::CHECK_REPLICA, [0])]), None);
+    }
+}
