@@ -62,6 +62,23 @@ Examples:
         #[arg(long, short, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
         partition: Vec<i32>,
     },
+    /// Check the replicas of topics for corruption, and compare them with each other.
+    #[command(after_help = "\
+Examples:
+  odradek topic verify orders
+  odradek topic verify orders --partition 3
+  odradek topic verify '*' __consumer_offsets        patterns do not match internal topics
+
+Each broker reads its replicas from disk, and the command then fetches them to compare their records. It changes nothing itself,
+but brokers repair the corruption that they find. The exit code is 1 unless all replicas are intact and equal.")]
+    Verify {
+        /// Names, or patterns with * and ?.
+        #[arg(value_name = "TOPIC", required = true)]
+        topics: Vec<String>,
+        /// Only these partitions.
+        #[arg(long, short, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+        partition: Vec<i32>,
+    },
     /// Copy records to another topic, with their keys, headers and timestamps.
     #[command(visible_alias = "cp")]
     Copy(records::TopicCopyArgs),

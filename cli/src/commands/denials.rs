@@ -122,6 +122,7 @@ fn of_topic(command: &TopicCommand) -> String {
         TopicCommand::List(list) => ("describe", format!("--cluster {}", topics(&list.topics))),
         TopicCommand::Offsets { topic, .. } => ("describe", topics([topic])),
         TopicCommand::Producers { topic, .. } => ("read", topics([topic])),
+        TopicCommand::Verify { topics: names, .. } => ("read", topics(names)),
         TopicCommand::Copy(copy) => ("read,describe-configs", topics([&copy.source])),
     };
     format!("--operation {operations} {names}")

@@ -2,7 +2,8 @@
 
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_operations::cluster::usage;
-use odradek_proto::admin::LogDir;
+use odradek_operations::insight::{integrity, span};
+use odradek_proto::admin::{LogDir, LogDirIntegrity};
 use odradek_terminal::output::{self, OutputFormat, Table};
 use serde::Serialize;
 
@@ -27,7 +28,46 @@ struct DirectoryEntry {
     /// The size of the file system. Absent if unknown.
     total_bytes: Option<u64>,
     usable_bytes: Option<u64>,
+    /// Absent for a broker that does not look for corruption.
+    integrity: Option<IntegrityEntry>,
     replicas: Vec<ReplicaEntry>,
+}
+
+#[derive(Serialize)]
+struct IntegrityEntry {
+    /// The end of the last complete scrub. Absent before the first one has ended.
+    last_scrub_timestamp_ms: Option<i64>,
+    /// Absent between two scrubs.
+    scrubbed_percent: Option<i64>,
+    /// The time that a complete scrub takes. Absent if the scrub is off.
+    scrub_duration_ms: Option<i64>,
+    corrupt_replicas: i32,
+    repaired_last_day: i32,
+    failing: bool,
+}
+
+impl IntegrityEntry {
+    fn new(reported: &LogDirIntegrity) -> Self {
+        Self {
+            last_scrub_timestamp_ms: reported.last_scrub_timestamp_ms,
+            scrubbed_percent: integrity::scrubbed_percent(reported),
+            scrub_duration_ms: (reported.scrub_interval_ms > 0).then_some(reported.scrub_duration_ms),
+            corrupt_replicas: reported.marked_count,
+            repaired_last_day: reported.repaired_last_day,
+            failing: reported.is_failing,
+        }
+    }
+
+    /// The columns CORRUPT, CHECKED and SCRUB.
+    fn cells(&self, format: OutputFormat) -> [String; 3] {
+        let corrupt = self.corrupt_replicas;
+        let running = self.scrubbed_percent.map(|percent| format!(", at {percent}%")).unwrap_or_default();
+        [
+            if self.failing { format!("{corrupt}, failing") } else { corrupt.to_string() },
+            self.last_scrub_timestamp_ms.map_or_else(|| "not yet".to_owned(), |time| format.time(time)),
+            self.scrub_duration_ms.map_or_else(|| "off".to_owned(), |ms| format!("takes {}{running}", span(ms))),
+        ]
+    }
 }
 
 #[derive(Serialize)]
@@ -61,6 +101,7 @@ impl DirectoryEntry {
             stray_bytes: dir.stray_bytes.map(size),
             total_bytes: dir.total_bytes.map(size),
             usable_bytes: dir.usable_bytes.map(size),
+            integrity: dir.integrity.as_ref().map(IntegrityEntry::new),
             replicas,
         }
     }
@@ -99,7 +140,7 @@ pub async fn execute(context: &Context, ids: &[i32], topics: &[String]) -> Resul
 fn text_of_directories(listing: &DirectoriesReport, format: OutputFormat) -> Table {
     let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), |bytes| format.bytes(bytes));
     let row = |one: &DirectoryEntry| {
-        vec![
+        let mut row = vec![
             one.broker_id.to_string(),
             one.directory.clone(),
             one.error.as_deref().unwrap_or("online").to_owned(),
@@ -109,11 +150,28 @@ fn text_of_directories(listing: &DirectoriesReport, format: OutputFormat) -> Tab
             size(one.total_bytes),
             size(one.kept_bytes),
             size(one.stray_bytes),
-        ]
+        ];
+        row.extend(one.integrity.as_ref().map_or_else(|| ["-"; 3].map(String::from), |it| it.cells(format)));
+        row
     };
     let rows: Vec<Vec<String>> = listing.directories.iter().map(row).collect();
-    Table::new(&["BROKER", "DIRECTORY", "STATE", "REPLICAS", "SIZE", "FREE", "OF", "KEPT", "STRAY"], &rows)
-        .alarms(listing.directories.iter().map(|one| one.error.is_some()))
+    let is_troubled = |it: &IntegrityEntry| it.failing || it.corrupt_replicas > 0;
+    let head = [
+        "BROKER",
+        "DIRECTORY",
+        "STATE",
+        "REPLICAS",
+        "SIZE",
+        "FREE",
+        "OF",
+        "KEPT",
+        "STRAY",
+        "CORRUPT",
+        "CHECKED",
+        "SCRUB",
+    ];
+    Table::new(&head, &rows)
+        .alarms(listing.directories.iter().map(|one| one.error.is_some() || one.integrity.iter().any(is_troubled)))
 }
 
 fn text_of_replicas(listing: &DirectoriesReport, format: OutputFormat) -> Table {

@@ -18,6 +18,7 @@ use odradek_operations::insight::evidence::{
 use odradek_operations::insight::health::{ClusterFacts, DataSafety, HealthFinding, HealthNote, TopicFacts};
 use odradek_operations::insight::node_troubles::NodeTrouble;
 use odradek_operations::insight::quorum::QuorumHealth;
+use odradek_operations::insight::{integrity, span};
 use odradek_proto::admin::{BalanceFinding, ConfigResourceType, OngoingReassignment, OpenLosses, QuorumStatusRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
 use serde::Serialize;
@@ -45,6 +46,8 @@ struct StatusReport {
     bytes_out_per_second: Option<u64>,
     /// The age of the newest backup in the object store.
     backup_age_ms: Option<i64>,
+    /// Every log directory was checked in full within this time. Absent if one has not been checked yet.
+    scrub_age_ms: Option<i64>,
     findings: Vec<HealthFinding>,
     /// They do not make the cluster unhealthy.
     notes: Vec<HealthNote>,
@@ -106,8 +109,10 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     let findings = facts.findings(i64::try_from(command.late.as_millis()).unwrap_or(i64::MAX), context.clock());
     let target = context.target()?;
     let backed_up_ms = controllers.as_ref().ok().map(|reading| reading.backup_timestamp_ms).filter(|time| *time > 0);
+    let scrubbed_ms = integrity::all_scrubbed_since(&facts.directories).filter(|_| facts.gaps.is_empty());
     let report = StatusReport {
         backup_age_ms: backed_up_ms.map(|time| context.clock().now_ms.saturating_sub(time).max(0)),
+        scrub_age_ms: scrubbed_ms.map(|time| context.clock().now_ms.saturating_sub(time).max(0)),
         cluster: target.profile.clone().unwrap_or_else(|| target.label()),
         cluster_id: controllers.ok().map(|reading| reading.cluster_id),
         healthy: findings.is_empty(),
@@ -243,9 +248,9 @@ fn page(report: &StatusReport, format: OutputFormat) -> Page {
         1 => "1 thing needs you".to_owned(),
         count => format!("{count} things need you"),
     };
-    let backup =
-        report.backup_age_ms.map(|age| format!("; the last backup is {} old", odradek_operations::insight::span(age)));
-    let summary = summary + &backup.unwrap_or_default();
+    let backup = report.backup_age_ms.map(|age| format!("; the last backup is {} old", span(age)));
+    let scrub = report.scrub_age_ms.map(|age| format!("; every disk was checked within the last {}", span(age)));
+    let summary = summary + &backup.unwrap_or_default() + &scrub.unwrap_or_default();
     // A node's own sentences are too long for columns.
     let is_apart = |one: &&HealthFinding| one.remedy.is_some() && format != OutputFormat::Tsv;
     let (apart, listed): (Vec<_>, Vec<_>) = report.findings.iter().partition(is_apart);

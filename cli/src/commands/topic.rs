@@ -5,6 +5,7 @@ mod delete;
 mod deleted;
 mod list;
 mod partitions;
+mod verify;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,7 @@ pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), Cli
         TopicCommand::Alter(command) => alter::alter(context, command).await,
         TopicCommand::Offsets { topic, at, partition } => partitions::offsets(context, &topic, at, &partition).await,
         TopicCommand::Producers { topic, partition } => partitions::producers(context, &topic, &partition).await,
+        TopicCommand::Verify { topics, partition } => verify::verify(context, topics, &partition).await,
         TopicCommand::Copy(command) => odradek_transfer::copy(context, command).await,
         TopicCommand::Undelete(command) => deleted::undelete(context, command).await,
         TopicCommand::Delete(command) if command.deleted => deleted::purge(context, command).await,

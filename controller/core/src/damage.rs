@@ -114,7 +114,8 @@ impl Decider {
             let Some(settings) = cache.get(at, &draft.image, &self.settings) else { continue };
             let Some(before) = draft.image.partition(at.topic_id, at.partition).cloned() else { continue };
             draft.depart(at, settings, IsrDeparture::None);
-            let is_replaced = draft.image.partition(at.topic_id, at.partition).is_some_and(|now| now.leader != before.leader);
+            let is_replaced =
+                draft.image.partition(at.topic_id, at.partition).is_some_and(|now| now.leader != before.leader);
             replaced += usize::from(is_replaced && draft.marks.is_marked(at, &before, before.leader));
         }
         if replaced > 0 {

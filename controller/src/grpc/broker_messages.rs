@@ -95,7 +95,10 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
 }
 
 fn marked_replica(replica: &proto::MarkedReplica) -> Result<TopicIdPartition, Status> {
-    Ok(TopicIdPartition { topic_id: uuid(&replica.topic_id, "topic_id")?, partition: PartitionIndex(replica.partition) })
+    Ok(TopicIdPartition {
+        topic_id: uuid(&replica.topic_id, "topic_id")?,
+        partition: PartitionIndex(replica.partition),
+    })
 }
 
 pub(super) fn liveness_response(reply: Result<HeartbeatReply, ApiError>, applied: i64) -> proto::LivenessResponse {

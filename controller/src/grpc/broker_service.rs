@@ -224,7 +224,8 @@ impl BrokerService for BrokerApi {
             logs: request.logs.iter().map(log_report).collect::<Result<_, Status>>()?,
         };
         let departures = wanted.logs.iter().zip(&request.logs);
-        let departures = departures.filter_map(|(log, sent)| Some((log.partition, LeaderEpoch(sent.leaves_for_repair_at?))));
+        let departures =
+            departures.filter_map(|(log, sent)| Some((log.partition, LeaderEpoch(sent.leaves_for_repair_at?))));
         let departures = Vec::from_iter(departures);
         let has_left = !departures.is_empty();
         if has_left && departures.len() < wanted.logs.len() {
@@ -240,7 +241,9 @@ impl BrokerService for BrokerApi {
         let decided = self.decider.decide(decide).await?;
         let result = |result: Result<PartitionEpoch, ErrorCode>| match result {
             Ok(epoch) => proto::LogReportResult { error_code: 0, partition_epoch: epoch.0, has_left },
-            Err(code) => proto::LogReportResult { error_code: i32::from(code.code()), partition_epoch: -1, has_left: false },
+            Err(code) => {
+                proto::LogReportResult { error_code: i32::from(code.code()), partition_epoch: -1, has_left: false }
+            }
         };
         Ok(Response::new(match decided {
             Ok(results) => {

@@ -5,11 +5,10 @@
 //! - `reports`: what the leaders of this cluster know; `status` judges it; `preview` describes a mirror before it exists
 //! - `sides`, `queries`: requests to the leaders of both clusters; `starts` finds the records that only the source has
 //! - `source_groups`, `offsets`: the offsets of groups
-//! - `promote`, `cuts`, `uncommitted`, `verify`, `comparison`: the operations that end, reverse and check a mirror
+//! - `promote`, `cuts`, `uncommitted`, `verify`: the operations that end, reverse and check a mirror
 //!
 //! No request changes the source. Nothing here is durable: a new active controller reads both sides again.
 
-mod comparison;
 pub mod cuts;
 pub mod offsets;
 pub mod preview;

@@ -4,11 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use odradek_client::relay::LeaderQuery;
 use odradek_common::{ApiError, ErrorCode, TopicPartition};
+pub use odradek_operations::comparison::FetchedBatches;
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
-use odradek_wire::fetch_response::AbortedTransaction;
 use odradek_wire::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use odradek_wire::{
     FetchRequest, FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, Records, Str,
@@ -33,13 +32,6 @@ impl BatchesQuery {
     pub fn at(offset: i64) -> Self {
         Self { offset, reads_committed: false, bytes_max: FETCH_PARTITION_BYTES }
     }
-}
-
-#[derive(Clone, Default)]
-pub struct FetchedBatches {
-    pub bytes: Bytes,
-    pub aborted: Vec<AbortedTransaction>,
-    pub last_stable_offset: i64,
 }
 
 impl LeaderQuery for BatchesQuery {

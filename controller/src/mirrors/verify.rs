@@ -1,4 +1,4 @@
-//! Reads mirrored partitions on both sides, and reports for each whether the logs agree. `comparison` has the rules.
+//! Reads mirrored partitions on both sides, and reports for each whether the logs agree. [`LogComparison`] has the rules.
 //!
 //! A few partitions are read at a time, with one fetch for each leader, so the memory does not grow with the logs. A partition that
 //! cannot be read is reported as unknown, and the others go on.
@@ -15,9 +15,9 @@ use odradek_common::{ApiError, ErrorCode, TopicPartition};
 use odradek_metadata::Topic;
 use odradek_metadata::mirrors::Mirror;
 use odradek_node::Backoff;
+use odradek_operations::comparison::{ComparisonFailure, LogComparison, LogSide, SUSPECTS_MAX};
 use odradek_proto::admin::{VerifiedPartition, VerifyMirrorResponse, VerifyVerdict};
 
-use super::comparison::{ComparisonFailure, LogComparison, LogSide, SUSPECTS_MAX};
 use super::queries::{BatchesQuery, EpochQuery, FetchedBatches};
 use super::sides::{LAST_STABLE, MirrorSides, at_source, list_offsets, partitions_of};
 use super::starts::expired_starts;

@@ -41,7 +41,8 @@ pub(crate) struct CheckedLog {
 impl CheckedLog {
     /// The next whole batches, or none at the log's end. It waits for the disk.
     pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
-        let found = self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
+        let found =
+            self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
         let Some(range) = &found.records else { return Ok(Bytes::new()) };
         let mut bytes = vec![0; range.len];
         range.file.read_exact_at(&mut bytes, range.position)?;

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::refusal::AlarmRefusal;
+use super::rule::{AlarmRule, RuleKind};
 use super::settings::{AlarmSettings, SettingsChange};
 use super::state::AlarmState;
 
@@ -37,6 +38,35 @@ struct VersionedFile<'a, T> {
     version: u32,
     #[serde(flatten)]
     contents: &'a T,
+}
+
+/// Consoles up to 0.4.0 reject a file with an unknown kind among its rules, but ignore an unknown field.
+#[derive(Default, Serialize, Deserialize)]
+struct StoredSettings {
+    #[serde(flatten)]
+    known: AlarmSettings,
+    /// The rules of later kinds, each with its position among all rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    later_rules: Vec<(usize, AlarmRule)>,
+}
+
+impl StoredSettings {
+    fn of(settings: &AlarmSettings) -> Self {
+        let is_later = |rule: &AlarmRule| matches!(rule.kind, RuleKind::DiskCorrupt | RuleKind::DiskFailing);
+        let mut known = settings.clone();
+        known.rules.retain(|rule| !is_later(rule));
+        Self {
+            known,
+            later_rules: settings.rules.iter().cloned().enumerate().filter(|(_, rule)| is_later(rule)).collect(),
+        }
+    }
+
+    fn joined(mut self) -> AlarmSettings {
+        for (position, rule) in self.later_rules {
+            self.known.rules.insert(position.min(self.known.rules.len()), rule);
+        }
+        self.known
+    }
 }
 
 #[derive(Deserialize)]
@@ -72,11 +102,11 @@ impl AlarmFiles {
 
     /// Returns the settings, with a warning if they come from the copy. Without a file, the defaults apply.
     pub fn read_settings(&self) -> Result<(AlarmSettings, Option<String>), AlarmFileError> {
-        match self.read(SETTINGS) {
-            Ok(settings) => Ok((settings.unwrap_or_default(), None)),
-            Err(problem @ AlarmFileError::Damaged { .. }) => match self.read(SETTINGS_COPY) {
+        match self.read::<StoredSettings>(SETTINGS) {
+            Ok(settings) => Ok((settings.unwrap_or_default().joined(), None)),
+            Err(problem @ AlarmFileError::Damaged { .. }) => match self.read::<StoredSettings>(SETTINGS_COPY) {
                 Ok(Some(copy)) => {
-                    Ok((copy, Some(format!("{problem}; its copy is used, and the next change repairs it"))))
+                    Ok((copy.joined(), Some(format!("{problem}; its copy is used, and the next change repairs it"))))
                 }
                 _ => Err(AlarmFileError::DamagedWithoutCopy(Box::new(problem))),
             },
@@ -89,8 +119,9 @@ impl AlarmFiles {
         let lock = self.open(LOCK, OpenOptions::new().create(true)).and_then(|file| file.lock().map(|()| file));
         let _lock = lock.map_err(|error| AlarmFileError::Write { path: self.directory.join(LOCK), error })?;
         let settings = self.read_settings()?.0.with(change, now_ms)?;
+        let contents = &StoredSettings::of(&settings);
         for name in [SETTINGS_COPY, SETTINGS] {
-            self.write(name, serde_json::to_vec_pretty(&VersionedFile { version: VERSION, contents: &settings }))?;
+            self.write(name, serde_json::to_vec_pretty(&VersionedFile { version: VERSION, contents }))?;
         }
         Ok(settings)
     }
@@ -166,7 +197,6 @@ mod tests {
     use crate::alarms::dispatch::Dispatch;
     use crate::alarms::message::tests::origin;
     use crate::alarms::readings::{RuleReadings, SubjectReading};
-    use crate::alarms::rule::{AlarmRule, RuleKind};
     use crate::alarms::settings::SilencePlan;
 
     fn silence(pattern: &str) -> SettingsChange {
@@ -208,6 +238,17 @@ mod tests {
         state.outboxes.values_mut().next().unwrap().settle(&event, &Err(DeliveryFailure::ServiceCode(19021)), 300_000);
         files.write_state(&state).unwrap();
         (directory, files, settings, state)
+    }
+
+    #[test]
+    fn rules_of_later_kinds_are_hidden_from_earlier_releases() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = AlarmFiles::new(directory.path());
+        let settings = files.change_settings(&silence("test-*"), 0).unwrap();
+        assert!(settings.rule("disk-corrupt").is_ok());
+        assert_eq!(files.read_settings().unwrap().0, settings);
+        let earlier: AlarmSettings = files.read(SETTINGS).unwrap().unwrap();
+        assert_eq!(earlier.rules.len(), settings.rules.len() - 2);
     }
 
     #[test]

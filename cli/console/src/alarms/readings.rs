@@ -4,6 +4,7 @@
 //! Nodes and partitions are normal only if `insight::evidence` finds them good.
 
 use odradek_operations::insight::evidence::{BrokerState, HealthVerdict};
+use odradek_operations::insight::integrity;
 
 use super::rule::{AlarmRule, RuleKind, SubjectFilter, SubjectKind};
 use super::{groups, node_troubles};
@@ -13,6 +14,8 @@ const FORECAST_PARTS: [ClusterPart; 2] = [ClusterPart::Offsets, ClusterPart::Con
 /// The value of `broker-down` for a broker that runs without the controllers, and of `quorum` for controllers with another history.
 /// Both need another remedy than a start. Any other fault is 1.
 pub const ESTRANGED: f64 = 2.0;
+/// The value of `disk-failing` for a disk whose corruption recurs. A repair that waits is 1.
+pub const KEEPS_FAILING: f64 = 2.0;
 
 /// The value of one subject.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +92,7 @@ impl RuleReadings {
             RuleKind::DiskOffline | RuleKind::DiskUsed | RuleKind::DiskFull | RuleKind::TopicSize => {
                 snapshot.is_fresh(ClusterPart::Disks)
             }
+            RuleKind::DiskCorrupt | RuleKind::DiskFailing => snapshot.is_fresh(ClusterPart::Disks),
             // One silent coordinator leaves the groups of the others readable.
             RuleKind::Lag | RuleKind::Lost | RuleKind::Letters => {
                 snapshot.is_fresh(ClusterPart::Groups)
@@ -121,6 +125,17 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
             partitions(snapshot, topic, topic.below_min_isr + topic.under_replicated, topic.offline == 0)
         }),
         RuleKind::DiskOffline => disks(snapshot, |disk| Some(f64::from(disk.is_offline))),
+        RuleKind::DiskCorrupt => disks(snapshot, |disk| {
+            disk.integrity.as_ref().map(|it| f64::from(it.marked_count.saturating_add(it.repaired_last_day)))
+        }),
+        RuleKind::DiskFailing => disks(snapshot, |disk| {
+            let reported = disk.integrity.as_ref()?;
+            Some(if reported.is_failing {
+                KEEPS_FAILING
+            } else {
+                f64::from(integrity::first_stuck(reported).is_some())
+            })
+        }),
         RuleKind::DiskUsed => disks(snapshot, |disk| Some(disk.used_share()? * 100.0)),
         RuleKind::DiskFull => disks(snapshot, |disk| {
             // Without these parts, no growth is forecast.

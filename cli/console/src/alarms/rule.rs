@@ -48,6 +48,10 @@ pub enum RuleKind {
     UnderReplicated,
     /// A log directory has failed.
     DiskOffline,
+    /// A log directory has had a corrupt replica within the last day.
+    DiskCorrupt,
+    /// A log directory keeps getting corrupt, or has a corrupt replica that cannot be repaired.
+    DiskFailing,
     /// Disk usage is above a threshold such as 85%.
     DiskUsed,
     /// A disk will be full within a threshold such as 3d.
@@ -114,6 +118,7 @@ impl RuleKind {
             Self::ControllerDown => SubjectKind::Controller,
             Self::Security | Self::Store | Self::Queue => SubjectKind::Node,
             Self::DiskOffline | Self::DiskUsed | Self::DiskFull => SubjectKind::Disk,
+            Self::DiskCorrupt | Self::DiskFailing => SubjectKind::Disk,
             Self::Mirror => SubjectKind::Mirror,
             Self::Lag | Self::Lost | Self::Letters => SubjectKind::Group,
             Self::Offline | Self::BelowMinIsr | Self::UnderReplicated => SubjectKind::Topic,
@@ -226,6 +231,8 @@ impl AlarmRule {
             (RuleKind::Mirror, 0, 1, Critical),
             (RuleKind::Letters, 0, 0, Warning),
             (RuleKind::Balance, 0, 1, Critical),
+            (RuleKind::DiskCorrupt, 0, 0, Warning),
+            (RuleKind::DiskFailing, 0, 5, Critical),
         ];
         let rule = |(id, (kind, threshold, minutes, level)): (u64, (RuleKind, i64, i64, AlarmLevel))| Self {
             id,

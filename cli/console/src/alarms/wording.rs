@@ -6,7 +6,7 @@ use odradek_terminal::output;
 use serde::{Deserialize, Serialize};
 
 use super::engine::AlarmChange;
-use super::readings::ESTRANGED;
+use super::readings::{ESTRANGED, KEEPS_FAILING};
 use super::rule::{AlarmLevel, AlarmRule, RuleKind, SubjectKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -120,6 +120,11 @@ impl MessageLanguage {
                 (format!("has {amount} with replicas out of sync"), format!("有 {amount}的副本未同步"))
             }
             RuleKind::DiskOffline => ("is offline".into(), "已离线".into()),
+            RuleKind::DiskCorrupt => (format!("has had {amount} within a day"), format!("一天内出现了 {amount}")),
+            RuleKind::DiskFailing if value == KEEPS_FAILING => ("keeps failing".into(), "反复出错".into()),
+            RuleKind::DiskFailing => {
+                ("has a corrupt replica whose repair waits".into(), "有损坏的副本在等待修复".into())
+            }
             RuleKind::DiskUsed => (format!("is {amount} full"), format!("已使用 {amount}")),
             RuleKind::DiskFull => (format!("will be full in {amount}"), format!("将在 {amount}后写满")),
             RuleKind::Lag => (format!("is {amount} behind"), format!("落后 {amount}")),
@@ -154,6 +159,10 @@ impl MessageLanguage {
             }
             RuleKind::UnderReplicated => ("a replica is out of sync".into(), "副本未同步".into()),
             RuleKind::DiskOffline => ("a disk is offline".into(), "磁盘离线".into()),
+            RuleKind::DiskCorrupt => ("a disk has had a corrupt replica".into(), "磁盘上出现过损坏的副本".into()),
+            RuleKind::DiskFailing => {
+                ("a disk keeps failing, or a repair waits".into(), "磁盘反复出错，或修复在等待".into())
+            }
             RuleKind::DiskUsed => (format!("a disk is more than {limit} full"), format!("磁盘使用率超过 {limit}")),
             RuleKind::DiskFull => (format!("a disk will be full within {limit}"), format!("磁盘将在 {limit}内写满")),
             RuleKind::Lag => (format!("a group is more than {limit} behind"), format!("消费组落后超过 {limit}")),
@@ -225,6 +234,14 @@ impl MessageLanguage {
             RuleKind::DiskOffline => self.pick(
                 "Repair or replace the disk, and restart the broker. Its log names the error.",
                 "请修复或更换磁盘，然后重启 Broker。其日志中记录了错误原因。",
+            ),
+            RuleKind::DiskCorrupt => self.pick(
+                "The broker repairs its replicas automatically. Check the health of the disk and of the machine's memory.",
+                "Broker 会自动修复副本。请检查该磁盘和机器内存的健康状况。",
+            ),
+            RuleKind::DiskFailing => self.pick(
+                "Follow the remedy that odradek status shows. Move the replicas off a disk that keeps failing, and replace it.",
+                "请按照 odradek status 给出的方法处理。对于反复出错的磁盘，请迁走其副本并更换磁盘。",
             ),
             RuleKind::DiskUsed | RuleKind::DiskFull => self.pick(
                 "Shorten the retention of the largest topics, move replicas to other brokers, or add space.",
@@ -299,6 +316,9 @@ impl MessageLanguage {
             }
             RuleKind::Letters => self.pick(output::counted(value as usize, "dead letter"), format!("{count} 条死信")),
             RuleKind::Mirror => self.pick(output::counted(value as usize, "problem"), format!("{count} 个问题")),
+            RuleKind::DiskCorrupt => {
+                self.pick(output::counted(value as usize, "corrupt replica"), format!("{count} 个损坏的副本"))
+            }
             RuleKind::TopicSize => output::bytes(value as u64),
             _ => self.pick(output::counted(value as usize, "partition"), format!("{count} 个分区")),
         }

@@ -7,6 +7,7 @@ mod broker;
 mod decommission;
 pub mod elect;
 mod features;
+pub mod integrity;
 pub mod losses;
 mod nodes;
 pub mod plan;

@@ -276,6 +276,7 @@ fn disk(directory: &DirectoryFacts, is_alive: bool, now_ms: i64) -> DiskSummary 
         stray_bytes: directory.stray_bytes,
         free_bytes: directory.free_bytes,
         total_bytes: directory.total_bytes,
+        integrity: directory.integrity.clone(),
         full_at_ms: forecast.as_ref().map(|forecast| now_ms + forecast.full_in_ms),
         growing_topic: forecast.map(|forecast| (forecast.topic, forecast.bytes_per_day)),
     }

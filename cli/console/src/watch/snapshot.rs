@@ -212,6 +212,8 @@ pub struct DiskSummary {
     pub full_at_ms: Option<i64>,
     /// The topic that grows most until then, and its bytes a day.
     pub growing_topic: Option<(String, u64)>,
+    /// `None` for a broker that does not look for corruption.
+    pub integrity: Option<odradek_proto::admin::LogDirIntegrity>,
 }
 
 impl DiskSummary {

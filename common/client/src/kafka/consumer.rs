@@ -296,12 +296,17 @@ impl Consumer {
         }
         let bytes = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
         let received_bytes = bytes.len();
-        let Some(bytes) = self.continuous(partition, &wanted, bytes, data.high_watermark).await? else { return Ok(None) };
+        let Some(bytes) = self.continuous(partition, &wanted, bytes, data.high_watermark).await? else {
+            return Ok(None);
+        };
         let selected = batches::select(bytes, data.aborted_transactions.unwrap_or_default(), &wanted);
         let (batches, next) = match selected.map_err(|error| error.to_string()) {
             Ok(selected) => selected,
             Err(error) => {
-                return self.await_whole_leader(partition, &(wanted.start..wanted.start + 1), &error).await.map(|()| None);
+                return self
+                    .await_whole_leader(partition, &(wanted.start..wanted.start + 1), &error)
+                    .await
+                    .map(|()| None);
             }
         };
         self.deadline = self.cluster.brokers.world.instant() + self.cluster.brokers.timeout;
@@ -362,7 +367,12 @@ impl Consumer {
 
     /// Handles batches that cannot be read. Fails with `error` unless the leader confirms the corruption, and so gives way to another
     /// replica or is repaired.
-    async fn await_whole_leader(&mut self, partition: i32, offsets: &Range<i64>, error: &str) -> Result<(), ClientError> {
+    async fn await_whole_leader(
+        &mut self,
+        partition: i32,
+        offsets: &Range<i64>,
+        error: &str,
+    ) -> Result<(), ClientError> {
         if self.is_leader_corrupt(partition, offsets).await {
             return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await;
         }
@@ -374,7 +384,8 @@ impl Consumer {
         let cluster = &self.cluster;
         let mut next = Some((offsets.start - 1).max(0));
         while let Some(offset) = next.filter(|offset| *offset < offsets.end) {
-            let checked = cluster.brokers.check_segment(cluster.leader(partition), &cluster.topic, partition, offset).await;
+            let checked =
+                cluster.brokers.check_segment(cluster.leader(partition), &cluster.topic, partition, offset).await;
             let Ok(Some(check)) = checked else { return false };
             if check.corrupt.iter().any(|range| range.end > offsets.start) {
                 return true;

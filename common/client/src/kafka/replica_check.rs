@@ -30,7 +30,8 @@ impl SegmentCheck {
     /// The field of the response.
     pub fn field(outcome: Result<Self, ErrorCode>) -> RawTaggedField {
         let (code, check) = outcome.map_or_else(|code| (code, Self::default()), |check| (ErrorCode::None, check));
-        let head = [code.code().into(), check.next.unwrap_or(-1), check.read_bytes as i64, check.may_be_compacted.into()];
+        let head =
+            [code.code().into(), check.next.unwrap_or(-1), check.read_bytes as i64, check.may_be_compacted.into()];
         let ranges = check.corrupt.into_iter().flat_map(|range| [range.start, range.end]);
         own::numbers_field(own::CHECK_REPLICA, head.into_iter().chain(ranges))
     }

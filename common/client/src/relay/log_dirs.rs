@@ -38,7 +38,8 @@ pub async fn read(
         named if named.is_empty() => Some(relay.brokers()).filter(|all| !all.is_empty()).ok_or_else(no_broker)?,
         named => named.into_iter().map(|id| relay.broker(id)).collect::<Result<_, _>>()?,
     };
-    let unknown_tagged_fields = [own::UNSERVED_BYTES, own::LOG_DIR_INTEGRITY].map(|tag| own::numbers_field(tag, [])).into();
+    let unknown_tagged_fields =
+        [own::UNSERVED_BYTES, own::LOG_DIR_INTEGRITY].map(|tag| own::numbers_field(tag, [])).into();
     let everything = DescribeLogDirsRequest { topics: None, unknown_tagged_fields };
     let (responses, silent) = relay.ask_all(&peers, DESCRIBE_LOG_DIRS, &everything).await;
     let silent =

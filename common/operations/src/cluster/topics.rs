@@ -4,6 +4,7 @@ pub mod changes;
 pub mod deleted;
 pub mod logs;
 pub mod tiers;
+pub mod verification;
 
 use std::collections::BTreeMap;
 

@@ -68,6 +68,7 @@ impl DiskUsage {
                 total_bytes: dir.total_bytes.map(size),
                 kept_bytes: dir.kept_bytes.map(size),
                 stray_bytes: dir.stray_bytes.map(size),
+                integrity: dir.integrity,
                 replicas: replicas.collect(),
             }
         });

@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
+use odradek_proto::admin::LogDirIntegrity;
 
 pub const DAY_MS: i64 = 86_400_000;
 pub const HOUR_MS: i64 = 3_600_000;
@@ -34,6 +35,8 @@ pub struct DirectoryFacts {
     pub kept_bytes: Option<u64>,
     /// The logs that were set aside.
     pub stray_bytes: Option<u64>,
+    /// `None` for a broker that does not look for corruption.
+    pub integrity: Option<LogDirIntegrity>,
     pub replicas: Vec<ReplicaFacts>,
 }
 

@@ -4,7 +4,7 @@
 
 use odradek_client::text::{bytes, counted, some_of};
 use odradek_node::log::VERSION_REFUSED;
-use odradek_proto::admin::{BalanceFinding, Loss, OpenLosses};
+use odradek_proto::admin::{BalanceFinding, LogDirIntegrity, Loss, OpenLosses};
 use serde::Serialize;
 
 use super::disks::{DirectoryFacts, DiskForecast};
@@ -13,7 +13,7 @@ use super::group_findings::GroupTrouble;
 use super::lag::{GroupLag, command};
 use super::node_troubles::NodeTrouble;
 use super::quorum::{QuorumHealth, RECOVER_COMMAND};
-use super::{ReaderClock, group_findings, span};
+use super::{ReaderClock, group_findings, integrity, span};
 use crate::cluster::balance;
 
 /// One client with a wrong password is refused by every broker.
@@ -82,7 +82,7 @@ impl DataSafety {
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
     /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `twin`, `broker`, `offline`, `writes`, `copies`, `disk`,
-    /// `balance`, `lost`, `late` or `unknown`.
+    /// `corrupt`, `balance`, `lost`, `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
@@ -116,6 +116,12 @@ pub enum FindingSubject {
         path: String,
         trouble: DirectoryTrouble,
     },
+    /// A directory has corrupt replicas, or keeps failing.
+    Corruption {
+        broker: i32,
+        path: String,
+        integrity: LogDirIntegrity,
+    },
     Node(NodeTrouble),
     Balance(BalanceFinding),
     Loss(Box<Loss>),
@@ -136,7 +142,7 @@ pub enum DirectoryTrouble {
 /// Something that an operator may want to know, and that needs nobody.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HealthNote {
-    /// `balance`, `missed`, `strays` or `refused`.
+    /// `balance`, `missed`, `strays`, `repaired`, `scrub` or `refused`.
     pub kind: &'static str,
     pub text: String,
     pub next_command: String,
@@ -169,11 +175,12 @@ impl ClusterFacts {
         let is_confirmed = nodes.quorum.is_some()
             && nodes.brokers.keys().any(|id| nodes.verdict_of_broker(*id) == HealthVerdict::Good)
             && topics.iter().all(|topic| topic.unconfirmed == 0);
+        let has_corruption = self.directories.iter().flat_map(|one| &one.integrity).any(|one| one.marked_count > 0);
         if topics.iter().any(|topic| topic.offline > 0) {
             DataSafety::Unavailable
         } else if has_loss {
             DataSafety::Lost
-        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) {
+        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) || has_corruption {
             DataSafety::AtRisk
         } else if is_confirmed && self.gaps.is_empty() {
             DataSafety::Safe
@@ -196,6 +203,7 @@ impl ClusterFacts {
             self.of_partitions("copies", "replicas are out of sync in", |topic| topic.under_replicated),
         ];
         findings.extend(of_brokers_and_topics.into_iter().flatten());
+        findings.extend(self.directories.iter().filter_map(|directory| integrity::finding(directory, clock)));
         findings.extend(self.directories.iter().filter_map(|directory| of_directory(directory, clock)));
         findings.extend(
             self.balance.iter().filter(|one| one.level == balance::PROBLEM).map(|one| {
@@ -233,7 +241,12 @@ impl ClusterFacts {
             self.refused_peers.iter().partition(|refusal| refusal.event == VERSION_REFUSED);
         let refused =
             [versions, logins].into_iter().flat_map(|all| all.into_iter().take(REFUSALS_SHOWN)).map(of_refusal);
-        of_balancer.chain(missed).chain(strays).chain(refused).collect()
+        of_balancer
+            .chain(missed)
+            .chain(strays)
+            .chain(integrity::notes(&self.directories, clock))
+            .chain(refused)
+            .collect()
     }
 
     fn has_active_controller(&self) -> bool {
@@ -394,6 +407,7 @@ mod tests {
         let disk = |broker, free| DirectoryFacts {
             kept_bytes: None,
             stray_bytes: None,
+            integrity: None,
             broker,
             path: "/d".into(),
             is_offline: false,

@@ -8,6 +8,7 @@ pub mod evidence;
 pub mod group_findings;
 pub mod group_watch;
 pub mod health;
+pub mod integrity;
 pub mod lag;
 pub mod node_troubles;
 pub mod queue;

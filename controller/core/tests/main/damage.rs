@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use odradek_common::{ApiError, BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition, TopicPartition, Uuid};
+use odradek_common::{
+    ApiError, BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition, TopicPartition, Uuid,
+};
 use odradek_controller_core::Event;
 use odradek_controller_core::alter_partition::{AlterPartition, IsrChange};
 use odradek_controller_core::damage::BrokerMarks;
@@ -103,7 +105,8 @@ fn preferred_elections_pass_over_a_marked_replica() {
     }
     let wanted = [TopicPartition::new("t", 0)];
     let elect = |cluster: &mut Cluster| {
-        let elections = cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Preferred, Some(&wanted)));
+        let elections =
+            cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Preferred, Some(&wanted)));
         elections.into_iter().next().expect("one").result
     };
     let refused = elect(&mut cluster).expect_err("it is marked");

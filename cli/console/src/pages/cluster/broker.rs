@@ -8,7 +8,7 @@ use super::decommission::{self, Decommission};
 use super::nodes::{self, disk_cell};
 use super::plan::id_list;
 use super::reassign::Reassign;
-use super::{ALL_CONFIGS, tabs};
+use super::{ALL_CONFIGS, integrity, tabs};
 use crate::history::{SeriesMeasure, SeriesSubject};
 use crate::pages::charts::SubjectCharts;
 use crate::pages::timeline::{self, ChangeSubject};
@@ -55,6 +55,7 @@ pub async fn show(v: &Visit) -> PageResult {
     let body = html! {
         (progress)
         (disks(v, id, &snapshot))
+        (integrity::section(v, snapshot.broker(id).map_or(&[][..], |broker| &broker.disks)))
         (charts)
         (configs_section(v, &client, broker, &snapshot).await)
         (ui::section(v.t("What changed", "最近变更"), "", changes))

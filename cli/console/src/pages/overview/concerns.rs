@@ -6,7 +6,7 @@ use odradek_operations::insight::health::{DirectoryTrouble, FindingSubject, Heal
 use odradek_operations::insight::node_troubles::{NodeTrouble, TroubleArea};
 use odradek_operations::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 
-use crate::pages::cluster::{balance, losses};
+use crate::pages::cluster::{balance, integrity, losses};
 use crate::pages::groups;
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, ReadingGap};
@@ -21,6 +21,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut clauses = Vec::new();
     let mut offline = 0;
     let mut filling = 0;
+    let mut corrupt = 0;
     let mut unhonoured = 0;
     let mut has_store_trouble = false;
     let mut has_queue_trouble = false;
@@ -67,6 +68,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
             )),
             FindingSubject::Directory { trouble: DirectoryTrouble::Offline, .. } => offline += 1,
             FindingSubject::Directory { .. } => filling += 1,
+            FindingSubject::Corruption { .. } => corrupt += 1,
             FindingSubject::Balance(_) => is_balancer_stuck = true,
             FindingSubject::Node(trouble) => match trouble.area() {
                 TroubleArea::Security => unhonoured += 1,
@@ -95,6 +97,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses.extend(has_twin.then(|| v.t("a broker id is used twice", "有 Broker 存在重复进程").to_owned()));
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
+    clauses.extend(counted(corrupt, "disk has corrupted data", "disks have corrupted data", "块磁盘出现数据损坏"));
     clauses.extend(counted(filling, "disk is filling up", "disks are filling up", "块磁盘即将写满"));
     clauses.extend(is_balancer_stuck.then(|| v.t("the balancer needs attention", "自动均衡需要处理").to_owned()));
     clauses.extend(groups::findings::clauses(v, snapshot));
@@ -131,6 +134,7 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
         FindingSubject::CutOffBrokers(ids) => of_cut_off_brokers(v, ids),
         FindingSubject::Partitions { count, topics } => of_partitions(v, snapshot, finding.kind, *count, topics),
         FindingSubject::Directory { broker, path, trouble } => of_directory(v, snapshot, *broker, path, trouble),
+        FindingSubject::Corruption { broker, path, integrity } => integrity::concern(v, *broker, path, integrity),
         FindingSubject::Node(trouble) => of_node(v, trouble),
         FindingSubject::Balance(finding) => balance::concern(v, finding),
         FindingSubject::Loss(loss) => losses::concern(v, loss),

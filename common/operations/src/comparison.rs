@@ -1,4 +1,5 @@
-//! Compares the two logs of one partition, without I/O. `verify` fetches the batches that a comparison wants.
+//! Compares two logs of one partition, without I/O: a mirror's with its source's, or those of two replicas. The caller fetches the
+//! batches that a comparison wants.
 //!
 //! Without compaction, both sides must have the same batches, byte for byte. With it, each side may have removed other records, but
 //! a reader of either log must end with the same value for each key. A committed record that only one side has makes its key a
@@ -20,16 +21,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::ops::{Range, RangeInclusive};
 
+use bytes::Bytes;
 use odradek_client::kafka::batches;
 use odradek_common::LeaderEpoch;
 use odradek_records::old_formats::{self, OldMessageError};
 use odradek_records::{Batch, BatchError, BatchHeader, Batches, DECOMPRESSED_BYTES_MAX, Record};
+use odradek_wire::fetch_response::AbortedTransaction;
 use siphasher::sip::SipHasher13;
-
-use super::queries::FetchedBatches;
 
 /// The suspects that a comparison holds. Each takes about 40 bytes.
 pub const SUSPECTS_MAX: usize = 1_000_000;
+
+#[derive(Clone, Default)]
+pub struct FetchedBatches {
+    pub bytes: Bytes,
+    pub aborted: Vec<AbortedTransaction>,
+    pub last_stable_offset: i64,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogSide {
@@ -107,6 +115,8 @@ pub struct LogComparison {
     pub compacted_records: i64,
     /// Rises whenever the position in a log advances.
     pub step_count: u64,
+    /// The sides as a difference names them.
+    names: [String; 2],
     stage: ComparisonStage,
     cursors: [LogCursor; 2],
     /// The hashes of the keys that this pass judges.
@@ -124,11 +134,17 @@ impl LogComparison {
             equal_records: 0,
             compacted_records: 0,
             step_count: 0,
+            names: LogSide::BOTH.map(|side| side.name().to_owned()),
             stage: ComparisonStage::Common,
             keys: 0..=u64::MAX,
             suspects: BTreeMap::new(),
             suspects_max: SUSPECTS_MAX,
         }
+    }
+
+    /// For sides other than those of a mirror.
+    pub fn named(self, names: [String; 2]) -> Self {
+        Self { names, ..self }
     }
 
     pub fn is_done(&self) -> bool {
@@ -247,8 +263,9 @@ impl LogComparison {
                 if is_same_message || self.is_compacted && identity(&there) == identity(&here) {
                     return self.compare_records(source, local);
                 }
+                let [first, second] = &self.names;
                 let reason = format!(
-                    "the batch has checksum {:08x} and leader epoch {} at the source, and {:08x} and {} here",
+                    "the batch has checksum {:08x} and leader epoch {} at {first}, and {:08x} and {} at {second}",
                     there.crc, there.leader_epoch, here.crc, here.leader_epoch
                 );
                 Err(ComparisonFailure::different(there.base_offset.0, reason))
@@ -258,7 +275,7 @@ impl LogComparison {
                 let mut fronts = self.cursors.iter().filter_map(|cursor| cursor.unread.front());
                 let overlaps = fronts.any(|next| next.batch.header.base_offset <= header.last_offset());
                 if header.record_count > 0 && (overlaps || !self.is_compacted) {
-                    let reason = format!("only {} has this batch", only.side.name());
+                    let reason = format!("only {} has this batch", self.names[only.side as usize]);
                     return Err(ComparisonFailure::different(header.base_offset.0, reason));
                 }
                 only.records()?.try_for_each(|record| record.map(|record| self.on_one_side(only, &record)))
@@ -333,7 +350,10 @@ impl LogComparison {
             } else {
                 "record, and it is the last one of its key"
             };
-            return Err(ComparisonFailure::different(*offset, format!("only {} has this {what}", holder.name())));
+            return Err(ComparisonFailure::different(
+                *offset,
+                format!("only {} has this {what}", self.names[*holder as usize]),
+            ));
         }
         self.stage = match (self.stage, self.keys.end().checked_add(1)) {
             (ComparisonStage::Common, _) => ComparisonStage::Tails,

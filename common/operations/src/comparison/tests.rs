@@ -4,7 +4,6 @@
 use odradek_common::time::Timestamp;
 use odradek_common::{Offset, ProducerEpoch, ProducerId};
 use odradek_records::{Codec, EndTxnMarker, RecordBatchBuilder, payload, raw_records, rewrite};
-use odradek_wire::fetch_response::AbortedTransaction;
 
 use super::*;
 

@@ -1,0 +1,273 @@
+//! Verifies the replicas of topics: each broker checks its own files, and the replicas that are whole are then compared with one of them.
+//!
+//! Nothing is changed from here. A broker marks and repairs the corruption that it finds, as after any other check. Replicas that are
+//! valid and differ are only reported, because no vote could tell which one is right.
+
+use std::cell::Cell;
+use std::ops::Range;
+
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use odradek_client::kafka::AttemptFailure;
+use odradek_client::kafka::leaders::LeaderQuery as _;
+use odradek_client::kafka::offsets::OffsetQuery;
+use odradek_client::text::some_of;
+use odradek_common::ErrorCode;
+use odradek_metadata::{PartitionRegistration, Topic};
+use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
+use odradek_wire::fetch_response::PartitionData;
+use odradek_wire::{FetchRequest, Records};
+use serde::Serialize;
+
+use crate::cluster::BrokerClient;
+use crate::comparison::{ComparisonFailure, FetchedBatches, LogComparison, LogSide};
+
+const PARTITIONS_AT_ONCE: usize = 4;
+const FETCH_BYTES: i32 = 4 << 20;
+/// The versions in which a follower serves consumers, with the names of topics.
+const FETCH: (i16, i16) = (11, 12);
+/// ListOffsets for the first offset on the broker's own disk. All replicas share the older records in the object store.
+const EARLIEST_LOCAL: i64 = -4;
+const LIST_OFFSETS: (i16, i16) = (8, 8);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaVerdict {
+    /// Its files are valid, and it agrees with the other intact replicas.
+    Intact,
+    Corrupt,
+    /// Its files are valid, and it has other records than the replica that it was compared with.
+    Different,
+    Unverified,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct VerifiedReplica {
+    pub topic: String,
+    pub partition: i32,
+    pub broker: i32,
+    pub verdict: ReplicaVerdict,
+    /// Empty for an intact replica.
+    pub reason: String,
+    pub checked_bytes: u64,
+    /// The records that it shares with the partition's first intact replica. 0 for that one.
+    pub equal_records: i64,
+    #[serde(skip)]
+    may_be_compacted: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct VerificationProgress {
+    pub finished_partitions: usize,
+    pub checked_bytes: u64,
+    pub compared_bytes: u64,
+}
+
+pub struct TopicVerifier<'a> {
+    /// With the addresses of the serving brokers.
+    pub brokers: &'a BrokerClient,
+    pub progress: &'a Cell<VerificationProgress>,
+}
+
+impl VerifiedReplica {
+    fn judge(&mut self, verdict: ReplicaVerdict, reason: String) {
+        self.verdict = verdict;
+        self.reason = reason;
+    }
+}
+
+impl TopicVerifier<'_> {
+    /// The replicas of these partitions, in their order.
+    pub async fn verify(&self, partitions: Vec<(&Topic, i32, &PartitionRegistration)>) -> Vec<VerifiedReplica> {
+        let verified =
+            stream::iter(partitions).map(|(topic, index, one)| self.verify_partition(&topic.name, index, one));
+        let mut replicas = verified.buffer_unordered(PARTITIONS_AT_ONCE).concat().await;
+        replicas.sort_by(|a, b| (&a.topic, a.partition, a.broker).cmp(&(&b.topic, b.partition, b.broker)));
+        replicas
+    }
+
+    fn advance(&self, change: impl FnOnce(&mut VerificationProgress)) {
+        let mut progress = self.progress.get();
+        change(&mut progress);
+        self.progress.set(progress);
+    }
+
+    async fn verify_partition(
+        &self,
+        topic: &str,
+        index: i32,
+        partition: &PartitionRegistration,
+    ) -> Vec<VerifiedReplica> {
+        let mut ids = partition.replicas.to_vec();
+        ids.sort_by_key(|id| (*id != partition.leader, !partition.isr.contains(id)));
+        let mut replicas = join_all(ids.iter().map(|id| self.check(topic, index, id.0))).await;
+        let mut intact = replicas.iter_mut().filter(|replica| replica.verdict == ReplicaVerdict::Intact);
+        if let Some(first) = intact.next() {
+            for other in intact {
+                match self.compare([&*first, &*other]).await {
+                    Ok(equal_records) => other.equal_records = equal_records,
+                    Err(ComparisonFailure::Different { offset, reason }) => {
+                        let reason = format!("it differs from broker {} at offset {offset}: {reason}", first.broker);
+                        other.judge(ReplicaVerdict::Different, reason);
+                    }
+                    Err(ComparisonFailure::Unreadable { side, offset, reason }) => {
+                        let broker = [first.broker, other.broker][side as usize];
+                        let reason =
+                            format!("not compared, because broker {broker} does not serve offset {offset}: {reason}");
+                        other.judge(ReplicaVerdict::Unverified, reason);
+                    }
+                }
+            }
+        }
+        self.advance(|progress| progress.finished_partitions += 1);
+        replicas
+    }
+
+    async fn check(&self, topic: &str, partition: i32, broker: i32) -> VerifiedReplica {
+        let mut replica = VerifiedReplica {
+            topic: topic.to_owned(),
+            partition,
+            broker,
+            verdict: ReplicaVerdict::Intact,
+            reason: String::new(),
+            checked_bytes: 0,
+            equal_records: 0,
+            may_be_compacted: false,
+        };
+        let mut corrupt = Vec::new();
+        let mut next = Some(0);
+        while let Some(offset) = next.take() {
+            match self.brokers.check_segment(broker, topic, partition, offset).await {
+                Ok(Some(check)) => {
+                    self.advance(|progress| progress.checked_bytes += check.read_bytes);
+                    replica.checked_bytes += check.read_bytes;
+                    replica.may_be_compacted |= check.may_be_compacted;
+                    corrupt.extend(check.corrupt);
+                    next = check.next.filter(|next| *next > offset);
+                }
+                Ok(None) => {
+                    replica.judge(ReplicaVerdict::Unverified, "the broker cannot check replicas; upgrade it".into())
+                }
+                Err(failure) => replica.judge(ReplicaVerdict::Unverified, self.describe(broker, failure)),
+            }
+        }
+        if !corrupt.is_empty() {
+            replica.judge(ReplicaVerdict::Corrupt, describe_ranges(corrupt));
+        }
+        replica
+    }
+
+    /// The number of equal records among the committed offsets that both replicas have on their disks.
+    async fn compare(&self, replicas: [&VerifiedReplica; 2]) -> Result<i64, ComparisonFailure> {
+        let is_compacted = replicas.iter().any(|replica| replica.may_be_compacted);
+        let unreadable = |side: LogSide, offset, failure| {
+            ComparisonFailure::unreadable(side, offset, self.describe(replicas[side as usize].broker, failure))
+        };
+        let end_of = |data: &PartitionData| if is_compacted { data.last_stable_offset } else { data.high_watermark };
+        let mut offsets = 0..i64::MAX;
+        for (side, replica) in LogSide::BOTH.into_iter().zip(replicas) {
+            let start = self.local_start(replica).await.map_err(|failure| unreadable(side, 0, failure))?;
+            let data = self
+                .fetch(replica, start, 1, is_compacted)
+                .await
+                .map_err(|failure| unreadable(side, start, failure))?;
+            offsets = offsets.start.max(start)..offsets.end.min(end_of(&data));
+        }
+        let names = replicas.map(|replica| format!("broker {}", replica.broker));
+        let mut comparison = LogComparison::new(offsets.start.min(offsets.end)..offsets.end, is_compacted).named(names);
+        while !comparison.is_done() {
+            for (side, replica) in LogSide::BOTH.into_iter().zip(replicas) {
+                let Some(offset) = comparison.wanted(side) else { continue };
+                let steps = comparison.step_count;
+                match self.fetch(replica, offset, FETCH_BYTES, is_compacted).await {
+                    Ok(data) => {
+                        let end = end_of(&data);
+                        let bytes = data.records.and_then(Records::into_bytes).unwrap_or_default();
+                        self.advance(|progress| progress.compared_bytes += bytes.len() as u64);
+                        if bytes.is_empty() {
+                            comparison.on_exhausted(side, end);
+                        } else {
+                            let aborted = data.aborted_transactions.unwrap_or_default();
+                            comparison.receive(side, FetchedBatches { bytes, aborted, last_stable_offset: end })?;
+                        }
+                    }
+                    Err(AttemptFailure::Refused(ErrorCode::OffsetOutOfRange)) => {
+                        let start =
+                            self.local_start(replica).await.map_err(|failure| unreadable(side, offset, failure))?;
+                        if start > offset {
+                            comparison.on_log_start(start);
+                        }
+                    }
+                    Err(failure) => return Err(unreadable(side, offset, failure)),
+                }
+                if comparison.step_count == steps {
+                    return Err(ComparisonFailure::unreadable(side, offset, "it returns no batch"));
+                }
+            }
+            comparison.advance()?;
+        }
+        Ok(comparison.equal_records)
+    }
+
+    async fn local_start(&self, replica: &VerifiedReplica) -> Result<i64, AttemptFailure> {
+        let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::at(EARLIEST_LOCAL) };
+        let request =
+            OffsetQuery::request([(replica.topic.as_str().into(), vec![(replica.partition, query)])].into_iter());
+        let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, LIST_OFFSETS, &request).await?;
+        let found = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
+        answered(found.map(|one| (one.error_code, one.offset)))
+    }
+
+    async fn fetch(
+        &self,
+        replica: &VerifiedReplica,
+        fetch_offset: i64,
+        partition_max_bytes: i32,
+        reads_committed: bool,
+    ) -> Result<PartitionData, AttemptFailure> {
+        let partition =
+            FetchPartition { partition: replica.partition, fetch_offset, partition_max_bytes, ..Default::default() };
+        let topic =
+            FetchTopic { topic: replica.topic.as_str().into(), partitions: vec![partition], ..Default::default() };
+        let request = FetchRequest {
+            replica_id: -1,
+            isolation_level: reads_committed.into(),
+            topics: vec![topic],
+            ..Default::default()
+        };
+        // A follower refuses for a moment when the partition gets another leader, as after a finding.
+        let retries = self.brokers.retries();
+        loop {
+            let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, FETCH, &request).await?;
+            let found = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
+            match answered(found.map(|one| (one.error_code, one))) {
+                Err(failure) if !failure.is_final() && !retries.is_over() => retries.pause().await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn describe(&self, broker: i32, failure: AttemptFailure) -> String {
+        match failure {
+            _ if !self.brokers.addresses.contains_key(&broker) => format!("broker {broker} is not serving"),
+            AttemptFailure::Refused(code) => format!("the broker returns {code}"),
+            AttemptFailure::NoResponse(reason) => format!("no response from {reason}"),
+            AttemptFailure::Final(error) => error.message,
+        }
+    }
+}
+
+fn answered<T>(found: Option<(i16, T)>) -> Result<T, AttemptFailure> {
+    match found {
+        Some((0, answer)) => Ok(answer),
+        Some((code, _)) => Err(AttemptFailure::Refused(ErrorCode::from_code(code))),
+        None => Err(AttemptFailure::Refused(ErrorCode::UnknownServerError)),
+    }
+}
+
+fn describe_ranges(mut ranges: Vec<Range<i64>>) -> String {
+    ranges.sort_by_key(|range| (range.start, range.end));
+    ranges.dedup();
+    let words = ranges.iter().map(|range| format!("{} to {}", range.start, range.start.max(range.end - 1)));
+    format!("damage at the offsets {}", some_of(words))
+}
