@@ -309,6 +309,14 @@ impl Consumer {
                     .map(|()| None);
             }
         };
+        // Brokers replace records that no replica has by an empty batch.
+        for header in batches.iter().map(|batch| batch.header).filter(|header| header.record_count == 0) {
+            let offsets = header.base_offset.0.max(wanted.start)..header.next_offset().0.min(next);
+            if !offsets.is_empty() {
+                self.meets_corruption(partition, offsets.start).await;
+                self.note_missing(partition, offsets);
+            }
+        }
         self.deadline = self.cluster.brokers.world.instant() + self.cluster.brokers.timeout;
         self.backoff.reset();
         self.unread.insert(partition, next..wanted.end);
@@ -348,21 +356,34 @@ impl Consumer {
                 }
                 Continuity::Gap(base) => from..base,
             };
-            if self.may_be_compacted.is_none() {
-                let policy = self.cluster.topic_config("cleanup.policy").await;
-                self.may_be_compacted = policy.map(|policy| policy.contains("compact"));
-            }
-            // The leader also knows of an earlier policy, and needs no permission to read configs.
-            if self.may_be_compacted != Some(true) && self.is_leader_corrupt(partition, &(from..from + 1)).await {
+            if self.meets_corruption(partition, from).await {
                 return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await.map(|()| None);
             }
-            if !*self.may_be_compacted.get_or_insert(true) {
-                let end = gap.end.min(wanted.end);
-                eprintln!("odradek: {}-{partition}: offsets {from} to {} are missing", self.cluster.topic, end - 1);
-                self.missing_offsets += end.abs_diff(from);
+            if self.note_missing(partition, from..gap.end.min(wanted.end)) {
                 from = gap.end;
             }
         }
+    }
+
+    /// Finds out whether compaction explains offsets without records, and otherwise whether the leader's replica is corrupt there.
+    async fn meets_corruption(&mut self, partition: i32, offset: i64) -> bool {
+        if self.may_be_compacted.is_none() {
+            let policy = self.cluster.topic_config("cleanup.policy").await;
+            self.may_be_compacted = policy.map(|policy| policy.contains("compact"));
+        }
+        // The leader also knows of an earlier policy, and needs no permission to read configs.
+        self.may_be_compacted != Some(true) && self.is_leader_corrupt(partition, &(offset..offset + 1)).await
+    }
+
+    /// Reports offsets without records, unless compaction may have removed them. Returns whether it has.
+    fn note_missing(&mut self, partition: i32, offsets: Range<i64>) -> bool {
+        if *self.may_be_compacted.get_or_insert(true) {
+            return false;
+        }
+        let topic = &self.cluster.topic;
+        eprintln!("odradek: {topic}-{partition}: offsets {} to {} are missing", offsets.start, offsets.end - 1);
+        self.missing_offsets += offsets.end.abs_diff(offsets.start);
+        true
     }
 
     /// Handles batches that cannot be read. Fails with `error` unless the leader confirms the corruption, and so gives way to another
@@ -387,10 +408,10 @@ impl Consumer {
             let checked =
                 cluster.brokers.check_segment(cluster.leader(partition), &cluster.topic, partition, offset).await;
             let Ok(Some(check)) = checked else { return false };
+            self.may_be_compacted = Some(check.may_be_compacted);
             if check.corrupt.iter().any(|range| range.end > offsets.start) {
                 return true;
             }
-            self.may_be_compacted = Some(check.may_be_compacted);
             next = check.next;
         }
         false
