@@ -1,5 +1,6 @@
 //! Nodes, disks and networks that fail.
 
+mod corruption;
 mod directories;
 mod disasters;
 pub mod disks;

@@ -76,6 +76,7 @@ pages! {
     reassignment: "reassignment.md",
     balancing: "balancing.md",
     storage: "storage.md",
+    corruption: "corruption.md",
     tiered_storage: "tiered-storage.md",
     tuning: "tuning.md",
     diagnostics: "diagnostics.md",

@@ -1,0 +1,102 @@
+//! How corruption and scrubs appear in `status`, `topic verify`, the metrics, the console and its alarms.
+
+use std::fs;
+
+use anyhow::{Context, ensure};
+use odradek_tests::console::Console;
+use odradek_tests::wire::batches;
+use odradek_tests::{ensure_eq, wait_for};
+
+use super::damage::{Damage, overwrite, segments};
+use super::{LIMIT, fill, wait_whole, with_scrub, without_scrub};
+use crate::operations::metrics::wait_value;
+
+#[test]
+fn every_report_names_the_disk_until_it_is_repaired_and_afterwards() {
+    without_scrub(2).set("odradek.repair.partitions.per.day", 0).run(|cluster| {
+        let cli = cluster.cli();
+        let broker = cluster.broker(1);
+        let disk = broker.data().display().to_string();
+        let gauge = |name: &str| format!("odradek_log_directory_{name}{{logDirectory={disk}}}");
+        fill(cluster, "orders", &[1, 2])?;
+        cli.says("topic verify orders", 0, "orders: all replicas are intact and equal; 2 replicas of 1 partition")?;
+        Damage::FlippedBit.apply(&segments(cluster, 1, "orders", 0)?[3])?;
+        let verified = cli.run("topic verify orders")?.expect(1, "orders: 1 replica is corrupt")?;
+        ensure!(verified.contains(&disk) && verified.contains("offsets 400 to 439"), "{verified}");
+        wait_for(
+            "the whole replica leads",
+            LIMIT,
+            || Ok((cluster.client().leader("orders", 0)?.0 == 2).then_some(())),
+        )?;
+
+        // The mark outlasts a restart.
+        broker.stop()?;
+        broker.start()?;
+        cluster.client().wait_isr("orders", 0, &[1, 2])?;
+        cli.says("elect preferred orders", 1, "is corrupt")?;
+        let status = cli.run("status")?.expect(1, "some data has too few copies")?;
+        ensure!(status.contains(&format!("{disk} of broker 1")) && status.contains("(orders-0)"), "{status}");
+        wait_value(broker, &gauge("corrupt_replicas"), 1.0)?;
+        let console = Console::start(cluster, &["--interval", "200ms"])?;
+        console.wait_for("/", "A repair waits")?.expect("orders-0")?;
+        console.get("/cluster/broker?id=1")?.expect("Corruption and repair")?.expect("orders-0")?;
+        console.wait_for("/alarms", "has had 1 corrupt replica within a day")?;
+
+        // One repair reaches this limit.
+        cli.ok("config set brokers odradek.repair.partitions.per.day=1")?;
+        wait_whole(cluster, "orders", &[1, 2])?;
+        cli.says("status", 1, &format!("{disk} of broker 1 keeps failing"))?;
+        console.wait_for("/", "keeps failing")?;
+        wait_value(broker, &gauge("failing"), 1.0)?;
+        cli.ok("config set brokers odradek.repair.partitions.per.day=10")?;
+        let note = format!("note: broker 1 has repaired 1 corrupt replica in {disk}");
+        wait_for("a note is left", LIMIT, || cli.says("status", 0, &note).map(Some))?;
+        wait_value(broker, &gauge("corrupt_replicas"), 0.0)?;
+        wait_value(broker, &gauge("repaired_replicas"), 1.0)
+    });
+}
+
+#[test]
+fn the_time_of_the_last_scrub_is_shown_and_so_is_a_round_that_takes_too_long() {
+    with_scrub(1).run(|cluster| {
+        let cli = cluster.cli();
+        fill(cluster, "orders", &[1])?;
+        wait_for("a scrub has ended", LIMIT, || {
+            cli.says("status", 0, "every disk was checked within the last").map(Some)
+        })?;
+        let listed = cli.json("broker log-dirs")?;
+        ensure!(listed["directories"][0]["integrity"]["last_scrub_timestamp_ms"].as_i64() > Some(0), "{listed}");
+        cli.ok("config set brokers odradek.scrub.bytes.per.second=1024")?;
+        wait_for("a note on the slow round", LIMIT, || {
+            cli.says("status", 0, "more than the scrub interval of 1 s").map(Some)
+        })
+    });
+}
+
+#[test]
+fn valid_replicas_that_differ_are_reported_and_left_alone() {
+    without_scrub(3).run(|cluster| {
+        fill(cluster, "orders", &[1, 2, 3])?;
+        let segment = segments(cluster, 3, "orders", 0)?.swap_remove(3);
+        let bytes = fs::read(&segment)?;
+        let mut batch = batches(&bytes)?.first().context("a batch")?.bytes.to_vec();
+        let last = batch.len() - 2;
+        batch[last] ^= 1;
+        let checksum = crc32c::crc32c(&batch[21..]);
+        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+        overwrite(&segment, 0, &batch)?;
+        cluster.broker(2).stop()?;
+        cluster.client().wait_isr("orders", 0, &[1, 3])?;
+
+        let verified = cluster.cli().run("topic verify orders")?;
+        let text = verified.expect(1, "1 replica is different, 1 replica is unverified")?;
+        ensure!(
+            text.contains("differs from broker 1 at offset 360") && text.contains("broker 2 is not serving"),
+            "{text}"
+        );
+        ensure_eq!(fs::read(&segment)?[..batch.len()], batch[..]);
+        let refused = cluster.cli().run("topic verify orders --partition 1")?;
+        ensure!(refused.code != Some(0) && refused.err.contains("orders has 1 partition, and no 1"), "{refused}");
+        Ok(())
+    });
+}
