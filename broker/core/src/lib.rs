@@ -7,6 +7,7 @@
 //! - [`log_source`]: where a partition's log comes from when it is opened.
 //! - [`log_fate`]: whether a log without a partition is erased, kept or set aside, and whether a stray is taken back.
 //! - [`reconcile`]: which records a replica truncates, erases or sets aside in order to agree with its leader.
+//! - [`repair`]: what a replica does about its damaged offsets.
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
@@ -41,6 +42,7 @@ pub mod partition;
 pub mod peer_silence;
 pub mod purgatory;
 pub mod reconcile;
+pub mod repair;
 mod repeats;
 pub mod replication_quota;
 pub mod share;

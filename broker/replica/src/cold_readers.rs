@@ -171,6 +171,19 @@ impl ColdStream {
         }
     }
 
+    /// Starts to load a range that is about to be checked, unless it is in memory. Call it on the disk pool.
+    pub fn load_missing(&self, file: &Arc<dyn File>, range: Range<u64>) {
+        if file.is_cached(range.start, (range.end - range.start) as usize) {
+            return;
+        }
+        if self.is_cold() {
+            return self.load(file, range);
+        }
+        for piece in self.note_missing(file, range) {
+            let _ = file.advise(piece.start, piece.end - piece.start, Advice::WillNeed);
+        }
+    }
+
     /// Returns the pieces of a range that are not in memory, and counts them as loaded for this reader. The other pieces belong
     /// to other readers, and stay.
     fn note_missing(&self, file: &Arc<dyn File>, range: Range<u64>) -> Vec<Range<u64>> {

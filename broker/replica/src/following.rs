@@ -11,6 +11,7 @@ mod catch_up;
 mod fetcher;
 mod followed;
 mod lost_leaders;
+mod refused_batches;
 mod restart_requests;
 mod source;
 mod truncation;

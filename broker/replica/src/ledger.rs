@@ -1,6 +1,6 @@
 //! Tells the ledger of losses what only this broker can see: where a new leader's log ended, the tails that cuts have kept, the
-//! segments and objects that readers cannot get, and the records that groups have missed. It also tells it of unclean elections
-//! that this broker's logs prove harmless.
+//! offsets that no replica has, the objects that readers cannot get, and the records that groups have missed. It also tells it of
+//! unclean elections that this broker's logs prove harmless.
 //!
 //! Elections and tails are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
 //! the next reader or the next round. The controller ignores what it knows.
@@ -43,8 +43,6 @@ pub struct LedgerReporter {
     pub dirs: Arc<LogDirs>,
     pub registry: Arc<PartitionRegistry>,
     pub controller: Arc<dyn ControllerChannel>,
-    /// Held while skipped offsets are on their way to the controller.
-    pub skips_in_flight: tokio::sync::Mutex<()>,
 }
 
 impl LedgerReporter {
@@ -86,7 +84,6 @@ impl LedgerReporter {
             });
             let (paths, of_tails): (Vec<_>, Vec<_>) = of_strays.unzip();
             let witnessed = self.of_witnessed(&image).await;
-            self.report_skipped().await;
             let found = self.registry.losses.take();
             if self.send(&[self.of_elections(&image), of_tails, witnessed, found.clone()].concat()).await {
                 reported.extend(paths);
@@ -184,23 +181,5 @@ impl LedgerReporter {
             copies: vec![LossCopy { broker_id: self.registry.local().0, path: absolute(&stray.place.path) }],
             ..Loss::of_range(LossCause::Cut, lost.partition, lost.from?..lost.to?)
         })
-    }
-
-    /// Reports the offsets that readers have skipped. The new replica of a move is such a reader, so call this before it joins the
-    /// ISR: the old replicas then know of the loss, and keep their logs.
-    pub async fn report_skipped(&self) {
-        let _in_flight = self.skips_in_flight.lock().await;
-        let image = self.registry.image();
-        if !image.records_losses() {
-            return;
-        }
-        let skipped = self.dirs.dirs().flat_map(|dir| dir.findings.take_skipped());
-        let losses = Vec::from_iter(skipped.filter_map(|(name, offsets)| {
-            let at = TopicIdPartition { topic_id: image.topic_id(&name.topic)?, partition: name.partition };
-            Some(Loss::of_range(LossCause::DamagedSegment, at, offsets))
-        }));
-        if !self.send(&losses).await {
-            losses.into_iter().for_each(|loss| self.registry.losses.add(loss));
-        }
     }
 }

@@ -17,6 +17,7 @@
 //! - `serving` appends and reads for producers, consumers, coordinators and followers.
 //! - `opening` brings partitions into service.
 //! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks.
+//! - `repair` finds damaged replicas, and repairs them from the others.
 //! - `assignments` brings all of that in line with new metadata.
 //! - `inspection` describes it to operators.
 //!
@@ -50,6 +51,7 @@ mod partition;
 mod pending_losses;
 mod registry;
 mod remote;
+mod repair;
 mod requests;
 mod serving;
 mod standing_timer;
@@ -66,8 +68,10 @@ pub use inspection::{FutureDescription, LogDirDescription};
 pub use ledger::absolute;
 pub use manager::ReplicaManager;
 pub use odradek_broker_core::partition::{EpochEnd, Isolation, IsrCommitted, IsrMember, IsrProposal, Reader};
+pub use odradek_broker_core::repair::RepairState;
 pub use odradek_broker_storage::{ActiveProducer, AppendOrigin, UnverifiedBatch};
 pub use partition::{FetchResult, ReadableOffsets, ReplicaDescription};
+pub use repair::{CheckedSegment, MarkedReplica, ScrubDescription, is_repair_query};
 pub use requests::{
     AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FileRange,
     ListedOffset, Outcome, PartitionError, timestamp,

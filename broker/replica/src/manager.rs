@@ -1,6 +1,7 @@
 //! [`ReplicaManager`]: the owners of everything that happens to partitions, as one thing to the rest of the broker. It
 //! builds them, starts and ends their tasks, and passes requests on.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use odradek_metadata::losses::Loss;
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::Lane;
+use odradek_wire::fetch_request::FetchRequest;
+use odradek_wire::fetch_response::FetchResponse;
 use odradek_wire::own;
 use tokio::sync::watch;
 
@@ -35,6 +38,7 @@ use super::opening::losses::LossReporter;
 use super::partition::{FetchResult, OldestUnread};
 use super::registry::PartitionRegistry;
 use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
+use super::repair::{CheckedSegment, MarkedReplica, RepairContext, Repairs, ScrubDescription};
 use super::requests::{AppendEntry, AppendResult, FetchEntry, FetchParams, ListedOffset, Outcome, PartitionError};
 use super::serving::{Appends, FetchSet, IsrSender, LeaderHandovers, Reads, ReadsByThread, SessionResult};
 use super::throttle::Quotas;
@@ -68,6 +72,7 @@ pub struct ReplicaManager {
     retention: Arc<Retention>,
     pub(super) cleaner: Arc<LogCleaner>,
     upkeep: Arc<Upkeep>,
+    repairs: Arc<Repairs>,
     closer: Arc<LogCloser>,
     /// `None` without `remote.log.storage.system.enable`.
     pub(super) remote: Option<Arc<RemoteTier>>,
@@ -94,6 +99,11 @@ impl ReplicaManager {
         manager.apply_balance_config(&config);
         let unfinished_moves = manager.opener.store.load(config.recovery_threads(manager.world.cores())).await;
         manager.moves.set_found(unfinished_moves);
+        manager.opener.store.found.for_each_open(|log| {
+            let id = TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition };
+            manager.repairs.note_marks(id, log.log_dir().id, &log.marks());
+        });
+        manager.repairs.start(&manager.tasks, &controller).await;
         manager.spawn_tasks(&config, &controller);
         manager.tasks.spawn("logs whose names are free", manager.opener.clone().open_freed(freed));
         manager.cleaner.adjust_workers();
@@ -208,6 +218,17 @@ impl ReplicaManager {
         }
         tasks.spawn("remote restarts", RemoteRestarts { context: remote_context, tier: remote.clone() }.run());
 
+        let repairs = Arc::new(Repairs::new(RepairContext {
+            world: world.clone(),
+            dirs: dirs.clone(),
+            registry: registry.clone(),
+            configs: configs.clone(),
+            flusher: flusher.clone(),
+            fetchers: fetchers.clone(),
+            checkpoints: checkpoints.clone(),
+            cleaner: cleaner.clone(),
+            remote: remote.clone(),
+        }));
         let reads = Reads {
             world: world.clone(),
             registry: registry.clone(),
@@ -257,6 +278,7 @@ impl ReplicaManager {
             retention,
             cleaner,
             upkeep,
+            repairs,
             remote,
         };
         (manager, freed)
@@ -271,11 +293,9 @@ impl ReplicaManager {
             dirs: self.dirs.clone(),
             registry: registry.clone(),
             controller: controller.clone(),
-            skips_in_flight: tokio::sync::Mutex::default(),
         });
-        tasks.spawn("ledger of losses", ledger.clone().run());
+        tasks.spawn("ledger of losses", ledger.run());
         let isr_changes = IsrSender {
-            ledger,
             world: world.clone(),
             registry: registry.clone(),
             flusher: flusher.clone(),
@@ -398,6 +418,9 @@ impl ReplicaManager {
         self.apply_balance_config(config);
         if before.balance != config.balance {
             self.fetchers.wake_all();
+        }
+        if before.log != config.log {
+            self.repairs.on_configs_changed();
         }
         if before.topics != config.topics {
             self.assignments.apply_topic_defaults(configured);
@@ -541,6 +564,42 @@ impl ReplicaManager {
     /// How many partitions this broker leads: a controlled shutdown waits until there are none.
     pub fn leader_count(&self) -> usize {
         self.registry.leader_count()
+    }
+}
+
+// ---- damage ----
+
+impl ReplicaManager {
+    /// Somebody has met a fault in the records from `offset` on. Their segment is checked at once, and marked if it is damaged.
+    pub fn suspect(&self, id: TopicIdPartition, offset: Offset) {
+        if let Some(partition) = self.registry.get(id) {
+            partition.suspect(offset);
+        }
+    }
+
+    /// The replicas that await their repair. From the start on, it has those that an earlier process has marked.
+    pub fn marked_replicas(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>> {
+        self.repairs.marked()
+    }
+
+    /// One for each online log directory.
+    pub fn describe_scrubs(&self) -> Vec<ScrubDescription> {
+        self.repairs.describe_scrubs()
+    }
+
+    /// Checks the segment with `from` now, at full speed, and marks its damage. With `reads_disk` it reads past the page cache.
+    pub async fn check_replica(
+        &self,
+        id: TopicIdPartition,
+        from: Offset,
+        reads_disk: bool,
+    ) -> Result<CheckedSegment, ErrorCode> {
+        self.repairs.check_replica(id, from, reads_disk).await
+    }
+
+    /// Answers a request for which [`is_repair_query`](crate::is_repair_query) names a broker. The caller has authorised it.
+    pub fn answer_repair_query(&self, request: FetchRequest) -> impl Future<Output = FetchResponse> + Send + use<> {
+        self.repairs.clone().answer(request)
     }
 }
 

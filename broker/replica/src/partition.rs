@@ -64,6 +64,7 @@ mod checkpoints;
 mod cleaning;
 mod configs;
 mod coordinated;
+mod damage;
 mod description;
 mod fetch_result;
 pub(super) mod flush_state;
@@ -94,6 +95,7 @@ use appending::check_room;
 pub(super) use appending::{Append, AppendOutcome, LARGE_BYTES, NoRoom, ProducePart};
 pub(super) use configs::PartitionConfig;
 pub use coordinated::ReadableOffsets;
+pub(super) use damage::ReplicaView;
 pub use description::ReplicaDescription;
 pub(super) use description::ReplicaProblem;
 pub use fetch_result::FetchResult;
@@ -220,7 +222,8 @@ pub(super) struct Partition {
     pub flushing: FlushState,
     /// `false`: the log's files need no check. Changed with `inner` locked.
     may_be_unchecked: AtomicBool,
-    has_looked_for_holes: AtomicBool,
+    /// Whether somebody is making damaged indexes anew. Two would write the same files.
+    is_reindexing: AtomicBool,
     /// Whether any throttle is configured here or the balancer moves the partition, readable without the lock.
     is_throttled: AtomicBool,
     awaited_at: AwaitedAt,
@@ -276,7 +279,7 @@ impl Partition {
             arriving: Mutex::new(None),
             flushing: FlushState::default(),
             may_be_unchecked: AtomicBool::new(false),
-            has_looked_for_holes: AtomicBool::new(false),
+            is_reindexing: AtomicBool::new(false),
             is_throttled,
             awaited_at: AwaitedAt::default(),
             traffic,

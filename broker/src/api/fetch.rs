@@ -35,7 +35,9 @@ use super::quotas::ClientLimits;
 use super::response::{self, Envelope, ResponseBody};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
-use odradek_broker_replica::{ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession};
+use odradek_broker_replica::{
+    ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession, is_repair_query,
+};
 
 /// The first version that names topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -101,6 +103,16 @@ impl Api {
         client_request: ClientRequest<FetchRequest>,
     ) -> HandlerOutcome<ResponseBody<FetchResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
+        if let Some(broker) = is_repair_query(&request) {
+            if !self.may_follow(&context, broker.0) {
+                return HandlerOutcome::Done(without_records(
+                    failed_as_a_whole(ErrorCode::ClusterAuthorizationFailed),
+                    false,
+                ));
+            }
+            let answer = self.replicas.answer_repair_query(request);
+            return HandlerOutcome::waiting(async move { without_records(answer.await, true) });
+        }
         let (replica_id, replica_epoch) = match version {
             REPLICA_STATE.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
             _ => (request.replica_id, BrokerEpoch::NONE.0),

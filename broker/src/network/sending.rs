@@ -115,11 +115,15 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
     let piece_max = if is_cold { WARM_BYTES } else { PIECE_BYTES };
     let mut offset = range.offset;
     let mut left = range.len;
+    let mut is_checked = false;
     while left > 0 {
         let mut piece = left.min(piece_max);
         if !range.file.is_cached(offset, piece) {
             piece = piece.min(WARM_BYTES);
             bring_in(world, range, offset, piece).await?;
+            if !std::mem::replace(&mut is_checked, true) {
+                check(world, range).await?;
+            }
         }
         if range.file.descriptor().is_some() {
             send_file(writer, &*range.file, offset, piece).await?;
@@ -139,6 +143,19 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
         world.disk.execute(lane(range), Box::new(move || work.run()));
     }
     Ok(())
+}
+
+/// Checks a range whose pages have left the page cache since the log vouched for them. Damage ends the connection, as the
+/// response has begun. The client's next fetch then makes the log check the range, and mark it.
+async fn check(world: &World, range: &FilePart) -> io::Result<()> {
+    let FilePart { file, offset, len, stream } = range.clone();
+    let check = move || {
+        if let Some(stream) = stream {
+            stream.load_missing(&file, offset..offset + len as u64);
+        }
+        odradek_broker_storage::check_batches(&*file, offset, len)
+    };
+    world.on_lane(lane(range), check).await
 }
 
 /// The lane of the disk pool on which a request waits for the range.

@@ -33,7 +33,7 @@ use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 use odradek_records::{BatchError, BatchHeader, BatchSlice, BuildError, HEADER_BYTES, slices};
 
 use crate::config::LogConfig;
-use crate::error::{Corruption, LogError, OPENING, StorageError};
+use crate::error::{LogError, OPENING, StorageError};
 use crate::log_file::LazyFile;
 use crate::names::CLEANED_SUFFIX;
 use crate::partition_dir::PartitionDir;
@@ -220,6 +220,8 @@ pub struct Cleaning {
     forgotten_to: Offset,
     /// Of the last batch that the second phase has read.
     last_epoch: LeaderEpoch,
+    /// The offset after the last batch that was read.
+    next_offset: Offset,
     phase: CleaningPhase,
     stats: CleanStats,
 }
@@ -262,6 +264,7 @@ impl Cleaning {
             forgettable_to: Offset(i64::MAX),
             forgotten_to: Offset::ZERO,
             last_epoch: LeaderEpoch::NONE,
+            next_offset: Offset::ZERO,
             phase: CleaningPhase::Map { source, position: 0, transactions },
             stats: CleanStats::default(),
         }
@@ -311,16 +314,18 @@ impl Cleaning {
         position: u64,
     ) -> Result<Vec<BatchSlice<'a>>, CleanError> {
         let Some(from) = self.sources.get(source) else { return Ok(Vec::new()) };
-        let SourceSegment { base, size, .. } = from;
+        let SourceSegment { base, next_base, size, .. } = from;
+        let mut next_offset = if position == 0 { Offset(*base) } else { self.next_offset };
         let left = size.saturating_sub(position);
         if left == 0 {
+            // Merged into one segment, a hole would look like the cleaner's own work.
+            self.dir.check_hole(next_offset..Offset(*next_base))?;
             return Ok(Vec::new());
         }
         let file = from.open(&self.dir)?;
-        let damaged = |at: u64, error: &BatchError| {
-            let file = self.dir.file(*base, LOG_SUFFIX);
-            LogError::from(Corruption { file, position: at, offset: Offset(*base), reason: error.to_string() })
-        };
+        let first_offset = next_offset.0;
+        let damaged =
+            |at: u64, error: &dyn std::fmt::Display| self.dir.corruption(*base, at, first_offset, error.to_string());
         let load = |buffer: &mut Vec<u8>, len: u64| {
             buffer.resize(len as usize, 0);
             let result = file.read_exact_at(buffer, position);
@@ -339,7 +344,13 @@ impl Cleaning {
         let mut at = position;
         for batch in slices(buffer) {
             match batch.and_then(|batch| batch.header.check_crc(batch.bytes).map(|()| batch)) {
+                Ok(BatchSlice { header, .. })
+                    if header.base_offset < next_offset || header.last_offset().0 >= *next_base =>
+                {
+                    return Err(damaged(at, &format_args!("the batch begins at offset {}", header.base_offset)).into());
+                }
                 Ok(batch) => {
+                    next_offset = batch.header.next_offset();
                     at += batch.header.size as u64;
                     batches.push(batch);
                 }
@@ -347,6 +358,7 @@ impl Cleaning {
                 Err(error) => return Err(damaged(at, &error).into()),
             }
         }
+        self.next_offset = next_offset;
         self.stats.bytes_read += at - position;
         Ok(batches)
     }
@@ -354,8 +366,6 @@ impl Cleaning {
     fn unreadable(&self, header: &BatchHeader, error: &dyn std::fmt::Display) -> CleanError {
         let source = self.sources.iter().rfind(|source| source.base <= header.base_offset.0);
         let base = source.map_or(0, |source| source.base);
-        let file = self.dir.file(base, LOG_SUFFIX);
-        let offset = header.base_offset;
-        LogError::from(Corruption { file, position: 0, offset, reason: error.to_string() }).into()
+        self.dir.corruption(base, 0, header.base_offset.0, error.to_string()).into()
     }
 }

@@ -29,9 +29,6 @@ pub(crate) const SYNCING: &str = "syncing";
 pub(crate) const OPENING: &str = "opening";
 pub(crate) const READING: &str = "reading";
 
-/// Kind of the error for a read that is refused without asking the disk again.
-pub(crate) const KNOWN_FAILURE: io::ErrorKind = io::ErrorKind::ResourceBusy;
-
 impl StorageError {
     pub fn code(&self) -> ErrorCode {
         ErrorCode::KafkaStorageError

@@ -7,9 +7,11 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::io;
+use std::ops::Range;
 
 use odradek_common::fs::read_file;
 use odradek_common::{LeaderEpoch, Offset, optional_assert};
+use odradek_records::BatchHeader;
 
 use crate::checkpoints::{parse_lines, write_file_unsynced};
 use crate::error::StorageError;
@@ -24,6 +26,15 @@ pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 pub struct EpochEntry {
     pub epoch: LeaderEpoch,
     pub start: Offset,
+}
+
+impl EpochEntry {
+    /// Adds the epoch of the next batch to `entries`, if it is a new one.
+    pub(crate) fn note(entries: &mut Vec<Self>, header: &BatchHeader) {
+        if header.leader_epoch > entries.last().map_or(LeaderEpoch::NONE, |last| last.epoch) {
+            entries.push(Self { epoch: header.leader_epoch, start: header.base_offset });
+        }
+    }
 }
 
 /// Result of OffsetForLeaderEpoch. `(-1, -1)`: unknown.
@@ -170,6 +181,27 @@ impl LeaderEpochs {
             first.start = start;
             self.unsaved = true;
         }
+    }
+
+    /// Replaces the entries of `offsets` by those that were `found` in their batches. `goes_on`: later records exist.
+    pub fn correct(&mut self, offsets: Range<Offset>, found: &[EpochEntry], goes_on: bool) {
+        let next = self.epoch_at(offsets.end).filter(|_| goes_on).map(|epoch| EpochEntry { epoch, start: offsets.end });
+        let later = Vec::from_iter(self.entries.iter().copied().filter(|entry| entry.start >= offsets.end));
+        self.entries.retain(|entry| entry.start < offsets.start);
+        for entry in found {
+            self.assign(entry.epoch, entry.start);
+        }
+        for entry in next.into_iter().chain(later) {
+            if self.latest().is_none_or(|last| last.epoch < entry.epoch && last.start < entry.start) {
+                self.entries.push(entry);
+            }
+        }
+        self.mark_unsaved();
+    }
+
+    /// Call if the file is damaged.
+    pub fn mark_unsaved(&mut self) {
+        self.unsaved = true;
     }
 
     pub fn clear(&mut self) {

@@ -4,6 +4,7 @@
 //! - [`Log`] is one partition: append, read, look up, truncate, flush, retention, recovery. It has one writer at a time
 //!   (`&mut`) and any number of readers (`&`).
 //! - [`Cleaning`] compacts a log in steps, while it is read and written.
+//! - [`SegmentCheck`] finds the damage of a segment and marks it, and [`SegmentRewrite`] repairs it with batches of another replica.
 //! - [`SegmentExport`] reads a closed segment for tiered storage, and [`ChunkFile`] a downloaded piece of one.
 //! - [`LogDirs`] are a broker's `log.dirs`: identity, locks, checkpoints, loading and placement.
 //! - [`files`] reads single files of a log, and [`verify`] checks directories that no broker uses. Both are for operators'
@@ -20,6 +21,7 @@
 //! **Invariant:** no index is mapped into memory. A segment that is not read takes a few hundred bytes and no descriptor, an
 //! idle log less than 2 KiB.
 
+mod checked_bytes;
 pub mod checkpoints;
 mod chunk;
 mod cleaner;
@@ -27,7 +29,7 @@ mod config;
 mod descriptors;
 mod disk_calls;
 mod error;
-mod file_failures;
+
 pub mod files;
 mod index_file;
 mod leader_epochs;
@@ -35,6 +37,7 @@ mod log;
 mod log_dir;
 mod log_dirs;
 mod log_file;
+mod marks;
 mod names;
 mod offset_index;
 mod open_files;
@@ -46,6 +49,7 @@ mod producer_state;
 mod read_mode;
 mod recovery;
 mod scan;
+mod scrub_checkpoint;
 mod segment;
 mod tail;
 mod time_index;
@@ -53,6 +57,7 @@ mod timestamp_lookup;
 mod txn_index;
 mod validate;
 pub mod verify;
+mod walk;
 mod write_back;
 
 pub use checkpoints::{CheckpointOffsets, PartitionCheckpoint};
@@ -63,14 +68,17 @@ pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, StorageError};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
-    AppendInfo, AppendStart, CheckedBatch, ClosedSegments, CompletedFlush, CopyMark, DeferredDelete, DeleteFailure,
-    FlushJob, LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView, PendingAppend, PendingSwap, ReadOutcome,
-    ReadSlice, RebuiltIndexes, ReplicatedBatches, RetentionLimits, SegmentExport, SegmentRemoval, WrittenAhead,
+    AppendInfo, AppendStart, CheckScope, CheckedBatch, ClosedSegments, CompletedFlush, CopyMark, DeferredDelete,
+    DeleteFailure, FlushJob, IntactBatches, LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView,
+    MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes, RepairedSegment,
+    ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval, SegmentRewrite,
+    WrittenAhead,
 };
-pub use log_dir::{LogDir, Room};
+pub use log_dir::{LogDir, LogFindings, Room};
 pub use log_dirs::{
     DirFailure, FutureLog, IdentityError, KeptLog, LOCK, LoadReport, LogDirs, LogDirsConfig, StrayLog, format_directory,
 };
+pub use marks::{DamageKind, DamageMark};
 pub use names::{FUTURE_SUFFIX, KAFKAS_METADATA_DIR, future_dir_name, parse_partition};
 pub use offset_index::OffsetPosition;
 pub use open_files::OpenFiles;
@@ -80,7 +88,9 @@ pub use producer_snapshot::{is_producer_snapshot, snapshot_producers};
 pub use producer_state::{CompletedTxn, ProducerStates, UnverifiedBatch};
 pub use read_mode::ColdRange;
 pub use recovery::{Damage, Recovery, RecoveryReport};
+pub use scrub_checkpoint::{ScrubCheckpoint, ScrubPosition};
 pub use tail::{ReplacedFacts, TailFacts};
 pub use timestamp_lookup::{TimestampLookup, TimestampOffset};
 pub use txn_index::AbortedTxn;
+pub use walk::check_batches;
 pub use write_back::WriteBackQueue;

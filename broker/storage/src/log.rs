@@ -10,13 +10,19 @@
 //! `UnifiedLog` and `LocalLog`.
 
 mod append;
+mod audit;
 mod batches;
+mod check;
 mod cleaning;
+mod damage;
 pub(crate) mod departure;
 mod export;
 mod flush;
 mod forgotten;
-mod gaps;
+mod read_check;
+mod rewrite;
+mod small_files;
+
 mod indexes;
 mod large;
 mod lookup;
@@ -54,7 +60,9 @@ use crate::segment::{BatchPosition, Segment};
 use retention::LeavingSegments;
 
 pub use batches::{AppendInfo, CheckedBatch, ReplicatedBatches};
+pub use check::{CheckScope, SegmentCheck};
 pub use cleaning::LastBatches;
+pub use damage::IntactBatches;
 pub use departure::DeleteFailure;
 pub use export::{ClosedSegments, SegmentExport};
 pub use flush::{CompletedFlush, FlushJob};
@@ -64,6 +72,7 @@ pub use lookup::{ReadOutcome, ReadSlice};
 pub use moving::CopyMark;
 pub use open::{LoadRequest, LogLocation};
 pub use retention::{DeferredDelete, RetentionLimits, SegmentRemoval};
+pub use rewrite::{MissingBatches, RepairedSegment, RewriteProgress, SegmentRewrite};
 pub use summary::LogSummary;
 pub use swap::PendingSwap;
 pub use view::LogView;

@@ -23,7 +23,7 @@ use odradek_common::meta_properties;
 use parking_lot::{Mutex, MutexGuard};
 use thread_local::ThreadLocal;
 
-use self::findings::LossFindings;
+pub use self::findings::LogFindings;
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
@@ -86,7 +86,7 @@ pub struct LogDir {
     pub(crate) probes: DirProbes,
     pub(crate) calls: DiskCalls,
     pub write_backs: WriteBackQueue,
-    pub findings: LossFindings,
+    pub findings: LogFindings,
 }
 
 impl fmt::Debug for LogDir {
@@ -134,7 +134,7 @@ impl LogDir {
             probes: DirProbes::default(),
             calls: DiskCalls::default(),
             write_backs: WriteBackQueue::default(),
-            findings: LossFindings::default(),
+            findings: LogFindings::default(),
         })
     }
 
@@ -240,6 +240,13 @@ impl LogDir {
             1 => Room::Little,
             _ => Room::None,
         }
+    }
+
+    /// Whether this many bytes can be written without refusing clients' records, by the last check of the disk.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let left = u64::try_from(self.left.load(Ordering::Relaxed)).unwrap_or(0);
+        let available = self.last_space().map_or(u64::MAX, |space| space.available);
+        self.room() == Room::Enough && bytes < left.min(available)
     }
 
     /// Sets the result of a check of the disk: the room, and how many bytes may be written before the soft and the hard limit

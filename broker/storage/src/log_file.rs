@@ -10,8 +10,8 @@
 //!
 //! Access to an open file takes only the lock of its `LazyFile`.
 //!
-//! Readers read without locks, possibly long after the lookup. Their failures are stored with the file ([`FileFailures`]), which
-//! then stays open, so that the next lookup knows them.
+//! Readers read without locks, possibly long after the lookup. An open file knows which of its bytes they may get without a check
+//! ([`CheckedBytes`]), and forgets that for bytes that are not in memory or cannot be read.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -26,8 +26,7 @@ use odradek_common::fs::{Advice, File, is_full};
 use odradek_common::time::Timestamp;
 use parking_lot::Mutex;
 
-use crate::error::KNOWN_FAILURE;
-use crate::file_failures::FileFailures;
+use crate::checked_bytes::CheckedBytes;
 use crate::log_dir::LogDir;
 use crate::open_files::{FileUsage, OpenFile};
 use crate::partition_dir::Unsynced;
@@ -41,7 +40,7 @@ pub(crate) struct LogFile {
     usage: FileUsage,
     /// Written since the last sync.
     is_unsynced: AtomicBool,
-    refusals: FileFailures,
+    pub checked: CheckedBytes,
     /// Number of `LazyFile`s that refer to this file. The last one closes it.
     slots: AtomicUsize,
 }
@@ -53,8 +52,6 @@ pub(crate) struct LazyFile(Mutex<LazyFileState>);
 #[derive(Debug, Default)]
 struct LazyFileState {
     file: Weak<LogFile>,
-    /// Failures of a file that cannot be opened.
-    refusals: Option<Arc<FileFailures>>,
 }
 
 impl LazyFile {
@@ -64,6 +61,14 @@ impl LazyFile {
         log_dir: &Arc<LogDir>,
         open: impl Fn() -> io::Result<(Arc<dyn File>, PathBuf)>,
     ) -> io::Result<Arc<dyn File>> {
+        Ok(self.get_log_file(log_dir, open)?)
+    }
+
+    pub fn get_log_file(
+        &self,
+        log_dir: &Arc<LogDir>,
+        open: impl Fn() -> io::Result<(Arc<dyn File>, PathBuf)>,
+    ) -> io::Result<Arc<LogFile>> {
         let mut slot = self.0.lock();
         if let Some(file) = slot.file.upgrade() {
             file.usage.is_used.store(true, Ordering::Relaxed);
@@ -72,14 +77,15 @@ impl LazyFile {
         let (file, path) = match open() {
             Err(error) if is_full(&error) => return Err(error),
             Err(error) => {
-                slot.refusals.get_or_insert_with(|| Arc::new(FileFailures::of_unopened())).on_open_failed(log_dir);
+                // The whole disk may be missing.
+                log_dir.probes.want();
                 return Err(error);
             }
             Ok(opened) => opened,
         };
-        slot.refusals = None;
+
         let file = Arc::new(LogFile {
-            refusals: FileFailures::new(file.page_bytes()),
+            checked: CheckedBytes::default(),
             file,
             path,
             log_dir: log_dir.clone(),
@@ -90,23 +96,6 @@ impl LazyFile {
         slot.file = Arc::downgrade(&file);
         log_dir.files.insert(file.clone());
         Ok(file)
-    }
-
-    /// Whether the file cannot be opened although its log directory works.
-    pub fn is_given_up(&self) -> bool {
-        self.0.lock().refusals.as_ref().is_some_and(|refusals| refusals.is_given_up())
-    }
-
-    /// The end of the first unreadable page from `position` on, if it is given up.
-    pub fn end_of_gap(&self, position: u64) -> Option<u64> {
-        let file = self.0.lock().file.upgrade()?;
-        file.refusals.end_of_gap(position)
-    }
-
-    /// The first position in this range that must not be read now.
-    pub fn forbidden(&self, log_dir: &LogDir, offset: u64, len: usize) -> Option<u64> {
-        let file = self.0.lock().file.upgrade()?;
-        file.refusals.forbidden(log_dir, offset, len)
     }
 
     /// A handle for a later sync of this file, whose path is `path`. The file may be closed before.
@@ -135,7 +124,7 @@ impl Clone for LazyFile {
         if let Some(file) = slot.file.upgrade() {
             file.slots.fetch_add(1, Ordering::AcqRel);
         }
-        Self(Mutex::new(LazyFileState { file: slot.file.clone(), refusals: slot.refusals.clone() }))
+        Self(Mutex::new(LazyFileState { file: slot.file.clone() }))
     }
 }
 
@@ -152,36 +141,23 @@ impl OpenFile for LogFile {
     }
 
     fn must_stay_open(&self) -> bool {
-        self.is_unsynced.load(Ordering::Relaxed) || self.refusals.is_any()
+        self.is_unsynced.load(Ordering::Relaxed)
     }
 }
 
 impl LogFile {
-    /// Reads up to the first unreadable page.
-    fn read(
-        &self,
-        buffer: &mut [u8],
-        offset: u64,
-        read: impl FnOnce(&mut [u8]) -> io::Result<usize>,
-    ) -> io::Result<usize> {
-        let readable = match self.refusals.forbidden(&self.log_dir, offset, buffer.len()) {
-            Some(from) if from <= offset => {
-                return Err(io::Error::new(KNOWN_FAILURE, "the disk could not read these bytes before"));
-            }
-            Some(from) => (from - offset) as usize,
-            None => buffer.len(),
-        };
-        let result = read(buffer.split_at_mut(readable).0);
+    fn note_read(&self, offset: u64, len: usize, result: io::Result<usize>) -> io::Result<usize> {
         match &result {
-            Ok(len) => self.refusals.on_read(offset, *len),
-            Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.checked.on_miss(offset, len),
             Err(error) => {
                 tracing::error!(
-                    event = "disk.read_failed",
-                    "reading {} at byte {offset} failed: {error}",
-                    self.path.display()
+                    event = "disk.read_failed", recurring = %self.path.display(),
+                    "reading {} at byte {offset} failed: {error}", self.path.display()
                 );
-                self.refusals.on_read_failed(&self.log_dir, offset);
+                self.checked.on_miss(offset, len);
+                self.log_dir.probes.want();
             }
         }
         result
@@ -190,16 +166,17 @@ impl LogFile {
 
 impl File for LogFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.read(buffer, offset, |buffer| self.log_dir.calls.reads.count(|| self.file.read_at(buffer, offset)))
+        self.note_read(offset, buffer.len(), self.log_dir.calls.reads.count(|| self.file.read_at(buffer, offset)))
     }
 
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.read(buffer, offset, |buffer| self.file.read_at_now(buffer, offset))
+        self.note_read(offset, buffer.len(), self.file.read_at_now(buffer, offset))
     }
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
         self.log_dir.calls.writes.count(|| self.file.write_all_at(buffers, offset))?;
+        self.checked.on_write(offset);
         let len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
         self.log_dir.write_backs.note(&self.file, &self.path, offset..offset + len as u64);
         Ok(())
@@ -211,6 +188,7 @@ impl File for LogFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
+        self.checked.on_cut(len);
         self.log_dir.calls.writes.count(|| self.file.set_len(len))
     }
 
@@ -237,7 +215,11 @@ impl File for LogFile {
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        self.file.is_cached(offset, len)
+        let is_cached = self.file.is_cached(offset, len);
+        if !is_cached {
+            self.checked.on_miss(offset, len);
+        }
+        is_cached
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -1,7 +1,7 @@
 //! The names in a log directory, which are Kafka's: of partitions, of logs that come or go, and of files that a compaction
 //! writes.
 
-use odradek_common::{TopicPartition, Uuid};
+use odradek_common::{TopicPartition, Uuid, time::Timestamp};
 
 /// The directory of the metadata log and snapshots of a Kafka node, beside its partitions. It stays untouched when the
 /// log directory is adopted.
@@ -59,6 +59,29 @@ pub(crate) fn departed_name(partition: &TopicPartition, unique: &str, suffix: &s
     let tail = format!("-{}.{unique}{suffix}", partition.partition);
     let topic_bytes = partition.topic.floor_char_boundary(bytes_max.saturating_sub(tail.len()));
     format!("{}{tail}", partition.topic.split_at(topic_bytes).0)
+}
+
+/// The former file of a repaired segment, `replaced-<base offset>-<time>.segment`. With `lost-` in front, no replica had some of its
+/// records. No release takes these names for files of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplacedFile {
+    pub base: i64,
+    pub at: Timestamp,
+    pub has_lost_records: bool,
+}
+
+impl ReplacedFile {
+    pub fn name(self) -> String {
+        let kind = if self.has_lost_records { "lost" } else { "replaced" };
+        format!("{kind}-{:020}-{}.segment", self.base, self.at.0)
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let (kind, rest) = name.strip_suffix(".segment")?.split_once('-')?;
+        let (base, at) = rest.split_once('-')?;
+        let file = Self { base: base.parse().ok()?, at: Timestamp(at.parse().ok()?), has_lost_records: kind == "lost" };
+        (file.name() == name).then_some(file)
+    }
 }
 
 pub(crate) fn hex(unique: Uuid) -> String {

@@ -5,17 +5,23 @@
 //! log's own operations exclude each other.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use odradek_common::Offset;
 use odradek_common::fs::{File, Fs, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::descriptors::insist;
-use crate::error::{OPENING, READING, SYNCING, StorageError};
+use crate::error::{Corruption, LogError, OPENING, READING, SYNCING, StorageError};
 use crate::log_dir::LogDir;
+use crate::marks::DamageMarks;
 use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
+
+/// A replica of a compacted log skips offsets that no segment can span. That is no hole.
+const SKIPPED_OFFSETS_MIN: i64 = 1 << 30;
 
 /// Access to the files of one log.
 #[derive(Debug)]
@@ -35,8 +41,8 @@ struct PartitionDirState {
     is_gone: AtomicBool,
     /// Number of truncations. Flushes and compactions that started before a truncation are discarded.
     truncations: AtomicU64,
-    /// The failure that ended this log, while the log directory is intact.
-    failure: OnceLock<Box<StorageError>>,
+    /// Few logs have any.
+    faults: OnceLock<Box<LogFaults>>,
     /// Held during each step of a compaction or removal, which run without the partition's lock. While it is held, the directory
     /// keeps its name and its files their content. The value is the compacted segment that has replaced others in memory, but not
     /// yet in the directory.
@@ -47,6 +53,15 @@ struct PartitionDirState {
     is_unconfirmed: AtomicBool,
     /// That check, until it has a result. Held while it runs.
     check: Mutex<Option<Box<dyn FileCheck>>>,
+}
+
+#[derive(Debug, Default)]
+struct LogFaults {
+    /// The failure that ended this log, while the log directory is intact.
+    failure: OnceLock<StorageError>,
+    marks: Mutex<DamageMarks>,
+    /// The content of their file; `None`: unknown.
+    stored_marks: Mutex<Option<DamageMarks>>,
 }
 
 /// Compares the files of a log with the state that it was opened with.
@@ -60,6 +75,8 @@ pub(crate) struct SegmentSwap {
     /// Base offset of the new segment and of the first source.
     pub base: i64,
     pub sources: Vec<i64>,
+    /// The name that the first source's log file keeps after a repair.
+    pub kept_as: Option<PathBuf>,
     /// The renamed files of the sources; `None`: no file was renamed yet.
     pub deleted: Option<Vec<PathBuf>>,
 }
@@ -69,7 +86,7 @@ impl Default for PartitionDirState {
         Self {
             is_gone: AtomicBool::default(),
             truncations: AtomicU64::default(),
-            failure: OnceLock::default(),
+            faults: OnceLock::default(),
             cleaning: Mutex::default(),
             swapping: AtomicI64::new(-1),
             is_unconfirmed: AtomicBool::default(),
@@ -182,14 +199,14 @@ impl PartitionDir {
     /// Ends the log if the failure concerns this partition, as after a change that was interrupted: the files no longer match the
     /// state in memory.
     pub fn end(&self, failure: &StorageError) {
-        if failure.is_of_partition() && self.state.failure.set(Box::new(failure.clone())).is_ok() {
+        if failure.is_of_partition() && self.faults().failure.set(failure.clone()).is_ok() {
             tracing::error!(event = "replica.failed", "{failure}");
         }
     }
 
     /// The failure that ended this log or its whole log directory.
     pub fn failure(&self) -> Option<&StorageError> {
-        self.log_dir.failure().or_else(|| self.state.failure.get().map(|failure| &**failure))
+        self.log_dir.failure().or_else(|| self.state.faults.get()?.failure.get())
     }
 
     /// Fails if the log or its log directory has failed. Enough for an operation that uses no file.
@@ -231,6 +248,66 @@ impl PartitionDir {
         *check = None;
         self.state.is_unconfirmed.store(false, Ordering::Release);
         Ok(())
+    }
+
+    fn faults(&self) -> &LogFaults {
+        self.state.faults.get_or_init(Box::default)
+    }
+
+    /// `None`: the log has never had marks.
+    pub fn read_marks<T>(&self, read: impl FnOnce(&DamageMarks) -> T) -> Option<T> {
+        self.state.faults.get().map(|faults| read(&faults.marks.lock()))
+    }
+
+    pub fn has_marks(&self) -> bool {
+        self.read_marks(|marks| !marks.is_empty()).unwrap_or(false)
+    }
+
+    pub fn change_marks(&self, change: impl FnOnce(&mut DamageMarks)) {
+        change(&mut self.faults().marks.lock());
+    }
+
+    /// Removes the marks of records that a truncation has removed.
+    pub fn unmark_from(&self, offset: Offset) {
+        if self.has_marks() {
+            self.change_marks(|marks| marks.replace(offset..Offset(i64::MAX), Vec::new()));
+        }
+    }
+
+    /// The marks, unless their file has them.
+    pub fn unstored_marks(&self) -> Option<DamageMarks> {
+        let marks = self.read_marks(DamageMarks::clone)?;
+        (self.faults().stored_marks.lock().as_ref() != Some(&marks)).then_some(marks)
+    }
+
+    pub fn set_stored_marks(&self, marks: Option<DamageMarks>) {
+        *self.faults().stored_marks.lock() = marks;
+    }
+
+    /// Has the segment with this offset checked.
+    pub fn suspect(&self, offset: Offset) {
+        self.log_dir.findings.suspect(&self.path, offset);
+    }
+
+    /// Whether records may be missing at these offsets, which no segment has.
+    pub fn is_unexplained(&self, hole: &Range<Offset>) -> bool {
+        (1..SKIPPED_OFFSETS_MIN).contains(&(hole.end.0 - hole.start.0))
+            && !self.read_marks(|marks| marks.is_shared_hole(hole)).unwrap_or(false)
+    }
+
+    /// Fails, and has the place checked, unless readers may pass these offsets.
+    pub fn check_hole(&self, hole: Range<Offset>) -> Result<(), LogError> {
+        if !self.is_unexplained(&hole) {
+            return Ok(());
+        }
+        let reason = format!("the records from offset {} to {} are missing", hole.start, hole.end);
+        Err(self.corruption(hole.start.0, 0, hole.start.0, reason))
+    }
+
+    /// The error for damage in the segment at `base`, which is then checked.
+    pub fn corruption(&self, base: i64, position: u64, offset: i64, reason: String) -> LogError {
+        self.suspect(Offset(offset));
+        Corruption { file: self.file(base, ".log"), position, offset: Offset(offset), reason }.into()
     }
 
     /// Removes a file, if it exists.

@@ -17,6 +17,7 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::seeded_bugs::{Bug, active};
@@ -93,7 +94,7 @@ pub struct ProducerStates {
     notes: Option<Box<ProducerNotes>>,
 }
 
-/// Only a leader that verifies transactions has these, and a replica of a mirrored partition.
+/// Only a leader that verifies transactions has these, a replica of a mirrored partition, and a log that lacked a snapshot.
 #[derive(Clone, Debug, Default)]
 struct ProducerNotes {
     verifications: BTreeMap<i64, Verification>,
@@ -102,6 +103,8 @@ struct ProducerNotes {
     verified: BTreeMap<i64, Timestamp>,
     /// The producers of the last copied batches, the latest first.
     copied: Vec<ActiveProducer>,
+    /// The batches whose headers were replayed without a check of their CRCs.
+    replayed_unchecked: Range<i64>,
 }
 
 impl ProducerStates {
@@ -111,6 +114,16 @@ impl ProducerStates {
 
     pub(crate) fn copied(&self) -> &[ActiveProducer] {
         self.notes.as_ref().map_or(&[], |notes| &notes.copied)
+    }
+
+    pub(crate) fn note_replayed_unchecked(&mut self, offsets: Range<i64>) {
+        if !offsets.is_empty() {
+            self.notes.get_or_insert_default().replayed_unchecked = offsets;
+        }
+    }
+
+    pub(crate) fn replayed_unchecked(&self) -> Range<i64> {
+        self.notes.as_ref().map_or(0..0, |notes| notes.replayed_unchecked.clone())
     }
 
     /// Finds an earlier batch with the same epoch and sequences.

@@ -4,8 +4,8 @@
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use odradek_common::Uuid;
 use odradek_common::fs::File;
+use odradek_common::{Offset, Uuid};
 use parking_lot::Mutex;
 
 use crate::error::{READING, StorageError};
@@ -17,11 +17,11 @@ const WARM_BYTES: u64 = 128 * 1024;
 const INDEX_BYTES_MAX: u64 = 10 << 20;
 const READ_BYTES: usize = 64 * 1024;
 
-/// What a lookup needs and is not in memory.
+/// What a lookup needs and is not in memory, or has not been checked.
 #[derive(Clone, Debug)]
 pub struct ColdRange(ColdPart);
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum ColdPart {
     Bytes {
         file: Arc<dyn File>,
@@ -30,6 +30,27 @@ enum ColdPart {
     },
     /// The files of a log that have yet to be checked.
     Unchecked(Arc<PartitionDir>),
+    /// Batches, and their check. It keeps the file open, which has the result.
+    Batches(Box<UncheckedBytes>, Arc<dyn Fn() + Send + Sync>),
+}
+
+impl std::fmt::Debug for ColdPart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Bytes { file, offset, len } => write!(f, "{len} bytes at {offset} of {file:?}"),
+            Self::Unchecked(dir) => write!(f, "the files of {}", dir.path.display()),
+            Self::Batches(bytes, _) => bytes.fmt(f),
+        }
+    }
+}
+
+/// The range that a reader gets once it is checked.
+#[derive(Clone, Debug)]
+pub(crate) struct UncheckedBytes {
+    pub file: Arc<dyn File>,
+    pub segment_base: Offset,
+    pub position: u64,
+    pub len: usize,
 }
 
 impl ColdRange {
@@ -37,11 +58,37 @@ impl ColdRange {
         Self(ColdPart::Bytes { file, offset, len })
     }
 
+    pub(crate) fn of_check(bytes: UncheckedBytes, check: impl Fn() + Send + Sync + 'static) -> Self {
+        Self(ColdPart::Batches(Box::new(bytes), Arc::new(check)))
+    }
+
+    pub(crate) fn unchecked(&self) -> Option<&UncheckedBytes> {
+        match &self.0 {
+            ColdPart::Batches(bytes, _) => Some(bytes),
+            ColdPart::Bytes { .. } | ColdPart::Unchecked(_) => None,
+        }
+    }
+
+    /// The bytes of batches that wait for their check.
+    pub fn unchecked_bytes(&self) -> usize {
+        self.unchecked().map_or(0, |bytes| bytes.len)
+    }
+
+    /// Has `load` run before such a check, on the same thread.
+    pub fn loaded_by(self, load: impl Fn() + Send + Sync + 'static) -> Self {
+        let ColdPart::Batches(bytes, check) = self.0 else { return self };
+        Self::of_check(*bytes, move || {
+            load();
+            check();
+        })
+    }
+
     /// The id of its log directory.
     pub fn disk(&self) -> Option<Uuid> {
         match &self.0 {
             ColdPart::Bytes { file, .. } => file.disk(),
             ColdPart::Unchecked(dir) => Some(dir.log_dir.id),
+            ColdPart::Batches(bytes, _) => bytes.file.disk(),
         }
     }
 
@@ -50,6 +97,7 @@ impl ColdRange {
         let (file, mut at, len) = match &self.0 {
             ColdPart::Bytes { file, offset, len } => (file, *offset, *len),
             ColdPart::Unchecked(dir) => return drop(dir.check()),
+            ColdPart::Batches(_, check) => return check(),
         };
         let mut buffer = vec![0; READ_BYTES.min(usize::try_from(len).unwrap_or(READ_BYTES))];
         let end = at + len;
@@ -79,12 +127,19 @@ impl<'a> ReadMode<'a> {
     /// Call before a lookup in the files of a log, which may have to be checked first.
     pub fn check_files(self, dir: &Arc<PartitionDir>) -> Result<(), StorageError> {
         match self {
-            Self::CachedOnly(missed) if dir.is_unconfirmed() => {
-                *missed.lock() = Some(ColdRange(ColdPart::Unchecked(dir.clone())));
-                Err(dir.log_dir.error(READING, dir.path.clone(), &io::ErrorKind::WouldBlock.into()))
+            Self::CachedOnly(_) if dir.is_unconfirmed() => {
+                Err(self.wait_for(dir, ColdRange(ColdPart::Unchecked(dir.clone()))))
             }
             _ => dir.check(),
         }
+    }
+
+    /// The error that ends a lookup until `range` is loaded.
+    pub fn wait_for(self, dir: &PartitionDir, range: ColdRange) -> StorageError {
+        if let Self::CachedOnly(missed) = self {
+            *missed.lock() = Some(range);
+        }
+        dir.log_dir.error(READING, dir.path.clone(), &io::ErrorKind::WouldBlock.into())
     }
 }
 

@@ -12,16 +12,18 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Range;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use odradek_common::fs::read_file;
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::error::{LogError, StorageError};
 use crate::leader_epochs::LeaderEpochs;
+use crate::marks::{self, DamageMarks};
 use crate::partition_dir::PartitionDir;
 use crate::producer_snapshot;
 use crate::producer_state::ProducerStates;
@@ -153,13 +155,15 @@ impl Loader {
         };
         let names = if is_new { Vec::new() } else { loader.names()? };
         let names = loader.finish_interrupted_cleaning(names)?;
-        let without_log = loader.open_segments(&names)?;
-        loader.report_missing(&without_log, recovery);
+        loader.open_segments(&names)?;
+        if names.iter().any(|name| name == marks::FILE) {
+            loader.load_marks();
+        }
         let has_epochs_file = names.iter().any(|name| name == leader_epochs::FILE);
         let stored_epochs = if has_epochs_file { LeaderEpochs::load(&loader.dir)? } else { None };
         let has_epochs = stored_epochs.is_some();
         loader.epochs = stored_epochs.unwrap_or_default();
-        loader.report_missing_start(recovery);
+
         let stored = has_epochs.then(|| loader.epochs.entries().to_vec());
         let mut scan_from = None;
         if !recovery.clean && !loader.segments.is_empty() {
@@ -237,11 +241,11 @@ impl Loader {
         self.dir.remove(&self.dir.path.join(name))
     }
 
-    /// Opens the segments in order and collects the producer snapshots. Removes indexes without a log file.
-    /// Returns the bases of the indexes that had no log.
-    fn open_segments(&mut self, names: &[String]) -> Result<BTreeSet<i64>, LogError> {
+    /// Opens the segments in order and collects the producer snapshots. Removes indexes without a log file, except those in a hole:
+    /// they show the check that the hole is no cleaner's.
+    fn open_segments(&mut self, names: &[String]) -> Result<(), LogError> {
         let present: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-        let mut without_log = BTreeSet::new();
+        let mut without_log = Vec::new();
         for name in names {
             if let Some(base) = base_of(name, LOG_SUFFIX) {
                 let has = |suffix: &str| present.contains(format!("{base:020}{suffix}").as_str());
@@ -252,71 +256,34 @@ impl Loader {
                 let suffixes = [offset_index::SUFFIX, time_index::SUFFIX, txn_index::SUFFIX];
                 let base = suffixes.iter().find_map(|suffix| base_of(name, suffix));
                 let has_log = |base: &i64| present.contains(format!("{base:020}{LOG_SUFFIX}").as_str());
-                if let Some(base) = base.filter(|base| !has_log(base)) {
-                    tracing::warn!(
-                        event = "log.leftover_removed",
-                        "removing the index {name} in {}, which has no log",
-                        self.dir.path.display()
-                    );
-                    self.remove(name)?;
-                    without_log.insert(base);
-                }
+                without_log.extend(base.filter(|base| !has_log(base)).map(|base| (base, name)));
             }
         }
         self.segments.sort_by_key(|segment| segment.base);
-        Ok(without_log)
-    }
-
-    /// Reports a missing segment. Odradek removes segments only at the ends of a log, and the log file first. So an index
-    /// without a log file in the middle means that somebody else has removed a segment. Readers skip it.
-    fn report_missing(&mut self, without_log: &BTreeSet<i64>, recovery: Recovery) {
-        let (Some(first), Some(last)) = (self.segments.first(), self.segments.last()) else { return };
-        // A crash may interrupt the deletion of the oldest segments.
-        let earliest = if recovery.clean { i64::MIN } else { first.base };
-        for base in without_log.range(earliest..last.base) {
-            let next = self.segments.iter().map(|segment| segment.base).find(|next| next > base);
-            let missing = Offset(*base).max(recovery.log_start)..Offset(next.unwrap_or(*base));
-            self.note_skipped(missing);
+        for (base, name) in without_log {
+            let index = self.segment_index(base);
+            let before =
+                self.segments.get(index).filter(|before| before.base < base && index + 1 < self.segments.len());
+            if before.is_some_and(|before| before.next_offset(&self.dir).is_ok_and(|end| end <= base)) {
+                self.dir.suspect(Offset(base));
+                continue;
+            }
+            tracing::warn!(
+                event = "log.leftover_removed",
+                "removing the index {name} in {}, which has no log",
+                self.dir.path.display()
+            );
+            self.remove(name)?;
         }
-        let Some(base) = without_log.range(first.base..last.base).next() else { return };
-        self.note_missing_file(*base);
+        Ok(())
     }
 
-    /// After a clean stop, the first leader epoch begins at the log's start. If the segments begin later, somebody has removed some.
-    fn report_missing_start(&mut self, recovery: Recovery) {
-        let may_be_compacted = self.config.cleanup_compact || recovery.cleaned_to.is_some();
-        let (Some(epoch), Some(first)) = (self.epochs.entries().first(), self.segments.first()) else { return };
-        let missing = epoch.start.max(recovery.log_start)..Offset(first.base);
-        if recovery.clean && !may_be_compacted && !missing.is_empty() {
-            self.note_missing_file(missing.start.0);
-            self.note_skipped(missing);
-        }
-    }
-
-    fn note_skipped(&self, offsets: Range<Offset>) {
-        let partition = self.dir.path.file_name().and_then(|name| crate::parse_partition(name.to_str()?));
-        if let Some(partition) = partition
-            && !offsets.is_empty()
-        {
-            self.dir.log_dir.findings.note_skipped(partition, offsets);
-        }
-    }
-
-    fn note_missing_file(&mut self, base: i64) {
-        let file = self.dir.file(base, LOG_SUFFIX);
-        tracing::error!(
-            event = "log.segment_missing",
-            "{} is missing: its records are lost on this replica, the others remain readable",
-            file.display()
-        );
-        self.report.damage = Some(Damage {
-            file,
-            position: 0,
-            offset: Offset(base),
-            reason: "the file is missing".to_owned(),
-            bytes_cut: 0,
-            segments_dropped: 0,
-        });
+    /// Without a readable file, the damage is found again by its next reader or by the scrub.
+    fn load_marks(&self) {
+        let bytes = read_file(&*self.dir.fs, &self.dir.path.join(marks::FILE), marks::FILE_BYTES_MAX);
+        let stored = bytes.ok().and_then(|bytes| DamageMarks::decode(&bytes));
+        self.dir.change_marks(|marks| *marks = stored.clone().unwrap_or_default());
+        self.dir.set_stored_marks(stored);
     }
 
     fn segment_index(&self, offset: i64) -> usize {
@@ -386,6 +353,7 @@ impl Loader {
                 result => drop(result?),
             }
         }
+        producers.note_replayed_unchecked(from..to);
         producers.end = producers.end.max(to);
         Ok(())
     }

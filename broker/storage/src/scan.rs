@@ -4,16 +4,20 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::io;
+use std::ops::Range;
 
 use odradek_common::fs::File;
 use odradek_common::optional_assert;
 use odradek_records::header::CRC_START;
-use odradek_records::{BatchError, BatchHeader, HEADER_BYTES};
+use odradek_records::{BatchError, BatchHeader, HEADER_BYTES, MAGIC_V2};
 
 /// Read size for searching an offset: about the distance between two index entries.
 pub(crate) const LOOKUP_BUFFER_BYTES: usize = 4096;
 /// Read size for a whole file.
 pub(crate) const RECOVERY_BUFFER_BYTES: usize = 256 * 1024;
+
+/// The position of the magic byte in a header.
+const MAGIC_AT: usize = 16;
 
 /// An error that ends a scan.
 #[derive(Debug)]
@@ -92,11 +96,44 @@ impl<'a> Scan<'a> {
 
     /// Returns the next header without advancing, if it is valid.
     pub fn peek(&mut self) -> io::Result<Option<BatchHeader>> {
-        let position = self.position;
+        self.header_at(self.position)
+    }
+
+    pub fn header_at(&mut self, position: u64) -> io::Result<Option<BatchHeader>> {
         if position >= self.end {
             return Ok(None);
         }
         Ok(BatchHeader::parse(self.window(position, HEADER_BYTES)?).ok())
+    }
+
+    pub fn seek(&mut self, position: u64) {
+        self.position = position;
+    }
+
+    /// The next call reads the file again.
+    pub fn forget_buffer(&mut self) {
+        self.buffered = 0;
+    }
+
+    /// Searches for bytes that look like a header that `is_wanted`.
+    pub fn find_header(
+        &mut self,
+        mut positions: Range<u64>,
+        is_wanted: impl Fn(&BatchHeader) -> bool,
+    ) -> io::Result<Option<u64>> {
+        while !positions.is_empty() {
+            let window = self.window(positions.start, HEADER_BYTES)?;
+            let is_header = |bytes: &[u8]| {
+                bytes.get(MAGIC_AT) == Some(&(MAGIC_V2 as u8))
+                    && BatchHeader::parse(bytes).is_ok_and(|it| is_wanted(&it))
+            };
+            let Some(last) = window.len().checked_sub(HEADER_BYTES) else { break };
+            if let Some(at) = window.windows(HEADER_BYTES).position(is_header) {
+                return Ok(Some(positions.start + at as u64).filter(|found| *found < positions.end));
+            }
+            positions.start += last as u64 + 1;
+        }
+        Ok(None)
     }
 
     /// Reads the whole batch and checks its CRC.

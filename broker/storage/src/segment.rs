@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_common::fs::{File, OpenMode};
-use odradek_common::{Offset, time::Timestamp};
+use odradek_common::time::Timestamp;
 use odradek_records::BatchHeader;
 use parking_lot::Mutex;
 
 use self::padding::SegmentPadding;
 use crate::config::LogConfig;
-use crate::error::{Corruption, LogError, StorageError};
-use crate::log_file::LazyFile;
+use crate::error::{LogError, StorageError};
+use crate::log_file::{LazyFile, LogFile};
 use crate::offset_index::OffsetIndex;
 use crate::partition_dir::{PartitionDir, Unsynced};
 use crate::scan::{LOOKUP_BUFFER_BYTES, Scan, ScanError};
@@ -85,8 +85,6 @@ pub(crate) struct Segment {
     padding: SegmentPadding,
     /// A lookup has found a damaged index.
     pub index_is_damaged: AtomicBool,
-    /// It was logged that readers skip some of its records.
-    pub is_gap_reported: AtomicBool,
 }
 
 impl Clone for Segment {
@@ -107,7 +105,6 @@ impl Clone for Segment {
             is_preallocated,
             padding: self.padding,
             index_is_damaged: AtomicBool::new(self.index_is_damaged.load(Ordering::Relaxed)),
-            is_gap_reported: AtomicBool::new(self.is_gap_reported.load(Ordering::Relaxed)),
         }
     }
 }
@@ -129,7 +126,6 @@ impl Segment {
             is_preallocated: false,
             padding: SegmentPadding::default(),
             index_is_damaged: AtomicBool::new(false),
-            is_gap_reported: AtomicBool::new(false),
         }
     }
 
@@ -213,11 +209,15 @@ impl Segment {
     }
 
     pub fn file(&self, dir: &PartitionDir) -> Result<Arc<dyn File>, StorageError> {
+        Ok(self.log_file(dir)?)
+    }
+
+    pub fn log_file(&self, dir: &PartitionDir) -> Result<Arc<LogFile>, StorageError> {
         self.open(dir, OpenMode::ReadWrite)
     }
 
-    fn open(&self, dir: &PartitionDir, mode: OpenMode) -> Result<Arc<dyn File>, StorageError> {
-        let opened = self.log.get(&dir.log_dir, || dir.open(self.base, LOG_SUFFIX, mode));
+    fn open(&self, dir: &PartitionDir, mode: OpenMode) -> Result<Arc<LogFile>, StorageError> {
+        let opened = self.log.get_log_file(&dir.log_dir, || dir.open(self.base, LOG_SUFFIX, mode));
         let operation = if mode == OpenMode::Create { "creating" } else { "opening" };
         dir.guard(operation, || self.path(dir), opened)
     }
@@ -349,7 +349,7 @@ impl Segment {
     }
 
     pub(crate) fn corruption(&self, dir: &PartitionDir, position: u64, offset: i64, reason: String) -> LogError {
-        Corruption { file: self.path(dir), position, offset: Offset(offset), reason }.into()
+        dir.corruption(self.base, position, offset, reason)
     }
 
     /// Truncates the log file to `size`, and the indexes to `offset`.

@@ -69,19 +69,29 @@ pub(crate) struct TxnIndex {
     exists: bool,
     /// The file could not be read, or its content is invalid.
     is_damaged: AtomicBool,
+    /// Its entries contradict the batches. It stays so until the index is made anew.
+    is_distrusted: AtomicBool,
 }
 
 impl Clone for TxnIndex {
     fn clone(&self) -> Self {
         let is_damaged = AtomicBool::new(self.is_damaged.load(Ordering::Relaxed));
-        Self { is_damaged, ..*self }
+        let is_distrusted = AtomicBool::new(self.is_distrusted());
+        Self { is_damaged, is_distrusted, ..*self }
     }
 }
 
 impl TxnIndex {
     /// The index of a new segment. Its file is created with the first entry.
     pub fn new(base: i64) -> Self {
-        Self { base, bytes: 0, dirty: false, exists: false, is_damaged: AtomicBool::new(false) }
+        Self {
+            base,
+            bytes: 0,
+            dirty: false,
+            exists: false,
+            is_damaged: AtomicBool::new(false),
+            is_distrusted: AtomicBool::new(false),
+        }
     }
 
     /// An index with an existing file of this length.
@@ -96,7 +106,23 @@ impl TxnIndex {
 
     /// Whether the file has entries, all of them complete and readable.
     pub fn has_entries(&self) -> bool {
-        self.bytes > 0 && self.bytes.is_multiple_of(ENTRY_BYTES as u64) && !self.is_damaged.load(Ordering::Relaxed)
+        self.bytes > 0
+            && self.bytes.is_multiple_of(ENTRY_BYTES as u64)
+            && !self.is_damaged.load(Ordering::Relaxed)
+            && !self.is_distrusted()
+    }
+
+    pub fn count(&self) -> usize {
+        self.bytes as usize / ENTRY_BYTES
+    }
+
+    /// Readers then take the aborted transactions from the batches.
+    pub fn distrust(&self) {
+        self.is_distrusted.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_distrusted(&self) -> bool {
+        self.is_distrusted.load(Ordering::Relaxed)
     }
 
     fn open(&self, dir: &PartitionDir) -> io::Result<Arc<dyn File>> {
@@ -124,6 +150,9 @@ impl TxnIndex {
 
     /// As [`TxnIndex::entries`], with a choice whether to wait for the disk.
     pub fn entries_with(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
+        if self.is_distrusted() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the transaction index contradicts the batches"));
+        }
         if self.bytes == 0 {
             return Ok(Vec::new());
         }
@@ -148,7 +177,8 @@ impl TxnIndex {
     }
 
     pub fn truncate_to(&mut self, dir: &PartitionDir, offset: i64) -> io::Result<()> {
-        let kept = self.entries(dir)?.iter().take_while(|txn| txn.last_offset.0 < offset).count();
+        let entries = if self.bytes == 0 { Vec::new() } else { self.read(dir, ReadMode::Blocking)? };
+        let kept = entries.iter().take_while(|txn| txn.last_offset.0 < offset).count();
         self.set_bytes(dir, (kept * ENTRY_BYTES) as u64)
     }
 

@@ -212,7 +212,9 @@ fn use_log(fs: &MemFs) {
     }
     let _ = log.offset_for_timestamp(Timestamp(5));
     let _ = log.offset_of_max_timestamp();
-    let _ = log.verify();
+    if let Ok(mut check) = log.view().begin_check(log.log_start(), odradek_broker_storage::CheckScope::Cache) {
+        while !check.is_complete() && check.step().is_ok() {}
+    }
     let _ = log.rebuild_damaged_indexes();
     let _ = log.flush(NOW);
     let cleaner = CleanerConfig { map_bytes_max: 1 << 16, load_factor: 0.9, io_bytes: 4096, hash_keys: (1, 2) };

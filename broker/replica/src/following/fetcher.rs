@@ -29,7 +29,7 @@ mod sources;
 mod splitting;
 mod task;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -46,13 +46,15 @@ use tokio::sync::Notify;
 use self::sources::SourceKey;
 use super::followed::{FetchTarget, FollowedPartitions};
 use super::lost_leaders::LostLeaders;
+use super::refused_batches::RefusedBatches;
 use super::restart_requests::RestartRequests;
 use super::source::{MirrorSource, SOURCE_BACKOFF};
+use super::truncation::cut_logs;
 use crate::background::BackgroundTasks;
 use crate::contacts::PeerContacts;
 use crate::large_appends::{LargeAppends, RecentAppends};
 use crate::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
-use crate::partition::{Partition, PartitionEffects};
+use crate::partition::{Cut, Following, Partition, PartitionEffects};
 use crate::registry::PartitionRegistry;
 use crate::throttle::{Quotas, ReplicationSide};
 
@@ -112,6 +114,7 @@ pub struct Fetchers {
     cores: usize,
     map: Mutex<FetcherMap>,
     restart_requests: RestartRequests,
+    refused_batches: RefusedBatches,
     /// Each connection to a source holds a reference. They share the memory for responses.
     source_links: Arc<()>,
 }
@@ -121,6 +124,8 @@ struct FetcherMap {
     fetchers: BTreeMap<FetcherId, Arc<Fetcher>>,
     sources: BTreeMap<MirrorId, Arc<MirrorSource>>,
     assigned: HashMap<TopicIdPartition, FetcherId>,
+    /// The replicas that do not fetch, because they are leaving their ISR.
+    held: BTreeSet<TopicIdPartition>,
     /// Until when a leader gets no extra fetcher.
     splits_paused: HashMap<BrokerId, Instant>,
     is_stopped: bool,
@@ -135,6 +140,7 @@ impl Fetchers {
             count,
             map: Mutex::default(),
             restart_requests: RestartRequests::default(),
+            refused_batches: RefusedBatches::default(),
             source_links: Arc::default(),
         }
     }
@@ -150,6 +156,27 @@ impl Fetchers {
 
     pub fn restart_requests(&self) -> &RestartRequests {
         &self.restart_requests
+    }
+
+    pub fn refused_batches(&self) -> &RefusedBatches {
+        &self.refused_batches
+    }
+
+    /// Stops or resumes the fetching of a follower.
+    pub fn hold(self: &Arc<Self>, partition: &Arc<Partition>, is_held: bool) {
+        let mut map = self.map.lock();
+        if is_held {
+            map.held.insert(partition.id)
+        } else {
+            map.held.remove(&partition.id)
+        };
+        self.assign(&mut map, partition, None);
+    }
+
+    /// Cuts the log of a held follower.
+    pub async fn cut(self: &Arc<Self>, partition: &Arc<Partition>, following: Following, cut: Cut) {
+        cut_logs(&self.context, vec![(partition.clone(), following, cut)]).await;
+        self.apply_metadata(partition);
     }
 
     /// Applies the latest metadata to a partition. It may have arrived while the partition could not apply it.
@@ -182,13 +209,15 @@ impl Fetchers {
     /// As [`Fetchers::refetch`]. The partition goes to `extra` if that is an extra fetcher which fits its role.
     fn assign(self: &Arc<Self>, map: &mut FetcherMap, partition: &Arc<Partition>, extra: Option<FetcherId>) {
         let local = self.context.registry.local();
-        let followed = partition.following().and_then(|(following, position)| {
-            let Upstream::Leader(leader) = following.upstream else { return None };
-            let is_catching_up = !partition.is_in_sync(local);
-            let extra = extra.filter(|id| id.is_extra && id.leader == leader && id.is_catching_up == is_catching_up);
-            let regular = FetcherId { is_catching_up, ..FetcherId::regular(leader, self.index(partition.id)) };
-            Some((extra.unwrap_or(regular), FetchTarget { following, position, source_epoch: None }))
-        });
+        let followed =
+            partition.following().filter(|_| !map.held.contains(&partition.id)).and_then(|(following, position)| {
+                let Upstream::Leader(leader) = following.upstream else { return None };
+                let is_catching_up = !partition.is_in_sync(local);
+                let extra =
+                    extra.filter(|id| id.is_extra && id.leader == leader && id.is_catching_up == is_catching_up);
+                let regular = FetcherId { is_catching_up, ..FetcherId::regular(leader, self.index(partition.id)) };
+                Some((extra.unwrap_or(regular), FetchTarget { following, position, source_epoch: None }))
+            });
         let wanted = self.route(map, partition).or(followed);
         if let Some(old) = map.assigned.get(&partition.id).copied()
             && Some(old) != wanted.map(|(id, _)| id)

@@ -31,9 +31,9 @@ impl Partition {
         self.inner.lock().config.log.cleanup_compact
     }
 
-    /// Whether the log may be compacted now: not while it is copied into another directory, or to the store.
+    /// Whether the log may be compacted now: not while it is marked as damaged, or copied into another directory or to the store.
     pub fn is_cleanable(&self) -> bool {
-        self.is_compacted() && !self.is_copied()
+        self.is_compacted() && !self.is_copied() && !self.is_marked()
     }
 
     fn is_copied(&self) -> bool {

@@ -295,6 +295,6 @@ pub(super) fn position(log: &Log, is_durable: bool) -> FetchPosition {
     // Not the latest epoch that was assigned: this replica may have led without appending.
     let last_epoch = if log_end > log_start { log.epoch_at(log_end.plus(-1)) } else { None };
     let is_flushed = !is_durable || log.recovery_point() >= log_end;
-    let lacks_start = log.missing_start().is_some();
+    let lacks_start = log.missing_start().is_some() && log.was_compacted();
     FetchPosition { log_start, log_end, last_epoch: last_epoch.unwrap_or(LeaderEpoch::NONE), is_flushed, lacks_start }
 }

@@ -1,6 +1,7 @@
 //! Reads: by clients up to the high watermark or the last stable offset, by followers up to the log's end.
 
 use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
+use odradek_broker_storage::ColdRange;
 
 use super::subscribers::ReaderInterest;
 use super::*;
@@ -212,7 +213,7 @@ impl PartitionState {
         let slice = match found.map_err(failed)? {
             ReadOutcome::Slice(slice) => slice,
             ReadOutcome::Cold(range) => {
-                result.cold = Some(range);
+                result.cold = Some(self.with_stream(range, params, context));
                 return Ok((result, log_end));
             }
         };
@@ -242,6 +243,13 @@ impl PartitionState {
             result.records = Some(FileRange { file, position: slice.position, len: slice.len, stream });
         }
         Ok((result, log_end))
+    }
+
+    /// The check of batches loads them. For a reader far behind, its stream has to know what came from the disk.
+    fn with_stream(&mut self, range: ColdRange, params: &FetchParams, context: PartitionContext<'_>) -> ColdRange {
+        let (Some(slice), Some(peer)) = (ReadSlice::awaiting(&range), params.peer) else { return range };
+        let (Some(stream), Some(file)) = (self.cold_stream(peer, &slice, context), slice.file) else { return range };
+        range.loaded_by(move || stream.load_missing(&file, slice.position..slice.position + slice.len as u64))
     }
 
     /// The stream of a reader far behind the log's end, or of one that was until now.

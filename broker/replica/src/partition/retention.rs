@@ -28,7 +28,7 @@ impl Partition {
     /// `note_empty` gets their last offsets without records.
     pub fn expire(&self, now: Timestamp, stored_end: Offset, note_empty: impl FnOnce(Range<Offset>)) -> Option<Offset> {
         self.rebuild_damaged_indexes()?;
-        self.look_for_holes();
+
         let (view, limits) = {
             let inner = self.inner.lock();
             (inner.log.as_ref()?.view(), inner.retention_limits(stored_end))
@@ -82,7 +82,16 @@ impl Partition {
     }
 
     /// `None`: the log is not open, or has failed.
-    fn rebuild_damaged_indexes(&self) -> Option<()> {
+    pub fn rebuild_damaged_indexes(&self) -> Option<()> {
+        if self.is_reindexing.swap(true, Ordering::Acquire) {
+            return Some(());
+        }
+        let rebuilt = self.reindex();
+        self.is_reindexing.store(false, Ordering::Release);
+        rebuilt
+    }
+
+    fn reindex(&self) -> Option<()> {
         let view = self.view()?;
         for number in view.damaged_indexes() {
             if let Some(reindexed) = self.settle(&view, view.reindex(number))? {
@@ -90,20 +99,6 @@ impl Partition {
             }
         }
         Some(())
-    }
-
-    /// Once in the life of the process, because nobody reads a follower's segments.
-    fn look_for_holes(&self) {
-        if self.has_looked_for_holes.load(Ordering::Relaxed) {
-            return;
-        }
-        let view = self.inner.lock().log.as_ref().filter(|log| !log.may_be_compacted()).map(Log::view);
-        if let Some(view) = view
-            && let Ok(holes) = view.find_holes()
-        {
-            let is_done = self.inner.lock().log.as_ref().is_some_and(|log| log.note_holes(&view, holes));
-            self.has_looked_for_holes.store(is_done, Ordering::Relaxed);
-        }
     }
 
     fn view(&self) -> Option<LogView> {

@@ -197,7 +197,8 @@ fn local_log(log: &Log) -> LocalLog<'static> {
         epochs: log.epoch_entries().iter().map(|entry| EpochStart { epoch: entry.epoch, start: entry.start }).collect(),
         is_compacted: log.was_compacted(),
         cleaned_to: log.cleaned_to(),
-        missing_to: log.missing_start().map(|missing| missing.end),
+        // A repair fetches the first records of any other log.
+        missing_to: log.missing_start().filter(|_| log.was_compacted()).map(|missing| missing.end),
         is_electable: false,
         mirror: None,
     }

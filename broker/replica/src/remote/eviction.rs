@@ -80,7 +80,7 @@ impl RemoteTier {
     }
 
     /// Reads the objects of these offsets, and returns the end of those that are there. Has a leader repair the others.
-    pub(super) async fn stored_end(
+    pub async fn stored_end(
         &self,
         id: TopicIdPartition,
         head: &RemoteHead,

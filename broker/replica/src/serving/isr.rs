@@ -9,13 +9,12 @@ use odradek_common::ErrorCode;
 use odradek_node::{Backoff, World};
 
 use crate::controller::{ControllerChannel, IsrChange, IsrChangeResult};
-use crate::ledger::LedgerReporter;
+
 use crate::logs::LogFlusher;
 use crate::registry::PartitionRegistry;
 
 /// Sends the proposals that changes of partitions have left with the [`LogFlusher`].
 pub struct IsrSender {
-    pub ledger: Arc<LedgerReporter>,
     pub world: World,
     pub registry: Arc<PartitionRegistry>,
     pub flusher: Arc<LogFlusher>,
@@ -32,7 +31,7 @@ impl IsrSender {
                 self.flusher.isr_changes.filled().await;
                 continue;
             }
-            self.ledger.report_skipped().await;
+
             let must_pause = match self.controller.alter_partition(changes.clone()).await {
                 Ok(results) => self.apply(changes, results),
                 Err(error) => {

@@ -172,7 +172,8 @@ impl Reads {
             let charged = partition.charge_sent(result.len() as u64);
             self.quotas.balancer_sent.lock().record(charged, now);
         }
-        room.take(result.len());
+        // Batches that wait for their check keep their room, or a request would have many responses checked.
+        room.take(result.len() + result.cold.as_ref().map_or(0, ColdRange::unchecked_bytes));
         result
     }
 }
@@ -273,7 +274,9 @@ impl Fetch {
                 break;
             }
             // Boxed, because every fetch that waits would otherwise have room for it.
-            Box::pin(warm(&self.reads.world, std::mem::take(&mut self.cold))).await;
+            // The ranges keep their files open until they are read again, because an open file has the result of its check.
+            let ranges = std::mem::take(&mut self.cold);
+            Box::pin(warm(&self.reads.world, ranges.clone())).await;
             if !self.read(false) {
                 return false;
             }

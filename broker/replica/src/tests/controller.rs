@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_broker_replica::{ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, ReplicaManager};
-use odradek_common::{BrokerEpoch, ErrorCode, PartitionEpoch, TopicIdPartition, Uuid};
+use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, PartitionEpoch, TopicIdPartition, Uuid};
 use odradek_metadata::{Delta, DeltaTracker, Image, PartitionRegistration, directory, proto};
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
@@ -187,6 +187,24 @@ impl ControllerChannel for BrokerClient {
                 return Err(ErrorCode::NetworkException);
             }
             Ok(logs.iter().map(|report| controller.take_report(broker, report)).collect())
+        })
+    }
+
+    /// Grants it while all replicas are in sync.
+    fn leave_isr_for_repair(&self, at: TopicIdPartition, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
+        let controller = self.controller.clone();
+        let broker = self.broker;
+        Box::pin(async move {
+            let partition = controller.image().partition(at.topic_id, at.partition).cloned();
+            let partition =
+                partition.filter(|it| it.isr.len() == it.replicas.len()).ok_or(ErrorCode::NotEnoughReplicas)?;
+            controller.apply(vec![Kind::PartitionChange(proto::PartitionChangeRecord {
+                topic_id: at.topic_id.0.to_vec(),
+                partition: at.partition.0,
+                isr: Some(proto::Ids { ids: partition.isr.iter().map(|id| id.0).filter(|id| *id != broker).collect() }),
+                ..proto::PartitionChangeRecord::default()
+            })]);
+            Ok(())
         })
     }
 

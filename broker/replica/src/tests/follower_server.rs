@@ -75,6 +75,10 @@ impl FollowerServer {
                     FollowerRequest::Fetch(fetch) if fetch.session_epoch == EPOCH_END_POLL => {
                         send(&mut *writer, key, version, correlation, &FetchResponse::default()).await?;
                     }
+                    FollowerRequest::Fetch(fetch) if odradek_broker_replica::is_repair_query(&fetch).is_some() => {
+                        let answer = self.manager.answer_repair_query(fetch).await;
+                        send(&mut *writer, key, version, correlation, &answer).await?;
+                    }
                     FollowerRequest::Fetch(fetch) => {
                         let is_full = fetch.session_epoch == EPOCH_INITIAL;
                         self.sessions_opened.fetch_add(usize::from(is_full), Ordering::AcqRel);

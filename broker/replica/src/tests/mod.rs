@@ -16,6 +16,7 @@ mod moves;
 mod nearest;
 mod recreation;
 mod reopening;
+mod repair;
 mod replication;
 mod sessions;
 mod single;

@@ -56,7 +56,7 @@ pub struct LogCleaner {
 }
 
 /// A log that no other worker is at work on.
-struct CleaningClaim {
+pub struct CleaningClaim {
     cleaner: Arc<LogCleaner>,
     partition: Arc<Partition>,
 }
@@ -121,6 +121,11 @@ impl LogCleaner {
             last_look: Mutex::default(),
             configs_changed: Notify::new(),
         }
+    }
+
+    /// Keeps the workers away from a log, for a repair that uses their file names. `None`: one is at work on it.
+    pub fn claim(self: &Arc<Self>, partition: &Arc<Partition>) -> Option<CleaningClaim> {
+        CleaningClaim::take(self, partition)
     }
 
     /// The time of the last look at all logs, and the dirty part of the dirtiest.

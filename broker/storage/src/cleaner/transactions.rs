@@ -20,6 +20,14 @@ pub(super) struct BatchStatus {
     pub aborted: Option<AbortedTxn>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TransactionFault {
+    #[error(transparent)]
+    Marker(#[from] ControlError),
+    #[error("the transaction index lacks the aborted transaction that ends here")]
+    NotIndexed,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct TransactionTracker {
     /// Aborted transactions that the cleaning has not reached, by first offset.
@@ -27,6 +35,8 @@ pub(super) struct TransactionTracker {
     /// Open transactions that will be aborted, by producer, and whether they have records left.
     aborted: BTreeMap<i64, (AbortedTxn, bool)>,
     committed: BTreeSet<i64>,
+    /// The producers whose open transactions have records that count as committed.
+    with_records: BTreeSet<i64>,
 }
 
 impl TransactionTracker {
@@ -38,7 +48,7 @@ impl TransactionTracker {
     }
 
     /// Processes the next batch of the log.
-    pub fn on_batch(&mut self, batch: &BatchSlice<'_>) -> Result<BatchStatus, ControlError> {
+    pub fn on_batch(&mut self, batch: &BatchSlice<'_>) -> Result<BatchStatus, TransactionFault> {
         let header = &batch.header;
         while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= header.last_offset()) {
             self.aborted.insert(next.producer_id.0, (next, false));
@@ -57,13 +67,17 @@ impl TransactionTracker {
             }
             None => {
                 self.committed.insert(producer);
+                if header.record_count > 0 {
+                    self.with_records.insert(producer);
+                }
                 false
             }
         };
         Ok(BatchStatus { is_obsolete, aborted: None })
     }
 
-    fn on_control(&mut self, batch: &BatchSlice<'_>, producer: i64) -> Result<BatchStatus, ControlError> {
+    fn on_control(&mut self, batch: &BatchSlice<'_>, producer: i64) -> Result<BatchStatus, TransactionFault> {
+        let has_records = self.with_records.remove(&producer);
         if batch.header.record_count == 0 {
             // The rest of a marker that an earlier cleaning has dropped.
             return Ok(BatchStatus { is_obsolete: true, aborted: None });
@@ -72,6 +86,10 @@ impl TransactionTracker {
         Ok(match EndTxnMarker::of_batch(&batch)? {
             Some((marker, _)) if marker.is_commit => {
                 BatchStatus { is_obsolete: !self.committed.remove(&producer), aborted: None }
+            }
+            // Its records would replace committed ones.
+            Some(_) if has_records && !self.aborted.contains_key(&producer) => {
+                return Err(TransactionFault::NotIndexed);
             }
             Some(_) => match self.aborted.remove(&producer) {
                 Some((txn, true)) => BatchStatus { is_obsolete: false, aborted: Some(txn) },

@@ -99,7 +99,7 @@ impl Log {
             before.complete(&dir)?;
         }
         let sources = sources.iter().map(|(base, _)| *base).collect();
-        *step = Some(Box::new(SegmentSwap { base, sources, deleted: None }));
+        *step = Some(Box::new(SegmentSwap { base, sources, kept_as: None, deleted: None }));
         dir.set_swapping(Some(base));
         drop(step);
         self.forgotten_to = self.forgotten_to.max(replacement.forgotten_to);
@@ -221,7 +221,7 @@ impl LogView {
         Ok(Cleaning::new(material, config, now))
     }
 
-    fn segment_index(&self, offset: Offset) -> usize {
+    pub(super) fn segment_index(&self, offset: Offset) -> usize {
         self.segments.partition_point(|segment| segment.base <= offset.0).saturating_sub(1)
     }
 }

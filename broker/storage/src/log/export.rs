@@ -11,17 +11,19 @@ use bytes::Bytes;
 use odradek_common::fs::File;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
+use odradek_records::BatchHeader;
 
 use crate::chunk::{CHUNK_BYTES, ChunkEntry};
 use crate::error::LogError;
+use crate::log::damage::{bounds_of, first_marked, marked_error};
 use crate::log::lookup::aborted_between;
 use crate::log::retention::snapshot_offsets;
 use crate::log::{Log, LogView};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
-use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError};
 use crate::segment::Segment;
 use crate::txn_index::AbortedTxn;
+use crate::walk::{BatchWalk, SegmentPiece};
 use crate::{producer_snapshot, recovery};
 
 /// The closed segments from some offset on.
@@ -68,11 +70,12 @@ pub struct SegmentExport {
     dir: Arc<PartitionDir>,
     segment: Arc<Segment>,
     file: Arc<dyn File>,
-    /// Positions in the file: of the first batch, and behind the last one, the bytes that were returned, and the checked batches.
+    /// Positions in the file: of the first batch, behind the last one, and behind the bytes that were returned.
     first: u64,
     last: u64,
     read: u64,
-    checked: u64,
+    /// It is behind the checked batches.
+    walk: BatchWalk,
 }
 
 impl LogView {
@@ -100,7 +103,17 @@ impl LogView {
         let from = offsets.start;
         let Some((index, segment, next_base)) = self.closed_at(from) else { return Ok(None) };
         let end = next_base.min(offsets.end);
-        let first = self.position_in(segment, from)?;
+        if let Some(marked) = first_marked(&self.dir, from..end) {
+            return Err(marked_error(&self.dir, marked));
+        }
+        self.dir.check_hole(from..Offset(segment.base).min(end))?;
+        self.dir.check_hole(Offset(segment.end_offset(&self.dir, ReadMode::Blocking)?).max(from)..end)?;
+        let located = segment.locate(&self.dir, ReadMode::Blocking, from.0)?;
+        let first = located.map_or(segment.size, |batch| batch.position);
+        let file = segment.file(&self.dir)?;
+        let mut walk =
+            BatchWalk::new(&self.dir, file.clone(), bounds_of(&self.segments, &self.epochs, self.log_end, index));
+        walk.seek(first, located.map_or(from, |batch| from.min(Offset(batch.base_offset))));
         let last = if end < next_base { self.position_in(segment, end)? } else { segment.size };
         let mut aborted = aborted_between(&self.dir, &self.segments, ReadMode::Blocking, index, from..end)?;
         if active(Bug::RemoteAbortMissing) {
@@ -114,11 +127,11 @@ impl LogView {
             chunks: Vec::new(),
             dir: self.dir.clone(),
             segment: segment.clone(),
-            file: segment.file(&self.dir)?,
+            file,
             first,
             last,
             read: first,
-            checked: first,
+            walk,
         }))
     }
 
@@ -179,38 +192,42 @@ impl SegmentExport {
 
     /// Checks the batches that start before position `to`, and adds them to the chunks.
     fn check_up_to(&mut self, to: u64) -> Result<(), LogError> {
-        let Self { dir, segment, file, chunks, .. } = self;
-        let mut scan = Scan::new(&**file, self.checked, segment.size, RECOVERY_BUFFER_BYTES);
-        while self.checked < to {
-            let expected = chunks.last().map_or(Offset(segment.base), |chunk| chunk.end);
-            let failed = |error| match error {
-                ScanError::Batch(position, error) => segment.corruption(dir, position, expected.0, error.to_string()),
-                ScanError::Io(error) => dir.log_dir.fail("reading", segment.path(dir), &error).into(),
-            };
-            let Some((position, header)) = scan.next().map_err(failed)? else { break };
-            scan.check_crc(position, &header).map_err(failed)?;
-            if header.base_offset < expected || header.next_offset() > self.end {
-                let reason = format!("the batch begins at offset {}", header.base_offset);
-                return Err(segment.corruption(dir, position, expected.0, reason));
-            }
-            match chunks.last_mut().filter(|chunk| u64::from(chunk.bytes) < CHUNK_BYTES) {
-                Some(chunk) => {
-                    chunk.bytes += header.size as u32;
-                    chunk.end = header.next_offset();
-                    chunk.max_timestamp = chunk.max_timestamp.max(header.max_timestamp);
+        while self.walk.position < to {
+            for piece in self.walk.pieces(to - self.walk.position)? {
+                match piece {
+                    SegmentPiece::Batch { position, header, .. } if header.next_offset() <= self.end => {
+                        self.add(position, &header)
+                    }
+                    SegmentPiece::Batch { position, header, .. } => {
+                        let reason = format!("the batch ends at offset {}", header.last_offset());
+                        return Err(self.segment.corruption(&self.dir, position, header.base_offset.0, reason));
+                    }
+                    SegmentPiece::Damage { position, offsets, reason, .. } => {
+                        return Err(self.segment.corruption(&self.dir, position, offsets.start.0, reason));
+                    }
+                    SegmentPiece::Hole(_) => {}
                 }
-                None => chunks.push(ChunkEntry {
-                    position: position - self.first,
-                    bytes: header.size as u32,
-                    crc: 0,
-                    start: header.base_offset,
-                    end: header.next_offset(),
-                    first_timestamp: header.max_timestamp,
-                    max_timestamp: header.max_timestamp,
-                }),
             }
-            self.checked = position + header.size as u64;
         }
         Ok(())
+    }
+
+    fn add(&mut self, position: u64, header: &BatchHeader) {
+        match self.chunks.last_mut().filter(|chunk| u64::from(chunk.bytes) < CHUNK_BYTES) {
+            Some(chunk) => {
+                chunk.bytes += header.size as u32;
+                chunk.end = header.next_offset();
+                chunk.max_timestamp = chunk.max_timestamp.max(header.max_timestamp);
+            }
+            None => self.chunks.push(ChunkEntry {
+                position: position - self.first,
+                bytes: header.size as u32,
+                crc: 0,
+                start: header.base_offset,
+                end: header.next_offset(),
+                first_timestamp: header.max_timestamp,
+                max_timestamp: header.max_timestamp,
+            }),
+        }
     }
 }

@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use odradek_common::Offset;
 use odradek_common::fs::OpenMode;
 
 use crate::error::{LogError, SYNCING};
+use crate::log::damage::first_marked;
 use crate::log::{Log, LogView, retention};
 use crate::partition_dir::PartitionDir;
 use crate::recovery::{TEMPORARY_SUFFIX, aborted_in};
@@ -27,11 +29,13 @@ pub struct RebuiltIndexes {
 }
 
 impl LogView {
-    /// The numbers of the segments with damaged indexes.
+    /// The numbers of the segments with damaged indexes. Those of a marked segment wait for its repair, as they would end at the damage.
     pub fn damaged_indexes(&self) -> Vec<usize> {
         let is_damaged = |segment: &Segment| segment.index_is_damaged.load(Ordering::Relaxed);
         let damaged = self.segments.iter().enumerate().filter(|(_, segment)| is_damaged(segment));
-        damaged.map(|(number, _)| number).collect()
+        let is_marked =
+            |segment: &Segment| first_marked(&self.dir, self.segment_offsets(Offset(segment.base))).is_some();
+        damaged.filter(|(_, segment)| !is_marked(segment)).map(|(number, _)| number).collect()
     }
 
     /// Rebuilds all indexes of segment `number`. Returns `None` if there is no such segment.
@@ -52,7 +56,7 @@ impl LogView {
         };
         segment.sync_indexes(&files)?;
         // Without the transaction index, read-committed consumers would get records of aborted transactions.
-        let has_txn_index = has_control && !segment.txn_index.has_entries();
+        let has_txn_index = (has_control || segment.txn_index.is_distrusted()) && !segment.txn_index.has_entries();
         if has_txn_index {
             let snapshots: BTreeSet<i64> = retention::snapshot_offsets(dir)?.into_iter().collect();
             let aborted = aborted_in(dir, &self.segments, number, &snapshots)?;

@@ -1,4 +1,5 @@
-//! Reads, which return ranges of segment files. A [`LogView`](crate::LogView) looks up offsets by timestamp.
+//! Reads, which return ranges of segment files. They fail at marked offsets and at holes between segments, and return only checked
+//! bytes (`read_check`). A [`LogView`](crate::LogView) looks up offsets by timestamp.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -11,6 +12,7 @@ use odradek_common::fs::{File, is_full};
 use parking_lot::Mutex;
 
 use crate::error::LogError;
+use crate::log::damage::{first_marked, marked_error};
 use crate::log::{Log, retention};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::{ColdRange, ReadMode};
@@ -54,6 +56,13 @@ impl ReadSlice {
             available_bytes: 0,
             has_records: false,
         }
+    }
+
+    /// The range that waits for this check.
+    pub fn awaiting(range: &ColdRange) -> Option<Self> {
+        let bytes = range.unchecked()?;
+        let empty = Self::empty(bytes.segment_base, bytes.segment_base.0);
+        Some(Self { file: Some(bytes.file.clone()), position: bytes.position, len: bytes.len, ..empty })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -121,20 +130,32 @@ impl Log {
         })
     }
 
-    /// Base offset of the first batch with records at or after `from`.
+    /// Base offset of the first batch with records at or after `from`. The batches before it are checked, because damage may make
+    /// one look empty.
     fn next_records(&self, mode: ReadMode<'_>, from: Offset, upper: Offset) -> Result<Option<Offset>, LogError> {
+        let marked = first_marked(&self.dir, from..upper);
+        let upper = marked.unwrap_or(upper).min(self.log_end);
         for (index, segment) in self.segments.iter().enumerate().skip(self.segment_index(from)) {
             if segment.base >= upper.0 {
                 break;
             }
-            match segment.locate_records(&self.dir, mode, from.0) {
-                Ok(Some(found)) => return Ok(Some(Offset(found.base_offset)).filter(|next| *next < upper)),
-                Ok(None) => {}
-                Err(error) if self.is_given_up(index, &error)? => {}
-                Err(error) => return Err(error),
+            let start = from.max(Offset(segment.base));
+            let found = segment.locate_records(&self.dir, mode, start.0)?;
+            if let Some(first) = self.locate(mode, index, start)? {
+                let skipped = found.map_or(segment.size, |found| found.position).saturating_sub(first.position);
+                self.checked_len(mode, (index, &segment.log_file(&self.dir)?), start, &first, skipped as usize)?;
             }
+            if let Some(found) = found {
+                return Ok(Some(Offset(found.base_offset)).filter(|next| *next < upper));
+            }
+            self.pass_end(index, Offset(segment.end_offset(&self.dir, mode)?).max(from))?;
         }
         Ok(None)
+    }
+
+    /// Segment number `index` has no batch from `from` on. Fails unless a reader may go on in the next one.
+    fn pass_end(&self, index: usize, from: Offset) -> Result<(), LogError> {
+        self.segments.get(index + 1).map_or(Ok(()), |next| self.dir.check_hole(from..Offset(next.base)))
     }
 
     fn read_with(
@@ -157,30 +178,42 @@ impl Log {
             return Ok(ReadSlice::empty(from, self.segments.get(first).map_or(from.0, |segment| segment.base)));
         }
         mode.check_files(&self.dir)?;
+        let marked = first_marked(&self.dir, from..upper);
+        if marked == Some(from) {
+            return Err(marked_error(&self.dir, from));
+        }
         for (index, segment) in self.segments.iter().enumerate().skip(first) {
-            let located = self.locate(mode, index, from).and_then(|located| {
-                located.as_ref().map_or(Ok(()), |batch| self.check_readable(index, batch)).map(|()| located)
-            });
-            let located = match located {
-                Err(error) => self.behind_gap(mode, index, from, error)?,
-                Ok(located) => located,
+            if index == 0 {
+                self.dir.check_hole(from..Offset(segment.base))?;
+            }
+            let start = from.max(Offset(segment.base));
+            let Some(located) = self.locate(mode, index, start)? else {
+                self.pass_end(index, start)?;
+                continue;
             };
-            // After compaction the next batch may be in a later segment.
-            let Some(located) = located else { continue };
-            if index > first {
-                self.note_hole(first, from..Offset(segment.base));
+            let file = segment.log_file(&self.dir)?;
+            if index + 1 < self.segments.len() && segment.stored_bytes(&self.dir)? < segment.size {
+                // Somebody has cut the file.
+                file.checked.forget();
+            }
+            if let Some(marked) = marked.filter(|marked| located.base_offset >= marked.0) {
+                return Err(marked_error(&self.dir, marked));
             }
             if located.base_offset >= upper.0 {
+                self.checked_len(mode, (index, &file), start, &located, located.size)?;
                 return Ok(ReadSlice::empty(from, segment.base));
             }
-            let end = self.end_position(mode, index, upper, located)?;
+            let end = match marked {
+                Some(marked) => self.position_of_damage(mode, index, marked, located)?,
+                None => self.end_position(mode, index, upper, located)?,
+            };
             let available = usize::try_from(end - located.position).unwrap_or(usize::MAX);
             let first_batch_incomplete = located.size > bytes_max && !min_one;
             let limit = if min_one { bytes_max.max(located.size) } else { bytes_max };
             let len = if first_batch_incomplete { 0 } else { available.min(limit) };
-            let len = self.readable(index, located.position, len)?;
+            let len = self.checked_len(mode, (index, &file), start, &located, len)?;
             return Ok(ReadSlice {
-                file: Some(segment.file(&self.dir)?),
+                file: Some(file),
                 position: located.position,
                 len,
                 from,
@@ -225,8 +258,28 @@ impl Log {
             Ok(located) => Ok(located.map_or(segment.size, |located| located.position.max(first.position))),
             // There are unreadable records in between.
             Err(LogError::Storage(failure)) if failure.is_of_partition() => Ok(first.position + first.size as u64),
+            Err(LogError::Corrupt(_)) => Ok(first.position + first.size as u64),
             Err(error) => Err(error),
         }
+    }
+
+    /// As [`Log::end_position`], without a look at the batch at `marked`.
+    fn position_of_damage(
+        &self,
+        mode: ReadMode<'_>,
+        index: usize,
+        marked: Offset,
+        first: BatchPosition,
+    ) -> Result<u64, LogError> {
+        if self.segments.get(index + 1).is_some_and(|next| next.base <= marked.0) {
+            return self.end_position(mode, index, marked, first);
+        }
+        let last = match self.locate(mode, index, marked.plus(-1)) {
+            Err(LogError::Corrupt(_)) => None,
+            located => located?,
+        };
+        let last = last.filter(|last| last.position > first.position && last.last_offset < marked.0).unwrap_or(first);
+        Ok(last.position + last.size as u64)
     }
 
     /// The size of the slice's segment, and that of all later segments, counted up to `enough`.
@@ -293,38 +346,6 @@ impl Log {
         let entry = segment.offset_index.first_at_or_behind(&self.dir, end);
         // Without the index the bound is higher, and the result may have unnecessary transactions.
         entry.ok().flatten().map_or(next, |entry| Offset(entry.offset).min(next))
-    }
-
-    /// Checks the CRC of all batches. The error has file, position and offset of the first damaged one. Reads the whole log.
-    pub fn verify(&self) -> Result<(), LogError> {
-        use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError};
-        self.check_online()?;
-        for segment in &self.segments {
-            let file = segment.file(&self.dir)?;
-            let mut scan = Scan::new(&*file, 0, segment.size, RECOVERY_BUFFER_BYTES);
-            let mut expected = segment.base;
-            loop {
-                let checked = match scan.next() {
-                    Ok(None) => break,
-                    Ok(Some((position, header))) => scan.check_crc(position, &header).map(|()| (position, header)),
-                    Err(error) => Err(error),
-                };
-                match checked {
-                    Ok((position, header)) if header.base_offset.0 < expected => {
-                        let reason = format!("the batch begins at offset {}", header.base_offset);
-                        return Err(segment.corruption(&self.dir, position, expected, reason));
-                    }
-                    Ok((_, header)) => expected = header.next_offset().0,
-                    Err(ScanError::Batch(position, error)) => {
-                        return Err(segment.corruption(&self.dir, position, expected, error.to_string()));
-                    }
-                    Err(ScanError::Io(error)) => {
-                        return Err(self.dir.log_dir.fail("reading", segment.path(&self.dir), &error).into());
-                    }
-                }
-            }
-        }
-        Ok(())
     }
 }
 

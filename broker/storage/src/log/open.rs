@@ -157,6 +157,9 @@ impl Log {
         producers.on_log_start(first_present.0);
         let recovery_point =
             if recovery.clean && report.damage.is_none() { log_end } else { recovery.recovery_point.min(log_end) };
+        dir.unmark_from(log_end);
+        let marked = dir.read_marks(|marks| marks.damaged().next().map(|mark| mark.offsets.start)).flatten();
+        marked.into_iter().chain((log_start < first).then_some(log_start)).for_each(|offset| dir.suspect(offset));
         let mut segments: Vec<_> = segments.into_iter().map(Arc::new).collect();
         // `collect` has reused a larger allocation.
         segments.shrink_to_fit();

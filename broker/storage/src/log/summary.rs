@@ -51,7 +51,7 @@ impl Log {
         let has_old_segments = self.segments.get(1).is_some_and(|second| second.base <= self.log_start.0);
         // Its marker is appended in place, by a thread that must not wait for the check.
         let has_transaction = self.producers.producers.values().any(|entry| entry.txn_first_offset.is_some());
-        if !is_durable || has_old_segments || has_transaction || self.failure().is_some() {
+        if !is_durable || has_old_segments || has_transaction || self.dir.has_marks() || self.failure().is_some() {
             return None;
         }
         let mut out = self.topic_id.0.to_vec();

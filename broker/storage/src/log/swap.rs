@@ -43,6 +43,13 @@ impl SegmentSwap {
             rename(format!("{suffix}{CLEANED_SUFFIX}"), format!("{suffix}{SWAP_SUFFIX}"))?;
         }
         dir.sync_dir()?;
+        if let Some(kept_as) = &self.kept_as {
+            let old = dir.file(self.base, LOG_SUFFIX);
+            match dir.fs.rename(&old, kept_as) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                result => dir.guard("renaming", || old, result)?,
+            }
+        }
         let mut deleted = Vec::new();
         for source in &self.sources {
             retention::rename_deleted(dir, *source, &mut deleted)?;

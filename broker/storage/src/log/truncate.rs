@@ -105,6 +105,7 @@ impl Log {
         }
         assert!(end < self.log_end, "a truncation shortens the log");
         self.log_end = end;
+        dir.unmark_from(end);
         self.log_start = self.log_start.min(end);
         self.recovery_point = self.recovery_point.min(end);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(end));
@@ -192,6 +193,7 @@ impl Log {
         self.segments.push(Arc::new(Segment::create(&dir, offset.0, self.config.preallocated_bytes(), now)?));
         self.log_start = offset;
         self.log_end = offset;
+        dir.unmark_from(Offset::ZERO);
         self.high_watermark = offset;
         self.forgotten_to = Offset::ZERO;
         self.recovery_point = self.recovery_point.min(offset);
@@ -233,6 +235,7 @@ impl Log {
                 Ok(None::<()>)
             })?;
         }
+        producers.note_replayed_unchecked(from..end);
         producers.end = end;
         // Removes transactions that the high watermark has passed.
         producers.on_high_watermark(self.high_watermark.0);

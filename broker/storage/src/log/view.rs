@@ -8,12 +8,14 @@
 
 use std::sync::Arc;
 
-use odradek_common::{Offset, TopicPartition, time::Timestamp};
+use odradek_common::{Offset, TopicId, time::Timestamp};
 use odradek_records::{Batch, BatchHeader};
 
 use crate::config::LogConfig;
 use crate::error::LogError;
-use crate::log::{Log, gaps};
+use crate::leader_epochs::EpochEntry;
+use crate::log::Log;
+use crate::log::damage::{first_marked, marked_error};
 use crate::partition_dir::PartitionDir;
 use crate::segment::Segment;
 use crate::timestamp_lookup::{TimestampLookup, first_record};
@@ -22,9 +24,11 @@ use crate::timestamp_lookup::{TimestampLookup, first_record};
 #[derive(Clone, Debug)]
 pub struct LogView {
     pub(super) dir: Arc<PartitionDir>,
-    pub(super) partition: TopicPartition,
+    pub(super) topic_id: TopicId,
     pub(super) config: Arc<LogConfig>,
     pub(super) segments: Vec<Arc<Segment>>,
+    pub(super) epochs: Vec<EpochEntry>,
+    pub(super) may_be_compacted: bool,
     pub(super) log_start: Offset,
     pub(super) log_end: Offset,
     pub(super) high_watermark: Offset,
@@ -38,7 +42,9 @@ impl Log {
     pub fn view(&self) -> LogView {
         LogView {
             dir: self.dir.clone(),
-            partition: self.partition.clone(),
+            topic_id: self.topic_id,
+            epochs: self.epochs.entries().to_vec(),
+            may_be_compacted: self.may_be_compacted(),
             config: self.config.clone(),
             segments: self.segments.clone(),
             log_start: self.log_start,
@@ -76,14 +82,14 @@ impl LogView {
         &self.config
     }
 
-    /// The segments with readable records, and their numbers.
-    fn readable(&self) -> impl Iterator<Item = (usize, &Arc<Segment>)> {
-        let first = self.segments.partition_point(|segment| segment.base <= self.log_start.0).saturating_sub(1);
-        self.segments.iter().enumerate().skip(first)
+    /// The segments with readable records.
+    fn readable(&self) -> impl Iterator<Item = &Arc<Segment>> {
+        self.segments.iter().skip(self.segment_index(self.log_start))
     }
 
-    fn is_given_up(&self, index: usize, error: &LogError) -> Result<bool, LogError> {
-        gaps::is_given_up(&self.dir, &self.partition, &self.segments, index, error)
+    /// Counts the times that segments of the log were cut or replaced.
+    pub fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Prepares a lookup by timestamp: reads and caches the largest timestamps of at most `count_max` segments. Returns
@@ -91,34 +97,28 @@ impl LogView {
     pub fn prepare_lookup(&self, wanted: Option<Timestamp>, count_max: usize) -> Result<bool, LogError> {
         self.dir.check()?;
         let mut left = count_max;
-        for (index, segment) in self.readable() {
+        for segment in self.readable() {
             if segment.known_max_timestamp().is_none() {
                 if left == 0 {
                     return Ok(false);
                 }
                 left -= 1;
             }
-            match segment.max_timestamp(&self.dir).map_err(LogError::from) {
-                Err(error) if self.is_given_up(index, &error)? => {}
-                Err(error) => return Err(error),
-                Ok(max) if wanted.is_some_and(|wanted| max.0 >= wanted.0) => break,
-                Ok(_) => {}
+            let max = segment.max_timestamp(&self.dir)?;
+            if wanted.is_some_and(|wanted| max.0 >= wanted.0) {
+                break;
             }
         }
         Ok(true)
     }
 
-    /// Finds the first record from the log's start on with at least this timestamp (ListOffsets).
+    /// Finds the first record from the log's start on with at least this timestamp (ListOffsets). Fails if a damaged one may be
+    /// earlier.
     pub fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<TimestampLookup, LogError> {
         self.dir.check()?;
-        for (index, segment) in self.readable() {
-            match self.first_since(segment, timestamp) {
-                Err(error) if self.is_given_up(index, &error)? => {}
-                Ok(None) => {}
-                found => return found,
-            }
-        }
-        Ok(None)
+        let found = self.readable().find_map(|segment| self.first_since(segment, timestamp).transpose()).transpose()?;
+        let passed = self.log_start..found.as_ref().map_or(self.log_end, |found| found.offset.plus(1));
+        first_marked(&self.dir, passed).map_or(Ok(found), |marked| Err(marked_error(&self.dir, marked)))
     }
 
     /// Finds the first readable record of a segment with at least this timestamp.
@@ -141,11 +141,8 @@ impl LogView {
     pub fn offset_of_max_timestamp(&self) -> Result<TimestampLookup, LogError> {
         self.dir.check()?;
         let mut latest: Option<(&Segment, Timestamp)> = None;
-        for (index, segment) in self.readable() {
-            let max = match self.max_readable_timestamp(segment) {
-                Err(error) if self.is_given_up(index, &error)? => continue,
-                result => result?,
-            };
+        for segment in self.readable() {
+            let max = self.max_readable_timestamp(segment)?;
             if max.0 >= 0 && latest.is_none_or(|(_, known)| max > known) {
                 latest = Some((&**segment, max));
             }

@@ -1,19 +1,26 @@
-//! What the logs of a directory have found of lost records, until the broker reports it to the controllers.
+//! What the logs of a directory have found, until the broker acts on it: tails for the ledger, and places that may be damaged.
 
-use std::ops::Range;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_common::{Offset, TopicPartition};
 use parking_lot::Mutex;
 
-#[derive(Debug, Default)]
-pub struct LossFindings {
+use crate::names::parse_partition;
+
+/// Further ones are dropped. Whoever has met their faults meets them again.
+const SUSPICIONS_MAX: usize = 100_000;
+
+#[derive(Default)]
+pub struct LogFindings {
     has_new_tail: AtomicBool,
-    /// Bounded by the number of segments: each is noted once.
-    skipped: Mutex<Vec<(TopicPartition, Range<Offset>)>>,
+    suspicions: Mutex<BTreeSet<(TopicPartition, Offset)>>,
+    on_suspicion: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
-impl LossFindings {
+impl LogFindings {
     pub(crate) fn note_tail(&self) {
         self.has_new_tail.store(true, Ordering::Relaxed);
     }
@@ -23,12 +30,26 @@ impl LossFindings {
         self.has_new_tail.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn note_skipped(&self, partition: TopicPartition, offsets: Range<Offset>) {
-        self.skipped.lock().push((partition, offsets));
+    /// Sets a hook that is called with each suspicion, possibly under a partition's lock. Later hooks are ignored.
+    pub fn on_suspicion(&self, hook: impl Fn() + Send + Sync + 'static) {
+        let _ = self.on_suspicion.set(Box::new(hook));
     }
 
-    /// The offsets that readers have skipped since the last call, because they cannot be read.
-    pub fn take_skipped(&self) -> Vec<(TopicPartition, Range<Offset>)> {
-        std::mem::take(&mut self.skipped.lock())
+    /// Somebody has met a fault at this offset of the log in `dir`.
+    pub(crate) fn suspect(&self, dir: &Path, offset: Offset) {
+        let Some(partition) = dir.file_name().and_then(|name| parse_partition(name.to_str()?)) else { return };
+        let mut suspicions = self.suspicions.lock();
+        if suspicions.len() < SUSPICIONS_MAX {
+            suspicions.insert((partition, offset));
+        }
+        drop(suspicions);
+        if let Some(hook) = self.on_suspicion.get() {
+            hook();
+        }
+    }
+
+    /// The places that were suspected since the last call.
+    pub fn take_suspicions(&self) -> BTreeSet<(TopicPartition, Offset)> {
+        std::mem::take(&mut self.suspicions.lock())
     }
 }

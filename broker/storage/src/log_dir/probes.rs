@@ -1,12 +1,13 @@
 //! Finds out whether a log directory still works after one of its files has failed: a small file is written, synced and read.
 
 use std::io::{self, IoSlice};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use odradek_common::Offset;
 use odradek_common::fs::{Fs, OpenMode, is_full, read_file};
 
 use super::LogDir;
-use crate::error::{KNOWN_FAILURE, StorageError};
+use crate::error::StorageError;
 
 /// File that a probe writes, reads and removes. The leading dot distinguishes it from partitions.
 const PROBE: &str = ".probe";
@@ -16,28 +17,24 @@ const PROBE_CONTENT: &[u8] = b"version: 0\n";
 #[derive(Debug, Default)]
 pub(crate) struct DirProbes {
     is_wanted: AtomicBool,
-    done: AtomicU64,
 }
 
 impl DirProbes {
-    /// Requests a probe after a failure. Returns the number of probes so far.
-    pub fn want(&self) -> u64 {
-        let done = self.done.load(Ordering::Acquire);
+    /// Requests a probe after a failure.
+    pub fn want(&self) {
         self.is_wanted.store(true, Ordering::Release);
-        done
-    }
-
-    /// Whether a later probe than this one has succeeded, without a new failure since.
-    pub fn is_sound_since(&self, number: u64) -> bool {
-        !self.is_wanted.load(Ordering::Acquire) && self.done.load(Ordering::Acquire) > number
     }
 }
 
 impl LogDir {
-    /// Requests a probe if the failure of one file may be due to the disk.
+    /// Requests a probe if the failure of one file may be due to the disk, and a check if that file is a segment.
     pub(crate) fn suspect(&self, failure: &StorageError) {
-        if !failure.is_of_path() && failure.kind != KNOWN_FAILURE {
+        if !failure.is_of_path() {
             self.probes.want();
+        }
+        let base = failure.path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse().ok());
+        if let (Some(dir), Some(base)) = (failure.path.parent(), base) {
+            self.findings.suspect(dir, Offset(base));
         }
     }
 
@@ -65,7 +62,7 @@ impl LogDir {
             Err(error) if is_full(&error) => drop(fs.remove_file(&path)),
             result => self.guard("looking at", || path.clone(), result)?,
         }
-        self.probes.done.fetch_add(1, Ordering::AcqRel);
+
         Ok(())
     }
 }

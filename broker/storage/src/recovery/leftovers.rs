@@ -6,7 +6,8 @@ use odradek_common::fs::OpenMode;
 
 use super::{DELETED_SUFFIX, Loader, TEMPORARY_SUFFIX, base_of, base_of_any};
 use crate::error::{LogError, StorageError};
-use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
+use crate::marks;
+use crate::names::{CLEANED_SUFFIX, ReplacedFile, SWAP_SUFFIX};
 use crate::scan::{RECOVERY_BUFFER_BYTES, Scan};
 use crate::segment::LOG_SUFFIX;
 
@@ -54,6 +55,12 @@ impl Loader {
             if base_of_any(name).is_some_and(|base| base >= first && base < end && !is_new(base)) {
                 self.remove(name)?;
             }
+        }
+        // The swap may be that of a repair, which keeps the old file. Whether it has given up records is not known any more.
+        let old = self.dir.file(first, LOG_SUFFIX);
+        if names.iter().any(|name| name == marks::FILE) && self.dir.fs.exists(&old).unwrap_or(false) {
+            let kept = self.dir.path.join(ReplacedFile { base: first, at: self.now, has_lost_records: true }.name());
+            self.dir.guard("renaming", || old.clone(), self.dir.fs.rename(&old, &kept))?;
         }
         // Renames the logs last, as the swap itself does, so that another start can complete it.
         let (logs, indexes): (Vec<_>, Vec<_>) = swaps.iter().partition(|name| swapped_log(name).is_some());

@@ -8,16 +8,13 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use odradek_records::{BatchError, BatchHeader, HEADER_BYTES};
+use odradek_records::BatchHeader;
 
 use super::{BatchPosition, Segment};
 use crate::error::{LogError, READING, StorageError};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::{FileRole, ReadMode};
 use crate::scan::{LOOKUP_BUFFER_BYTES, RECOVERY_BUFFER_BYTES, Scan, ScanError};
-
-/// Number of bytes that are searched for the next batch behind one that exceeds the file.
-const CUT_BYTES_MAX: usize = 1 << 20;
 
 impl Segment {
     /// The largest timestamp and the last offset of its batch, or `(-1, base)` without timestamps.
@@ -220,17 +217,17 @@ impl Segment {
         })
     }
 
-    /// Finds the first indexed batch at or after a position.
-    pub fn locate_behind(
-        &self,
-        dir: &PartitionDir,
-        mode: ReadMode<'_>,
-        position: u64,
-    ) -> Result<Option<BatchPosition>, LogError> {
-        let Ok(Some(entry)) = self.offset_index.first_at_or_behind(dir, position) else { return Ok(None) };
-        self.visit_from_position(dir, mode, entry.position, entry.offset, |position, header| {
-            Ok(Some(BatchPosition::new(position, header)))
-        })
+    /// As [`Segment::next_offset`], with a choice whether to wait for the disk.
+    pub fn end_offset(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> Result<i64, LogError> {
+        let mut next = self.base;
+        if self.size > 0 {
+            let start = self.index_position(dir, mode, i64::MAX)?;
+            self.visit_from_position(dir, mode, start, i64::MAX, |_, header| {
+                next = header.next_offset().0;
+                Ok(None::<()>)
+            })?;
+        }
+        Ok(next)
     }
 
     /// The offset after the last batch.
@@ -269,50 +266,9 @@ impl Segment {
         Ok(bytes.into())
     }
 
-    /// Whether the file cannot be opened although the log directory works.
-    pub fn is_given_up(&self) -> bool {
-        self.log.is_given_up()
-    }
-
-    /// The end of the first unreadable page from `position` on, if it is given up.
-    pub fn end_of_gap(&self, position: u64) -> Option<u64> {
-        self.log.end_of_gap(position)
-    }
-
-    /// The number of bytes from `position` on that can be read now.
-    pub fn readable(&self, dir: &PartitionDir, position: u64, len: usize) -> usize {
-        self.log.forbidden(&dir.log_dir, position, len).map_or(len, |from| (from - position) as usize)
-    }
-
     /// The actual length of the file, which somebody may have cut.
     pub fn stored_bytes(&self, dir: &PartitionDir) -> Result<u64, StorageError> {
         let len = self.file(dir)?.len();
         dir.guard(READING, || self.path(dir), len)
-    }
-
-    /// Whether the file ends inside the batch at `position`, because it was cut or copied incompletely. A batch with a
-    /// damaged length may exceed the file as well, but is followed by the next batch.
-    pub fn is_cut_at(&self, dir: &PartitionDir, position: u64) -> Result<bool, StorageError> {
-        let file = self.file(dir)?;
-        let len = self.stored_bytes(dir)?;
-        if len < self.size {
-            return Ok(true);
-        }
-        let mut rest = vec![
-            0;
-            usize::try_from(len.saturating_sub(position))
-                .map_or(CUT_BYTES_MAX, |left| left.min(CUT_BYTES_MAX))
-        ];
-        dir.guard(READING, || self.path(dir), file.read_exact_at(&mut rest, position))?;
-        let header = match BatchHeader::parse(&rest) {
-            Err(error) => return Ok(matches!(error, BatchError::Incomplete { .. })),
-            Ok(header) => header,
-        };
-        let next = header.next_offset().0.to_be_bytes();
-        let is_followed = rest
-            .windows(HEADER_BYTES)
-            .skip(HEADER_BYTES)
-            .any(|bytes| bytes.starts_with(&next) && BatchHeader::parse(bytes).is_ok());
-        Ok(header.size as u64 > len - position && !is_followed)
     }
 }

@@ -32,8 +32,8 @@ impl SegmentLocation<'_> {
                  lost, if no other replica has them"
             ),
             (false, _) => format!(
-                "the broker does not detect it; consumers fail at offset {offset}. If another replica is intact, move \
-                 this directory away while the broker is stopped, and the log is copied from that one"
+                "once a reader or the scrub finds it, the records from offset {offset} on are repaired from another replica, or \
+                 recorded as data loss"
             ),
         }
     }
@@ -42,8 +42,7 @@ impl SegmentLocation<'_> {
         if self.is_read {
             "it is rebuilt"
         } else {
-            "it is used as it is, and lookups may be slow or wrong; remove the file while the broker is stopped, and \
-                 it is rebuilt"
+            "it is used as it is, and lookups may be slow or wrong, until the scrub finds it and rebuilds it"
         }
     }
 }

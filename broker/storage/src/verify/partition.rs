@@ -12,7 +12,8 @@ use super::{KnownOffsets, Problem, Verifier};
 use crate::checkpoints::{HIGH_WATERMARKS, LOG_STARTS, PARTITION_METADATA, RECOVERY_POINTS, read_topic_id};
 use crate::files::{self, FileKind};
 use crate::leader_epochs::{EpochEntry, FILE as LEADER_EPOCHS};
-use crate::names::parse_partition;
+use crate::marks;
+use crate::names::{ReplacedFile, parse_partition};
 use crate::recovery::DELETED_SUFFIX;
 
 /// How the next start treats the log.
@@ -113,6 +114,10 @@ impl Verifier<'_> {
                     _ => "was being written or deleted when the broker stopped; the next start removes it",
                 };
                 self.note(&path, what.to_owned());
+            } else if entry.name == marks::FILE {
+                self.note(&path, "lists offsets that a broker has found damaged or missing".to_owned());
+            } else if ReplacedFile::parse(&entry.name).is_some() {
+                self.note(&path, "is the former file of a segment that was repaired".to_owned());
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
@@ -167,7 +172,8 @@ impl Verifier<'_> {
                     bases.len() - index
                 )
             } else {
-                "the broker does not detect it; consumers skip the gap".to_owned()
+                "once a reader or the scrub finds the gap, it is filled from another replica, or recorded as data loss"
+                    .to_owned()
             };
             self.problem(Problem {
                 file: dir.join(format!("{base:020}.log")),

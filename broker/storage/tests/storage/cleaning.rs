@@ -177,7 +177,7 @@ fn the_latest_value_of_each_key_stays_at_its_offset() {
         assert_eq!(log.segment_count(), 2, "two small segments have become one");
         assert!(log.load(&held).is_ok(), "a reader that has an old segment goes on");
         assert_eq!(log.cleanable(cleaned_to, NOW).expect("online"), None);
-        log.verify().expect("sound");
+        crate::support::verify(&log).expect("sound");
         // A fetch inside a gap finds the next record, and so does a lookup by timestamp.
         let slice = log.read(Offset(1), 1 << 20, log.log_end(), true).expect("readable");
         assert_eq!(slice.base_offset, Offset(0), "the batch still begins where it began");
@@ -425,7 +425,7 @@ fn truncating_closing_or_deleting_a_log_ends_its_cleaning() {
             if let Some(log) = &mut left {
                 let completed = log.complete_cleaning(&cleaning, Offset(40));
                 assert!(name == "closed" || matches!(completed, Err(CleanError::Superseded)), "{name}");
-                log.verify().expect("sound");
+                crate::support::verify(&log).expect("sound");
             }
         }
     }
@@ -636,7 +636,7 @@ impl World {
     /// All records were appended, unchanged and in order. The latest value of each key exists. Producers can continue.
     fn check(&mut self) {
         let (_, log) = self.log.as_mut().expect("open");
-        log.verify().expect("sound");
+        crate::support::verify(&log).expect("sound");
         let end = log.log_end().0;
         assert!(end >= self.safe, "the log ends at {end}, {} was flushed", self.safe);
         self.appended.retain(|line| line.0 < end);
@@ -795,7 +795,7 @@ fn a_swap_is_completed_or_undone_at_every_operation() {
             fs.crash(crash, &mut SplitMix64::new(mutations));
             let recovery = Recovery { recovery_point: Offset(22), clean: false, ..Recovery::NEW };
             let log = home.open(&LogConfig::default(), recovery);
-            log.verify().expect("sound");
+            crate::support::verify(&log).expect("sound");
             assert!(log.recovery().damage.is_none(), "{:?} at {mutations}", log.recovery());
             assert_eq!(log.log_end(), Offset(22));
             let latest: BTreeMap<String, i64> = content(&log)

@@ -135,7 +135,7 @@ fn a_follower_copies_its_leader_byte_for_byte() {
     }
     assert_eq!(read_all(&follower, Offset(0)), read_all(&leader, Offset(0)));
     assert_eq!(follower.epoch_entries(), leader.epoch_entries());
-    follower.verify().expect("sound");
+    crate::support::verify(&follower).expect("sound");
 
     let slice = leader.read(Offset(0), 500, leader.log_end(), true).expect("readable");
     let old = leader.load(&slice).expect("loaded");
@@ -373,7 +373,7 @@ fn flushed_records_survive_a_power_failure() {
         fs.crash(crash, &mut SplitMix64::new(3));
         let log = home.open(&small(), Recovery { recovery_point: Offset(60), clean: false, ..Recovery::NEW });
         assert!(log.log_end() >= Offset(60), "{crash:?} ends at {}", log.log_end());
-        log.verify().expect("sound");
+        crate::support::verify(&log).expect("sound");
     }
 }
 

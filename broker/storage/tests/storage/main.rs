@@ -3,10 +3,10 @@
 mod append;
 mod cleaning;
 mod crash;
+mod damage;
 mod descriptors;
 mod disks;
 mod examples;
-mod gaps;
 mod indexes;
 mod life;
 mod log_dirs;

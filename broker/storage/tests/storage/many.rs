@@ -200,7 +200,7 @@ fn zeros_behind_the_last_batch_are_no_damage_after_a_crash() {
     assert_eq!(log.recovery().damage, None);
     assert_eq!(std::fs::metadata(home.file("00000000000000000000.log")).expect("there").len(), size);
     append(&mut log, &batch(2, 100, NOW)).expect("appended");
-    log.verify().expect("sound");
+    crate::support::verify(&log).expect("sound");
     drop(log);
     // A batch after zeros is damage: records before it are missing.
     let path = home.file("00000000000000000000.log");
@@ -267,7 +267,7 @@ fn the_trim_of_a_closed_segment_may_be_lost_with_the_power() {
     RealFs.open(&path, odradek_common::fs::OpenMode::ReadWrite).expect("opened").set_len(4096).expect("grown again");
     let log = home.reopen_after_crash(&preallocated());
     assert_eq!((log.log_end(), log.recovery().damage.clone()), (Offset(8), None));
-    log.verify().expect("sound");
+    crate::support::verify(&log).expect("sound");
 }
 
 #[test]

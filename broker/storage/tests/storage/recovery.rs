@@ -90,7 +90,7 @@ fn a_damaged_batch_in_a_closed_segment_is_reported_and_the_log_is_cut_there() {
     let flushed = Recovery { recovery_point: Offset(120), clean: false, ..Recovery::NEW };
     let log = home.open(&small(), flushed);
     assert_eq!(log.log_end(), Offset(120));
-    let Err(LogError::Corrupt(found)) = log.verify() else { panic!("the damage is found") };
+    let Err(LogError::Corrupt(found)) = crate::support::verify(&log) else { panic!("the damage is found") };
     assert_eq!((found.file, found.position), (home.file(&second), 2 * batch_bytes as u64));
     assert_eq!(found.offset, Offset(base + 4));
     assert!(found.reason.contains("CRC"), "{}", found.reason);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_broker_storage::{
-    AppendError, AppendInfo, AppendOrigin, Log, LogConfig, LogDir, LogError, LogLocation, ProducerStateConfig, Recovery,
+    AppendError, AppendInfo, AppendOrigin, CheckScope, Log, LogConfig, LogDir, LogError, LogLocation,
+    ProducerStateConfig, Recovery,
 };
 use odradek_common::fs::{Fs, RealFs};
 use odradek_common::time::Timestamp;
@@ -106,6 +107,23 @@ pub fn read_all(log: &Log, from: Offset) -> Vec<Record> {
         }
         assert!(next > before, "a read of {before} made no progress");
     }
+}
+
+/// Checks all segments as the scrub does. Returns the first damaged batch, and panics at any other finding.
+pub fn verify(log: &Log) -> Result<(), LogError> {
+    let mut next = Some(log.log_start());
+    while let Some(offset) = next {
+        let mut check = log.view().begin_check(offset, CheckScope::Cache)?;
+        while !check.is_complete() {
+            check.step()?;
+        }
+        if let Some(damage) = check.first_damage() {
+            return Err(damage.clone().into());
+        }
+        assert!(check.is_sound(), "the other files of offsets {:?} agree with the batches: {check:?}", check.offsets());
+        next = check.next_segment();
+    }
+    Ok(())
 }
 
 pub fn offsets(records: &[Record]) -> Vec<i64> {

@@ -198,7 +198,7 @@ fn every_bit_flip_is_detected_without_a_panic() {
             }
         }
     }
-    log.verify().expect("what was accepted is sound");
+    crate::support::verify(&log).expect("what was accepted is sound");
     read_all(&log, Offset(0));
 }
 
@@ -284,7 +284,7 @@ fn a_wrong_max_timestamp_is_corrected() {
     let mut log = home.open(&LogConfig::default(), Recovery::NEW);
     let wrong = tampered(&batch(2, 5, NOW), |b| b[35..43].copy_from_slice(&99i64.to_be_bytes()));
     assert_eq!(append(&mut log, &wrong).expect("appended").max_timestamp, NOW);
-    log.verify().expect("sound");
+    crate::support::verify(&log).expect("sound");
 }
 
 #[test]

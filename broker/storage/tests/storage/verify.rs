@@ -168,12 +168,12 @@ fn a_flipped_bit_is_found_and_its_consequence_predicted() {
         );
         assert!(problem.what.contains("CRC"), "{}", problem.what);
         // The recovery point is the log's end, so earlier segments are not read, even after a crash.
-        assert!(problem.at_next_start.contains("does not detect it"), "{}", problem.at_next_start);
+        assert!(problem.at_next_start.contains("repaired from another replica"), "{}", problem.at_next_start);
         std::fs::remove_file(dir.home.path.join("recovery-point-offset-checkpoint")).expect("removed");
         let problem = dir.only();
         let log = dir.opened(0);
         if clean {
-            assert!(problem.at_next_start.contains("does not detect it"), "{}", problem.at_next_start);
+            assert!(problem.at_next_start.contains("repaired from another replica"), "{}", problem.at_next_start);
             assert_eq!(log.recovery().damage, None);
         } else {
             assert!(

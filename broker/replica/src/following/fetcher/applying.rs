@@ -299,6 +299,9 @@ impl FetcherTask {
                     leader = %self.fetcher.id.leader, %error,
                     "fetched records were not appended; fetching them again"
                 );
+                if let (FollowError::Append(_), Some(from)) = (&error, partition.fetched_from()) {
+                    self.fetchers.refused_batches().push(partition.id, from.fetch_offset);
+                }
                 self.pause_partition(partition.id, following);
                 FollowUp::Done
             }

@@ -1,0 +1,218 @@
+//! One table for each kind of log. Broker 1 has lost the offsets 10 to 19.
+
+use bytes::Bytes;
+use odradek_common::{PartitionIndex, Uuid};
+use odradek_metadata::proto::{PartitionRecord, Record, TopicRecord, record::Kind};
+use odradek_records::RecordBatchBuilder;
+
+use super::RepairState::*;
+use super::RepairStep::*;
+use super::*;
+
+const AT: TopicIdPartition = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
+
+const HAS: PeerAnswer = PeerAnswer {
+    is_in_sync: true,
+    was_compacted: false,
+    check: LogCheck::Unchecked,
+    log_start: Offset(0),
+    high_watermark: Offset(100),
+    lacks_to: Offset(10),
+    is_damaged: false,
+};
+const ABSENT: PeerAnswer = PeerAnswer { lacks_to: Offset(20), ..HAS };
+const LACKS: PeerAnswer = PeerAnswer { check: LogCheck::Marked, is_damaged: true, ..ABSENT };
+const MARKED_ELSEWHERE: PeerAnswer = PeerAnswer { check: LogCheck::Marked, ..HAS };
+const WHOLE: PeerAnswer = PeerAnswer { check: LogCheck::Whole, ..HAS };
+
+fn partition(leader: i32, isr: &[i32], removing: &[i32]) -> PartitionRegistration {
+    let topic_id = AT.topic_id.0.to_vec();
+    let topic = TopicRecord { name: "t".to_owned(), topic_id: topic_id.clone() };
+    let directories = vec![vec![0; 16]; 3];
+    let record = PartitionRecord {
+        topic_id,
+        replicas: vec![1, 2, 3],
+        directories,
+        isr: isr.to_vec(),
+        leader,
+        ..PartitionRecord::default()
+    };
+    let mut image = Image::new();
+    image
+        .apply_records(&[Kind::Topic(topic), Kind::Partition(record)].map(|kind| Record { kind: Some(kind) }), 1)
+        .expect("it fits");
+    let mut partition = PartitionRegistration::clone(image.partition(AT.topic_id, AT.partition).expect("it exists"));
+    partition.removing = removing.iter().copied().map(BrokerId).collect();
+    partition
+}
+
+fn step(partition: &PartitionRegistration, replies: &[PeerReply], change: fn(&mut DamageFacts<'_>)) -> RepairStep {
+    let replies = Vec::from_iter((2..).map(BrokerId).zip(replies.iter().copied()));
+    let mut facts = DamageFacts {
+        local: BrokerId(1),
+        partition,
+        min_insync_replicas: 2,
+        offsets: Offset(10)..Offset(20),
+        cause: DamageCause::Corrupt,
+        was_compacted: false,
+        high_watermark: Offset(100),
+        uploaded_end: None,
+        replies: &replies,
+    };
+    change(&mut facts);
+    decide(&facts)
+}
+
+#[test]
+fn a_plain_log_fetches_from_the_isr_and_gives_up_only_what_all_deny() {
+    use PeerReply::*;
+    let all = partition(2, &[1, 2, 3], &[]);
+    let two = partition(2, &[1, 2], &[]);
+    for (what, partition, replies, expected) in [
+        ("intact peers", &all, [Answer(HAS), Answer(HAS)], Fetch(BrokerId(2))),
+        ("a peer with other damage", &all, [Answer(LACKS), Answer(MARKED_ELSEWHERE)], Fetch(BrokerId(3))),
+        ("a silent peer beside an intact one", &all, [Silent, Answer(HAS)], Fetch(BrokerId(3))),
+        ("only outside the ISR", &two, [Answer(LACKS), Answer(HAS)], Wait(AwaitsPeer)),
+        (
+            "only where it knows better",
+            &all,
+            [Answer(LACKS), Answer(PeerAnswer { is_in_sync: false, ..HAS })],
+            Wait(AwaitsPeer),
+        ),
+        (
+            "uncommitted",
+            &all,
+            [Answer(LACKS), Answer(PeerAnswer { high_watermark: Offset(10), ..HAS })],
+            Wait(AwaitsPeer),
+        ),
+        ("silence", &two, [Answer(LACKS), Silent], Wait(AwaitsPeer)),
+        ("an earlier release", &all, [Answer(LACKS), Outdated], Wait(AwaitsPeer)),
+        ("another history", &all, [Answer(LACKS), Disagrees], Wait(PeersDisagree)),
+        (
+            "all lack a part",
+            &two,
+            [Answer(LACKS), Answer(PeerAnswer { lacks_to: Offset(14), ..LACKS })],
+            GiveUp(Offset(14)),
+        ),
+        (
+            "a deletion",
+            &all,
+            [Answer(HAS), Answer(PeerAnswer { log_start: Offset(50), ..ABSENT })],
+            StartAt(Offset(20)),
+        ),
+        (
+            "a stale start",
+            &two,
+            [Answer(HAS), Answer(PeerAnswer { log_start: Offset(50), ..ABSENT })],
+            Fetch(BrokerId(2)),
+        ),
+        (
+            "a compacted peer",
+            &all,
+            [Answer(HAS), Answer(PeerAnswer { was_compacted: true, ..HAS })],
+            Wait(AwaitsLeader),
+        ),
+    ] {
+        assert_eq!(step(partition, &replies, |_| ()), expected, "{what}");
+    }
+    assert_eq!(step(&all, &[], |_| ()), GiveUp(Offset(20)), "the only replica");
+    assert_eq!(step(&all, &[], |facts| facts.cause = DamageCause::Inaccessible), Wait(AwaitsOperator));
+    let evicted = Answer(PeerAnswer { log_start: Offset(50), ..ABSENT });
+    assert_eq!(step(&all, &[evicted, Silent], |facts| facts.uploaded_end = Some(Offset(50))), Evict);
+    assert_eq!(step(&all, &[evicted, Answer(HAS)], |facts| facts.uploaded_end = Some(Offset(50))), Fetch(BrokerId(3)));
+}
+
+#[test]
+fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
+    use PeerReply::*;
+    let follows = partition(2, &[1, 2, 3], &[]);
+    let leads = partition(1, &[1, 2, 3], &[]);
+    let small_isr = partition(2, &[1, 2], &[]);
+    let outside = partition(2, &[2], &[]);
+    let chosen = partition(1, &[1, 2, 3], &[2, 3]);
+    let marked = Answer(MARKED_ELSEWHERE);
+    for (what, partition, replies, expected) in [
+        ("a whole leader", &follows, [Answer(WHOLE), Silent], CopyAnew),
+        ("an unchecked leader", &follows, [Answer(HAS), Answer(WHOLE)], Wait(AwaitsLeader)),
+        ("a marked leader", &follows, [marked, Answer(HAS)], Wait(AwaitsLeader)),
+        ("at min.insync.replicas", &small_isr, [Answer(WHOLE), Silent], Wait(AwaitsLeader)),
+        ("outside the ISR", &outside, [Answer(WHOLE), Silent], CopyAnew),
+        ("as the leader", &leads, [marked, Answer(HAS)], Wait(AwaitsLeader)),
+        ("all in different places", &leads, [marked, marked], Wait(AwaitsOperator)),
+        ("all in one place", &leads, [Answer(LACKS), Answer(LACKS)], GiveUp(Offset(20))),
+        ("a silent peer", &leads, [Answer(LACKS), Silent], Wait(AwaitsPeer)),
+        ("chosen by an operator", &chosen, [marked, marked], GiveUp(Offset(20))),
+        ("chosen beside an intact one", &chosen, [marked, Answer(HAS)], Wait(AwaitsLeader)),
+    ] {
+        assert_eq!(step(partition, &replies, |facts| facts.was_compacted = true), expected, "{what}");
+    }
+}
+
+#[test]
+fn a_hole_is_no_damage_if_the_isr_shares_it() {
+    use PeerReply::*;
+    let all = partition(1, &[1, 2, 3], &[]);
+    let alone = partition(1, &[1], &[]);
+    for (what, partition, replies, expected) in [
+        ("shared", &all, &[Answer(ABSENT), Answer(ABSENT)][..], ShareHole),
+        ("with an earlier release", &all, &[Answer(ABSENT), Outdated], ShareHole),
+        ("the only replica", &alone, &[], ShareHole),
+        ("one has records", &all, &[Silent, Answer(PeerAnswer { lacks_to: Offset(19), ..HAS })], ConfirmHole),
+        ("one is damaged there", &all, &[Answer(ABSENT), Answer(LACKS)], Wait(AwaitsPeer)),
+        ("one is silent", &all, &[Answer(ABSENT), Silent], Wait(AwaitsPeer)),
+        ("all are away", &alone, &[Silent, Silent], Wait(AwaitsPeer)),
+    ] {
+        assert_eq!(step(partition, replies, |facts| facts.cause = DamageCause::Hole), expected, "{what}");
+    }
+}
+
+/// Five records.
+fn batch(base: i64, epoch: i32, value: &str) -> Bytes {
+    let mut builder = RecordBatchBuilder::new();
+    for _ in 0..5 {
+        builder.append(Timestamp(1), None, Some(value.as_bytes()));
+    }
+    let mut bytes = builder.build().expect("a batch").to_vec();
+    let header = BatchHeader { base_offset: Offset(base), leader_epoch: LeaderEpoch(epoch), ..header(&bytes) };
+    bytes[..61].copy_from_slice(&header.encode());
+    bytes.into()
+}
+
+fn header(batch: &[u8]) -> BatchHeader {
+    BatchHeader::parse(batch).expect("a header")
+}
+
+#[test]
+fn fetched_batches_must_be_intact_consecutive_and_of_the_same_history() {
+    let own = [header(&batch(5, 3, "before")), header(&batch(20, 3, "after"))];
+    let site =
+        SpliceSite { offsets: Offset(10)..Offset(20), earliest: Offset(10), neighbours: own.to_vec(), damaged: None };
+    let mut flipped = batch(10, 3, "a").to_vec();
+    flipped[70] ^= 1;
+    for (what, batches, neighbours, expected) in [
+        ("all", [batch(10, 3, "a"), batch(15, 3, "b")].concat(), own.to_vec(), true),
+        ("a part, from a source without neighbours", batch(10, 3, "a").to_vec(), Vec::new(), true),
+        ("nothing", Vec::new(), own.to_vec(), false),
+        ("damaged", flipped, own.to_vec(), false),
+        ("cut", batch(10, 3, "a")[..70].to_vec(), own.to_vec(), false),
+        ("late", batch(11, 3, "a").to_vec(), own.to_vec(), false),
+        ("early", batch(9, 3, "a").to_vec(), own.to_vec(), false),
+        ("too many", [batch(10, 3, "a"), batch(15, 3, "b"), batch(20, 3, "c")].concat(), own.to_vec(), false),
+        ("another epoch", batch(10, 2, "a").to_vec(), own.to_vec(), false),
+        ("another batch before", batch(10, 3, "a").to_vec(), vec![header(&batch(5, 3, "other"))], false),
+        ("another batch after", batch(10, 3, "a").to_vec(), vec![own[0], header(&batch(20, 3, "other"))], false),
+    ] {
+        assert_eq!(fits(&site, |_| Some(LeaderEpoch(3)), &batches, &neighbours), expected, "{what}");
+    }
+    let at_start = SpliceSite { earliest: Offset(0), neighbours: Vec::new(), ..site };
+    assert!(fits(&at_start, |_| None, &batch(8, 3, "a"), &[]), "the log starts inside a batch");
+}
+
+#[test]
+fn a_directory_repairs_a_limited_number_of_partitions_in_a_day() {
+    let id = |index| TopicIdPartition { partition: PartitionIndex(index), ..AT };
+    let repaired = BTreeMap::from([(id(0), Timestamp(0)), (id(1), Timestamp(1_000))]);
+    let allows = |now, index, max| RecentRepairs { repaired: &repaired, now: Timestamp(now) }.allows(id(index), max);
+    assert_eq!([allows(2_000, 2, 3), allows(2_000, 2, 2), allows(2_000, 1, 2)], [true, false, true]);
+    assert_eq!([allows(DAY_MS, 2, 2), allows(2_000, 1, 0)], [true, false]);
+}

@@ -1,0 +1,73 @@
+//! A replica's damage: the facts for its check and its repair, and their results. Files are read and written without the
+//! partition's lock.
+
+use odradek_broker_storage::{CleanError, DamageMark, DeferredDelete, LogView, RepairedSegment};
+use odradek_common::remote::RemoteHead;
+
+use super::*;
+
+/// A serving replica at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicaView {
+    pub log: LogView,
+    pub dir: Arc<LogDir>,
+    pub marks: Vec<DamageMark>,
+    pub registration: Arc<PartitionRegistration>,
+    pub leader_epoch: LeaderEpoch,
+    pub min_insync_replicas: usize,
+    /// The offsets of the local log.
+    pub offsets: std::ops::Range<Offset>,
+    pub high_watermark: Offset,
+    pub was_compacted: bool,
+    pub may_be_compacted: bool,
+    pub head: Option<RemoteHead>,
+}
+
+impl Partition {
+    /// Fenced by the epoch that a request names.
+    pub fn replica_view(&self, epoch: LeaderEpoch) -> Result<ReplicaView, PartitionError> {
+        let inner = self.inner.lock();
+        let (leader_epoch, log) = inner.replica(epoch)?;
+        Ok(ReplicaView {
+            log: log.view(),
+            dir: log.log_dir().clone(),
+            marks: log.marks(),
+            registration: inner.registration.clone(),
+            leader_epoch,
+            min_insync_replicas: inner.config.min_insync_replicas,
+            offsets: log.log_start()..log.log_end(),
+            high_watermark: log.high_watermark(),
+            was_compacted: log.was_compacted(),
+            may_be_compacted: log.may_be_compacted(),
+            head: inner.head().copied(),
+        })
+    }
+
+    /// The log's directory and its marks. `None`: the log is not open.
+    pub fn marks(&self) -> Option<(odradek_common::Uuid, Vec<DamageMark>)> {
+        self.inner.lock().log.as_ref().map(|log| (log.log_dir().id, log.marks()))
+    }
+
+    /// Has the segment with this offset checked soon.
+    pub fn suspect(&self, offset: Offset) {
+        if let Some(log) = &self.inner.lock().log {
+            log.suspect(offset);
+        }
+    }
+
+    pub fn is_marked(&self) -> bool {
+        self.inner.lock().log.as_ref().is_some_and(Log::is_marked)
+    }
+
+    /// Whether the log still has the segments and the start of this view.
+    pub fn is_unchanged_since(&self, view: &LogView) -> bool {
+        let inner = self.inner.lock();
+        !inner.is_being_cut() && inner.log.as_ref().is_some_and(|log| log.explains(view))
+    }
+
+    /// Puts a repaired segment into the log. Call it on the disk pool.
+    pub fn put_repaired(&self, repaired: RepairedSegment) -> Result<DeferredDelete, CleanError> {
+        let swap = self.with_log(|log| Ok(log.begin_repair(repaired))).ok_or(CleanError::Superseded)??;
+        Ok(swap.run()?)
+    }
+}

@@ -1,0 +1,189 @@
+//! Finds the damage of this broker's replicas, and repairs it from the others (`docs/decisions/0042-replica-repair.md`).
+//!
+//! - `checking` checks segments: where somebody has met a fault, for the `scrub`, and for operators. It marks what is damaged.
+//! - `job` repairs a marked replica, as `odradek_broker_core::repair` decides, by `splicing` or by `copying` the log again.
+//! - `query` is what one replica asks another, and `answering` is the other's side.
+//!
+//! Each log directory has three tasks, which sleep while nothing is suspected or due. An intact partition has no state here.
+
+mod answering;
+mod checking;
+mod copying;
+mod job;
+mod query;
+mod scrub;
+mod splicing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use odradek_broker_core::repair::RepairState;
+use odradek_broker_storage::{DamageKind, DamageMark, LogDir, LogDirs, ScrubCheckpoint};
+use odradek_common::time::Timestamp;
+use odradek_common::{Offset, TopicIdPartition, Uuid};
+use odradek_node::World;
+use odradek_node::metrics::Counter;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+pub use self::answering::is_repair_query;
+pub use self::checking::CheckedSegment;
+pub use self::scrub::ScrubDescription;
+use crate::background::BackgroundTasks;
+use crate::config::ReplicaConfigs;
+use crate::controller::ControllerChannel;
+use crate::following::Fetchers;
+use crate::logs::{DirectoryCheckpoints, LogFlusher};
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
+use crate::remote::RemoteTier;
+use crate::upkeep::cleaner::LogCleaner;
+
+/// A replica that has damaged offsets, or is being copied again because it had some.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MarkedReplica {
+    pub directory: Uuid,
+    pub offsets: Vec<Range<Offset>>,
+    pub since: Timestamp,
+    pub state: RepairState,
+}
+
+/// The parts of the broker that repairs use.
+pub struct RepairContext {
+    pub world: World,
+    pub dirs: Arc<LogDirs>,
+    pub registry: Arc<PartitionRegistry>,
+    pub configs: Arc<ReplicaConfigs>,
+    pub flusher: Arc<LogFlusher>,
+    pub fetchers: Arc<Fetchers>,
+    pub checkpoints: Arc<DirectoryCheckpoints>,
+    pub cleaner: Arc<LogCleaner>,
+    pub remote: Option<Arc<RemoteTier>>,
+}
+
+pub struct Repairs {
+    context: RepairContext,
+    marked: watch::Sender<BTreeMap<TopicIdPartition, MarkedReplica>>,
+    by_dir: BTreeMap<Uuid, Arc<DirRepairs>>,
+    whole_checks: Mutex<BTreeMap<TopicIdPartition, answering::WholeCheck>>,
+}
+
+/// The state that the tasks of one log directory share.
+struct DirRepairs {
+    dir: Arc<LogDir>,
+    has_suspicions: Notify,
+    /// The partitions that need a job, each with the offsets whose segments it has to check.
+    requests: Mutex<BTreeMap<TopicIdPartition, BTreeSet<Offset>>>,
+    has_requests: Notify,
+    checkpoint: Mutex<ScrubCheckpoint>,
+    /// Held while the checkpoint is written.
+    writing: tokio::sync::Mutex<()>,
+    configs_changed: Notify,
+    scrubbed_bytes: Counter,
+    found: Counter,
+    repaired: Counter,
+    fetched_bytes: Counter,
+}
+
+impl Repairs {
+    pub fn new(context: RepairContext) -> Self {
+        let of_dir = |dir: &Arc<LogDir>| DirRepairs {
+            dir: dir.clone(),
+            has_suspicions: Notify::new(),
+            requests: Mutex::default(),
+            has_requests: Notify::new(),
+            checkpoint: Mutex::default(),
+            writing: tokio::sync::Mutex::default(),
+            configs_changed: Notify::new(),
+            scrubbed_bytes: Counter::default(),
+            found: Counter::default(),
+            repaired: Counter::default(),
+            fetched_bytes: Counter::default(),
+        };
+        let by_dir: BTreeMap<_, _> = context.dirs.dirs().map(|dir| (dir.id, Arc::new(of_dir(dir)))).collect();
+        for repairs in by_dir.values() {
+            let woken = Arc::downgrade(repairs);
+            repairs
+                .dir
+                .findings
+                .on_suspicion(move || woken.upgrade().iter().for_each(|it| it.has_suspicions.notify_one()));
+        }
+        Self { context, marked: watch::Sender::default(), by_dir, whole_checks: Mutex::default() }
+    }
+
+    pub async fn start(self: &Arc<Self>, tasks: &BackgroundTasks, controller: &Arc<dyn ControllerChannel>) {
+        for dir in self.by_dir.values() {
+            self.read_checkpoint(dir).await;
+            tasks.spawn("suspected damage", self.clone().look_at_suspicions(dir.clone()));
+            tasks.spawn("log repair", self.clone().run_jobs(dir.clone(), controller.clone()));
+            tasks.spawn("log scrub", self.clone().scrub(dir.clone()));
+        }
+        tasks.spawn("refused batches", self.clone().report_refusals());
+    }
+
+    pub fn marked(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>> {
+        self.marked.subscribe()
+    }
+
+    pub fn on_configs_changed(&self) {
+        self.by_dir.values().for_each(|dir| dir.configs_changed.notify_one());
+    }
+
+    /// Reports the marks of a replica, and has it repaired if it has any.
+    pub fn note_marks(&self, id: TopicIdPartition, directory: Uuid, marks: &[DamageMark]) {
+        self.publish(id, directory, marks);
+        if !marks.is_empty() {
+            self.request(id, directory, None);
+        }
+    }
+
+    /// A hole counts only once another replica has shown records in it.
+    fn publish(&self, id: TopicIdPartition, directory: Uuid, marks: &[DamageMark]) {
+        let damaged = marks.iter().filter(|mark| mark.kind != DamageKind::Hole);
+        let offsets = Vec::from_iter(damaged.map(|mark| mark.offsets.clone()));
+        self.marked.send_if_modified(|marked| match marked.get_mut(&id) {
+            Some(known) if offsets.is_empty() => {
+                known.state != RepairState::CopyingAnew && marked.remove(&id).is_some()
+            }
+            Some(known) => {
+                let is_changed = known.directory != directory || known.offsets != offsets;
+                known.directory = directory;
+                known.offsets = offsets;
+                is_changed
+            }
+            None if offsets.is_empty() => false,
+            None => {
+                let since = self.context.world.timestamp();
+                marked.insert(id, MarkedReplica { directory, offsets, since, state: RepairState::Repairing });
+                self.by_dir.get(&directory).iter().for_each(|dir| dir.found.increment());
+                true
+            }
+        });
+    }
+
+    fn publish_marks_of(&self, partition: &Partition) {
+        if let Some((directory, marks)) = partition.marks() {
+            self.publish(partition.id, directory, &marks);
+        }
+    }
+
+    /// Returns whether the replica is marked, and was in another state.
+    fn set_state(&self, id: TopicIdPartition, state: RepairState) -> bool {
+        self.marked.send_if_modified(|marked| {
+            marked.get_mut(&id).is_some_and(|known| std::mem::replace(&mut known.state, state) != state)
+        })
+    }
+
+    fn unmark(&self, id: TopicIdPartition) {
+        self.marked.send_if_modified(|marked| marked.remove(&id).is_some());
+    }
+
+    /// Starts a job for the partition, which first checks the segment with `offset`.
+    fn request(&self, id: TopicIdPartition, directory: Uuid, offset: Option<Offset>) {
+        if let Some(dir) = self.by_dir.get(&directory) {
+            dir.requests.lock().entry(id).or_default().extend(offset);
+            dir.has_requests.notify_one();
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Checks segments on the disk pool, and marks what is damaged.
+//!
+//! A suspicion is first looked at near its offset, which takes milliseconds, so that another replica can lead at once. The
+//! partition's job then checks the whole segment.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_storage::{CheckScope, Log, LogError, SegmentCheck};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
+use odradek_node::world::DiskWork;
+
+use super::{DirRepairs, Repairs};
+use crate::partition::{Partition, ReplicaView};
+
+/// A check is repeated if compaction or a truncation has changed the log under it.
+const ATTEMPTS_MAX: usize = 4;
+/// A reader at damage raises its suspicion again with each request.
+const SUSPICIONS_INTERVAL: Duration = Duration::from_millis(100);
+/// A start raises suspicions before the metadata has claimed their logs. They wait so long for that.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
+/// What a step costs at least: opening the files of an empty segment is work too.
+const STEP_BYTES_MIN: u64 = 64 << 10;
+
+/// The result of [`ReplicaManager::check_replica`](crate::ReplicaManager::check_replica).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CheckedSegment {
+    /// The start of the next segment.
+    pub next: Option<Offset>,
+    pub bytes: u64,
+    /// What this check has found, even if it is repaired by now.
+    pub damage: Vec<Range<Offset>>,
+    pub may_be_compacted: bool,
+}
+
+impl Repairs {
+    /// Runs for as long as the broker.
+    pub(super) async fn look_at_suspicions(self: Arc<Self>, dir: Arc<DirRepairs>) {
+        let world = &self.context.world;
+        let registry = &self.context.registry;
+        let mut waiting = BTreeMap::new();
+        loop {
+            let now = world.instant();
+            for suspicion in dir.dir.findings.take_suspicions() {
+                waiting.entry(suspicion).or_insert(now);
+            }
+            for ((name, offset), since) in std::mem::take(&mut waiting) {
+                let topic_id = registry.image().topic_id(&name.topic);
+                let id = topic_id.map(|topic_id| TopicIdPartition { topic_id, partition: name.partition });
+                let partition = id.and_then(|id| registry.get(id));
+                match partition.as_ref().map(|partition| (partition, partition.replica_view(LeaderEpoch::NONE))) {
+                    Some((partition, Ok(replica))) => self.look_at(partition, &replica, offset).await,
+                    _ if now.saturating_since(since) < CLAIM_TIMEOUT => _ = waiting.insert((name, offset), since),
+                    _ => {}
+                }
+            }
+            world.sleep(SUSPICIONS_INTERVAL).await;
+            if waiting.is_empty() {
+                dir.has_suspicions.notified().await;
+            }
+        }
+    }
+
+    async fn look_at(self: &Arc<Self>, partition: &Arc<Partition>, replica: &ReplicaView, offset: Offset) {
+        // The job checks the segment of each new mark by itself.
+        if replica.marks.iter().any(|mark| mark.offsets.contains(&offset)) {
+            return self.note_marks(partition.id, replica.dir.id, &replica.marks);
+        }
+        let _ = self.check(partition, offset, CheckScope::Near, DiskWork::Request, |_| Duration::ZERO).await;
+        self.request(partition.id, replica.dir.id, Some(offset));
+    }
+
+    /// Checks the segment with `from` now, and has what it finds repaired.
+    pub async fn check_replica(
+        self: &Arc<Self>,
+        id: TopicIdPartition,
+        from: Offset,
+        reads_disk: bool,
+    ) -> Result<CheckedSegment, ErrorCode> {
+        let partition = self.context.registry.required(id).map_err(|error| error.code)?;
+        let scope = if reads_disk { CheckScope::Disk } else { CheckScope::Cache };
+        self.check_and_request(&partition, from, scope, |_| Duration::ZERO).await
+    }
+
+    pub(super) async fn check_and_request(
+        self: &Arc<Self>,
+        partition: &Arc<Partition>,
+        from: Offset,
+        scope: CheckScope,
+        pause: impl FnMut(u64) -> Duration,
+    ) -> Result<CheckedSegment, ErrorCode> {
+        let checked = self.check(partition, from, scope, DiskWork::Upkeep, pause).await?;
+        if let Some(dir) = partition.saved_dir().filter(|_| !checked.damage.is_empty()) {
+            self.request(partition.id, dir.id, None);
+        }
+        Ok(checked)
+    }
+
+    /// `pause` is told the bytes of each step, and returns how long to wait.
+    pub(super) async fn check(
+        self: &Arc<Self>,
+        partition: &Arc<Partition>,
+        from: Offset,
+        scope: CheckScope,
+        work: DiskWork,
+        mut pause: impl FnMut(u64) -> Duration,
+    ) -> Result<CheckedSegment, ErrorCode> {
+        let world = &self.context.world;
+        let lane = partition.lane(work);
+        for _ in 0..ATTEMPTS_MAX {
+            let replica = partition.replica_view(LeaderEpoch::NONE).map_err(|error| error.code)?;
+            let may_be_compacted = replica.may_be_compacted;
+            let view = replica.log.clone();
+            let on = partition.clone();
+            let now = self.context.registry.deletion_time();
+            let begin = move || {
+                if scope != CheckScope::Near && from <= replica.offsets.start {
+                    if replica.log.check_small_files()? {
+                        on.with_log(Log::store_epochs_again);
+                    }
+                    replica.log.remove_replaced_files(now)?;
+                }
+                replica.log.begin_check(from, scope)
+            };
+            let mut running = world.on_lane(lane, begin).await;
+            let mut bytes = 0;
+            let finished = loop {
+                let stepped = match running {
+                    Ok(mut check) if !check.is_complete() => {
+                        world.on_lane(lane, move || check.step().map(|read| (check, read))).await
+                    }
+                    finished => break finished,
+                };
+                let read = stepped.as_ref().map_or(0, |(_, read)| *read);
+                bytes += read;
+                running = stepped.map(|(check, _)| check);
+                let wait = pause(read.max(STEP_BYTES_MIN));
+                if !wait.is_zero() {
+                    world.sleep(wait).await;
+                }
+            };
+            let on = partition.clone();
+            let adopted = world.on_lane(lane, move || adopt(&on, finished?)).await;
+            self.publish_marks_of(partition);
+            match adopted {
+                Ok(Some(checked)) => return Ok(CheckedSegment { bytes, may_be_compacted, ..checked }),
+                Err(error) if partition.is_unchanged_since(&view) => {
+                    let on = partition.clone();
+                    world.on_lane(lane, move || on.with_log(|_| Err::<(), _>(error))).await;
+                    break;
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Err(ErrorCode::KafkaStorageError)
+    }
+}
+
+/// `None`: the check has to be repeated.
+fn adopt(partition: &Partition, check: SegmentCheck) -> Result<Option<CheckedSegment>, LogError> {
+    let adopted = partition.with_log(|log| Ok(log.adopt_check(&check)?.then(|| log.view()))).flatten();
+    if let Some(view) = &adopted {
+        partition.rebuild_damaged_indexes();
+        // On a full disk the marks are stored with the next check.
+        view.store_marks().or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })?;
+    }
+    let checked = CheckedSegment { next: check.next_segment(), damage: check.damage(), ..CheckedSegment::default() };
+    Ok((adopted.is_some() || check.is_sound()).then_some(checked))
+}

@@ -1,0 +1,62 @@
+//! Copies a damaged compacted log again from its leader, which has just checked all of its own.
+//!
+//! 1. The replica stops fetching, or the leader would take it back into the ISR at once.
+//! 2. The controller removes it from the ISR and the ELR, if the partition can do without it.
+//! 3. When its own metadata shows that, it sets its log aside and fetches from the start. The old log stays until it is in sync.
+
+use std::time::Duration;
+
+use odradek_broker_core::reconcile::CutReason;
+use odradek_broker_core::repair::RepairState;
+use odradek_common::LeaderEpoch;
+use odradek_common::seeded_bugs::{Bug, active};
+
+use super::job::{AttemptEnd, RepairAttempt};
+use crate::partition::Cut;
+
+/// Producers wait while an in-sync replica does not fetch.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the metadata, and for an ISR change that the replica's last fetch may have caused.
+const SETTLE_PAUSE: Duration = Duration::from_millis(500);
+
+impl RepairAttempt<'_> {
+    pub async fn copy_anew(&self) -> AttemptEnd {
+        let context = &self.repairs.context;
+        // The old log is kept meanwhile.
+        if !self.replica.dir.has_room_for(self.partition.local_bytes()) && !active(Bug::RepairWithoutRoom) {
+            return AttemptEnd::Wait(RepairState::AwaitsRoom);
+        }
+        context.fetchers.hold(self.partition, true);
+        // It stays marked while it has no marks and no records.
+        let before = self.repairs.marked.borrow().get(&self.partition.id).map(|marked| marked.state);
+        self.repairs.set_state(self.partition.id, RepairState::CopyingAnew);
+        let has_begun = self.leave_and_restart().await;
+        context.fetchers.hold(self.partition, false);
+        if !has_begun {
+            self.repairs.set_state(self.partition.id, before.unwrap_or(RepairState::AwaitsLeader));
+            return AttemptEnd::Wait(RepairState::AwaitsLeader);
+        }
+        self.count_repair().await;
+        AttemptEnd::Copying
+    }
+
+    async fn leave_and_restart(&self) -> bool {
+        let context = &self.repairs.context;
+        let epoch = self.replica.leader_epoch;
+        if context.registry.counts_as_whole(&self.replica.registration) {
+            let leave = self.controller.leave_isr_for_repair(self.partition.id, epoch);
+            if !matches!(context.world.timeout(LEAVE_TIMEOUT, leave).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+        context.world.sleep(SETTLE_PAUSE).await;
+        // Only the leader that has checked its log is a source.
+        let leader = self.replica.registration.leader;
+        let has_same_leader =
+            self.partition.replica_view(LeaderEpoch::NONE).is_ok_and(|now| now.registration.leader == leader);
+        let Some((following, _)) = self.partition.following().filter(|_| has_same_leader) else { return false };
+        context.fetchers.cut(self.partition, following, Cut::of(CutReason::Damaged)).await;
+        // The cut is refused while the replica can be elected.
+        !self.partition.is_marked()
+    }
+}

@@ -1,0 +1,267 @@
+//! What a replica asks another one about damaged offsets. It is a tagged field of a Fetch without topics, so a broker of an earlier
+//! release answers with an empty response and changes nothing.
+//!
+//! ```text
+//! request:  broker id | topic id, in two numbers | partition | leader epoch | first offset | end | bytes | flags
+//! response: error code | flags | log start | high watermark | end of the offsets that it lacks
+//! ```
+//!
+//! All are `i64`. Later releases may add numbers and flags.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_broker_core::fetch_session::EPOCH_FINAL;
+use odradek_broker_core::repair::{LogCheck, PeerAnswer, PeerReply};
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_node::Connection;
+use odradek_records::{BatchHeader, HEADER_BYTES};
+use odradek_wire::fetch_request::FetchRequest;
+use odradek_wire::fetch_response::FetchResponse;
+use odradek_wire::{RawTaggedField, own};
+
+use super::{RepairContext, Repairs};
+
+/// Every release serves it.
+const FETCH_VERSION: i16 = 18;
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A fetcher refuses the same batches again and again.
+const REFUSALS_INTERVAL: Duration = Duration::from_millis(500);
+
+const WANTS_WHOLE_CHECK: i64 = 1;
+const IS_REFUSAL: i64 = 2;
+
+const IS_IN_SYNC: i64 = 1;
+const WAS_COMPACTED: i64 = 2;
+const IS_MARKED: i64 = 4;
+const IS_WHOLE: i64 = 8;
+const IS_DAMAGED: i64 = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RepairQuery {
+    pub from_broker: BrokerId,
+    pub partition: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    pub offsets: Range<Offset>,
+    /// 0: only the facts.
+    pub bytes_max: usize,
+    /// A leader is to check its whole log, because the asking replica would copy it.
+    pub wants_whole_check: bool,
+    /// The asking follower has refused the batches that it got from the first offset on.
+    pub is_refusal: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RepairResponse {
+    pub answer: PeerAnswer,
+    pub batches: Bytes,
+    pub neighbours: Vec<BatchHeader>,
+}
+
+fn flags<const N: usize>(set: [(bool, i64); N]) -> i64 {
+    set.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
+}
+
+impl RepairQuery {
+    fn encode(&self) -> FetchRequest {
+        let topic_id = u128::from_be_bytes(self.partition.topic_id.0);
+        let numbers = [
+            self.from_broker.0.into(),
+            (topic_id >> 64) as i64,
+            topic_id as i64,
+            self.partition.partition.0.into(),
+            self.leader_epoch.0.into(),
+            self.offsets.start.0,
+            self.offsets.end.0,
+            self.bytes_max as i64,
+            flags([(self.wants_whole_check, WANTS_WHOLE_CHECK), (self.is_refusal, IS_REFUSAL)]),
+        ];
+        let unknown_tagged_fields = [own::numbers_field(own::REPAIR_QUERY, numbers)].into_iter().collect();
+        FetchRequest { session_epoch: EPOCH_FINAL, unknown_tagged_fields, ..FetchRequest::default() }
+    }
+
+    /// `None`: the request has no such field, or a malformed one.
+    pub fn decode(request: &FetchRequest) -> Option<Self> {
+        let numbers =
+            Vec::from_iter(own::numbers(own::field(&request.unknown_tagged_fields, own::REPAIR_QUERY)?).take(9));
+        let [broker, high, low, partition, epoch, start, end, bytes_max, flags] = *numbers.first_chunk()?;
+        let topic_id = Uuid(((u128::from(high as u64) << 64) | u128::from(low as u64)).to_be_bytes());
+        (0 <= start && start < end && epoch >= 0).then_some(Self {
+            from_broker: BrokerId(broker.try_into().ok()?),
+            partition: TopicIdPartition { topic_id, partition: PartitionIndex(partition.try_into().ok()?) },
+            leader_epoch: LeaderEpoch(epoch.try_into().ok()?),
+            offsets: Offset(start)..Offset(end),
+            bytes_max: bytes_max.try_into().ok()?,
+            wants_whole_check: flags & WANTS_WHOLE_CHECK != 0,
+            is_refusal: flags & IS_REFUSAL != 0,
+        })
+    }
+}
+
+impl RepairResponse {
+    pub fn encode(response: Result<Self, ErrorCode>) -> FetchResponse {
+        let fields = match response {
+            Err(error) => vec![own::numbers_field(own::REPAIR_QUERY, [error.code().into()])],
+            Ok(Self { answer, batches, neighbours }) => {
+                let flags = flags([
+                    (answer.is_in_sync, IS_IN_SYNC),
+                    (answer.was_compacted, WAS_COMPACTED),
+                    (answer.check == LogCheck::Marked, IS_MARKED),
+                    (answer.check == LogCheck::Whole, IS_WHOLE),
+                    (answer.is_damaged, IS_DAMAGED),
+                ]);
+                let numbers = [0, flags, answer.log_start.0, answer.high_watermark.0, answer.lacks_to.0];
+                let headers = neighbours.iter().flat_map(BatchHeader::encode).collect();
+                vec![
+                    own::numbers_field(own::REPAIR_QUERY, numbers),
+                    RawTaggedField { tag: own::REPAIR_BATCHES, data: batches },
+                    RawTaggedField { tag: own::REPAIR_NEIGHBOURS, data: headers },
+                ]
+            }
+        };
+        FetchResponse { unknown_tagged_fields: fields.into_iter().collect(), ..FetchResponse::default() }
+    }
+
+    /// The error is the reply of a replica that has not answered.
+    fn decode(response: &FetchResponse) -> Result<Self, PeerReply> {
+        let field = |tag| own::field(&response.unknown_tagged_fields, tag);
+        let without = if response.error_code == 0 { PeerReply::Outdated } else { PeerReply::Silent };
+        let numbers = Vec::from_iter(own::numbers(field(own::REPAIR_QUERY).ok_or(without)?).take(5));
+        let Some(&[0, flags, log_start, high_watermark, lacks_to]) = numbers.first_chunk() else {
+            return Err(PeerReply::Silent);
+        };
+        let check = match flags {
+            _ if flags & IS_MARKED != 0 => LogCheck::Marked,
+            _ if flags & IS_WHOLE != 0 => LogCheck::Whole,
+            _ => LogCheck::Unchecked,
+        };
+        let answer = PeerAnswer {
+            is_in_sync: flags & IS_IN_SYNC != 0,
+            was_compacted: flags & WAS_COMPACTED != 0,
+            check,
+            log_start: Offset(log_start),
+            high_watermark: Offset(high_watermark),
+            lacks_to: Offset(lacks_to),
+            is_damaged: flags & IS_DAMAGED != 0,
+        };
+        let headers = field(own::REPAIR_NEIGHBOURS).into_iter().flat_map(|headers| headers.chunks(HEADER_BYTES));
+        let neighbours = headers.filter_map(|header| BatchHeader::parse(header).ok()).collect();
+        Ok(Self { answer, batches: field(own::REPAIR_BATCHES).cloned().unwrap_or_default(), neighbours })
+    }
+}
+
+/// The connections of one attempt. A broker that has failed is not asked again in it.
+#[derive(Default)]
+pub(super) struct PeerLinks(BTreeMap<BrokerId, Result<Connection, PeerReply>>);
+
+impl PeerLinks {
+    pub async fn ask(
+        &mut self,
+        context: &RepairContext,
+        peer: BrokerId,
+        query: &RepairQuery,
+    ) -> Result<RepairResponse, PeerReply> {
+        let connection = self.0.remove(&peer).transpose();
+        let called = match connection {
+            Ok(connection) => call(context, peer, connection, query).await.map_err(|error| {
+                tracing::debug!(%peer, %error, "a replica has not answered about damaged offsets");
+                PeerReply::Silent
+            }),
+            Err(reply) => Err(reply),
+        };
+        let response =
+            called.as_ref().map_err(|reply| *reply).and_then(|(_, response)| RepairResponse::decode(response));
+        self.0.insert(peer, called.map(|(connection, _)| connection));
+        response
+    }
+
+    pub fn exclude(&mut self, peer: BrokerId, reply: PeerReply) {
+        self.0.insert(peer, Err(reply));
+    }
+}
+
+async fn call(
+    context: &RepairContext,
+    peer: BrokerId,
+    connection: Option<Connection>,
+    query: &RepairQuery,
+) -> io::Result<(Connection, FetchResponse)> {
+    let image = context.registry.image();
+    let broker = image.broker(peer).filter(|broker| !broker.fenced).ok_or_else(|| io::Error::other("it is fenced"))?;
+    let mut connection = match connection {
+        Some(connection) => connection,
+        None => {
+            let endpoint = broker.endpoint(&context.configs.live().inter_broker_listener);
+            let endpoint = endpoint.ok_or_else(|| io::Error::other("it lacks inter.broker.listener.name"))?;
+            let client_id = format!("broker-{}-repair", context.registry.local());
+            Connection::open(&context.world, &endpoint.host, endpoint.port, &client_id, TIMEOUT).await?
+        }
+    };
+    let response = context.world.timeout(TIMEOUT, connection.call(FETCH_VERSION, &query.encode())).await??;
+    Ok((connection, response))
+}
+
+impl Repairs {
+    /// Tells leaders which of their batches this broker has refused. Runs for as long as the broker.
+    pub(super) async fn report_refusals(self: Arc<Self>) {
+        let context = &self.context;
+        loop {
+            let refused = context.fetchers.refused_batches().next().await;
+            let mut links = PeerLinks::default();
+            for (id, offset) in refused {
+                let image = context.registry.image();
+                let Some(partition) = image.partition(id.topic_id, id.partition) else { continue };
+                let query = RepairQuery {
+                    from_broker: context.registry.local(),
+                    partition: id,
+                    leader_epoch: partition.leader_epoch,
+                    offsets: offset..offset.plus(1),
+                    bytes_max: 0,
+                    wants_whole_check: false,
+                    is_refusal: true,
+                };
+                let _ = links.ask(context, partition.leader, &query).await;
+            }
+            drop(links);
+            context.world.sleep(REFUSALS_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_and_its_answer_are_read_as_written_and_an_empty_response_is_no_answer() {
+        let query = RepairQuery {
+            from_broker: BrokerId(2),
+            partition: TopicIdPartition { topic_id: Uuid([0xF1; 16]), partition: PartitionIndex(7) },
+            leader_epoch: LeaderEpoch(3),
+            offsets: Offset(10)..Offset(20),
+            bytes_max: 1 << 20,
+            wants_whole_check: true,
+            is_refusal: false,
+        };
+        assert_eq!(RepairQuery::decode(&query.encode()), Some(query.clone()));
+        assert_eq!(RepairQuery::decode(&RepairQuery { offsets: Offset(-1)..Offset(5), ..query }.encode()), None);
+        let answer = PeerAnswer {
+            is_in_sync: true,
+            was_compacted: false,
+            check: LogCheck::Whole,
+            log_start: Offset(1),
+            high_watermark: Offset(30),
+            lacks_to: Offset(12),
+            is_damaged: true,
+        };
+        let response = RepairResponse { answer, batches: Bytes::from_static(b"batches"), neighbours: Vec::new() };
+        assert_eq!(RepairResponse::decode(&RepairResponse::encode(Ok(response.clone()))), Ok(response));
+        let refused = RepairResponse::encode(Err(ErrorCode::FencedLeaderEpoch));
+        assert_eq!(RepairResponse::decode(&refused), Err(PeerReply::Silent));
+        assert_eq!(RepairResponse::decode(&FetchResponse::default()), Err(PeerReply::Outdated));
+    }
+}

@@ -1,0 +1,206 @@
+//! Writes a damaged segment again, with the batches that other replicas supply. One response is in memory at a time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use odradek_broker_core::repair::{self, PeerReply, RepairState, RepairStep, SpliceSite};
+use odradek_broker_storage::{
+    CleanError, DamageKind, DamageMark, MissingBatches, RewriteProgress, Room, SegmentRewrite,
+};
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{BrokerId, Offset};
+use odradek_node::world::DiskWork;
+
+use super::answering::BATCHES_BYTES_MAX;
+use super::job::{AttemptEnd, RepairAttempt};
+use crate::partition::Partition;
+
+/// A rewrite leaves the disk to others for as long as each step has taken, up to this.
+const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Why a rewrite has stopped.
+enum RewriteStop {
+    Wait(RepairState),
+    Failed(CleanError),
+}
+
+impl From<CleanError> for RewriteStop {
+    fn from(error: CleanError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+#[derive(Default)]
+struct RewriteTally {
+    fetched_bytes: u64,
+    lost: Vec<Range<Offset>>,
+}
+
+impl RepairAttempt<'_> {
+    /// Repairs the segment whose first mark is at `offset`.
+    pub async fn splice(&mut self, offset: Offset, marks: &[DamageMark]) -> AttemptEnd {
+        let context = &self.repairs.context;
+        if !self.is_within_limit() {
+            return AttemptEnd::Wait(RepairState::DailyLimit);
+        }
+        if !self.has_room(self.replica.log.rewrite_bytes(offset)) {
+            return AttemptEnd::Wait(RepairState::AwaitsRoom);
+        }
+        if self.replica.log.is_in_active_segment(offset) {
+            let now = context.world.timestamp();
+            let view = self
+                .on_disk(move |partition| partition.with_log(|log| Ok(log.roll(None, now).map(|()| log.view())?)))
+                .await;
+            context.flusher.flush_later(self.partition);
+            let is_closed = view.is_some_and(|view| !view.is_in_active_segment(offset));
+            return if is_closed { AttemptEnd::Progress } else { AttemptEnd::Wait(RepairState::Repairing) };
+        }
+        let Some(_claim) = context.cleaner.claim(self.partition) else {
+            return AttemptEnd::Wait(RepairState::Repairing);
+        };
+        self.repairs.set_state(self.partition.id, RepairState::Repairing);
+        // Recovery after a crash would cut the log at a hole that is only partly filled, unless it is below the recovery point.
+        context.flusher.flush_and_wait(std::slice::from_ref(self.partition)).await;
+        let mut tally = RewriteTally::default();
+        let stop = match self.rewrite(offset, marks, &mut tally).await {
+            Ok(()) => {
+                self.count_repair().await;
+                self.log_repair(offset, &tally);
+                return AttemptEnd::Progress;
+            }
+            Err(stop) => stop,
+        };
+        let view = self.replica.log.clone();
+        // A leftover that cannot be removed now waits for the next attempt, or the next start.
+        let _ = self.on_disk(move |_| view.remove_leftovers()).await;
+        AttemptEnd::Wait(match stop {
+            RewriteStop::Wait(state) => state,
+            RewriteStop::Failed(CleanError::Log(error)) if error.is_full() => RepairState::AwaitsRoom,
+            RewriteStop::Failed(CleanError::Log(error)) if self.partition.is_unchanged_since(&self.replica.log) => {
+                self.on_disk(move |partition| partition.with_log(|_| Err::<(), _>(error))).await;
+                RepairState::Repairing
+            }
+            RewriteStop::Failed(_) => RepairState::Repairing,
+        })
+    }
+
+    /// Whether producers keep their room. Nothing is ever deleted to make some.
+    fn has_room(&self, bytes: u64) -> bool {
+        self.replica.dir.has_room_for(bytes) || active(Bug::RepairWithoutRoom)
+    }
+
+    async fn rewrite(
+        &mut self,
+        offset: Offset,
+        marks: &[DamageMark],
+        tally: &mut RewriteTally,
+    ) -> Result<(), RewriteStop> {
+        let world = &self.repairs.context.world;
+        let view = self.replica.log.clone();
+        let now = world.timestamp();
+        let mut rewrite = self.on_disk(move |_| view.begin_rewrite(offset, now).map(Box::new)).await?;
+        loop {
+            if self.replica.dir.room() != Room::Enough && !active(Bug::RepairWithoutRoom) {
+                return Err(RewriteStop::Wait(RepairState::AwaitsRoom));
+            }
+            let began = world.instant();
+            let progress;
+            (progress, rewrite) = self.on_disk(move |_| rewrite.step().map(|progress| (progress, rewrite))).await?;
+            match progress {
+                RewriteProgress::Copied(0) => {}
+                RewriteProgress::Copied(_) => {
+                    world.sleep(world.instant().saturating_since(began).min(STEP_PAUSE_MAX)).await
+                }
+                RewriteProgress::Needs(missing) => rewrite = self.obtain(rewrite, missing, marks, tally).await?,
+                RewriteProgress::Done => break,
+            }
+        }
+        let partition = self.partition.clone();
+        let view = self.replica.log.clone();
+        let finish = move || {
+            let replaced = partition.put_repaired(rewrite.finish()?)?;
+            Ok::<_, CleanError>(replaced.run().and_then(|()| view.store_marks())?)
+        };
+        // The sync and the check of a whole segment take longer than other upkeep may wait.
+        Ok(world.on_lane(DiskWork::Cleaning, finish).await?)
+    }
+
+    async fn obtain(
+        &mut self,
+        mut rewrite: Box<SegmentRewrite>,
+        missing: MissingBatches,
+        marks: &[DamageMark],
+        tally: &mut RewriteTally,
+    ) -> Result<Box<SegmentRewrite>, RewriteStop> {
+        let from = missing.offsets.start;
+        let Some(mark) = marks.iter().find(|mark| mark.overlaps(&missing.offsets)) else {
+            // This reading is the first to find the damage.
+            self.partition.suspect(from);
+            return Err(RewriteStop::Wait(RepairState::Repairing));
+        };
+        let state = match self.decide(missing.offsets.clone(), mark.kind).await {
+            RepairStep::Fetch(peer) => return self.fetch(rewrite, missing, peer, tally).await,
+            RepairStep::GiveUp(to) if self.may_give_up(from..to) => {
+                rewrite.give_up(to);
+                tally.lost.push(from..to);
+                return Ok(rewrite);
+            }
+            RepairStep::GiveUp(_) => RepairState::AwaitsLedger,
+            RepairStep::Wait(state) => state,
+            _ => RepairState::Repairing,
+        };
+        assert_ne!(mark.kind, DamageKind::SharedHole, "a shared hole is no mark");
+        self.obstacles.insert(from);
+        Err(RewriteStop::Wait(state))
+    }
+
+    /// A source that fails is excluded from this attempt, so the next decision takes another one.
+    async fn fetch(
+        &mut self,
+        mut rewrite: Box<SegmentRewrite>,
+        missing: MissingBatches,
+        peer: BrokerId,
+        tally: &mut RewriteTally,
+    ) -> Result<Box<SegmentRewrite>, RewriteStop> {
+        let MissingBatches { offsets, earliest, damaged } = missing;
+        let upper = if active(Bug::StaleReplicaRepairs) { offsets.end } else { self.replica.high_watermark };
+        let offsets = offsets.start..offsets.end.min(upper);
+        let query = self.query(offsets.clone(), BATCHES_BYTES_MAX);
+        let response = self.links.ask(&self.repairs.context, peer, &query).await;
+        let Some(response) = response.ok().filter(|response| !response.batches.is_empty()) else {
+            self.links.exclude(peer, PeerReply::Silent);
+            return Ok(rewrite);
+        };
+        tally.fetched_bytes += response.batches.len() as u64;
+        self.dir.fetched_bytes.add(response.batches.len() as u64);
+        let view = self.replica.log.clone();
+        let supply = move |_: &Partition| {
+            let site = SpliceSite { neighbours: view.neighbours(&offsets)?, offsets, earliest, damaged };
+            let fits = repair::fits(&site, |offset| view.epoch_at(offset), &response.batches, &response.neighbours);
+            if fits {
+                rewrite.supply(&response.batches)?;
+            }
+            Ok::<_, CleanError>((rewrite, fits))
+        };
+        let (rewrite, fits) = self.on_disk(supply).await?;
+        if !fits {
+            self.links.exclude(peer, PeerReply::Disagrees);
+        }
+        Ok(rewrite)
+    }
+
+    fn log_repair(&self, offset: Offset, tally: &RewriteTally) {
+        let partition = &self.partition.name;
+        for Range { start, end } in &tally.lost {
+            tracing::error!(
+                event = "log.records_skipped", %partition, from = %start, to = %end,
+                remedy = "`odradek loss list` shows them; the damaged file is kept in the partition's directory",
+                "no replica has these records, and consumers skip them"
+            );
+        }
+        tracing::info!(
+            event = "repair.completed", %partition, %offset, fetched_bytes = tally.fetched_bytes,
+            "a corrupt or missing segment was written again"
+        );
+    }
+}

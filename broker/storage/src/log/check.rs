@@ -1,0 +1,323 @@
+//! The check of a segment: its batches (`crate::walk`), that it ends where the next one begins, its three indexes (`audit`), the
+//! producer snapshot at its start, and the log's leader epochs. The scrub, operators and every suspicion use this one check.
+//!
+//! It runs in steps on a [`LogView`], without the partition's lock. [`Log::adopt_check`] then marks the damaged offsets. All
+//! other files follow from the batches, so they are made anew without another replica.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use odradek_common::Offset;
+use odradek_common::fs::{Advice, is_full};
+
+use crate::error::{Corruption, LogError};
+use crate::leader_epochs::EpochEntry;
+use crate::log::audit::{IndexAudit, TransactionAudit};
+use crate::log::damage::seek_before;
+use crate::log::read_check::SEARCH_BYTES_MAX;
+use crate::log::{Log, LogView};
+use crate::marks::{DamageKind, DamageMark};
+use crate::producer_snapshot;
+use crate::segment::LOG_SUFFIX;
+use crate::walk::{BatchWalk, STEP_BYTES, SegmentPiece};
+
+/// The end of the active segment stays in the page cache, because its readers are waiting.
+const HOT_BYTES: u64 = 16 << 20;
+/// Pages are dropped this far ahead, so that those which the kernel reads ahead are not read twice.
+const DROPPED_AHEAD_BYTES: u64 = 8 << 20;
+/// A suspicion is first looked for in this many bytes: those of a follower's fetch, and the batch before them.
+const NEAR_BYTES: u64 = 4 * STEP_BYTES;
+
+/// Where a check reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckScope {
+    /// The whole segment, past the page cache.
+    Disk,
+    /// The whole segment, as readers would get it.
+    Cache,
+    /// Only the batches near the offset. It adds marks, and removes none.
+    Near,
+}
+
+/// A check in progress.
+pub struct SegmentCheck {
+    view: LogView,
+    index: usize,
+    scope: CheckScope,
+    /// `None`: the file cannot be opened.
+    walk: Option<BatchWalk>,
+    until: u64,
+    dropped_to: u64,
+    indexes: Option<IndexAudit>,
+    transactions: TransactionAudit,
+    /// The epochs of the batches, and whether they contradict the log's.
+    epochs: Vec<EpochEntry>,
+    contradicts_epochs: bool,
+    marks: Vec<(DamageMark, Corruption)>,
+    has_damaged_indexes: bool,
+    has_damaged_txn_index: bool,
+    has_damaged_snapshot: bool,
+}
+
+impl std::fmt::Debug for SegmentCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let files = [
+            (self.has_damaged_indexes, "indexes"),
+            (self.has_damaged_txn_index, "transaction index"),
+            (self.has_damaged_snapshot, "producer snapshot"),
+            (self.contradicts_epochs, "leader epochs"),
+        ];
+        let files = files.into_iter().filter(|(is_damaged, _)| *is_damaged).map(|(_, name)| name);
+        f.debug_list().entries(&self.marks).entries(files).finish()
+    }
+}
+
+impl LogView {
+    /// Starts to check the segment with `offset`.
+    pub fn begin_check(&self, offset: Offset, scope: CheckScope) -> Result<SegmentCheck, LogError> {
+        let dir = &self.dir;
+        let index = self.segment_index(offset.max(self.log_start));
+        let segment = &self.segments[index];
+        let mut check = SegmentCheck {
+            view: self.clone(),
+            index,
+            scope,
+            walk: None,
+            until: segment.size,
+            dropped_to: 0,
+            indexes: None,
+            transactions: TransactionAudit::default(),
+            epochs: Vec::new(),
+            contradicts_epochs: false,
+            marks: Vec::new(),
+            has_damaged_indexes: false,
+            has_damaged_txn_index: false,
+            has_damaged_snapshot: false,
+        };
+        if index == 0 && self.log_start.0 < segment.base {
+            check.note_hole(self.log_start..Offset(segment.base), 0);
+        }
+        let mut walk = match self.walk(index)? {
+            Ok(walk) => walk,
+            Err(error) => {
+                let kind =
+                    if error.kind() == ErrorKind::NotFound { DamageKind::Corrupt } else { DamageKind::Inaccessible };
+                let offsets = Offset(segment.base)..check.offsets().end;
+                check.note(DamageMark { offsets, kind }, 0, format!("the file cannot be opened: {error}"));
+                return Ok(check);
+            }
+        };
+        if scope == CheckScope::Near {
+            seek_before(dir, segment, &mut walk, offset)?;
+            walk.search_bytes_max = SEARCH_BYTES_MAX;
+            check.until = segment.size.min(walk.position + NEAR_BYTES);
+        } else {
+            check.indexes = Some(IndexAudit::new(dir, segment)?);
+            check.read_snapshot(segment.base);
+        }
+        check.walk = Some(walk);
+        Ok(check)
+    }
+}
+
+impl SegmentCheck {
+    /// The offsets that the segment should have.
+    pub fn offsets(&self) -> Range<Offset> {
+        self.view.segment_offsets(Offset(self.view.segments[self.index].base))
+    }
+
+    /// The start of the next segment.
+    pub fn next_segment(&self) -> Option<Offset> {
+        self.view.segments.get(self.index + 1).map(|next| Offset(next.base))
+    }
+
+    /// The first damage that was found.
+    pub fn first_damage(&self) -> Option<&Corruption> {
+        self.marks.first().map(|(_, damage)| damage)
+    }
+
+    /// Whether neither batches nor other files were found damaged.
+    pub fn is_sound(&self) -> bool {
+        self.marks.is_empty()
+            && !(self.has_damaged_indexes || self.has_damaged_txn_index)
+            && !(self.has_damaged_snapshot || self.contradicts_epochs)
+    }
+
+    /// The damaged offsets. Holes that may be a cleaner's are left out.
+    pub fn damage(&self) -> Vec<Range<Offset>> {
+        self.marks
+            .iter()
+            .filter(|(mark, _)| mark.kind != DamageKind::Hole)
+            .map(|(mark, _)| mark.offsets.clone())
+            .collect()
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.walk.is_none()
+    }
+
+    /// Checks the next piece, and returns its size. After an error the check cannot be adopted.
+    pub fn step(&mut self) -> Result<u64, LogError> {
+        let Some(mut walk) = self.walk.take() else { return Ok(0) };
+        let start = walk.position;
+        let cold_end = match self.scope {
+            CheckScope::Disk if walk.bounds.is_closed => walk.bounds.size,
+            CheckScope::Disk => walk.bounds.size.saturating_sub(HOT_BYTES),
+            CheckScope::Cache | CheckScope::Near => 0,
+        };
+        if self.dropped_to < start + DROPPED_AHEAD_BYTES {
+            let end = cold_end.min(start + 2 * DROPPED_AHEAD_BYTES);
+            drop_pages(&walk, std::mem::replace(&mut self.dropped_to, end)..end);
+        }
+        for piece in walk.pieces(STEP_BYTES)? {
+            self.on_piece(&walk, piece)?;
+        }
+        // The kernel drops no folio that is only partly in a range.
+        drop_pages(&walk, start.saturating_sub(4 * STEP_BYTES)..walk.position.min(cold_end));
+        let bytes = walk.position - start;
+        if walk.position < self.until {
+            self.walk = Some(walk);
+        } else {
+            self.finish(&walk);
+        }
+        Ok(bytes)
+    }
+
+    fn on_piece(&mut self, walk: &BatchWalk, piece: SegmentPiece) -> Result<(), LogError> {
+        match piece {
+            SegmentPiece::Batch { position, header, contradicts_epochs } => {
+                if let Some(indexes) = &mut self.indexes {
+                    indexes.on_batch(position, &header);
+                    self.transactions.on_batch(walk, position, &header)?;
+                    self.contradicts_epochs |= contradicts_epochs;
+                    EpochEntry::note(&mut self.epochs, &header);
+                }
+            }
+            SegmentPiece::Damage { position, offsets, reason, .. } => {
+                self.note(DamageMark { offsets, kind: DamageKind::Corrupt }, position, reason);
+            }
+            SegmentPiece::Hole(offsets) => self.note_hole(offsets, walk.position),
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, mark: DamageMark, position: u64, reason: String) {
+        let file = self.view.dir.file(self.view.segments[self.index].base, LOG_SUFFIX);
+        if !mark.offsets.is_empty() {
+            let offset = mark.offsets.start;
+            self.marks.push((mark, Corruption { file, position, offset, reason }));
+        }
+    }
+
+    fn note_hole(&mut self, offsets: Range<Offset>, position: u64) {
+        let reason = format!("the records from offset {} to {} are missing", offsets.start, offsets.end);
+        if self.view.dir.is_unexplained(&offsets) {
+            self.note(self.view.hole_mark(offsets), position, reason);
+        }
+    }
+
+    fn read_snapshot(&mut self, base: i64) {
+        let dir = &self.view.dir;
+        match producer_snapshot::read(dir, base) {
+            Ok(Some(producers)) if !self.view.may_be_compacted => {
+                self.transactions = TransactionAudit::exact(&producers)
+            }
+            Ok(Some(_)) => {}
+            Err(error) if is_full(&error) => {}
+            // A log does without a missing one.
+            Ok(None) | Err(_) => {
+                self.has_damaged_snapshot = dir.fs.exists(&dir.file(base, producer_snapshot::SUFFIX)).unwrap_or(false);
+            }
+        }
+    }
+
+    /// The other files are judged only by a segment whose batches are all there. A repair writes them anew anyway.
+    fn finish(&mut self, walk: &BatchWalk) {
+        let indexes = self.indexes.take();
+        let is_whole = self.marks.iter().all(|(mark, _)| mark.offsets.end.0 <= walk.bounds.base);
+        self.contradicts_epochs &= is_whole;
+        let Some(mut indexes) = indexes.filter(|_| is_whole) else { return };
+        let segment = &self.view.segments[self.index];
+        self.has_damaged_indexes = !indexes.is_sound(walk.bounds.end, walk.bounds.is_closed);
+        self.has_damaged_txn_index = !self.transactions.is_sound(&self.view.dir, segment, walk.bounds.end);
+    }
+}
+
+fn drop_pages(walk: &BatchWalk, bytes: Range<u64>) {
+    if !bytes.is_empty() {
+        // A failure only lets the check read the page cache.
+        let _ = walk.file().advise(bytes.start, bytes.end - bytes.start, Advice::DontNeed);
+    }
+}
+
+impl Log {
+    /// Takes over the result of a complete check. `false`: the log has changed meanwhile, and may have made the check fail.
+    ///
+    /// Afterwards store the marks ([`LogView::store_marks`]), and rebuild the damaged indexes.
+    pub fn adopt_check(&mut self, check: &SegmentCheck) -> Result<bool, LogError> {
+        assert!(check.walk.is_none(), "a check is adopted after its last step");
+        let base = check.view.segments[check.index].base;
+        let offsets = check.offsets();
+        let is_removed = self.is_leaving(base) || self.segments.first().is_some_and(|first| first.base > base);
+        if !self.is_as_viewed(&check.view) || is_removed {
+            return Ok(false);
+        }
+        let before = self.marks();
+        for (mark, damage) in &check.marks {
+            if mark.kind != DamageKind::Hole && !before.iter().any(|known| known.overlaps(&mark.offsets)) {
+                tracing::error!(event = "log.damaged", "{damage}");
+            }
+        }
+        self.adopt_marks(check, &before);
+        let segment = &self.segments[self.segment_index(Offset(base))];
+        if check.has_damaged_indexes || check.has_damaged_txn_index {
+            segment.index_is_damaged.store(true, Ordering::Relaxed);
+            let path = segment.path(&self.dir);
+            tracing::warn!(event = "index.damaged", "an index of {} is corrupt: rebuilding it", path.display());
+        }
+        if check.has_damaged_txn_index {
+            segment.txn_index.distrust();
+        }
+        if check.has_damaged_snapshot {
+            let path = self.dir.file(base, producer_snapshot::SUFFIX);
+            tracing::warn!(event = "index.damaged", "the producer snapshot {} is corrupt: removing it", path.display());
+            self.dir.remove(&path)?;
+            if self.producers.snapshot == base {
+                self.producers.snapshot = -1;
+            }
+        }
+        if check.contradicts_epochs {
+            let path = self.dir.path.display();
+            tracing::warn!(
+                event = "index.damaged",
+                "the leader epochs of {path} contradict its batches: correcting them"
+            );
+            self.correct_epochs(offsets, &check.epochs)?;
+        }
+        Ok(true)
+    }
+
+    fn adopt_marks(&self, check: &SegmentCheck, before: &[DamageMark]) {
+        let found = check.marks.iter().map(|(mark, _)| mark.clone());
+        if check.scope == CheckScope::Near {
+            for mark in found.filter(|mark| !before.iter().any(|known| known.overlaps(&mark.offsets))) {
+                self.dir.change_marks(|marks| marks.set(mark));
+            }
+        } else if !check.marks.is_empty() || self.dir.has_marks() {
+            // Marks outside of the log are left over from retention or a truncation.
+            let Range { start, end } = check.offsets();
+            let start = if start <= check.view.log_start { Offset::ZERO } else { start };
+            let end = if check.next_segment().is_none() { Offset(i64::MAX) } else { end };
+            self.dir.change_marks(|marks| marks.replace(start..end, found.collect()));
+        }
+    }
+
+    /// Replaces the epochs of `offsets` by those that their batches have.
+    pub(super) fn correct_epochs(&mut self, offsets: Range<Offset>, found: &[EpochEntry]) -> Result<(), LogError> {
+        let goes_on = offsets.end < self.log_end;
+        self.epochs.correct(offsets, found, goes_on);
+        self.epochs.truncate_start(self.log_start);
+        Ok(self.epochs.save_or_put_off(&self.dir)?)
+    }
+}

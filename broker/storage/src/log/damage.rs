@@ -1,0 +1,280 @@
+//! The damage of a log: its marks, and the intact batches around it, which other replicas ask for.
+//!
+//! Whoever meets a fault in a segment leaves a suspicion with the log directory ([`LogFindings`](crate::LogFindings)). The log's
+//! owner then has the segment checked (`check`), which marks the damaged offsets, and written again (`rewrite`).
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use odradek_common::fs::{OpenMode, is_full, write_file_atomically};
+use odradek_common::{LeaderEpoch, Offset};
+use odradek_records::BatchHeader;
+
+use crate::error::{Corruption, LogError, OPENING, StorageError};
+use crate::leader_epochs::EpochEntry;
+use crate::log::{Log, LogView};
+use crate::marks::{self, DamageKind, DamageMark};
+use crate::offset_index;
+use crate::partition_dir::PartitionDir;
+use crate::read_mode::ReadMode;
+use crate::segment::{LOG_SUFFIX, Segment};
+use crate::walk::{BatchWalk, STEP_BYTES, SegmentBounds, SegmentPiece};
+
+/// What a log has of some offsets, by a fresh reading.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IntactBatches {
+    /// It has no intact record from the first offset up to this one.
+    pub lacks_to: Offset,
+    /// Some of those offsets are damaged, and not just absent.
+    pub is_damaged: bool,
+    /// The consecutive batches from the first offset on.
+    pub records: Vec<u8>,
+}
+
+/// The bounds of segment number `index`.
+pub(super) fn bounds_of(
+    segments: &[Arc<Segment>],
+    epochs: &[EpochEntry],
+    log_end: Offset,
+    index: usize,
+) -> SegmentBounds {
+    let segment = &segments[index];
+    let next = segments.get(index + 1);
+    let end = next.map_or(log_end, |next| Offset(next.base));
+    let first = epochs.partition_point(|entry| entry.start.0 <= segment.base).saturating_sub(1);
+    let epochs = epochs.iter().skip(first).take_while(|entry| entry.start < end).copied().collect();
+    SegmentBounds { base: segment.base, size: segment.size, end, is_closed: next.is_some(), epochs }
+}
+
+/// The first marked offset among these.
+pub(super) fn first_marked(dir: &PartitionDir, offsets: Range<Offset>) -> Option<Offset> {
+    let first = dir.read_marks(|marks| Some(marks.damaged().find(|mark| mark.overlaps(&offsets))?.offsets.start))??;
+    Some(first.max(offsets.start))
+}
+
+pub(super) fn marked_error(dir: &PartitionDir, offset: Offset) -> LogError {
+    let reason = "the records are marked as damaged until another replica has repaired them".to_owned();
+    Corruption { file: dir.path.clone(), position: 0, offset, reason }.into()
+}
+
+impl Log {
+    /// The offsets that readers are refused, ascending. Some may be below the log's start, in its first segment.
+    pub fn marks(&self) -> Vec<DamageMark> {
+        let first = Offset(self.segments[self.segment_index(self.log_start)].base).min(self.log_start);
+        let is_live = |mark: &&DamageMark| mark.offsets.end > first;
+        self.dir.read_marks(|marks| marks.damaged().filter(is_live).cloned().collect()).unwrap_or_default()
+    }
+
+    pub fn is_marked(&self) -> bool {
+        !self.marks().is_empty()
+    }
+
+    /// Records what the other replicas have said about a hole: `Corrupt` or `SharedHole`. Returns whether it was still marked.
+    pub fn judge_hole(&mut self, offsets: Range<Offset>, kind: DamageKind) -> bool {
+        let hole = DamageMark { offsets, kind: DamageKind::Hole };
+        let is_marked = self.marks().contains(&hole);
+        if is_marked {
+            self.dir.change_marks(|marks| marks.set(DamageMark { kind, ..hole }));
+        }
+        is_marked
+    }
+
+    /// Has the segment with this offset checked, for somebody who has met a fault in records that were read from here.
+    pub fn suspect(&self, offset: Offset) {
+        self.dir.suspect(offset);
+    }
+
+    /// Whether holes between its segments may be those of a cleaner, here or at a mirror's source.
+    pub fn may_be_compacted(&self) -> bool {
+        self.config.cleanup_compact || self.cleaned_to.is_some() || self.first_own_epoch().is_some()
+    }
+}
+
+impl LogView {
+    /// Makes the marks durable, if they have changed.
+    pub fn store_marks(&self) -> Result<(), StorageError> {
+        let dir = &self.dir;
+        let _step = dir.hold_cleaning();
+        let Some(marks) = dir.unstored_marks().filter(|_| !dir.is_gone()) else { return Ok(()) };
+        let path = dir.path.join(marks::FILE);
+        if marks.is_empty() {
+            dir.remove(&path)?;
+        } else {
+            dir.guard("writing", || path.clone(), write_file_atomically(&*dir.fs, &path, marks.encode().as_bytes()))?;
+        }
+        dir.set_stored_marks(Some(marks));
+        Ok(())
+    }
+
+    /// The offsets from the base of the segment with `offset` to the next one. The first segment includes a missing start.
+    pub fn segment_offsets(&self, offset: Offset) -> Range<Offset> {
+        let index = self.segment_index(offset);
+        let base = Offset(self.segments[index].base);
+        let start = if index == 0 { base.min(self.log_start) } else { base };
+        start..self.segments.get(index + 1).map_or(self.log_end, |next| Offset(next.base))
+    }
+
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let after = self.epochs.partition_point(|entry| entry.start <= offset);
+        self.epochs.get(after.checked_sub(1)?).map(|entry| entry.epoch)
+    }
+
+    /// Opens segment number `index` by its name, because an open file outlives its removal. The inner error is the segment's own.
+    pub(super) fn walk(&self, index: usize) -> Result<io::Result<BatchWalk>, LogError> {
+        let dir = &self.dir;
+        dir.check()?;
+        let bounds = bounds_of(&self.segments, &self.epochs, self.log_end, index);
+        match dir.open(bounds.base, LOG_SUFFIX, OpenMode::Read) {
+            Ok((file, _)) => Ok(Ok(BatchWalk::new(dir, file, bounds))),
+            Err(error) if is_full(&error) || !dir.fs.exists(&dir.path).unwrap_or(false) => {
+                Ok(dir.guard(OPENING, || dir.path.clone(), Err(error))?)
+            }
+            Err(error) => Ok(Err(error)),
+        }
+    }
+
+    /// The headers of the intact batches just before and after these offsets.
+    pub fn neighbours(&self, offsets: &Range<Offset>) -> Result<Vec<BatchHeader>, LogError> {
+        let before = self.intact_header(offsets.start.plus(-1))?.filter(|before| before.next_offset() == offsets.start);
+        Ok(before.into_iter().chain(self.intact_header(offsets.end)?).collect())
+    }
+
+    fn intact_header(&self, offset: Offset) -> Result<Option<BatchHeader>, LogError> {
+        let index = self.segment_index(offset);
+        let has_offset = (Offset(self.segments[index].base)..self.log_end).contains(&offset);
+        let (true, Ok(mut walk)) = (has_offset, self.walk(index)?) else { return Ok(None) };
+        seek_before(&self.dir, &self.segments[index], &mut walk, offset)?;
+        while !walk.is_done() && walk.next_offset <= offset {
+            for piece in walk.pieces(1)? {
+                if let SegmentPiece::Batch { header, .. } = piece
+                    && (header.base_offset..header.next_offset()).contains(&offset)
+                {
+                    return Ok(Some(header));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads what the log has of `offsets`, for another replica: batches below `upper`, of at most `bytes_max` bytes unless the first
+    /// one is larger. An empty batch counts as absent.
+    ///
+    /// # Errors
+    /// Also if a file exists and cannot be opened, because it may have the records.
+    pub fn intact_batches(
+        &self,
+        offsets: Range<Offset>,
+        upper: Offset,
+        bytes_max: usize,
+    ) -> Result<IntactBatches, LogError> {
+        let mut found = IntactBatches { lacks_to: offsets.end, is_damaged: false, records: Vec::new() };
+        let from = offsets.start.max(self.log_start);
+        for (index, segment) in self.segments.iter().enumerate().skip(self.segment_index(from)) {
+            if segment.base >= offsets.end.0 || from >= offsets.end.min(self.log_end) {
+                break;
+            }
+            let mut walk = match self.walk(index)? {
+                Ok(walk) => BatchWalk::for_repair(walk),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    self.dir.suspect(Offset(segment.base));
+                    found.is_damaged = true;
+                    continue;
+                }
+                Err(error) => return Err(self.dir.log_dir.fail(OPENING, segment.path(&self.dir), &error).into()),
+            };
+            seek_before(&self.dir, segment, &mut walk, from)?;
+            let Some((position, first)) = self.first_records(&mut walk, from..offsets.end, &mut found.is_damaged)?
+            else {
+                continue;
+            };
+            found.lacks_to = first.base_offset.max(from);
+            let upper = upper.min(offsets.end);
+            if found.lacks_to == offsets.start && bytes_max > 0 && first.next_offset() <= upper {
+                let end = end_of_run(&mut walk, first, position + bytes_max as u64, upper)?;
+                found.records = walk.read(position..end)?;
+            }
+            break;
+        }
+        Ok(found)
+    }
+
+    /// Walks up to the first intact batch with records among `offsets`.
+    fn first_records(
+        &self,
+        walk: &mut BatchWalk,
+        offsets: Range<Offset>,
+        is_damaged: &mut bool,
+    ) -> Result<Option<(u64, BatchHeader)>, LogError> {
+        while !walk.is_done() && walk.next_offset < offsets.end {
+            for piece in walk.pieces(1)? {
+                match piece {
+                    SegmentPiece::Batch { position, header, .. }
+                        if header.record_count > 0
+                            && header.next_offset() > offsets.start
+                            && header.base_offset < offsets.end =>
+                    {
+                        return Ok(Some((position, header)));
+                    }
+                    SegmentPiece::Damage { offsets: damaged, .. } => {
+                        *is_damaged |= damaged.end > offsets.start;
+                        self.dir.suspect(damaged.start);
+                    }
+                    SegmentPiece::Batch { .. } | SegmentPiece::Hole(_) => {}
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The kind of a hole. No cleaner has left one before the first segment, or where a segment has left its index.
+    pub(super) fn hole_mark(&self, offsets: Range<Offset>) -> DamageMark {
+        let has_index = || self.dir.fs.exists(&self.dir.file(offsets.start.0, offset_index::SUFFIX)).unwrap_or(false);
+        let is_empty_segment = self.segments[self.segment_index(offsets.start)].base == offsets.start.0;
+        let is_front = offsets.start.0 < self.segments[0].base;
+        let is_missing = !self.may_be_compacted || is_front || (!is_empty_segment && has_index());
+        DamageMark { offsets, kind: if is_missing { DamageKind::Corrupt } else { DamageKind::Hole } }
+    }
+}
+
+/// The end of the consecutive batches with records that follow `first`, which the walk has just passed.
+fn end_of_run(walk: &mut BatchWalk, first: BatchHeader, end_max: u64, upper: Offset) -> Result<u64, StorageError> {
+    let mut end = walk.position;
+    let mut next_offset = first.next_offset();
+    while !walk.is_done() && end < end_max && next_offset < upper {
+        for piece in walk.pieces((end_max - end).min(STEP_BYTES / 16))? {
+            let SegmentPiece::Batch { position, header, .. } = piece else { return Ok(end) };
+            let fits = position + header.size as u64 <= end_max && header.next_offset() <= upper;
+            if !fits || header.base_offset != next_offset || header.record_count == 0 {
+                return Ok(end);
+            }
+            end = position + header.size as u64;
+            next_offset = header.next_offset();
+        }
+    }
+    Ok(end)
+}
+
+/// Moves a new walk to an intact batch shortly before `offset`. The index and the batch may each be damaged, so they must agree.
+pub(super) fn seek_before(
+    dir: &PartitionDir,
+    segment: &Segment,
+    walk: &mut BatchWalk,
+    offset: Offset,
+) -> Result<(), StorageError> {
+    let mut target = offset.0 - 1;
+    let mut distance: i64 = 1;
+    while let Ok(entry) = segment.offset_index.lookup(dir, ReadMode::Blocking, target)
+        && entry.position > 0
+    {
+        if let Some(header) = walk.intact_at(entry.position)?
+            && header.last_offset().0 == entry.offset
+        {
+            walk.seek(entry.position, header.base_offset);
+            break;
+        }
+        target = entry.offset.min(target).saturating_sub(distance);
+        distance = distance.saturating_mul(2);
+    }
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! Tells the intact batches of a segment from its damage. Reads, uploads, the scrub and repairs all judge batches here.
+//!
+//! The CRC covers neither the offset nor the leader epoch of a batch. So a batch must also fit between its neighbours, and agree
+//! with the log's leader epochs. Offsets that are merely skipped inside a segment are no damage: compaction leaves such gaps, and
+//! a damaged base offset in a log without gaps always contradicts a neighbour.
+//!
+//! After damage the walk searches for the next intact batch, so that one bad block costs only the batches that it touches.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use odradek_common::fs::{Advice, File};
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{LeaderEpoch, Offset};
+use odradek_records::{BatchError, BatchHeader, HEADER_BYTES};
+
+use crate::error::{READING, StorageError};
+use crate::leader_epochs::EpochEntry;
+use crate::partition_dir::PartitionDir;
+use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError};
+
+/// The bytes of one step of a walk.
+pub(crate) const STEP_BYTES: u64 = 1 << 20;
+const BUFFER_BYTES_MIN: usize = 16 * 1024;
+
+/// What a walk finds, in the order of the offsets.
+#[derive(Clone, Debug)]
+pub(crate) enum SegmentPiece {
+    /// `contradicts_epochs`: it and a neighbour agree on another epoch than the log's, whose file is therefore wrong.
+    Batch { position: u64, header: BatchHeader, contradicts_epochs: bool },
+    /// `header` is what the first damaged batch says about itself.
+    Damage { position: u64, offsets: Range<Offset>, header: Option<BatchHeader>, reason: String },
+    /// A closed segment ends before the next one begins.
+    Hole(Range<Offset>),
+}
+
+/// The facts about a segment that its batches must agree with.
+#[derive(Clone, Debug)]
+pub(crate) struct SegmentBounds {
+    pub base: i64,
+    pub size: u64,
+    /// The base offset of the next segment, or the log's end.
+    pub end: Offset,
+    pub is_closed: bool,
+    /// Those of the log's epochs that concern the segment.
+    pub epochs: Vec<EpochEntry>,
+}
+
+impl SegmentBounds {
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let after = self.epochs.partition_point(|entry| entry.start <= offset);
+        self.epochs.get(after.checked_sub(1)?).map(|entry| entry.epoch)
+    }
+
+    fn contradicts(&self, header: &BatchHeader) -> bool {
+        let epoch = header.leader_epoch;
+        epoch != LeaderEpoch::NONE && self.epoch_at(header.last_offset()).is_some_and(|known| known != epoch)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct BatchWalk {
+    file: Arc<ZeroFilledFile>,
+    pub bounds: SegmentBounds,
+    /// Where the next piece begins.
+    pub position: u64,
+    pub next_offset: Offset,
+    /// The epoch of the previous batch, and whether it contradicts the log's.
+    previous: Option<(LeaderEpoch, bool)>,
+    /// Damage that reaches further than this counts up to the end of the segment.
+    pub search_bytes_max: u64,
+    /// Whether damage is read from the disk a second time before it counts.
+    pub reads_twice: bool,
+    /// The batches are those that one replica gives to another.
+    is_for_repair: bool,
+}
+
+impl BatchWalk {
+    /// A walk from the segment's start.
+    pub fn new(dir: &Arc<PartitionDir>, file: Arc<dyn File>, bounds: SegmentBounds) -> Self {
+        Self {
+            file: Arc::new(ZeroFilledFile { file, dir: dir.clone(), has_failed: AtomicBool::new(false) }),
+            position: 0,
+            next_offset: Offset(bounds.base),
+            bounds,
+            previous: None,
+            search_bytes_max: u64::MAX,
+            reads_twice: true,
+            is_for_repair: false,
+        }
+    }
+
+    pub fn for_repair(self) -> Self {
+        Self { is_for_repair: true, ..self }
+    }
+
+    pub fn file(&self) -> &dyn File {
+        &*self.file
+    }
+
+    /// Continues at a batch that is expected to begin at `next_offset`.
+    pub fn seek(&mut self, position: u64, next_offset: Offset) {
+        self.position = position;
+        self.next_offset = next_offset;
+        self.previous = None;
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.position >= self.bounds.size && (self.next_offset >= self.bounds.end || !self.bounds.is_closed)
+    }
+
+    /// The pieces that begin in the next `bytes`, at most one step's worth and at least one.
+    pub fn pieces(&mut self, bytes: u64) -> Result<Vec<SegmentPiece>, StorageError> {
+        let bytes = bytes.clamp(1, STEP_BYTES);
+        let until = self.bounds.size.min(self.position + bytes);
+        let file = self.file.clone();
+        let buffer_bytes = (bytes as usize).clamp(BUFFER_BYTES_MIN, RECOVERY_BUFFER_BYTES);
+        let mut scan = Scan::new(&*file, self.position, self.bounds.size, buffer_bytes);
+        let mut pieces = Vec::new();
+        while self.position < until {
+            let piece = self.next_piece(&mut scan);
+            pieces.extend(piece.map_err(|error| self.read_failed(&error))?);
+        }
+        if self.position >= self.bounds.size && !self.is_done() {
+            pieces.push(SegmentPiece::Hole(self.next_offset..self.bounds.end));
+            self.next_offset = self.bounds.end;
+        }
+        Ok(pieces)
+    }
+
+    /// The batch at `position`, if it matches its CRC. Its neighbours are not looked at.
+    pub fn intact_at(&self, position: u64) -> Result<Option<BatchHeader>, StorageError> {
+        let mut scan = Scan::new(&*self.file, position, self.bounds.size, BUFFER_BYTES_MIN);
+        let checked = scan
+            .next()
+            .and_then(|found| found.map(|(_, header)| scan.check_crc(position, &header).map(|()| header)).transpose());
+        match checked {
+            Ok(header) => Ok(header),
+            Err(ScanError::Batch(..)) => Ok(None),
+            Err(ScanError::Io(error)) => Err(self.read_failed(&error)),
+        }
+    }
+
+    pub fn read(&self, bytes: Range<u64>) -> Result<Vec<u8>, StorageError> {
+        let mut buffer = vec![0; (bytes.end - bytes.start) as usize];
+        self.file.read_exact_at(&mut buffer, bytes.start).map_err(|error| self.read_failed(&error))?;
+        Ok(buffer)
+    }
+
+    fn read_failed(&self, error: &io::Error) -> StorageError {
+        let dir = &self.file.dir;
+        dir.log_dir.error(READING, dir.file(self.bounds.base, ".log"), error)
+    }
+
+    /// `None`: the rest of the file is damaged, and holds none of the log's offsets.
+    fn next_piece(&mut self, scan: &mut Scan<'_>) -> io::Result<Option<SegmentPiece>> {
+        let position = self.position;
+        let mut judged = self.judge(scan, position)?;
+        if judged.is_err() && self.reads_twice {
+            let len =
+                scan.header_at(position)?.map_or(0, |header| header.size as u64).clamp(STEP_BYTES, 8 * STEP_BYTES);
+            let _ = self.file.file.advise(position - position % self.file.file.page_bytes(), len, Advice::DontNeed);
+            scan.forget_buffer();
+            judged = self.judge(scan, position)?;
+        }
+        let reason = match judged {
+            Err(_) if self.file.has_failed.load(Ordering::Relaxed) => "the disk cannot read it".to_owned(),
+            Err(reason) => reason,
+            Ok(header) => {
+                let contradicts_epochs = self.bounds.contradicts(&header);
+                self.position += header.size as u64;
+                self.next_offset = header.next_offset();
+                self.previous = Some((header.leader_epoch, contradicts_epochs));
+                return Ok(Some(SegmentPiece::Batch { position, header, contradicts_epochs }));
+            }
+        };
+        let header = scan.header_at(position)?;
+        let from = self.next_offset;
+        let (resumed, end) = self.resume(scan, header)?.unwrap_or((self.bounds.size, self.bounds.end));
+        self.seek(resumed, end);
+        Ok((from < end).then_some(SegmentPiece::Damage { position, offsets: from..end, header, reason }))
+    }
+
+    /// The batch at `position`, or the reason why there is no intact one.
+    fn judge(&self, scan: &mut Scan<'_>, position: u64) -> io::Result<Result<BatchHeader, String>> {
+        scan.seek(position);
+        let read = scan.next().and_then(|found| match found {
+            Some((_, header)) if active(Bug::DamagedSourceCopied) && self.is_for_repair => Ok(header),
+            Some((_, header)) => scan.check_crc(position, &header).map(|()| header),
+            None => Err(ScanError::Batch(position, BatchError::Incomplete { have: 0, need: HEADER_BYTES })),
+        });
+        let header = match read {
+            Ok(header) => header,
+            Err(ScanError::Batch(_, error)) => return Ok(Err(error.to_string())),
+            Err(ScanError::Io(error)) => return Err(error),
+        };
+        let base = header.base_offset;
+        if base < self.next_offset || header.next_offset() > self.bounds.end {
+            return Ok(Err(format!("the batch begins at offset {base}")));
+        }
+        let epoch = header.leader_epoch;
+        let contradicts = self.bounds.contradicts(&header);
+        let is_vouched_for = self.previous == Some((epoch, contradicts));
+        if base == self.next_offset && (is_vouched_for || !contradicts) {
+            return Ok(Ok(header));
+        }
+        let next = scan.peek()?;
+        if let Some(next) = next.filter(|next| base > self.next_offset && next.base_offset < header.next_offset()) {
+            return Ok(Err(format!("the batch begins at offset {base}, the one after it at {}", next.base_offset)));
+        }
+        let is_confirmed = next.is_some_and(|next| next.leader_epoch == epoch && self.bounds.contradicts(&next));
+        if contradicts && !is_vouched_for && !is_confirmed {
+            return Ok(Err(format!("the batch has leader epoch {epoch}")));
+        }
+        Ok(Ok(header))
+    }
+
+    /// The position and the offset of the first intact batch after the damaged one.
+    fn resume(&self, scan: &mut Scan<'_>, damaged: Option<BatchHeader>) -> io::Result<Option<(u64, Offset)>> {
+        let start = self.position;
+        let end = self.bounds.size.min(start.saturating_add(self.search_bytes_max));
+        // A batch that lies inside the damaged one is part of a record's value. The damaged length is tried first, so that it is
+        // not taken. If that length is too large, the batch that it leads to leaves a gap.
+        if let Some(damaged) = damaged.filter(|damaged| start + (damaged.size as u64) < self.bounds.size) {
+            let position = start + damaged.size as u64;
+            let next_offset = Offset(self.next_offset.0.saturating_add(i64::from(damaged.last_offset_delta) + 1));
+            if self.judge(scan, position)?.is_ok_and(|header| header.base_offset == next_offset) {
+                return Ok(Some((position, next_offset)));
+            }
+        }
+        let is_later =
+            |header: &BatchHeader| header.base_offset > self.next_offset && header.base_offset < self.bounds.end;
+        let mut from = start + 1;
+        while let Some(position) = scan.find_header(from..end, is_later)? {
+            if let Ok(header) = self.judge(scan, position)? {
+                return Ok(Some((position, header.base_offset)));
+            }
+            from = position + 1;
+        }
+        Ok(None)
+    }
+}
+
+/// Reads the pages that the disk refuses as zeros, which no batch survives, as long as the rest of the disk works.
+#[derive(Debug)]
+struct ZeroFilledFile {
+    file: Arc<dyn File>,
+    dir: Arc<PartitionDir>,
+    has_failed: AtomicBool,
+}
+
+impl File for ZeroFilledFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        match self.file.read_at(buffer, offset) {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+        let page_bytes = self.file.page_bytes();
+        let (page, _) = buffer.split_at_mut(buffer.len().min((page_bytes - offset % page_bytes) as usize));
+        if let Ok(read) = self.file.read_at(page, offset) {
+            return Ok(read);
+        }
+        if !self.has_failed.swap(true, Ordering::Relaxed) {
+            self.dir.log_dir.probes.want();
+            let _ = self.dir.log_dir.probe(&*self.dir.fs);
+        }
+        self.dir.check_failure().map_err(io::Error::other)?;
+        page.fill(0);
+        Ok(page.len())
+    }
+
+    fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
+        self.file.advise(offset, len, advice)
+    }
+}
+
+/// Checks the CRCs of the whole batches in a range that begins with one, for a sender that finds some of its pages missing.
+///
+/// # Errors
+/// `InvalidData` for a damaged batch.
+pub fn check_batches(file: &dyn File, position: u64, len: usize) -> io::Result<()> {
+    let mut scan = Scan::new(file, position, position + len as u64, RECOVERY_BUFFER_BYTES);
+    loop {
+        let checked = match scan.next() {
+            Ok(None) | Err(ScanError::Batch(_, BatchError::Incomplete { .. })) => return Ok(()),
+            Ok(Some((position, header))) => scan.check_crc(position, &header),
+            Err(error) => Err(error),
+        };
+        match checked {
+            Err(ScanError::Io(error)) => return Err(error),
+            Err(ScanError::Batch(_, error)) if !active(Bug::UncheckedBytesServed) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+            }
+            Err(ScanError::Batch(..)) => return Ok(()),
+            Ok(()) => {}
+        }
+    }
+}
