@@ -132,6 +132,32 @@ groups:
           summary: The log directory {{ $labels.logDirectory }} of {{ $labels.instance }} has failed.
           action: Read the cause in the broker's log. Repair or replace the disk, and restart the broker.
 
+      - alert: OdradekDiskCorrupt
+        expr: odradek_log_directory_corrupt_replicas + odradek_log_directory_repaired_replicas > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has found {{ $value }} corrupt replicas in {{ $labels.logDirectory }} within a day.
+          action: The broker repairs them itself. Check the health of the disk and of the machine's memory.
+
+      - alert: OdradekDiskFailing
+        expr: odradek_log_directory_failing == 1
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: Corruption keeps recurring in {{ $labels.logDirectory }} of {{ $labels.instance }}.
+          action: Move its replicas away with `odradek reassign disk` or `odradek broker decommission`, and replace the disk.
+
+      - alert: OdradekReplicaNotRepaired
+        expr: odradek_log_directory_corrupt_replicas > 0
+        for: 30m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ $value }} corrupt replicas in {{ $labels.logDirectory }} of {{ $labels.instance }} are not repaired.
+          action: Run `odradek status`, which says what the repair waits for.
+
       - alert: OdradekDiskFull
         expr: odradek_log_directory_full == 1
         for: 1m
@@ -325,8 +351,8 @@ groups:
           summary: >-
             {{ $value }} coordinators of groups or transactions on {{ $labels.instance }} do not serve.
           action: >-
-            Look for coordinator.load_failed in the broker's log. Check that replica with `odradek log verify`, or let
-            another one lead.
+            Look for coordinator.load_failed in the broker's log, and check the internal topic with
+            `odradek topic verify`.
 
       - alert: OdradekForeignRegistry
         expr: max by (job) (increase(odradek_registry_foreign_records_total[15m])) > 0

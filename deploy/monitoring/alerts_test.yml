@@ -191,6 +191,46 @@ tests:
         eval_time: 5m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekDiskCorrupt
+    interval: 1m
+    input_series:
+      - series: odradek_log_directory_corrupt_replicas{job="odradek-sick"}
+        values: 0+0x40
+      - series: odradek_log_directory_corrupt_replicas{job="odradek-well"}
+        values: 0+0x40
+      - series: odradek_log_directory_repaired_replicas{job="odradek-sick"}
+        values: 1+0x40
+      - series: odradek_log_directory_repaired_replicas{job="odradek-well"}
+        values: 0+0x40
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekDiskCorrupt", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
+  - name: OdradekDiskFailing
+    interval: 1m
+    input_series:
+      - series: odradek_log_directory_failing{job="odradek-sick"}
+        values: 1+0x40
+      - series: odradek_log_directory_failing{job="odradek-well"}
+        values: 0+0x40
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekDiskFailing", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
+  - name: OdradekReplicaNotRepaired
+    interval: 1m
+    input_series:
+      - series: odradek_log_directory_corrupt_replicas{job="odradek-sick"}
+        values: 1+0x40
+      - series: odradek_log_directory_corrupt_replicas{job="odradek-well"}
+        values: 1+0x10 0+0x30
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekReplicaNotRepaired", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekDiskFull
     interval: 1m
     input_series:

@@ -1,8 +1,10 @@
 //! DescribeLogDirs (KIP-113, KIP-827): the replicas in each log directory of this broker, and its free space.
 //!
-//! Own tagged fields add the logs that are no replicas.
+//! Own tagged fields add the logs that are no replicas, and the corruption in each directory. Another one asks for a check instead.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+mod integrity;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +26,10 @@ impl Api {
         client_request: ClientRequest<DescribeLogDirsRequest>,
     ) -> HandlerOutcome<DescribeLogDirsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
+        if let Some(field) = own::field(&request.unknown_tagged_fields, own::CHECK_REPLICA) {
+            let from = own::numbers(field).next();
+            return self.check_replica(&context, request, from);
+        }
         if !self.authorize(&context, ApiKey::DescribeLogDirs, Operation::Describe, Resource::Cluster) {
             let error_code = ErrorCode::ClusterAuthorizationFailed.code();
             return HandlerOutcome::Done(DescribeLogDirsResponse { error_code, ..DescribeLogDirsResponse::default() });
@@ -35,6 +41,8 @@ impl Api {
         });
         let tells_bytes = own::field(&request.unknown_tagged_fields, own::UNSERVED_BYTES).is_some();
         let tells_logs = own::field(&request.unknown_tagged_fields, own::UNSERVED_LOGS).is_some();
+        let tells_integrity = own::field(&request.unknown_tagged_fields, own::LOG_DIR_INTEGRITY).is_some();
+        let api = self.clone();
         // The free space of a file system is read from the disk.
         let world = self.world.clone();
         let replicas = self.replicas.clone();
@@ -49,7 +57,8 @@ impl Api {
                 let bytes = tells_bytes.then(|| own::numbers_field(own::UNSERVED_BYTES, sizes));
                 let logs = unserved.as_ref().and_then(|all| serde_json::to_vec(all.get(&directory.path)?).ok());
                 let logs = logs.map(|json| RawTaggedField { tag: own::UNSERVED_LOGS, data: json.into() });
-                let unknown_tagged_fields = bytes.into_iter().chain(logs).collect();
+                let integrity = if tells_integrity { api.integrity_field(&directory) } else { None };
+                let unknown_tagged_fields = bytes.into_iter().chain(logs).chain(integrity).collect();
                 DescribeLogDirsResult { unknown_tagged_fields, ..result(directory, wanted.as_ref()) }
             });
             DescribeLogDirsResponse { results: results.collect(), ..DescribeLogDirsResponse::default() }

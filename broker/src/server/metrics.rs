@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::running::RunningBroker;
 use super::security::BrokerSecurity;
 use crate::api::Api;
-use odradek_broker_replica::ReplicaManager;
+use odradek_broker_replica::{ReplicaManager, ScrubDescription};
 use odradek_broker_services::coordinators::LagBoard;
 
 /// The idle share of the threads covers one to two such periods.
@@ -49,6 +49,7 @@ pub fn register_recovery(metrics: &Metrics, id: BrokerId, dirs: &Arc<LogDirs>) {
 /// Registers the metrics of the recovered logs.
 pub fn register_logs(metrics: &Metrics, world: &World, replicas: &Arc<ReplicaManager>, lag: LagBoard) {
     register_weak(metrics, replicas, ReplicaManager::metrics);
+    register_weak(metrics, replicas, integrity_metrics);
     let clock = world.clone();
     metrics.register(move || lag.metrics(clock.instant()));
 }
@@ -71,6 +72,45 @@ pub fn register_running(metrics: &Metrics, broker: &RunningBroker) {
         let clock = broker.world.clone();
         metrics.register(move || telemetry.metrics(clock.instant()));
     }
+}
+
+fn integrity_metrics(replicas: &ReplicaManager) -> Vec<Metric> {
+    let scrubs = replicas.describe_scrubs();
+    let marked = Vec::from_iter(replicas.marked_replicas().borrow().values().map(|replica| replica.directory));
+    let by_dir = |mut metric: Metric, value: &dyn Fn(&ScrubDescription) -> f64| {
+        for scrub in &scrubs {
+            metric.push(vec![("logDirectory", scrub.path.display().to_string())], value(scrub));
+        }
+        metric
+    };
+    let gauge = |name, help, value: &dyn Fn(&ScrubDescription) -> f64| by_dir(Metric::gauge(name, help), value);
+    let counter =
+        |name, help, value: fn(&ScrubDescription) -> u64| by_dir(Metric::counter(name, help), &|it| value(it) as f64);
+    vec![
+        gauge("odradek_log_directory_corrupt_replicas", "Corrupt replicas that are not repaired yet.", &|scrub| {
+            marked.iter().filter(|directory| **directory == scrub.directory).count() as f64
+        }),
+        gauge("odradek_log_directory_repaired_replicas", "Replicas that were repaired within a day.", &|scrub| {
+            scrub.repaired_in_last_day as f64
+        }),
+        gauge(
+            "odradek_log_directory_failing",
+            "Whether a directory has reached its daily limit of repairs.",
+            &|scrub| scrub.is_failing.into(),
+        ),
+        gauge(
+            "odradek_log_directory_last_scrub_timestamp_seconds",
+            "The end of the last complete scrub, or 0.",
+            &|scrub| scrub.last_completed.map_or(0.0, |time| time.0 as f64 / 1000.0),
+        ),
+        gauge("odradek_log_directory_scrub_duration_seconds", "The time that a complete scrub takes.", &|scrub| {
+            scrub.round_duration.as_secs_f64()
+        }),
+        counter("odradek_scrub_read_bytes_total", "Bytes that the scrub has checked.", |it| it.scrubbed_bytes_total),
+        counter("odradek_corruptions_found_total", "Replicas that were marked as corrupt.", |it| it.found_total),
+        counter("odradek_repairs_total", "Segments and logs that were repaired.", |it| it.repaired_total),
+        counter("odradek_repair_fetched_bytes_total", "Bytes that repairs have fetched.", |it| it.fetched_bytes_total),
+    ]
 }
 
 fn metadata_metrics(api: &Api) -> [Metric; 4] {

@@ -176,6 +176,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-metadata",
                 "odradek-node",
                 "odradek-commit",
+                "odradek-client",
                 "odradek-broker-core",
                 "odradek-broker-storage",
                 "odradek-broker-replica",

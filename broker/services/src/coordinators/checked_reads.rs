@@ -1,7 +1,8 @@
 //! Reads an internal topic's log for a coordinator or the schema registry, and returns only batches that were checked.
 //!
 //! The replica checks bytes that come from the disk, but trusts those in the page cache. A wrong value in an internal topic would be
-//! served for as long as its coordinator runs, so every checksum and every offset is checked again here.
+//! served for as long as its coordinator runs, so every checksum and every offset is checked again here. At a fault, the replica
+//! checks the segment and marks it, so that a whole replica leads.
 
 use std::sync::Arc;
 
@@ -45,9 +46,10 @@ impl CheckedLog {
             self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
         let Some(range) = &found.records else { return Ok(Bytes::new()) };
         let mut bytes = vec![0; range.len];
-        range.file.read_exact_at(&mut bytes, range.position)?;
-        let length = sound_length(&bytes, from, found.bound).map_err(|fault| ReadFailure::Corrupt(from, fault))?;
-        bytes.truncate(length);
+        let read = range.file.read_exact_at(&mut bytes, range.position).map_err(ReadFailure::Io);
+        let length = read
+            .and_then(|()| sound_length(&bytes, from, found.bound).map_err(|fault| ReadFailure::Corrupt(from, fault)));
+        bytes.truncate(length.inspect_err(|_| self.replicas.suspect(self.id, from))?);
         Ok(bytes.into())
     }
 }

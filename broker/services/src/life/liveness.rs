@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use odradek_broker_core::peer_silence::{PeerId, PeerSilence};
 use odradek_common::config::HostPort;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::{BoxFuture, TaskHandle};
@@ -29,12 +29,12 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::pace::{HeartbeatPace, INTERVAL_MIN};
-use super::{handover, successor};
+use super::{handover, marks, successor};
 use crate::metadata::{
     ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, ELECTION_BACKOFF, MetadataCache,
     jittered, log_if_other_history, log_if_refused, log_reached, log_same_history, log_unreachable,
 };
-use odradek_broker_replica::{LeaderHandovers, PeerContacts, ReplicaManager};
+use odradek_broker_replica::{LeaderHandovers, MarkedReplica, PeerContacts, ReplicaManager};
 
 /// While a peer is silent, a controller that is silent for this time may have a successor.
 const SEARCH_AFTER: Duration = Duration::from_millis(500);
@@ -118,6 +118,7 @@ impl Liveness {
             interval: Duration::ZERO,
             published: cache.subscribe_published(),
             report: report.subscribe(),
+            marked: replicas.marked_replicas(),
             status: status_sender,
             controller_state,
             workers: WorkerProbe::new(world),
@@ -178,6 +179,7 @@ struct LivenessStream {
     interval: Duration,
     published: watch::Receiver<i64>,
     report: watch::Receiver<HeartbeatReport>,
+    marked: watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>>,
     status: watch::Sender<LifeStatus>,
     controller_state: ActiveControllerState,
     workers: WorkerProbe,
@@ -353,6 +355,10 @@ impl LivenessStream {
                     has_changed = true;
                     continue;
                 }
+                Ok(()) = self.marked.changed(), if !has_changed => {
+                    has_changed = true;
+                    continue;
+                }
                 changed = self.published.changed(), if !has_changed => {
                     changed.map_err(|_| LivenessStreamEnd::Closed)?;
                     has_changed = true;
@@ -441,6 +447,7 @@ impl LivenessStream {
         self.interval = self.pace.interval(&self.peers, report.wants_shutdown);
         let peers = self.peers.silent.iter();
         let ids = |directories: &[Uuid]| directories.iter().map(|id| id.0.to_vec()).collect();
+        let (marked_replicas, marked_log_dirs) = marks::report(&self.marked.borrow_and_update());
         LivenessRequest {
             broker_id: broker_id.0,
             broker_epoch: broker_epoch.0,
@@ -450,8 +457,8 @@ impl LivenessStream {
             want_shutdown: report.wants_shutdown,
             offline_log_dirs: ids(&report.offline_log_dirs),
             full_log_dirs: ids(&report.full_log_dirs),
-            marked_replicas: Vec::new(),
-            marked_log_dirs: Vec::new(),
+            marked_replicas,
+            marked_log_dirs: ids(&marked_log_dirs),
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),

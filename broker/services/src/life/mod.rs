@@ -5,6 +5,7 @@
 
 mod handover;
 mod liveness;
+mod marks;
 mod pace;
 mod registration;
 mod successor;

@@ -1,0 +1,54 @@
+//! The replicas that are marked as corrupt, as a heartbeat names them.
+
+use std::collections::BTreeMap;
+
+use odradek_broker_replica::MarkedReplica;
+use odradek_common::{TopicIdPartition, Uuid};
+use odradek_proto::broker as proto;
+
+/// Each takes about 25 bytes of every heartbeat.
+const MARKS_MAX: usize = 1_000;
+
+/// The marked replicas, and the log directories whose marks do not fit.
+pub(super) fn report(marked: &BTreeMap<TopicIdPartition, MarkedReplica>) -> (Vec<proto::MarkedReplica>, Vec<Uuid>) {
+    let mut by_directory = BTreeMap::<Uuid, Vec<_>>::new();
+    for (id, replica) in marked {
+        by_directory.entry(replica.directory).or_default().push(id);
+    }
+    let mut replicas = Vec::new();
+    let mut directories = Vec::new();
+    for (directory, ids) in by_directory {
+        if replicas.len() + ids.len() <= MARKS_MAX {
+            replicas.extend(
+                ids.iter()
+                    .map(|id| proto::MarkedReplica { topic_id: id.topic_id.0.to_vec(), partition: id.partition.0 }),
+            );
+        } else {
+            directories.push(directory);
+        }
+    }
+    (replicas, directories)
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_broker_replica::RepairState;
+    use odradek_common::PartitionIndex;
+    use odradek_common::time::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_with_too_many_marks_is_named_as_a_whole() {
+        let marks = (0..MARKS_MAX as i32 + 2).map(|index| {
+            let id = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(index) };
+            let directory = Uuid([u8::from(index == 5); 16]);
+            (id, MarkedReplica { directory, offsets: Vec::new(), since: Timestamp(0), state: RepairState::Repairing })
+        });
+        let (replicas, directories) = report(&marks.collect());
+        assert_eq!(
+            (Vec::from_iter(replicas.iter().map(|it| it.partition)), directories),
+            (vec![5], vec![Uuid([0; 16])])
+        );
+    }
+}
