@@ -58,7 +58,8 @@ pub fn first_release_bin_dir() -> Option<PathBuf> {
     built_release("0.1.0")
 }
 
-fn built_release(version: &str) -> Option<PathBuf> {
+/// As [`first_release_bin_dir`], for any release.
+pub fn built_release(version: &str) -> Option<PathBuf> {
     let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {
         let mut build = Command::new(repository().join("tests/compat/build"));

@@ -2,6 +2,7 @@
 
 mod features;
 mod load;
+mod replicas;
 
 use std::fs;
 use std::os::unix::fs::symlink;
