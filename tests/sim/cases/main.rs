@@ -18,6 +18,7 @@ mod parts;
 mod people;
 mod power;
 mod quorum;
+mod replicas;
 #[path = "../../src/skips.rs"]
 mod skips;
 mod tiers;

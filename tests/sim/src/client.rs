@@ -17,6 +17,7 @@ mod data;
 mod groups;
 mod operator;
 mod quorum;
+mod replicas;
 mod shares;
 mod transactions;
 
@@ -26,6 +27,7 @@ pub use data::{
     LATEST_TIERED, MAX_TIMESTAMP, PROBE, RecordToSend,
 };
 pub use groups::{CommittedOffset, CoordinatorType, Membership, assigned, assignment};
+pub use replicas::ReplicaReading;
 pub use shares::{AcknowledgeType, Acknowledgements, AcquiredOffset, ShareSession};
 pub use transactions::Transactional;
 
@@ -56,6 +58,7 @@ pub struct PartitionView {
     pub partition: i32,
     pub leader: i32,
     pub epoch: i32,
+    pub replicas: Vec<i32>,
     pub isr: Vec<i32>,
 }
 
@@ -207,6 +210,7 @@ impl Client {
                     partition: partition.partition_index,
                     leader: leader.broker,
                     epoch: leader.epoch,
+                    replicas: partition.replica_nodes,
                     isr: partition.isr_nodes,
                 });
             }

@@ -55,7 +55,8 @@ const REPERTOIRE: &[(u64, &str, Mistake)] = &[
     (4, "snapshot put back", ErringOperator::put_back),
     (2, "clone of a broker", ErringOperator::start_clone),
     (1, "emptied disk", ErringOperator::empty_disks),
-    (1, "loss of power", ErringOperator::cut_power),
+    (1, "loss of power", |operator, cluster| operator.lose_page_caches(cluster, Crash::PowerTears)),
+    (1, "remount", |operator, cluster| operator.lose_page_caches(cluster, Crash::Remount)),
     (2, "brokers stopped", ErringOperator::stop_some),
     (3, "brokers started", ErringOperator::start_some),
     (2, "unclean election", commands::elect_unclean),
@@ -212,11 +213,11 @@ impl ErringOperator {
         self.harm(cluster, &names, |_, cluster, name| cluster.replace_disk(name));
     }
 
-    fn cut_power(&mut self, cluster: &mut Cluster<'_>) {
+    fn lose_page_caches(&mut self, cluster: &mut Cluster<'_>, crash: Crash) {
         let mut names = draw_some(cluster, brokers(cluster));
         names.retain(|name| cluster.is_up(name));
         self.records.check_disks(cluster);
-        names.iter().for_each(|name| cluster.kill(name, Crash::PowerTears));
+        names.iter().for_each(|name| cluster.kill(name, crash));
         self.records.note_destruction(cluster, &names);
         start(cluster, names);
         // They recover their logs before the next act.

@@ -70,11 +70,14 @@ faults! {
     KillBroker = "kill broker",
     LoseUnsyncedOfBroker = "lose all unsynced of broker",
     PowerOffBroker = "power off broker",
+    RemountBroker = "file system of broker mounted again",
+    LongAbsence = "broker away beyond delete.retention.ms",
     KillController = "kill controller",
     LoseUnsyncedOfController = "lose all unsynced of controller",
     PowerOffController = "power off controller",
     KillAllBrokers = "kill all brokers",
     PowerOffAllBrokers = "power off all brokers",
+    RemountAllBrokers = "file systems of all brokers mounted again",
     KillAllNodes = "kill all nodes",
     PowerOffAllNodes = "power off all nodes",
     LoseMinorityOfControllers = "lose minority of controllers",
@@ -126,6 +129,7 @@ faults! {
     MissingDirectory = "partition directory removed",
     EmptiedDirectory = "partition directory emptied",
     MissingSegment = "segment removed",
+    MissingOldestSegment = "oldest segment removed",
     MissingIndexes = "indexes removed",
     OldCheckpoints = "checkpoints of some time ago",
     EditedFile = "configuration file edited",
@@ -152,6 +156,9 @@ impl Fault {
         PauseBroker,
     ];
 
+    /// Faults after which a broker returns to logs that were compacted or cut at their start.
+    pub const OF_ABSENCE: [Fault; 3] = [LongAbsence, PauseBroker, MissingOldestSegment];
+
     /// Faults that disturb the controllers most.
     pub const OF_QUORUM: [Fault; 16] = [
         KillController,
@@ -173,13 +180,14 @@ impl Fault {
     ];
 
     /// Manual changes to the directories and the configuration file of a broker.
-    pub const BY_HAND: [Fault; 10] = [
+    pub const BY_HAND: [Fault; 11] = [
         CopiedDirectory,
         OldCopy,
         MovedDirectory,
         MissingDirectory,
         EmptiedDirectory,
         MissingSegment,
+        MissingOldestSegment,
         MissingIndexes,
         OldCheckpoints,
         EditedFile,
@@ -188,10 +196,11 @@ impl Fault {
 
     pub fn cost(self) -> FaultCost {
         match self {
-            PowerOffAllBrokers | PowerOffAllNodes => FaultCost::AllUnsynced,
+            PowerOffAllBrokers | RemountAllBrokers | PowerOffAllNodes => FaultCost::AllUnsynced,
             // A failed write or sync takes the broker's directory offline, with all records in it.
             LoseUnsyncedOfBroker
             | PowerOffBroker
+            | RemountBroker
             | DamageLog
             | DamageIndex
             | DamageTimeIndex
@@ -211,7 +220,8 @@ impl Fault {
             | MovedDirectory
             | MissingDirectory
             | EmptiedDirectory
-            | MissingSegment => FaultCost::OneReplica,
+            | MissingSegment
+            | MissingOldestSegment => FaultCost::OneReplica,
             _ => FaultCost::Nothing,
         }
     }
@@ -235,7 +245,7 @@ impl Fault {
     fn goes_with(self, other: Fault) -> bool {
         let is_costly = |fault: Fault| fault.cost() != FaultCost::Nothing;
         // A fault of all brokers leaves no victim for another one.
-        let is_group = |fault: Fault| matches!(fault, KillAllBrokers | PowerOffAllBrokers);
+        let is_group = |fault: Fault| matches!(fault, KillAllBrokers | PowerOffAllBrokers | RemountAllBrokers);
         let is_apart = |fault: Fault| fault.is_alone() || is_group(fault);
         let is_too_costly = is_costly(self) && is_costly(other);
         !(is_apart(self) || is_apart(other) || is_too_costly)
@@ -268,6 +278,9 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         KillBroker
         | LoseUnsyncedOfBroker
         | PowerOffBroker
+        | RemountBroker
+        | LongAbsence
+        | RemountAllBrokers
         | KillController
         | LoseUnsyncedOfController
         | PowerOffController
@@ -306,7 +319,9 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         }
         TwinController | OutdatedController => copies::start(cluster, fault, victim),
         CopiedDirectory | OldCopy | MovedDirectory | MissingDirectory | EmptiedDirectory | MissingSegment
-        | MissingIndexes | OldCheckpoints | EditedFile | FullAtStart => hands::start(cluster, fault, victim),
+        | MissingOldestSegment | MissingIndexes | OldCheckpoints | EditedFile | FullAtStart => {
+            hands::start(cluster, fault, victim)
+        }
     }?;
     cluster.count_fault(fault.name());
     begun.victims.iter().for_each(|victim| cluster.set_busy(victim, true));
@@ -381,6 +396,8 @@ fn draw_pause(cluster: &mut Cluster<'_>, fault: Fault) -> Duration {
         }
         // The second process can register only after the session of the first has ended.
         ReplaceByDuplicate => 25_000 + cluster.rng.below(5_000),
+        // Longer than `delete.retention.ms` of the compacted topics, and the two cleanings that remove a tombstone.
+        LongAbsence => 15_000 + brief,
         _ => brief,
     })
 }

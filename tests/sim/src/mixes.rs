@@ -49,17 +49,16 @@ const PLAIN_ONE: Topic = topic("plain-one", 1, TWO_IN_SYNC);
 const PLAIN_NONE: Topic = topic("plain-none", 0, TWO_IN_SYNC);
 const WHOLE: Topic = Topic { partitions: 3, ..topic("whole", -1, TWO_IN_SYNC) };
 const TRANSFORMED: Topic = Topic { partitions: 3, ..topic("transformed", -1, TWO_IN_SYNC) };
-const KEYED: Topic = topic(
-    "keyed",
-    -1,
-    &[
-        ("min.insync.replicas", "2"),
-        ("cleanup.policy", "compact"),
-        ("internal.segment.bytes", "6000"),
-        ("min.cleanable.dirty.ratio", "0.1"),
-        ("delete.retention.ms", "3000"),
-    ],
-);
+const COMPACTED: &[(&str, &str)] = &[
+    ("min.insync.replicas", "2"),
+    ("cleanup.policy", "compact"),
+    ("internal.segment.bytes", "6000"),
+    ("min.cleanable.dirty.ratio", "0.1"),
+    // `Fault::LongAbsence` lasts several times as long.
+    ("delete.retention.ms", "3000"),
+];
+const KEYED: Topic = topic("keyed", -1, COMPACTED);
+const KEYED_WHOLE: Topic = Topic { partitions: 1, ..topic("keyed-whole", -1, COMPACTED) };
 const RETENTION_MS: i64 = 12_000;
 const AGING: Topic = topic(
     "aging",
@@ -269,8 +268,12 @@ fn mix_transactions(mix: &mut Mix<'_, '_>) {
 }
 
 fn mix_storage(mix: &mut Mix<'_, '_>) {
+    if mix.draws(2) {
+        mix.usual = &Fault::OF_ABSENCE;
+    }
     mix.produce(1, 60);
     mix.with(&[KEYED], Keyed::new(KEYED, 12, Duration::from_millis(25)));
+    mix.with(&[KEYED_WHOLE], Transactions::new(KEYED_WHOLE, 3));
     mix.with(&[AGING], Aging::new(AGING, RETENTION_MS, Duration::from_millis(35)));
 }
 

@@ -9,6 +9,7 @@ use crate::entropy::on_seeded_thread;
 use crate::links::NodeLinks;
 use crate::mixes;
 use crate::oracle::balance::balancing_cluster;
+use crate::oracle::readings;
 use crate::report::{Report, hash_lines};
 
 /// A kind of run.
@@ -59,7 +60,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "storage",
-        about: "compaction and retention of small segments",
+        about: "compaction and retention of small segments, and brokers that stay away for long",
         brokers: 3,
         start: Cluster::of_shape,
         run: mixes::storage,
@@ -225,7 +226,10 @@ pub(crate) fn run(
     on_seeded_thread(seed, move || {
         let mut cluster = start();
         let history = cluster.history.clone();
-        let outcome = catch_unwind(AssertUnwindSafe(|| play(&mut cluster)));
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            play(&mut cluster);
+            cluster.sites().into_iter().for_each(|site| cluster.at(site, readings::check_all));
+        }));
         let broken = outcome.err().map(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()

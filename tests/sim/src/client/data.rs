@@ -319,6 +319,16 @@ impl Client {
 
     /// The offset for a time, or for a constant such as `EARLIEST`, according to the leader.
     pub async fn offset_of(&mut self, topic: &str, partition: i32, which: i64) -> Result<i64, RequestFailure> {
+        self.list_offset(-1, topic, partition, which).await
+    }
+
+    pub(super) async fn list_offset(
+        &mut self,
+        replica_id: i32,
+        topic: &str,
+        partition: i32,
+        which: i64,
+    ) -> Result<i64, RequestFailure> {
         let leader = *self.leaders.get(&partition).ok_or(RequestFailure::Kafka(ErrorCode::LeaderNotAvailable))?;
         let requested = ListOffsetsPartition {
             partition_index: partition,
@@ -327,7 +337,7 @@ impl Client {
             ..Default::default()
         };
         let requested = ListOffsetsTopic { name: Str::from(topic), partitions: vec![requested], ..Default::default() };
-        let request = ListOffsetsRequest { replica_id: -1, topics: vec![requested], ..Default::default() };
+        let request = ListOffsetsRequest { replica_id, topics: vec![requested], ..Default::default() };
         let version = if which < MAX_TIMESTAMP { 11 } else { 7 };
         let response = self.ask(leader.broker, version, &request).await?;
         let result = response.topics.first().and_then(|topic| topic.partitions.first());

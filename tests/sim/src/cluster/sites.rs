@@ -53,6 +53,12 @@ impl Cluster<'_> {
         self.site
     }
 
+    /// The sites that have nodes.
+    pub fn sites(&self) -> Vec<Site> {
+        let has_nodes = |site: &Site| self.nodes.keys().any(|name| Site::of(name) == *site);
+        [Site::Primary, Site::Standby].into_iter().filter(has_nodes).collect()
+    }
+
     /// Does some work at a site. A fault must end at the site at which it began.
     pub fn at<T>(&mut self, site: Site, work: impl FnOnce(&mut Self) -> T) -> T {
         let former = std::mem::replace(&mut self.site, site);

@@ -16,11 +16,14 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::KillBroker => one(cluster, "broker-", Crash::Process, victim),
         Fault::LoseUnsyncedOfBroker => one(cluster, "broker-", Crash::PowerLosesAll, victim),
         Fault::PowerOffBroker => one(cluster, "broker-", Crash::PowerTears, victim),
+        Fault::RemountBroker => one(cluster, "broker-", Crash::Remount, victim),
+        Fault::LongAbsence => absent(cluster, victim),
         Fault::KillController => one(cluster, "controller-", Crash::Process, victim),
         Fault::LoseUnsyncedOfController => one(cluster, "controller-", Crash::PowerLosesAll, victim),
         Fault::PowerOffController => one(cluster, "controller-", Crash::PowerTears, victim),
         Fault::KillAllBrokers => all(cluster, &["broker-"], Crash::Process),
         Fault::PowerOffAllBrokers => all(cluster, &["broker-"], Crash::PowerTears),
+        Fault::RemountAllBrokers => all(cluster, &["broker-"], Crash::Remount),
         Fault::KillAllNodes => all(cluster, &["broker-", "controller-"], Crash::Process),
         Fault::PowerOffAllNodes => all(cluster, &["broker-", "controller-"], Crash::PowerTears),
         Fault::LoseMinorityOfControllers => controllers(cluster, false),
@@ -33,7 +36,7 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
 fn one(cluster: &mut Cluster<'_>, prefix: &str, crash: Crash, victim: Option<&str>) -> Option<ActiveFault> {
     let node = pick(cluster, prefix, victim)?;
     // A machine without power closes none of its connections.
-    let is_silent = crash != Crash::Process && cluster.rng.below(2) == 0;
+    let is_silent = matches!(crash, Crash::PowerLosesAll | Crash::PowerTears) && cluster.rng.below(2) == 0;
     let others = if is_silent { all_except(cluster, &node) } else { Vec::new() };
     others.iter().for_each(|other| cluster.part(&node, other));
     cluster.kill(&node, crash);
@@ -41,6 +44,21 @@ fn one(cluster: &mut Cluster<'_>, prefix: &str, crash: Crash, victim: Option<&st
         others.iter().for_each(|other| cluster.heal(&node, other));
         cluster.restart(&node);
     }))
+}
+
+fn absent(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
+    let node = pick(cluster, "broker-", victim)?;
+    stop(cluster, &node);
+    Some(ActiveFault::new(vec![node.clone()], move |cluster| cluster.restart(&node)))
+}
+
+/// Stops a broker, gracefully or not. Its page cache survives.
+pub(super) fn stop(cluster: &mut Cluster<'_>, node: &str) {
+    if cluster.rng.below(2) == 0 {
+        cluster.shut_down(node, STOP_TIMEOUT);
+    } else {
+        cluster.kill(node, Crash::Process);
+    }
 }
 
 pub(super) fn all_except(cluster: &Cluster<'_>, node: &str) -> Vec<String> {

@@ -12,10 +12,9 @@ use std::time::Duration;
 use odradek_common::rng::Rng;
 use odradek_test_disks::{Crash, Operation};
 
+use super::crash::stop;
 use super::{ActiveFault, Fault, damage, pick, revive};
 use crate::cluster::Cluster;
-
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Upper bound for the number of steps that need space before the disk is full.
 const STEPS_MAX: u64 = 60;
@@ -28,7 +27,8 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::MovedDirectory => moved(cluster, node),
         Fault::MissingDirectory => missing(cluster, node, true),
         Fault::EmptiedDirectory => missing(cluster, node, false),
-        Fault::MissingSegment => missing_segment(cluster, node),
+        Fault::MissingSegment => missing_segment(cluster, node, false),
+        Fault::MissingOldestSegment => missing_segment(cluster, node, true),
         Fault::MissingIndexes => {
             stop(cluster, &node);
             for dir in cluster.dirs_of(&node) {
@@ -41,14 +41,6 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::EditedFile => edited(cluster, node),
         Fault::FullAtStart => full_at_start(cluster, node),
         _ => None,
-    }
-}
-
-fn stop(cluster: &mut Cluster<'_>, node: &str) {
-    if cluster.rng.below(2) == 0 {
-        cluster.shut_down(node, STOP_TIMEOUT);
-    } else {
-        cluster.kill(node, Crash::Process);
     }
 }
 
@@ -130,12 +122,12 @@ fn missing(cluster: &mut Cluster<'_>, node: String, is_whole: bool) -> Option<Ac
 }
 
 /// The replica lacks a range of records for good, so its disk is replaced in the end, as after other damage.
-fn missing_segment(cluster: &mut Cluster<'_>, node: String) -> Option<ActiveFault> {
+fn missing_segment(cluster: &mut Cluster<'_>, node: String, is_oldest: bool) -> Option<ActiveFault> {
     stop(cluster, &node);
     if let Some(dir) = partition_dir(cluster, &node) {
         let mut segments = cluster.disk(&node).files();
         segments.retain(|path| path.starts_with(&dir) && path.extension().is_some_and(|end| end == "log"));
-        let lost = segments.swap_remove(cluster.rng.below(segments.len() as u64) as usize);
+        let lost = segments.swap_remove(if is_oldest { 0 } else { cluster.rng.below(segments.len() as u64) as usize });
         let lost = lost.file_name().unwrap_or_default().to_string_lossy().into_owned();
         cluster.remove_files(&node, &dir, |name| name == lost);
     }

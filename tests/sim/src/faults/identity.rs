@@ -81,11 +81,7 @@ fn instead(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFaul
 /// and in half of the cases no leader epochs.
 fn older(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
     let node = pick(cluster, "broker-", victim)?;
-    if cluster.rng.below(2) == 0 {
-        cluster.shut_down(&node, Duration::from_secs(30));
-    } else {
-        cluster.kill(&node, Crash::Process);
-    }
+    super::crash::stop(cluster, &node);
     let disk = cluster.disk(&node);
     let without_epochs = cluster.rng.below(2) == 0;
     for path in disk.files() {

@@ -63,6 +63,10 @@ pub(crate) fn check(disk: &MemFs, path: &Path) {
     let Some(id) = id_in(disk, &own) else { return };
     let tail = Path::new(&partition.to_string()).join(PARTITION_METADATA);
     let is_copy = |file: &Path| file.ends_with(&tail) && file != own && id_in(disk, file) == Some(id);
+    // A log that a new copy has replaced is set aside until that copy is in sync.
+    if name.contains("-replaced-") && disk.files().iter().any(|file| is_copy(file)) {
+        return;
+    }
     let is_moved_within = departed.is_none() && disk.files().iter().any(|file| is_copy(file));
     let is_stray = name.ends_with("-stray");
     LEDGER.with_borrow_mut(|ledger| {

@@ -8,6 +8,7 @@
 //! - `deliveries`: a share group loses no record, and repeats none that was accepted.
 //! - `linear`: some order of the administrators' calls explains all responses.
 //! - `replicas`: the replicas on the brokers' disks agree.
+//! - `readings`: a consumer gets the same from each replica.
 //! - `mirrored`: a mirror has its source's batches.
 //! - `erasures`: no log is erased unless a client has asked for that.
 //! - `conservation`: a record that an operator's mistake destroys is in the ledger, and no other one is lost.
@@ -26,6 +27,7 @@ pub mod liveness;
 pub mod metadata;
 pub mod mirrored;
 pub mod quorum;
+pub mod readings;
 pub mod replicas;
 pub mod restore;
 pub mod store;

@@ -1,10 +1,10 @@
 //! Compares the replicas on the brokers' disks after the last change. They are identical byte for byte (rule 2). Replicas
-//! of a compacted topic, which each broker compacts by itself, agree on the last value of every key.
+//! of a compacted topic, which each broker compacts by itself, agree on the last committed value of every key.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use odradek_records::Batches;
+use odradek_records::{Batch, Batches, EndTxnMarker};
 
 use crate::cluster::Cluster;
 
@@ -17,10 +17,27 @@ pub(super) fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
     found
 }
 
-/// The last value of each key; keys whose last record is a tombstone are left out.
+/// The batches of records, without those of aborted and open transactions.
+fn committed_batches(log: Vec<u8>) -> Vec<Batch> {
+    // Going backwards, the outcome of each producer's transaction is known before its records.
+    let mut is_committed = BTreeMap::new();
+    let mut committed = Vec::new();
+    for batch in Vec::from_iter(Batches::new(Bytes::from(log)).flatten()).into_iter().rev() {
+        let producer = batch.header.producer_id.0;
+        if let Ok(Some((marker, _))) = EndTxnMarker::of_batch(&batch) {
+            is_committed.insert(producer, marker.is_commit);
+        } else if !batch.header.attributes.is_transactional() || is_committed.get(&producer) == Some(&true) {
+            committed.push(batch);
+        }
+    }
+    committed.reverse();
+    committed
+}
+
+/// The last committed value of each key; keys whose last record is a tombstone are left out.
 fn last_values(log: Vec<u8>) -> BTreeMap<Bytes, Bytes> {
     let mut last = BTreeMap::new();
-    for batch in Batches::new(Bytes::from(log)).flatten() {
+    for batch in committed_batches(log) {
         let Ok(records) = batch.records(1 << 20) else { continue };
         for record in records.flatten() {
             let key = record.key.unwrap_or_default();

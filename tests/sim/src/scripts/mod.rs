@@ -28,6 +28,7 @@ mod directories;
 mod files;
 mod frozen;
 mod handovers;
+mod keys;
 mod leaders;
 mod leadership;
 mod liveness;
@@ -40,6 +41,7 @@ mod quorums;
 mod recoveries;
 mod replication;
 mod restores;
+mod returns;
 mod tiers;
 mod transactions;
 mod twins;
@@ -74,7 +76,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         .into_iter()
         .chain(people)
         .chain(quorum)
-        .chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS, balancer::SCRIPTS])
+        .chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS, balancer::SCRIPTS, returns::SCRIPTS])
         .flatten()
 }
 
@@ -89,6 +91,7 @@ impl Script {
         crate::scenario::run(self.name, seed, start, move |cluster| {
             (self.play)(cluster);
             crate::oracle::liveness::check(cluster);
+            cluster.history.stop.store(true, Ordering::Relaxed);
         })
     }
 }

@@ -1,5 +1,8 @@
 //! A compacted topic. Each key has one producer, so its last value is known. Whatever compaction removes, the last
 //! acknowledged value of each key survives, or a later one that was sent without a response. Offsets only grow.
+//!
+//! A key that is written again hides a value that has returned. Some keys are therefore written once, and half of those are deleted
+//! once, at any later time.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,6 +31,8 @@ pub struct Keyed {
 
 /// A record whose number is a multiple of this has no value: a tombstone.
 const TOMBSTONE_EVERY: u64 = 7;
+/// A key that is written once is the number of its record plus this.
+const SINGLE_KEYS_FROM: u64 = 1_000_000;
 
 impl Keyed {
     pub fn new(topic: Topic, keys: u64, pace: Duration) -> Rc<Self> {
@@ -40,9 +45,17 @@ impl Keyed {
         let Some(producer) = context.producer(&mut client).await else { return };
         let mut number = 0u64;
         let mut sequence = 0;
+        let mut single_keys = Vec::new();
         while !context.history.stops() {
             number += 1;
-            let key = context.below(self.keys);
+            let key = if number % TOMBSTONE_EVERY == 1 {
+                single_keys.push(SINGLE_KEYS_FROM + number);
+                SINGLE_KEYS_FROM + number
+            } else if number.is_multiple_of(2 * TOMBSTONE_EVERY) {
+                single_keys.swap_remove(context.below(single_keys.len() as u64) as usize)
+            } else {
+                context.below(self.keys)
+            };
             self.known.lock().entry((partition, key)).or_default().sent = number;
             let value = format!("{number} {}", "x".repeat(60)).into_bytes();
             let sending = BatchOptions {

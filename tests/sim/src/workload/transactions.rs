@@ -114,12 +114,14 @@ impl Transactions {
             .await?;
         for (partition, acknowledged) in &mut transaction.partitions {
             let sequence = sequences.entry(*partition).or_insert(0);
+            let value = format!("{producer} {number}").into_bytes();
             let sending = BatchOptions {
                 acks: -1,
                 producer: Some((who.producer, *sequence)),
                 transactional_id: Some(who.id.clone()),
                 joins: who.is_second_version,
-                records: vec![RecordToSend::of_value(format!("{producer} {number}"))],
+                // No key is written twice, so compaction removes only aborted records and markers.
+                records: vec![RecordToSend { key: Some(value.clone()), value: Some(value) }],
                 ..Default::default()
             };
             *sequence += 1;
