@@ -1,4 +1,4 @@
-//! Replicas that stay equal. The stories are in `src/scripts/returns.rs`.
+//! Replicas that stay equal, and repair each other. The stories are in `src/scripts/{returns,repairs}.rs`.
 
 use crate::play;
 
@@ -36,4 +36,48 @@ fn a_returning_replica_keeps_the_last_copy_of_lost_records() {
 #[test]
 fn records_that_a_remount_loses_are_in_the_ledger() {
     play("remount");
+}
+
+#[test]
+fn damage_is_not_served_and_a_whole_replica_leads() {
+    play("unchecked-bytes-served");
+    play("marked-leader-stays");
+}
+
+#[test]
+fn a_repair_takes_only_intact_batches_of_in_sync_replicas() {
+    play("stale-replica-repairs");
+    play("damaged-source-copied");
+    play("marked-peer-denies");
+}
+
+#[test]
+fn records_are_given_up_only_when_all_replicas_lack_them_and_the_ledger_says_so() {
+    play("silence-is-denial");
+    play("skipped-before-ledger");
+}
+
+#[test]
+fn a_compacted_log_is_copied_again_only_from_a_whole_leader_and_without_stopping_producers() {
+    play("copy-from-unchecked-leader");
+    play("repair-leaves-small-isr");
+    play("compacted-log-spliced");
+}
+
+#[test]
+fn a_repair_undoes_no_deletion() {
+    play("repair-undoes-deletion");
+    play("repair-of-changed-log");
+}
+
+#[test]
+fn neither_a_move_nor_a_power_failure_makes_damage_worse() {
+    play("move-ends-despite-damage");
+    play("repair-not-synced");
+}
+
+#[test]
+fn repairs_respect_the_daily_limit_and_the_free_space() {
+    play("repairs-unlimited");
+    play("repair-without-room");
 }

@@ -18,7 +18,7 @@ use odradek_common::rng::Rng;
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
 use crate::mixes;
-use crate::oracle::liveness;
+use crate::oracle::{liveness, replicas};
 use crate::workload::consumers::Consumers;
 use crate::workload::{self, Topic, Workload};
 
@@ -99,9 +99,10 @@ pub fn run(cluster: &mut Cluster<'_>) {
     finish(cluster, topic, (group, consumed));
 }
 
-/// Liveness: after the faults every producer is served, and every ISR is full.
+/// Liveness: after the faults every producer is served, every replica is whole, and every ISR is full.
 fn heal(cluster: &mut Cluster<'_>) {
     until_served(cluster, SERVED_AGAIN_MAX);
+    replicas::await_repairs(cluster);
     cluster.await_full_isr(faults::HEALING_MAX);
 }
 

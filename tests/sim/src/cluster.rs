@@ -109,12 +109,11 @@ pub struct Cluster<'a> {
     pub store: SimStore,
     /// Number of faults so far, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Nodes whose records may be damaged. Their logs may differ from those of other replicas, but they must never serve or
-    /// replicate a damaged record.
-    damaged: BTreeSet<String>,
+    /// The partitions of each site that a fault has damaged, until their replicas were seen to be whole again.
+    damaged: [BTreeSet<(String, i32)>; 2],
     /// Nodes that a fault has reserved.
     busy: BTreeSet<String>,
-    /// Controllers that are out of service.
+    /// Nodes that are out of service.
     retired: BTreeSet<String>,
     /// The site whose nodes faults, clients and oracles choose.
     site: Site,
@@ -178,7 +177,7 @@ impl<'a> Cluster<'a> {
             rng: SplitMix64::new(seed),
             store: SimStore::new(seed),
             faults: BTreeMap::new(),
-            damaged: BTreeSet::new(),
+            damaged: Default::default(),
             busy: BTreeSet::new(),
             retired: BTreeSet::new(),
             site: Site::Primary,
@@ -657,7 +656,6 @@ impl<'a> Cluster<'a> {
         fs.set_fault(None);
         fs.set_capacity(None);
         self.format(&fs, id, &dirs);
-        self.damaged.remove(name);
     }
 
     /// The disk of a node.
@@ -691,15 +689,9 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Marks the stored data of a node as possibly damaged.
-    pub fn mark_damaged(&mut self, name: &str) {
-        self.damaged.insert(name.to_owned());
-    }
-
-    /// Whether the stored data of a node may be damaged. Until `replace_disk` the node may differ from the other replicas,
-    /// and may be unable to serve some records.
-    pub fn damaged(&self, name: &str) -> bool {
-        self.damaged.contains(name)
+    /// The present site's partitions that may await a repair. No replica may lose further records meanwhile.
+    pub(crate) fn damaged_partitions(&mut self) -> &mut BTreeSet<(String, i32)> {
+        &mut self.damaged[self.site as usize]
     }
 
     /// Reserves a node for one fault, or releases it.
@@ -771,10 +763,9 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether all brokers have the same bytes of a partition that each of them replicates. Their files may differ before
-    /// `log_start`. Ignores brokers with damaged disks. Panics if no broker has any.
+    /// `log_start`. Panics if no broker has any.
     pub fn replicas_agree(&self, topic: &str, partition: i32, log_start: i64) -> bool {
-        let mut brokers = self.node_names("broker-");
-        brokers.retain(|broker| !self.damaged(broker));
+        let brokers = self.node_names("broker-");
         let from_start = |mut log: Vec<u8>| {
             let deleted =
                 odradek_records::slices(&log).flatten().take_while(|it| it.header.last_offset().0 < log_start);

@@ -13,6 +13,7 @@ mod disk;
 mod hands;
 mod identity;
 mod network;
+mod segments;
 
 use std::time::Duration;
 
@@ -84,6 +85,12 @@ faults! {
     LoseMajorityOfControllers = "lose majority of controllers",
     RestartAllInTurn = "restart all in turn",
     DamageLog = "flip bit in log",
+    DamageRunningBroker = "flip bit in log of running broker",
+    DamageAllReplicas = "flip bits in all replicas",
+    DamageDuringRepair = "flip bit and power off during repair",
+    ZeroedBlock = "block of segment zeroed",
+    ShortSegment = "end of segment cut off",
+    DamageAbortIndex = "flip bit in index of aborted transactions",
     DamageIndex = "flip bit in index",
     DamageTimeIndex = "flip bit in time index",
     DamageCheckpoint = "flip bit in checkpoint",
@@ -159,6 +166,23 @@ impl Fault {
     /// Faults after which a broker returns to logs that were compacted or cut at their start.
     pub const OF_ABSENCE: [Fault; 3] = [LongAbsence, PauseBroker, MissingOldestSegment];
 
+    /// Damage to the closed files of partitions.
+    pub const OF_DAMAGE: [Fault; 13] = [
+        DamageLog,
+        DamageRunningBroker,
+        DamageAllReplicas,
+        DamageDuringRepair,
+        ZeroedBlock,
+        ShortSegment,
+        MissingSegment,
+        MissingOldestSegment,
+        DamageAbortIndex,
+        DamageIndex,
+        DamageTimeIndex,
+        DamageCheckpoint,
+        DamageProducerSnapshot,
+    ];
+
     /// Faults that disturb the controllers most.
     pub const OF_QUORUM: [Fault; 16] = [
         KillController,
@@ -202,6 +226,12 @@ impl Fault {
             | PowerOffBroker
             | RemountBroker
             | DamageLog
+            | DamageRunningBroker
+            | DamageAllReplicas
+            | DamageDuringRepair
+            | ZeroedBlock
+            | ShortSegment
+            | DamageAbortIndex
             | DamageIndex
             | DamageTimeIndex
             | DamageCheckpoint
@@ -272,8 +302,12 @@ impl ActiveFault {
     }
 }
 
-/// Begins a fault, on `victim` if the kind needs one and it is given. `None`: the fault has no possible victim.
+/// Begins a fault, on `victim` if the kind needs one and it is given. `None`: the fault has no possible victim, or
+/// would cost records before the last damage is repaired.
 pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> Option<ActiveFault> {
+    if fault.cost() != FaultCost::Nothing && !cluster.damaged_partitions().is_empty() {
+        return None;
+    }
     let begun = match fault {
         KillBroker
         | LoseUnsyncedOfBroker
@@ -291,7 +325,9 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         | LoseMinorityOfControllers
         | LoseMajorityOfControllers
         | RestartAllInTurn => crash::start(cluster, fault, victim),
-        DamageLog
+        DamageLog | DamageRunningBroker | DamageAllReplicas | DamageDuringRepair | ZeroedBlock | ShortSegment
+        | MissingSegment | MissingOldestSegment => segments::start(cluster, fault, victim),
+        DamageAbortIndex
         | DamageIndex
         | DamageTimeIndex
         | DamageCheckpoint
@@ -318,10 +354,8 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
             identity::start(cluster, fault, victim)
         }
         TwinController | OutdatedController => copies::start(cluster, fault, victim),
-        CopiedDirectory | OldCopy | MovedDirectory | MissingDirectory | EmptiedDirectory | MissingSegment
-        | MissingOldestSegment | MissingIndexes | OldCheckpoints | EditedFile | FullAtStart => {
-            hands::start(cluster, fault, victim)
-        }
+        CopiedDirectory | OldCopy | MovedDirectory | MissingDirectory | EmptiedDirectory | MissingIndexes
+        | OldCheckpoints | EditedFile | FullAtStart => hands::start(cluster, fault, victim),
     }?;
     cluster.count_fault(fault.name());
     begun.victims.iter().for_each(|victim| cluster.set_busy(victim, true));

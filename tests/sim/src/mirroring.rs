@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, Site};
 use crate::faults::{self, Fault, HEALING_MAX};
 use crate::mixes::{admissible, ask, compare_replicas, topic};
 use crate::oracle::metadata::Metadata;
-use crate::oracle::{liveness, mirrored};
+use crate::oracle::{liveness, mirrored, replicas};
 use crate::workload::handovers::Handovers;
 use crate::workload::keyed::Keyed;
 use crate::workload::produce::{Produce, produce_at};
@@ -154,6 +154,7 @@ impl MirrorRun {
     }
 
     fn await_in_sync(&self, cluster: &mut Cluster<'_>) {
+        SITES.into_iter().for_each(|site| cluster.at(site, replicas::await_repairs));
         let contexts =
             SITES.map(|site| cluster.at(site, |cluster| cluster.bootstrap())).into_iter().zip(self.metadata.clone());
         perform(cluster, cluster.site(), "all replicas are in sync", |context| {

@@ -100,6 +100,10 @@ const TIERED_AGING: Topic = topic(
         ("internal.segment.bytes", "3000"),
     ],
 );
+const SEGMENTED_CONFIGS: &[(&str, &str)] =
+    &[("min.insync.replicas", "2"), ("internal.segment.bytes", "3000"), ("index.interval.bytes", "300")];
+const SEGMENTED: Topic = topic("segmented", -1, SEGMENTED_CONFIGS);
+const SEGMENTED_WHOLE: Topic = Topic { partitions: 1, ..topic("segmented-whole", -1, SEGMENTED_CONFIGS) };
 const JOBS: Topic = topic("jobs", -1, TWO_IN_SYNC);
 const DELAYED: Topic = topic("delayed", -1, TWO_IN_SYNC);
 const SHARE_STATE: Topic = topic("__share_group_state", -1, &[]);
@@ -130,6 +134,9 @@ pub const SETTINGS: &[&str] = &[
     "share.coordinator.snapshot.update.records.per.snapshot=5",
     "log.retention.check.interval.ms=2000",
     "log.cleaner.backoff.ms=1000",
+    "odradek.scrub.interval.ms=5000",
+    "odradek.scrub.bytes.per.second=1073741824",
+    "odradek.repair.partitions.per.day=1000",
 ];
 
 pub fn produce(cluster: &mut Cluster<'_>) {
@@ -156,6 +163,10 @@ pub fn transactions(cluster: &mut Cluster<'_>) {
 
 pub fn storage(cluster: &mut Cluster<'_>) {
     play(cluster, mix_storage);
+}
+
+pub fn repair(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_repair);
 }
 
 pub fn moves(cluster: &mut Cluster<'_>) {
@@ -277,6 +288,28 @@ fn mix_storage(mix: &mut Mix<'_, '_>) {
     mix.with(&[AGING], Aging::new(AGING, RETENTION_MS, Duration::from_millis(35)));
 }
 
+fn mix_repair(mix: &mut Mix<'_, '_>) {
+    mix.round = Some(damage_round);
+    mix.rounds = 2 * ROUNDS;
+    let plain = if mix.draws(2) { SEGMENTED } else { TIERED };
+    mix.with(&[plain], Rc::new(Produce { topic: plain, producers: 2, pace: Duration::from_millis(60) }));
+    mix.with(&[KEYED], Keyed::new(KEYED, 12, Duration::from_millis(60)));
+    let whole = [SEGMENTED_WHOLE, KEYED_WHOLE, TIERED_WHOLE][mix.cluster.rng.below(3) as usize];
+    mix.with(&[whole], Transactions::new(whole, 2));
+    let topics = mix.topics.clone();
+    mix.relocate(topics.clone());
+    if mix.draws(2) {
+        mix.operate(topics, None, Duration::from_secs(2));
+    }
+}
+
+/// Damages files, in half of the rounds during a fault that costs no records.
+fn damage_round(cluster: &mut Cluster<'_>, _: &[Fault]) {
+    let harmless = Vec::from_iter(Fault::BRIEF.into_iter().filter(|fault| fault.cost() == FaultCost::Nothing));
+    let count = cluster.rng.below(2) as usize;
+    faults::overlap_with(cluster, &harmless, count, |cluster| faults::inject(cluster, &Fault::OF_DAMAGE));
+}
+
 fn mix_moves(mix: &mut Mix<'_, '_>) {
     mix.produce(3, 20);
     let pace = Duration::from_millis(500 + mix.cluster.rng.below(3_000));
@@ -313,11 +346,7 @@ fn mix_people(mix: &mut Mix<'_, '_>) {
         mix.with(&[], Consumers::new(SIMULATED, "consumers", 2));
     }
     let topics = mix.topics.clone();
-    let dirs = mix.cluster.dirs_of("broker-1");
-    if dirs.len() > 1 {
-        let dirs = dirs.iter().map(|dir| dir.display().to_string()).collect();
-        mix.with(&[], Rc::new(Relocations { topics: topics.clone(), brokers, dirs }));
-    }
+    mix.relocate(topics.clone());
     let pace = Duration::from_millis(500 + mix.cluster.rng.below(3_000));
     mix.with(&[], Rc::new(Moves { topics, expendable: None, brokers, pace, controllers, retires: false }));
 }
@@ -453,6 +482,15 @@ impl Mix<'_, '_> {
         self.with(&expendable, Rc::new(moves));
     }
 
+    /// Adds an operator who moves logs between the directories of their brokers, if those have several.
+    fn relocate(&mut self, topics: Vec<Topic>) {
+        let dirs = Vec::from_iter(self.cluster.dirs_of("broker-1").iter().map(|dir| dir.display().to_string()));
+        if dirs.len() > 1 {
+            let brokers = self.cluster.node_names("broker-").len() as i32;
+            self.with(&[], Rc::new(Relocations { topics, brokers, dirs }));
+        }
+    }
+
     fn share(&mut self, queue: Rc<Queue>) {
         self.with(&[], queue.clone());
         let done = ask(self.cluster, |context| vec![Box::pin(queue.configure(context))]);
@@ -517,7 +555,8 @@ fn play(cluster: &mut Cluster<'_>, draw: impl FnOnce(&mut Mix<'_, '_>)) {
         cluster.run_until("records are acknowledged again after a fault", SERVED_AGAIN_MAX, |history| {
             history.acknowledged_count() > before + 10
         });
-        // All replicas must be in sync before another broker may lose data.
+        // All replicas must be whole and in sync before another broker may lose data.
+        replicas::await_repairs(cluster);
         let oracle = metadata.clone();
         let done = ask(cluster, move |context| vec![Box::pin(oracle.in_sync(context))]);
         cluster.run_until("all replicas are in sync", Duration::from_secs(200), |_| done.load(Ordering::Relaxed));

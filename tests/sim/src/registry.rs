@@ -118,8 +118,7 @@ fn forget_the_highest_id(cluster: &mut Cluster<'_>, schemas: &Rc<Schemas>) {
     });
     let brokers = cluster.original_node_names("broker-");
     let limit = cluster.elapsed() + HEALING_MAX;
-    while brokers.iter().any(|name| !cluster.damaged(name) && deleted.is_in(&cluster.log_bytes(name, SCHEMAS.name, 0)))
-    {
+    while brokers.iter().any(|name| deleted.is_in(&cluster.log_bytes(name, SCHEMAS.name, 0))) {
         assert!(cluster.elapsed() < limit, "liveness: compaction leaves {deleted:?}");
         // Levels fill the active segment, and take no id.
         operate(cluster, schemas, "levels are set", async |_, context| {

@@ -9,7 +9,7 @@ use crate::entropy::on_seeded_thread;
 use crate::links::NodeLinks;
 use crate::mixes;
 use crate::oracle::balance::balancing_cluster;
-use crate::oracle::readings;
+use crate::oracle::{readings, replicas};
 use crate::report::{Report, hash_lines};
 
 /// A kind of run.
@@ -64,6 +64,13 @@ pub const SCENARIOS: &[Scenario] = &[
         brokers: 3,
         start: Cluster::of_shape,
         run: mixes::storage,
+    },
+    Scenario {
+        name: "repair",
+        about: "closed files of any replicas are damaged during moves, compaction, uploads and repairs",
+        brokers: 4,
+        start: Cluster::tiered,
+        run: mixes::repair,
     },
     Scenario {
         name: "moves",
@@ -228,7 +235,10 @@ pub(crate) fn run(
         let history = cluster.history.clone();
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             play(&mut cluster);
-            cluster.sites().into_iter().for_each(|site| cluster.at(site, readings::check_all));
+            for site in cluster.sites() {
+                cluster.at(site, readings::check_all);
+                cluster.at(site, replicas::check_intact);
+            }
         }));
         let broken = outcome.err().map(|panic| {
             let text = panic.downcast_ref::<String>().cloned();

@@ -84,7 +84,9 @@ fn age_logs(cluster: &Cluster) -> Result<()> {
 fn check_untouched(cluster: &Cluster) -> Result<()> {
     for broker in cluster.brokers() {
         let log = broker.log_text();
-        let is_of_logs = |line: &&str| [" WARN log.", " ERROR log."].iter().any(|event| line.contains(event));
+        let is_of_logs = |line: &&str| {
+            [" WARN log.", " ERROR log.", " index.damaged", " repair."].iter().any(|event| line.contains(event))
+        };
         ensure_eq!(Vec::from_iter(log.lines().filter(is_of_logs)), [""; 0], "{}", broker.name);
         for entry in fs::read_dir(broker.data())? {
             let name = entry?.file_name();
@@ -99,6 +101,8 @@ fn check_untouched(cluster: &Cluster) -> Result<()> {
 fn no_log_of_0_4_0_is_copied_again_or_called_corrupt_and_the_release_opens_them_afterwards() {
     let Some(released) = built_release("0.4.0") else { return };
     let spec = Spec::new(1, 3).set("log.cleaner.backoff.ms", 200).set("log.roll.ms", 2_000);
+    // The release ignores this.
+    let spec = spec.set("odradek.scrub.interval.ms", 1_000);
     run_released(spec, &released, |cluster| {
         let compacted = NewTopic::new(COMPACTED, 1, 3).config("cleanup.policy", "compact").config("segment.ms", 500);
         let compacted = compacted.config("min.cleanable.dirty.ratio", 0).config("delete.retention.ms", 100);
@@ -107,6 +111,9 @@ fn no_log_of_0_4_0_is_copied_again_or_called_corrupt_and_the_release_opens_them_
         let roll = |load: &UpgradeLoad| {
             age_logs(cluster)?;
             cluster.nodes().iter().try_for_each(|node| replace(cluster, load, node, &bin_dir()))?;
+            for broker in cluster.brokers() {
+                wait_for("a whole scrub", LIMIT, || Ok(broker.log_text().find("scrub.completed")))?;
+            }
             check_untouched(cluster)?;
             cluster.nodes().iter().try_for_each(|node| replace(cluster, load, node, &released))
         };

@@ -1,10 +1,13 @@
 //! Manual changes to a node: edits of its configuration file, and copies, moves and removals in its directories. Most of
 //! them happen while the node is down.
 
+use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use odradek_broker_storage::parse_partition;
+use odradek_common::TopicPartition;
 use odradek_common::fs::{Fs as _, OpenMode};
 use odradek_test_disks::MemFs;
 
@@ -110,6 +113,21 @@ impl Cluster<'_> {
                 disk.sync_dir(path).expect("the disk works");
             }
         }
+    }
+
+    /// The `.log` files of a broker's replicas in the order of their offsets, by partition.
+    pub fn segments(&self, name: &str) -> BTreeMap<TopicPartition, Vec<PathBuf>> {
+        let dirs = self.dirs_of(name);
+        let mut segments: BTreeMap<_, Vec<PathBuf>> = BTreeMap::new();
+        for path in self.disk(name).files() {
+            if path.extension().is_some_and(|end| end == "log")
+                && let Some(dir) = path.parent().filter(|dir| dirs.iter().any(|own| dir.parent() == Some(own)))
+                && let Some(partition) = parse_partition(&dir.file_name().unwrap_or_default().to_string_lossy())
+            {
+                segments.entry(partition).or_default().push(path);
+            }
+        }
+        segments
     }
 
     /// The directories of a partition on a node, in the order of its `log.dirs`.

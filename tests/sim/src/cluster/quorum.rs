@@ -67,7 +67,7 @@ impl Cluster<'_> {
         properties.write(&self.disk(name), Path::new("/data")).expect("the disk works");
     }
 
-    /// Switches a controller off for good, or until `reinstate`. Faults and clients no longer know it.
+    /// Switches a node off for good, or until `reinstate`. Faults and clients no longer know it.
     pub fn retire(&mut self, name: &str) {
         if self.is_up(name) {
             self.kill(name, Crash::Process);

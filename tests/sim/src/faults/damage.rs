@@ -1,13 +1,9 @@
-//! Single bits that flip on a disk while its node is down.
+//! Single bits that flip on a disk while its node is down. `segments` damages the records themselves.
 //!
 //! Guarantees:
-//! - A damaged record of one replica is never acknowledged again, never taken for another record, and never copied to
-//!   another replica: the checksums of clients and followers reject it. Its broker may be unable to serve it, and the
-//!   broker's log may differ from the others (`Cluster::damaged`). After an operator has replaced the disk, the cluster has
-//!   every record.
 //! - Indexes and producer snapshots are derived data. They are rebuilt, and all rules hold without exception.
-//! - Checkpoints are lines of numbers without a checksum, as Kafka's. A wrong number can cost the replica its log, as a
-//!   damaged record can, so the same guarantees hold.
+//! - Checkpoints are lines of numbers without a checksum, as Kafka's. A wrong number may make the replica copy its log again,
+//!   but costs the partition no record.
 //! - A controller with a damaged log or snapshot refuses to start, because it might have lost a vote or an acknowledged
 //!   entry. An operator replaces its disk.
 
@@ -23,35 +19,32 @@ use crate::cluster::Cluster;
 /// Upper bound for the refusal of a damaged disk.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-
 pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> Option<ActiveFault> {
     match fault {
-        Fault::DamageLog => broker(cluster, victim, &[".log"], true),
-        Fault::DamageIndex => broker(cluster, victim, &[".index"], false),
-        Fault::DamageTimeIndex => broker(cluster, victim, &[".timeindex"], false),
-        Fault::DamageCheckpoint => broker(cluster, victim, &["-checkpoint"], true),
-        Fault::DamageProducerSnapshot => broker(cluster, victim, &[".snapshot"], false),
+        Fault::DamageIndex => broker(cluster, victim, ".index"),
+        Fault::DamageTimeIndex => broker(cluster, victim, ".timeindex"),
+        Fault::DamageAbortIndex => broker(cluster, victim, ".txnindex"),
+        Fault::DamageCheckpoint => broker(cluster, victim, "-checkpoint"),
+        Fault::DamageProducerSnapshot => broker(cluster, victim, ".snapshot"),
         Fault::DamageControllerSnapshot => controller(cluster, victim, ".snapshot"),
         Fault::DamageRaftLog => controller(cluster, victim, ".raftlog"),
         _ => None,
     }
 }
 
-/// The files of a node with one of these suffixes, without empty ones.
-fn files(cluster: &Cluster<'_>, node: &str, suffixes: &[&str]) -> Vec<PathBuf> {
+/// The files of a node with this suffix, without empty ones.
+fn files(cluster: &Cluster<'_>, node: &str, suffix: &str) -> Vec<PathBuf> {
     let disk = cluster.disk(node);
     let fits = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        suffixes.iter().any(|suffix| name.ends_with(suffix))
-            && disk.content(path).is_ok_and(|content| !content.is_empty())
+        name.ends_with(suffix) && disk.content(path).is_ok_and(|content| !content.is_empty())
     };
     disk.files().into_iter().filter(fits).collect()
 }
 
 /// Flips a random bit in one of these files. `None`: no such file exists.
-fn flip(cluster: &mut Cluster<'_>, node: &str, suffixes: &[&str]) -> Option<()> {
-    let files = files(cluster, node, suffixes);
+fn flip(cluster: &mut Cluster<'_>, node: &str, suffix: &str) -> Option<()> {
+    let files = files(cluster, node, suffix);
     let path = files.get(cluster.rng.below(files.len().max(1) as u64) as usize)?.clone();
     let disk = cluster.disk(node);
     let bits = disk.content(&path).ok()?.len() as u64 * 8;
@@ -71,24 +64,13 @@ pub fn flip_bit(cluster: &mut Cluster<'_>, node: &str, path: &Path, bit: u64) {
     flipped.expect("the file is there");
 }
 
-fn broker(cluster: &mut Cluster<'_>, victim: Option<&str>, suffixes: &[&str], is_lasting: bool) -> Option<ActiveFault> {
+fn broker(cluster: &mut Cluster<'_>, victim: Option<&str>, suffix: &str) -> Option<ActiveFault> {
     let node = pick(cluster, "broker-", victim)?;
-    if cluster.rng.below(2) == 0 {
-        cluster.shut_down(&node, STOP_TIMEOUT);
-    } else {
-        cluster.kill(&node, Crash::Process);
-    }
-    let flipped = flip(cluster, &node, suffixes);
-    if is_lasting && flipped.is_some() {
-        cluster.mark_damaged(&node);
-    }
+    super::crash::stop(cluster, &node);
+    let flipped = flip(cluster, &node, suffix);
     cluster.restart(&node);
     flipped?;
-    Some(ActiveFault::new(vec![node.clone()], move |cluster| {
-        if is_lasting {
-            replace(cluster, &node);
-        }
-    }))
+    Some(ActiveFault::new(vec![node], |_| ()))
 }
 
 /// Kills a node, replaces its disk by an empty one, and starts it.
@@ -102,11 +84,11 @@ pub(super) fn replace(cluster: &mut Cluster<'_>, node: &str) {
 
 fn controller(cluster: &mut Cluster<'_>, victim: Option<&str>, suffix: &str) -> Option<ActiveFault> {
     let node = pick(cluster, "controller-", victim)?;
-    if files(cluster, &node, &[suffix]).is_empty() || !cluster.can_lose_a_controller() {
+    if files(cluster, &node, suffix).is_empty() || !cluster.can_lose_a_controller() {
         return None;
     }
     cluster.kill(&node, Crash::Process);
-    let flipped = flip(cluster, &node, &[suffix]);
+    let flipped = flip(cluster, &node, suffix);
     cluster.allow_stop(&node, true);
     cluster.restart(&node);
     flipped?;

@@ -13,7 +13,7 @@ use odradek_common::rng::Rng;
 use odradek_test_disks::{Crash, Operation};
 
 use super::crash::stop;
-use super::{ActiveFault, Fault, damage, pick, revive};
+use super::{ActiveFault, Fault, pick, revive};
 use crate::cluster::Cluster;
 
 /// Upper bound for the number of steps that need space before the disk is full.
@@ -27,8 +27,6 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::MovedDirectory => moved(cluster, node),
         Fault::MissingDirectory => missing(cluster, node, true),
         Fault::EmptiedDirectory => missing(cluster, node, false),
-        Fault::MissingSegment => missing_segment(cluster, node, false),
-        Fault::MissingOldestSegment => missing_segment(cluster, node, true),
         Fault::MissingIndexes => {
             stop(cluster, &node);
             for dir in cluster.dirs_of(&node) {
@@ -119,21 +117,6 @@ fn missing(cluster: &mut Cluster<'_>, node: String, is_whole: bool) -> Option<Ac
     }
     cluster.restart(&node);
     Some(ActiveFault::new(vec![node], |_| ()))
-}
-
-/// The replica lacks a range of records for good, so its disk is replaced in the end, as after other damage.
-fn missing_segment(cluster: &mut Cluster<'_>, node: String, is_oldest: bool) -> Option<ActiveFault> {
-    stop(cluster, &node);
-    if let Some(dir) = partition_dir(cluster, &node) {
-        let mut segments = cluster.disk(&node).files();
-        segments.retain(|path| path.starts_with(&dir) && path.extension().is_some_and(|end| end == "log"));
-        let lost = segments.swap_remove(if is_oldest { 0 } else { cluster.rng.below(segments.len() as u64) as usize });
-        let lost = lost.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        cluster.remove_files(&node, &dir, |name| name == lost);
-    }
-    cluster.mark_damaged(&node);
-    cluster.restart(&node);
-    Some(ActiveFault::new(vec![node.clone()], move |cluster| damage::replace(cluster, &node)))
 }
 
 /// Restores the checkpoints of the beginning of the fault, as if the broker had not written any since.

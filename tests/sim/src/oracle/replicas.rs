@@ -1,12 +1,53 @@
 //! Compares the replicas on the brokers' disks after the last change. They are identical byte for byte (rule 2). Replicas
-//! of a compacted topic, which each broker compacts by itself, agree on the last committed value of every key.
+//! of a compacted topic, which each broker compacts by itself, agree on the last committed value of every key. Damage excuses no replica:
+//! it has to be repaired.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_records::{Batch, Batches, EndTxnMarker};
 
+use super::readings;
 use crate::cluster::Cluster;
+
+/// Upper bound for a round of the scrub and a repair, if connections have to time out first.
+const REPAIR_MAX: Duration = Duration::from_secs(60);
+
+/// Waits until the replicas that faults have damaged are whole again. Call it when no fault is under way.
+pub(crate) fn await_repairs(cluster: &mut Cluster<'_>) {
+    let damaged = std::mem::take(cluster.damaged_partitions());
+    if !damaged.is_empty() {
+        check_intact(cluster);
+        cluster.history.count_work_by("damaged partition whole again", damaged.len() as u64);
+        readings::check(cluster, Some(damaged));
+    }
+}
+
+/// Every segment of a running broker consists of valid batches, soon and without an operator.
+pub fn check_intact(cluster: &mut Cluster<'_>) {
+    let limit = cluster.elapsed() + REPAIR_MAX;
+    while let Some(flaw) = find_flaw(cluster) {
+        if cluster.elapsed() >= limit {
+            cluster.fail(&format!("liveness: not repaired within {REPAIR_MAX:?}: {flaw}"));
+        }
+        cluster.run_for(Duration::from_millis(500));
+    }
+}
+
+fn find_flaw(cluster: &Cluster<'_>) -> Option<String> {
+    for broker in cluster.node_names("broker-").into_iter().filter(|broker| cluster.is_up(broker)) {
+        for path in cluster.segments(&broker).into_values().flatten() {
+            let segment = cluster.disk(&broker).content(&path).unwrap_or_default();
+            let mut checks =
+                odradek_records::slices(&segment).map(|slice| slice.and_then(|it| it.header.check_crc(it.bytes)));
+            if let Some(error) = checks.find_map(Result::err) {
+                return Some(format!("{} of {broker}: {error}", path.display()));
+            }
+        }
+    }
+    None
+}
 
 /// The batches of one replica by their base offset.
 pub(super) fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
@@ -54,8 +95,8 @@ fn last_values(log: Vec<u8>) -> BTreeMap<Bytes, Bytes> {
 pub fn difference(cluster: &Cluster<'_>, topic: &str, partition: i32, is_compacted: bool) -> Option<String> {
     let logs: Vec<(String, Vec<u8>)> = (cluster.node_names("broker-").into_iter())
         .map(|broker| (broker.clone(), cluster.log_bytes(&broker, topic, partition)))
-        // Skips brokers that are down, as after a decommission, and those whose records may be damaged.
-        .filter(|(broker, log)| !log.is_empty() && !cluster.damaged(broker) && cluster.is_up(broker))
+        // Skips brokers that are down, as after a decommission.
+        .filter(|(broker, log)| !log.is_empty() && cluster.is_up(broker))
         .collect();
     let difference = if is_compacted { by_keys(logs) } else { by_batches(logs) };
     difference.map(|what| format!("rule 2: {topic}-{partition}: {what}"))

@@ -108,7 +108,7 @@ fn twins(cluster: &mut Cluster<'_>) {
     load.until_acknowledged(cluster, 20);
     watcher.until_in_sync(cluster, 3);
     // The disk of the old incarnation is no longer a replica.
-    cluster.mark_damaged("broker-1");
+    cluster.retire("broker-1");
     load.finish(cluster);
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::plain::{elect, insist, send_each};
+use super::plain::{create_assigned, elect, insist, send_each};
 use super::{LONG, PartitionWatcher, broker};
 use crate::client::{BatchOptions, FetchPosition, RecordToSend};
 use crate::cluster::Cluster;
@@ -20,6 +20,19 @@ pub(super) const COMPACTED: &[(&str, &str)] = &[
 pub(super) const SMALL_SEGMENTS: &[(&str, &str)] =
     &[("internal.segment.bytes", "1000"), ("index.interval.bytes", "200")];
 
+/// Creates the topic, and waits until the first replica leads and all are in sync.
+pub(super) fn begin(
+    cluster: &mut Cluster<'_>,
+    replicas: &'static [i32],
+    configs: &'static [(&'static str, &'static str)],
+) -> PartitionWatcher {
+    create_assigned(cluster, TOPIC, replicas, configs);
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    watcher.until_in_sync(cluster, replicas.len());
+    lead(cluster, &watcher, replicas);
+    watcher
+}
+
 /// A batch of one record. `None` is a tombstone.
 pub(super) fn keyed(key: &str, value: Option<&str>) -> BatchOptions {
     let record = RecordToSend { key: Some(key.into()), value: value.map(Into::into) };
@@ -33,7 +46,7 @@ pub(super) fn put(cluster: &mut Cluster<'_>, key: &str, value: Option<&str>) {
 /// Writes this number of keys that no compaction removes, with 500 bytes each.
 pub(super) fn put_lasting(cluster: &mut Cluster<'_>, count: usize) {
     let value = "x".repeat(500);
-    send_each(cluster, TOPIC, Vec::from_iter((0..count).map(|n| keyed(&format!("lasting-{n}"), Some(&value)))));
+    send_each(cluster, TOPIC, Vec::from_iter((0..count).map(|n| keyed(&format!("lasting-{n:03}"), Some(&value)))));
 }
 
 /// Closes a segment with the key `filler`, and gives the cleaners time for it.

@@ -39,6 +39,7 @@ mod mirrors;
 mod plain;
 mod quorums;
 mod recoveries;
+mod repairs;
 mod replication;
 mod restores;
 mod returns;
@@ -76,7 +77,14 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         .into_iter()
         .chain(people)
         .chain(quorum)
-        .chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS, balancer::SCRIPTS, returns::SCRIPTS])
+        .chain([
+            tiers::SCRIPTS,
+            restores::SCRIPTS,
+            mirrors::SCRIPTS,
+            balancer::SCRIPTS,
+            returns::SCRIPTS,
+            repairs::SCRIPTS,
+        ])
         .flatten()
 }
 

@@ -8,10 +8,10 @@ use odradek_records::{Batches, EndTxnMarker};
 use odradek_test_disks::Crash;
 
 use super::keys::{
-    COMPACTED, SMALL_SEGMENTS, TOPIC, check_values, fill, fill_until, has, has_anywhere, keyed, lead, put, put_lasting,
-    reassign, throttle,
+    COMPACTED, SMALL_SEGMENTS, TOPIC, begin, check_values, fill, fill_until, has, has_anywhere, keyed, lead, put,
+    put_lasting, reassign, throttle,
 };
-use super::plain::{check_kept, create_assigned, elect, found, insist, send, send_each};
+use super::plain::{check_kept, elect, found, insist, send, send_each};
 use super::{LONG, PartitionWatcher, Script, broker};
 use crate::client::{BatchOptions, Transactional};
 use crate::cluster::Cluster;
@@ -43,19 +43,6 @@ pub(super) const SCRIPTS: &[Script] = &[
     ),
     story("remount", "the file systems of all brokers fail, and are mounted again without a reboot", 3, remount),
 ];
-
-/// Creates the topic, and waits until the first replica leads and all are in sync.
-fn begin(
-    cluster: &mut Cluster<'_>,
-    replicas: &'static [i32],
-    configs: &'static [(&'static str, &'static str)],
-) -> PartitionWatcher {
-    create_assigned(cluster, TOPIC, replicas, configs);
-    let watcher = PartitionWatcher::start(cluster, TOPIC);
-    watcher.until_in_sync(cluster, replicas.len());
-    lead(cluster, &watcher, replicas);
-    watcher
-}
 
 /// Odd seeds kill the broker.
 fn stop(cluster: &mut Cluster<'_>, id: i32) {
@@ -150,7 +137,7 @@ fn slow_copy(cluster: &mut Cluster<'_>) {
     cluster.run_until_so("the new replica has the value", |cluster| has(cluster, 2, "is back"));
     put(cluster, "deleted", None);
     (0..10).for_each(|_| fill(cluster));
-    assert!(!has(cluster, 2, "lasting-99"), "the story needs a copy that has not reached the tombstone");
+    assert!(!has(cluster, 2, "lasting-099"), "the story needs a copy that has not reached the tombstone");
     throttle(cluster, "100000000");
     lead(cluster, &watcher, &[2, 1]);
     check_values(cluster, &[("deleted", None)]);

@@ -159,6 +159,8 @@ pub struct History {
     pub leaving: Mutex<BTreeSet<String>>,
     /// Brokers of `leaving` that have stopped, until they are started again.
     pub left: Mutex<BTreeSet<String>>,
+    /// Topics of the workloads that are never compacted.
+    pub plain_topics: Mutex<BTreeSet<&'static str>>,
     /// Records that an oracle compared.
     pub checked: AtomicU64,
     /// Number of operations of the workloads and oracles, by name.

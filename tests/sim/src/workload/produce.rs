@@ -75,6 +75,9 @@ pub async fn create_topic(world: World, bootstrap: Vec<(String, u16)>, topic: To
             Err(_) => world.sleep(RETRY_PAUSE).await,
         }
     }
+    if !configs.contains(&("cleanup.policy", "compact")) {
+        history.plain_topics.lock().insert(name);
+    }
     history.note(format_args!("topic {name} is there"));
 }
 
