@@ -5,7 +5,7 @@
 //! the front of the queue as they complete, several in one write.
 //!
 //! Every request that has arrived whole takes effect while responses can be sent, also if its client has closed its sending half.
-//! After that, `departure` decides.
+//! After that, `departure` decides. After a quota's pause, `probe` finds out whether they still can be sent.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -27,6 +27,7 @@ use super::frame_reader::{Frame, FrameReader, ReadError};
 use super::gate::AdmittedClient;
 use super::limits::ConnectionActivity;
 use super::meter::{RequestMeter, TimedRequest};
+use super::probe::{ClientProbe, reset_wait};
 use super::reauthentication::Reauthentication;
 use super::sending::send_parts;
 use super::write_timeout::WriteTimeout;
@@ -77,6 +78,7 @@ pub(super) struct Connection {
     ended: Option<ReadError>,
     /// While it is present, responses are dropped.
     departure: Option<ClientDeparture>,
+    probe: ClientProbe,
     idle_max: Option<Duration>,
     idle_timer: Option<BoxFuture<()>>,
     /// Ends a poll after the client's last byte.
@@ -129,6 +131,8 @@ enum ConnectionEvent {
     ResponseReady,
     /// A frame of the SASL session waits, and all earlier requests are answered.
     SessionFrame,
+    /// A request waits for a probe, and all earlier requests are answered.
+    ProbeDue,
 }
 
 impl Connection {
@@ -154,6 +158,7 @@ impl Connection {
             together_bytes: 0,
             ended: None,
             departure: None,
+            probe: ClientProbe::default(),
             relief: None,
             response_memory,
             idle_timer: None,
@@ -190,6 +195,7 @@ impl Connection {
             ConnectionEvent::ResponseReady => return self.send_responses().await,
             // Boxed, because the task of every connection would otherwise have room for it.
             ConnectionEvent::SessionFrame => return Box::pin(self.reauthenticate()).await,
+            ConnectionEvent::ProbeDue => return Box::pin(self.probe_client()).await,
             ConnectionEvent::Request(frame) => self.on_frame(frame),
         }
         // Requests that were received together are handled together, so that their responses are sent together.
@@ -209,7 +215,27 @@ impl Connection {
             Some(session) => session.intercept(frame),
             None => Some(frame),
         };
-        let Some(frame) = frame else { return };
+        if let Some(frame) = frame.and_then(|frame| self.probe.intercept(frame)) {
+            self.start_if_admitted(frame);
+        }
+    }
+
+    async fn probe_client(&mut self) -> Result<(), ConnectionEnd> {
+        let Some((frame, first_byte)) = self.probe.begin() else { return Ok(()) };
+        self.send_unless_departed(&[first_byte]).await?;
+        self.api.world.sleep(reset_wait(&*self.writer)).await;
+        self.note_reset();
+        self.start_if_admitted(frame);
+        Ok(())
+    }
+
+    fn note_reset(&mut self) {
+        if self.writer.is_reset_by_peer() {
+            self.stop_answering().on_reset();
+        }
+    }
+
+    fn start_if_admitted(&mut self, frame: Frame) {
         if api_of(&frame.bytes) == Some(ApiKey::Fetch) && self.is_fetch_in_vain() {
             self.stop_answering();
         }
@@ -249,6 +275,7 @@ impl Connection {
             && self.ended.is_none()
             && !is_blocked
             && !self.has_session_frame()
+            && !self.probe.is_waiting()
     }
 
     fn may_start(&self, next: ApiKey) -> bool {
@@ -292,6 +319,9 @@ impl Connection {
         if self.queue.is_empty() && self.has_session_frame() {
             return Poll::Ready(Ok(ConnectionEvent::SessionFrame));
         }
+        if self.queue.is_empty() && self.probe.is_waiting() {
+            return Poll::Ready(Ok(ConnectionEvent::ProbeDue));
+        }
         // The end of a pause is polled first, because it opens the connection.
         self.poll_quotas(cx);
         if let Poll::Ready(frame) = self.poll_frame(cx) {
@@ -309,10 +339,10 @@ impl Connection {
     }
 
     fn poll_quotas(&mut self, cx: &mut Context<'_>) {
-        let is_unmuted = self.client.is_muted() && self.client.poll_unmuted(cx, &self.api).is_ready();
-        // Nothing was written during the pause, so no failed write has shown that the client gave up meanwhile.
-        if is_unmuted && self.writer.is_reset_by_peer() {
-            self.stop_answering().on_reset();
+        if self.client.is_muted() && self.client.poll_unmuted(cx, &self.api).is_ready() {
+            self.probe.on_pause_ended();
+            // Nothing was written during the pause, so no failed write has shown that the client gave up meanwhile.
+            self.note_reset();
         }
         if let Some(size) = self.client.take_buffer_change(self.last_request) {
             self.writer.set_receive_buffer(size);
@@ -374,7 +404,10 @@ impl Connection {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, ReadError>> {
         if !self.frames.is_within_frame() {
-            let next = ready!(self.frames.poll_api(cx, &mut *self.reader))?;
+            let Poll::Ready(next) = self.frames.poll_api(cx, &mut *self.reader)? else {
+                self.probe.on_drained();
+                return Poll::Pending;
+            };
             if !self.is_in_turn(next) {
                 // The end of an earlier request wakes this task.
                 return Poll::Pending;
@@ -483,16 +516,22 @@ impl Connection {
             }
         }
         self.client.busy_time().inspect(|busy| busy.start(self.meter.last_reading()));
+        self.probe.trim(&mut parts)?;
+        self.send_unless_departed(&parts).await?;
+        self.meter.on_sent();
+        self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
+        if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }
+    }
+
+    async fn send_unless_departed(&mut self, parts: &[Part]) -> io::Result<()> {
         if self.departure.is_none() {
-            match self.send(&parts).await {
+            match self.send(parts).await {
                 // The requests that the client sent before it left can still be read.
                 Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => self.stop_answering().on_reset(),
                 sent => sent?,
             }
         }
-        self.meter.on_sent();
-        self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
-        if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }
+        Ok(())
     }
 
     /// Later requests go on while the write waits. They may hold memory of the budget, which a slow reader must not keep.

@@ -49,6 +49,11 @@ pub(super) fn api_of(request: &[u8]) -> Option<ApiKey> {
     ApiKey::from_code(i16::from_be_bytes(*request.first_chunk()?))
 }
 
+/// Whether a frame without its length is a produce request with `acks=1` or `acks=all`.
+pub(super) fn expects_produce_response(request: &Bytes) -> bool {
+    api_of(request) == Some(ApiKey::Produce) && acks_of(request).is_some_and(|acks| acks != 0)
+}
+
 fn acks_of(produce: &Bytes) -> Option<i16> {
     Some(RequestFrame::parse(produce.clone()).ok()?.decode::<ProduceRequest>().ok()?.acks)
 }

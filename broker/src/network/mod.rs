@@ -13,6 +13,7 @@ mod gate;
 mod health;
 mod limits;
 mod meter;
+mod probe;
 mod reauthentication;
 mod registry;
 mod sending;

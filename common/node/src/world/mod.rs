@@ -12,6 +12,7 @@ mod names;
 mod ports;
 mod real;
 mod receive_buffer;
+mod round_trip;
 mod serving;
 mod socket;
 mod stream;

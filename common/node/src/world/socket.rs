@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use odradek_common::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -42,6 +43,11 @@ pub trait SocketWriter: AsyncWrite + Send + Sync + Unpin {
     /// A world may notice it only when a write fails.
     fn is_reset_by_peer(&self) -> bool {
         false
+    }
+
+    /// The time within which the peer's kernel usually reacts to sent bytes. A world may not know it.
+    fn round_trip_time(&self) -> Option<Duration> {
+        None
     }
 
     /// Sets the size of the receive buffer. The kernel drops bytes that are on their way and do not fit, and the peer repeats them

@@ -9,6 +9,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use odradek_common::fs::File;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
 use super::receive_buffer::ReceiveBufferSizer;
+use super::round_trip::round_trip_time;
 use super::serving::ThreadMark;
 use super::{ReceiveBuffer, Socket, SocketWriter};
 
@@ -206,6 +208,10 @@ impl SocketWriter for RealWriter {
 
     fn is_reset_by_peer(&self) -> bool {
         self.0.shared.lock().known_readiness(Interest::WRITABLE).is_write_closed()
+    }
+
+    fn round_trip_time(&self) -> Option<Duration> {
+        round_trip_time(self.0.shared.lock().stream.as_fd())
     }
 
     fn set_receive_buffer(&mut self, size: ReceiveBuffer) {

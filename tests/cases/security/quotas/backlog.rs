@@ -1,6 +1,6 @@
 //! The requests that wait behind a pause: how many a broker collects, and what becomes of them when their client leaves.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
@@ -28,6 +28,15 @@ fn frame<R: Request>(version: i16, request: &R) -> anyhow::Result<Vec<u8>> {
 
 fn produce_frame(value_bytes: usize, acks: i16) -> anyhow::Result<Vec<u8>> {
     frame(PRODUCE_VERSION, &produce_request(value_bytes, acks))
+}
+
+fn read_response(stream: &mut TcpStream) -> anyhow::Result<()> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut response)?;
+    ensure!(response.starts_with(&1_i32.to_be_bytes()), "another correlation id: {response:?}");
+    Ok(())
 }
 
 fn set_quota(cluster: &Cluster, rate: Option<f64>) -> anyhow::Result<()> {
@@ -66,6 +75,35 @@ fn records_behind_a_pause_are_dropped_only_if_their_client_has_left_and_expects_
     });
 }
 
+/// librdkafka has read all responses when it times out, so its close does not reset the connection.
+#[test]
+fn a_client_that_has_closed_without_a_reset_gets_no_waiting_record_stored() {
+    Spec::new(1, 1).run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
+        for (stays, stored) in [(false, 0), (true, 3)] {
+            set_quota(cluster, Some(1.0))?;
+            let before = cluster.client().end_offset(TOPIC, 0)?;
+            let mut stream = TcpStream::connect(cluster.bootstrap())?;
+            stream.set_read_timeout(Some(LIMIT))?;
+            stream.write_all(&produce_frame(50_000, 1)?)?;
+            read_response(&mut stream)?;
+            // The last request takes effect in any case, and marks the end.
+            stream.write_all(&[produce_frame(10_000, 1)?.repeat(3), produce_frame(1, 0)?].concat())?;
+            let stream = stays.then_some(stream);
+            set_quota(cluster, None)?;
+            if let Some(mut stream) = stream {
+                (0..stored).try_for_each(|_| read_response(&mut stream))?;
+            }
+            let records = wait_for("the last record", LIMIT, || {
+                let records = cluster.client().read_all(TOPIC, 0, before + 1)?;
+                Ok(records.last().is_some_and(|record| record.value.len() == 1).then_some(records))
+            })?;
+            ensure_eq!(records.len(), stored + 1, "the client stays: {stays}");
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn a_muted_connection_collects_no_more_bytes_than_in_kafka() {
     Spec::new(1, 1).run(|cluster| {
@@ -96,18 +134,32 @@ fn a_muted_connection_collects_no_more_bytes_than_in_kafka() {
 #[test]
 #[ignore = "long: 25 MB take four minutes at this quota"]
 fn librdkafka_at_its_defaults_stores_each_record_once_under_a_low_quota() {
-    const RECORDS: u32 = 25_000;
+    check_librdkafka(100_000.0, 25_000, &[]);
+}
+
+/// The requests that fit into the socket buffers need several timeouts at this quota.
+#[test]
+#[ignore = "long: the client has to time out repeatedly"]
+fn librdkafka_stores_each_record_once_although_its_requests_time_out() {
+    check_librdkafka(20_000.0, 900, &[("socket.timeout.ms", "5000"), ("batch.size", "150000")]);
+}
+
+fn check_librdkafka(rate: f64, count: usize, configs: &[(&str, &str)]) {
     Spec::new(1, 1).run(|cluster| {
         cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
-        set_quota(cluster, Some(100_000.0))?;
-        let producer: BaseProducer = real::config(cluster.bootstrap()).set("client.id", CLIENT_ID).create()?;
-        for number in 0..RECORDS {
+        set_quota(cluster, Some(rate))?;
+        let mut config = real::config(cluster.bootstrap());
+        for (name, value) in configs {
+            config.set(*name, *value);
+        }
+        let producer: BaseProducer = config.set("client.id", CLIENT_ID).create()?;
+        for number in 0..count {
             let value = format!("{number:01000}");
             producer.send(BaseRecord::<(), _>::to(TOPIC).payload(&value)).map_err(|(error, _)| error)?;
         }
         producer.flush(Duration::from_secs(400))?;
         let records = cluster.client().read_all(TOPIC, 0, 0)?;
-        ensure_eq!(records.len(), RECORDS as usize);
+        ensure_eq!(records.len(), count);
         for (number, record) in records.iter().enumerate() {
             ensure_eq!(str::from_utf8(&record.value)?.parse::<usize>()?, number);
         }

@@ -122,6 +122,10 @@ impl SocketWriter for TlsWriter {
         self.socket.is_reset_by_peer()
     }
 
+    fn round_trip_time(&self) -> Option<std::time::Duration> {
+        self.socket.round_trip_time()
+    }
+
     fn set_receive_buffer(&mut self, size: ReceiveBuffer) {
         self.socket.set_receive_buffer(size);
     }
