@@ -6,6 +6,7 @@ mod outages;
 mod restore;
 mod restore_truth;
 mod s3;
+mod slow_downloads;
 mod tools;
 
 use std::collections::BTreeSet;

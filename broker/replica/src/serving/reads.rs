@@ -289,6 +289,7 @@ impl Fetch {
     ///
     /// Some clients, such as brod, take an empty response below the high watermark for a gap from compaction, and skip the offset.
     /// If a client's response has no records at all, the partitions that could not be read therefore get a retriable error.
+    /// A download that takes longer than one fetch is routine, so only the Fetch versions that brod uses get an error for it.
     async fn run(mut self) -> Vec<SessionResult> {
         let is_current = self.read_cold().await;
         if is_current && self.has_remote() {
@@ -301,6 +302,13 @@ impl Fetch {
         let is_client = matches!(self.params.reader, Reader::Client(_));
         if is_client && self.results.iter().all(|(_, _, result)| result.is_empty()) {
             self.results.iter_mut().filter(|(_, _, result)| result.cold.is_some()).for_each(fail);
+            let is_before_version_11 = self.params.peer.is_some() && !self.params.any_replica;
+            if is_before_version_11 {
+                for (_, _, result) in self.results.iter_mut().filter(|(_, _, result)| result.remote.is_some()) {
+                    // brod before 4.5.6 ends its consumer after KAFKA_STORAGE_ERROR.
+                    *result = FetchResult::failed(ErrorCode::NotLeaderOrFollower);
+                }
+            }
         }
         self.results
     }
