@@ -92,7 +92,7 @@ mod unread;
 pub(super) mod waiting;
 
 use appending::check_room;
-pub(super) use appending::{Append, AppendOutcome, LARGE_BYTES, NoRoom, ProducePart};
+pub(super) use appending::{Append, AppendOutcome, LARGE_BYTES, NoRoom, ProducePart, UnconfirmedRetry};
 pub(super) use configs::PartitionConfig;
 pub use coordinated::ReadableOffsets;
 pub(super) use damage::ReplicaView;
@@ -177,6 +177,8 @@ struct PartitionState {
     move_credit: Option<Box<balanced::MoveCredit>>,
     /// Set before a planned change of leaders.
     pause: Option<Box<handover::AppendPause>>,
+    /// The records after the high watermark may have been acknowledged with `acks=1`.
+    may_be_sole_holder: bool,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -250,6 +252,8 @@ impl Partition {
         let inner = PartitionState {
             log: None,
             role: Role::Opening,
+            // The last process may have led below `min.insync.replicas`.
+            may_be_sole_holder: !registration.elr.is_empty(),
             registration,
             config,
             produces: OffsetWaiters::default(),

@@ -18,6 +18,7 @@ mod handovers;
 mod isr;
 mod offsets;
 mod reads;
+mod retries;
 
 pub use appends::Appends;
 pub use fetch_sessions::{FetchSessions, HeldSession, SharedSession};

@@ -364,11 +364,18 @@ impl Api {
                     .then(|| refused_batches.on_received(requested(), records, self.world.instant()))
                     .flatten();
                 let follows_refusal = earlier_refusal.is_some();
+                let follows_failure =
+                    has_refusals && refused_batches.follows_failure(requested(), records, self.world.instant());
                 match found.and_then(|topic| partition_to_append(topic, version, &data)) {
                     Ok(partition) => {
                         let records = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
                         let is_by_name = version < TOPIC_IDS;
-                        let entry = AppendEntry { follows_refusal, is_by_name, ..AppendEntry::new(partition, records) };
+                        let entry = AppendEntry {
+                            follows_refusal,
+                            follows_failure,
+                            is_by_name,
+                            ..AppendEntry::new(partition, records)
+                        };
                         let bytes = entry.records.len();
                         draft.places.push(EntryPlace {
                             partition,

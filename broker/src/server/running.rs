@@ -166,6 +166,18 @@ impl RunningBroker {
         }
     }
 
+    /// Once this broker has stopped leading, reports the partitions that have to wait for its return.
+    async fn report_sole_copies(&self) -> std::convert::Infallible {
+        let mut images = self.cache.subscribe();
+        let resigned = images.wait_for(|image| !image.is_active(self.config.node_id)).await.map(|image| image.offset());
+        if let Ok(offset) = resigned
+            && self.cache.wait_for_offset(&self.world, offset, self.config.life.controlled_shutdown_timeout).await
+        {
+            self.liveness.set_sole_copies(self.replicas.handovers.sole_copies());
+        }
+        std::future::pending().await
+    }
+
     /// Waits until the controller has moved this broker's leaderships, for at most
     /// `odradek.controlled.shutdown.timeout.ms`.
     async fn move_leaders_away(&self) {
@@ -176,6 +188,13 @@ impl RunningBroker {
         self.liveness.ask_for_shutdown();
         let mut status = self.liveness.status();
         let is_permitted = status.wait_for(|status| status.should_shut_down || status.replaced.is_some());
+        let is_permitted = async {
+            tokio::select! {
+                biased;
+                _ = is_permitted => {}
+                never = self.report_sole_copies() => match never {},
+            }
+        };
         if self.world.timeout(self.config.life.controlled_shutdown_timeout, is_permitted).await.is_err() {
             tracing::warn!(
                 event = "broker.stop_timed_out",

@@ -258,6 +258,8 @@ pub enum ProducerError {
     EpochBeginsLate { producer: ProducerId, epoch: ProducerEpoch, sequence: i32 },
     #[error("producer {producer} began with sequence {sequence}; its earlier batches have to come first")]
     ProducerBeginsLate { producer: ProducerId, sequence: i32 },
+    #[error("producer {producer} has used sequence {sequence} before, and the log does not have these records there")]
+    SequenceReused { producer: ProducerId, sequence: i32 },
     #[error("producer {producer} has an open transaction and sent a batch outside of it")]
     OutsideTransaction { producer: ProducerId },
     #[error("the batch of producer {producer} is not part of a transaction that is known to be open")]
@@ -270,9 +272,10 @@ impl ProducerError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::InvalidEpoch { .. } => ErrorCode::InvalidProducerEpoch,
-            Self::OutOfOrderSequence { .. } | Self::EpochBeginsLate { .. } | Self::ProducerBeginsLate { .. } => {
-                ErrorCode::OutOfOrderSequenceNumber
-            }
+            Self::OutOfOrderSequence { .. }
+            | Self::EpochBeginsLate { .. }
+            | Self::SequenceReused { .. }
+            | Self::ProducerBeginsLate { .. } => ErrorCode::OutOfOrderSequenceNumber,
             Self::OutsideTransaction { .. } | Self::NotVerified { .. } => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
         }

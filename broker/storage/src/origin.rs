@@ -33,7 +33,7 @@ pub enum FirstSequence {
     ZeroInNewLog,
     /// An earlier batch of the producer was refused and has not come again.
     Zero,
-    /// The producer may continue the sequence that it had in a deleted topic of the same name.
+    /// The producer has given up its earlier batches, or may continue its sequence from a deleted topic of the same name.
     Any,
 }
 

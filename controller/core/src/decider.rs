@@ -28,7 +28,6 @@ use crate::access::Access;
 use crate::balance::BalanceState;
 use crate::damage::ReportedMarks;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
-use crate::last_leader::LastLeaderWaits;
 use crate::liveness::{FenceReason, Liveness};
 use crate::losses::{IntactReplicas, LogEnds};
 use crate::mutations::MutationQuotas;
@@ -120,9 +119,9 @@ pub enum Event {
         topic: String,
         partition: PartitionIndex,
     },
-    /// The last leaders of these partitions have not returned in time, and another eligible leader replica is elected.
-    LastLeaderTimedOut {
-        successor: BrokerId,
+    /// Partitions stay offline although an eligible leader replica has returned, because only this broker has their last records.
+    LastLeaderAwaited {
+        broker: BrokerId,
         partitions: usize,
     },
     /// Leaders without room in their log directories were replaced.
@@ -202,10 +201,10 @@ impl fmt::Display for Event {
             Self::PartitionOffline { topic, partition } => {
                 write!(f, "{topic}-{partition} has no leader: no in-sync replica is available")
             }
-            Self::LastLeaderTimedOut { successor, partitions } => write!(
+            Self::LastLeaderAwaited { broker, partitions } => write!(
                 f,
-                "broker {successor} leads {partitions} partition(s) whose last leader has not returned in time; \
-                 records that were acknowledged with acks=1 may be lost"
+                "{partitions} partition(s) stay offline until broker {broker} returns, because only it has their last records \
+                 with acks=1"
             ),
             Self::LeadersLeaveFullDirectories { partitions } => {
                 write!(f, "{partitions} partition(s) get a new leader because their leader's log directory is full")
@@ -259,7 +258,6 @@ pub struct Decider {
     pub(crate) balance_from: Option<TopicIdPartition>,
     pub(crate) unclean_due: Instant,
     pub(crate) log_ends: LogEnds,
-    pub(crate) last_leader_waits: LastLeaderWaits,
     intact: IntactReplicas,
     pub(crate) full: FullDirectories,
     /// The metadata offset at which every leader had room, or no other member of its ISR had.
@@ -296,7 +294,6 @@ impl Decider {
             first_held: None,
             settings,
             replicas: ReplicaIndex::of(&image),
-            last_leader_waits: LastLeaderWaits::inherited(&image, now),
             overlay: image,
             liveness,
             balance_due,
@@ -352,7 +349,6 @@ impl Decider {
             replicas: self.replicas.clone(),
             liveness: self.liveness.clone(),
             log_ends: self.log_ends.clone(),
-            last_leader_waits: self.last_leader_waits.clone(),
             intact: self.intact.clone(),
             full: self.full.clone(),
             marks: self.marks.clone(),
@@ -376,7 +372,6 @@ impl Decider {
             offset: context.next_offset,
             time: context.now.wall,
             intact: self.intact.clone(),
-            last_leader_waits: self.last_leader_waits.clone(),
             confirms_loss: false,
             rebooted: None,
             full: self.full.clone(),
@@ -396,7 +391,6 @@ impl Decider {
             self.flush_changed_offset = draft.offset;
         }
         self.intact = draft.intact;
-        self.last_leader_waits = draft.last_leader_waits;
         if !draft.records.is_empty() {
             optional_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
             self.replicas.commit(draft.replicas, &draft.image);
@@ -438,7 +432,6 @@ pub(crate) struct Draft {
     pub(crate) offset: i64,
     pub(crate) time: Timestamp,
     pub(crate) intact: IntactReplicas,
-    pub(crate) last_leader_waits: LastLeaderWaits,
     /// The caller has confirmed the losses of unclean elections in a preview.
     pub(crate) confirms_loss: bool,
     /// This broker registers with all that it had synced, and maybe with nothing else.

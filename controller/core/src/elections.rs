@@ -3,6 +3,7 @@
 //!
 //! The caller pushes the broker's new state into the draft first, because the draft's image decides which brokers can lead.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::seeded_bugs::{Bug, active};
@@ -63,7 +64,13 @@ impl Draft {
     pub(crate) fn leave(&mut self, departure: IsrDeparture, settings: &Settings) {
         let broker = match departure {
             IsrDeparture::None => return,
-            IsrDeparture::Clean(broker) => return self.leave_isrs(broker, settings),
+            // The partitions that have waited for this broker continue to do so until it is unfenced.
+            IsrDeparture::Clean(broker) => {
+                let awaiting =
+                    self.select_held(broker, |partition| !partition.has_leader() && partition.isr.contains(&broker));
+                let awaiting = BTreeSet::from_iter(awaiting);
+                return self.leave_isrs_except_sole_copies(broker, |at| awaiting.contains(&at), settings);
+            }
             IsrDeparture::Crashed(broker) => broker,
             IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) | IsrDeparture::Unregistered(broker) => {
                 self.intact = self.intact.iter().copied().filter(|(_, id)| *id != broker).collect();
@@ -212,7 +219,7 @@ impl Draft {
             self.marks.holds_move(image, at, partition, remaining, removing)
         };
         let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
-        let awaits_last_leader = |id: BrokerId| self.last_leader_waits.holds_back(image, partition, id);
+        let awaits_last_leader = |_: BrokerId| false;
         let default_directory = |id: BrokerId| default_directory(image, id);
         let change =
             PartitionChange::new(partition, at, &can_lead, settings.min_in_sync_of(partition), settings.elr_enabled)
@@ -271,7 +278,6 @@ impl Decider {
     pub(crate) fn run_due_elections(&mut self, context: &Context<'_>, draft: &mut Draft) {
         let now = context.now.instant;
         self.log_ends.forget_outdated(&draft.image);
-        draft.end_expired_last_leader_waits(now, &self.settings);
         if now >= self.unclean_due {
             self.unclean_due = now + UNCLEAN_ELECTION_INTERVAL;
             draft.elect_for_leaderless(&self.settings);
@@ -287,8 +293,7 @@ impl Decider {
 
     /// The time of the next regular election.
     pub(crate) fn elections_due(&self) -> Instant {
-        let due = self.last_leader_waits.next_deadline().map_or(self.unclean_due, |end| end.min(self.unclean_due));
-        if self.settings.leader_rebalance_enable { self.balance_due.min(due) } else { due }
+        if self.settings.leader_rebalance_enable { self.balance_due.min(self.unclean_due) } else { self.unclean_due }
     }
 }
 

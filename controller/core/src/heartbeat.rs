@@ -5,12 +5,13 @@
 //! broker wants to shut down, one decision moves its leaders and removes it from every ISR. Once every active broker has applied that
 //! decision, the broker is fenced and may stop. A broker that an operator has fenced stays fenced ([`crate::fencing`]).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now};
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid, optional_assert};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid, optional_assert};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId};
 
@@ -29,6 +30,10 @@ pub struct Heartbeat {
     pub metadata_offset: i64,
     pub want_fence: bool,
     pub want_shutdown: bool,
+    /// The broker may still acknowledge records, so it cannot name its sole copies yet.
+    pub is_resigning: bool,
+    /// The partitions in which only this broker may have records with `acks=1`. They wait for it after its shutdown.
+    pub sole_copies: BTreeSet<TopicIdPartition>,
     pub offline_log_dirs: Vec<DirectoryId>,
     /// Online directories without room for clients' records.
     pub full_log_dirs: Vec<DirectoryId>,
@@ -97,8 +102,10 @@ impl Decider {
             // Unknown after a change of controller. A broker that has applied the current offset has applied the shutdown, too.
             let moved_at = shutdown_offset.unwrap_or(self.overlay.offset());
             self.liveness.entry(id, broker.epoch, now).shutdown_offset = Some(moved_at);
-            if moved_at <= lowest && !draft.leads_any(id) {
-                draft.fence(&broker, FenceReason::ShutDown, &self.settings);
+            let awaits_sole_copies = message.is_resigning && draft.is_awaited_as_last_leader(id);
+            if moved_at <= lowest && !draft.leads_any(id) && !awaits_sole_copies {
+                draft.mark_fenced(&broker, FenceReason::ShutDown);
+                draft.leave_isrs_except_sole_copies(id, |at| message.sole_copies.contains(&at), &self.settings);
                 reply.should_shut_down = true;
             }
         } else if message.want_fence {
@@ -107,7 +114,7 @@ impl Decider {
             reply.should_shut_down = message.want_shutdown;
         } else if message.want_shutdown {
             if draft.leads_any(id) {
-                draft.begin_controlled_shutdown(&broker, &self.settings);
+                draft.begin_controlled_shutdown(&broker, message, &self.settings);
                 self.liveness.entry(id, broker.epoch, now).shutdown_offset = Some(draft.offset);
             } else {
                 draft.fence(&broker, FenceReason::ShutDown, &self.settings);
@@ -217,31 +224,40 @@ impl Decider {
 
 impl Draft {
     pub(crate) fn fence(&mut self, broker: &BrokerRegistration, reason: FenceReason, settings: &Settings) {
+        self.mark_fenced(broker, reason);
+        self.leave_isrs(broker.id, settings);
+    }
+
+    fn mark_fenced(&mut self, broker: &BrokerRegistration, reason: FenceReason) {
         self.push(Kind::BrokerRegistrationChange(proto::BrokerRegistrationChangeRecord {
             fenced: Some(true),
             ..change_of(broker)
         }));
         self.event(Event::BrokerFenced { broker: broker.id, reason });
-        self.leave_isrs(broker.id, settings);
     }
 
-    fn unfence(&mut self, broker: &BrokerRegistration, now: Instant, settings: &Settings) {
+    fn unfence(&mut self, broker: &BrokerRegistration, _now: Instant, settings: &Settings) {
         assert!(!broker.fenced_by_operator, "no heartbeat ends the fencing by an operator");
         self.push(Kind::BrokerRegistrationChange(proto::BrokerRegistrationChangeRecord {
             fenced: Some(false),
             ..change_of(broker)
         }));
         self.event(Event::BrokerUnfenced { broker: broker.id });
-        self.elect_or_await_last_leaders(broker.id, now, settings);
+        self.elect_after_return(broker.id, settings);
+        self.note_last_leader_waits(broker.id);
     }
 
-    fn begin_controlled_shutdown(&mut self, broker: &BrokerRegistration, settings: &Settings) {
+    fn begin_controlled_shutdown(&mut self, broker: &BrokerRegistration, message: &Heartbeat, settings: &Settings) {
         self.push(Kind::BrokerRegistrationChange(proto::BrokerRegistrationChangeRecord {
             in_controlled_shutdown: Some(true),
             ..change_of(broker)
         }));
         self.event(Event::ControlledShutdown { broker: broker.id });
-        self.leave_isrs(broker.id, settings);
+        self.leave_isrs_except_sole_copies(
+            broker.id,
+            |at| message.is_resigning || message.sole_copies.contains(&at),
+            settings,
+        );
     }
 
     /// Handles directories that went offline: their partitions leave the ISRs (KIP-858). A broker without any online directory is

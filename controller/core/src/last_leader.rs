@@ -1,91 +1,73 @@
 //! The wait for a partition's last leader after all replicas were stopped gracefully.
 //!
-//! A leader acknowledges `acks=1` even below `min.insync.replicas`, and the last one to stop has no successor to hand over to. It may
-//! therefore have records that the other eligible leader replicas lack. A broker that is unfenced leaves such partitions without a
-//! leader for [`LAST_LEADER_TIMEOUT`], and is elected only if their last leader has not returned by then. Nothing waits for a leader
-//! that has crashed or frozen, and an unclean election does not wait either.
+//! A leader acknowledges `acks=1` even below `min.insync.replicas`, and the last one to stop has no successor to hand over to. If it has
+//! such records, it stays in the ISR of the offline partition. The eligible leader replicas count only when the ISR is empty, so the
+//! partition waits for that broker. The wait needs no timer and no new kind of record, and it outlasts the controllers.
 //!
-//! The deadlines are soft state. A new active controller cannot know how long a partition has waited, so it ends all waits.
+//! 1. The broker asks to shut down and says that it is *resigning*. It loses its leaderships, but stays in those ISRs.
+//! 2. Once it has applied that change, it acknowledges nothing more. It names the partitions with such records, its *sole copies*.
+//! 3. It is fenced, and leaves all other ISRs.
+//!
+//! Any sign of a failure removes the broker from the ISR as usual: a crash before step 3, a registration after an unclean shutdown,
+//! a lost log or directory, or its unregistration. An unclean election also ends the wait.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use odradek_common::time::Instant;
 use odradek_common::{BrokerId, TopicIdPartition};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Draft, Event};
+use crate::effective::TopicSettingsCache;
 use crate::elections::{IsrDeparture, can_lead};
 use crate::settings::Settings;
 
-/// The longest time for which an eligible leader replica that could lead waits for the last leader.
-pub const LAST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for a last leader that has crashed.
+pub(crate) const LAST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The brokers that wait for the last leader of some partition, each with its deadline.
-#[derive(Clone, Debug)]
-pub(crate) struct LastLeaderWaits(BTreeMap<BrokerId, Instant>);
-
-impl LastLeaderWaits {
-    /// The waits that a former active controller has begun. They end with the first tick.
-    pub(crate) fn inherited(image: &Image, now: Instant) -> Self {
-        let mut deadlines = BTreeMap::new();
-        for (_, _, partition) in image.partitions() {
-            for id in partition.elr.iter().filter(|id| is_passed_over(image, partition, **id)) {
-                deadlines.insert(*id, now);
-            }
-        }
-        Self(deadlines)
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.0.values().min().copied()
-    }
-
-    /// Whether the broker has to wait for the last leader of this partition.
-    pub(crate) fn holds_back(&self, image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
-        self.0.contains_key(&id) && partition.last_known_elr.iter().any(|last| is_expected_back(image, *last))
-    }
-}
-
-/// Whether a broker has shut down gracefully, or has registered again and is not unfenced yet. A registration after a crash does not
-/// count, because it removes the broker from every ELR.
-fn is_expected_back(image: &Image, id: BrokerId) -> bool {
-    image.broker(id).is_some_and(|broker| {
-        let is_starting = broker.fenced && broker.past.fenced_offset == 0;
-        (broker.in_controlled_shutdown || is_starting) && !broker.fenced_by_operator
-    })
-}
-
-/// Whether the partition has no leader although this eligible leader replica could lead it.
-fn is_passed_over(image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
-    !partition.has_leader() && partition.elr.contains(&id) && can_lead(image, partition, id)
+/// Whether the partition has eligible leader replicas, and its only in-sync replica is this broker, with its directory online.
+fn is_last_before_elr(image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
+    let is_online = |directory| image.broker(id).is_some_and(|broker| broker.has_online_directory(directory));
+    partition.isr.as_slice() == [id] && !partition.elr.is_empty() && partition.directory(id).is_none_or(is_online)
 }
 
 impl Draft {
-    /// Elects leaders after a broker was unfenced, except where it has to wait for the last leader.
-    pub(crate) fn elect_or_await_last_leaders(&mut self, broker: BrokerId, now: Instant, settings: &Settings) {
-        self.last_leader_waits.0.insert(broker, now + LAST_LEADER_TIMEOUT);
-        self.elect_after_return(broker, settings);
-        if self.select_passed_over(broker).is_empty() {
-            self.last_leader_waits.0.remove(&broker);
+    /// As [`Draft::leave_isrs`] for a graceful stop or start. The broker stays where it may have a sole copy and has no successor.
+    pub(crate) fn leave_isrs_except_sole_copies(
+        &mut self,
+        broker: BrokerId,
+        may_be_sole_copy: impl Fn(TopicIdPartition) -> bool,
+        settings: &Settings,
+    ) {
+        let mut cache = TopicSettingsCache::default();
+        for at in self.select_held(broker, |partition| partition.isr.contains(&broker)) {
+            let image = &self.image;
+            let Some(topic_settings) = cache.get(at, image, settings) else { continue };
+            let stays = image.partition(at.topic_id, at.partition).is_some_and(|partition| {
+                // A leader hands over to a running member of the ELR.
+                let has_successor =
+                    partition.has_leader() && partition.elr.iter().any(|id| can_lead(image, partition, *id));
+                is_last_before_elr(image, partition, broker) && !has_successor && may_be_sole_copy(at)
+            });
+            self.depart(at, topic_settings, if stays { IsrDeparture::None } else { IsrDeparture::Clean(broker) });
         }
     }
 
-    /// Elects the brokers that have waited in vain.
-    pub(crate) fn end_expired_last_leader_waits(&mut self, now: Instant, settings: &Settings) {
-        let expired = self.last_leader_waits.0.iter().filter(|(_, deadline)| **deadline <= now);
-        let expired: Vec<BrokerId> = expired.map(|(id, _)| *id).collect();
-        for broker in expired {
-            self.last_leader_waits.0.remove(&broker);
-            let partitions = self.select_passed_over(broker);
-            if !partitions.is_empty() {
-                self.event(Event::LastLeaderTimedOut { successor: broker, partitions: partitions.len() });
-                self.update(partitions, IsrDeparture::None, settings);
-            }
-        }
+    /// Whether some partition without a leader waits for this broker.
+    pub(crate) fn is_awaited_as_last_leader(&self, broker: BrokerId) -> bool {
+        self.held(broker)
+            .any(|(_, _, partition)| !partition.has_leader() && is_last_before_elr(&self.image, partition, broker))
     }
 
-    fn select_passed_over(&self, broker: BrokerId) -> Vec<TopicIdPartition> {
-        self.select_held(broker, |partition| is_passed_over(&self.image, partition, broker))
+    /// Reports the partitions that this broker could lead, if they did not wait for their last leader.
+    pub(crate) fn note_last_leader_waits(&mut self, candidate: BrokerId) {
+        let waiting = self.held(candidate).filter(|(_, _, partition)| {
+            !partition.has_leader() && !partition.isr.is_empty() && partition.elr.contains(&candidate)
+        });
+        let mut awaited: Vec<BrokerId> =
+            waiting.filter_map(|(_, _, partition)| partition.isr.first().copied()).collect();
+        awaited.sort_unstable();
+        for same in awaited.chunk_by(|a, b| a == b) {
+            self.event(Event::LastLeaderAwaited { broker: same[0], partitions: same.len() });
+        }
     }
 }

@@ -83,7 +83,6 @@ pub use odradek_common::ApiError;
 
 pub use decider::{Context, Decider, Decision, Event, RECORDS_PER_REQUEST_MAX};
 pub use forwarded::{FORWARDED_APIS, ForwardError, ForwardedApi, ForwardedRequest, decode, encode, forwarded_api};
-pub use last_leader::LAST_LEADER_TIMEOUT;
 pub use liveness::{FenceReason, StreamId, TICK_INTERVAL};
 pub use record_level::NEW_TOPIC_CONFIGS;
 pub use room::ROOM_HOLD;

@@ -217,6 +217,7 @@ impl<'a> PartitionChange<'a> {
     /// The record of the change; `None` when nothing changes.
     pub fn build(mut self) -> Option<BuiltChange> {
         let mut record = proto::PartitionChangeRecord::default();
+        self.give_up_last_leader();
         self.complete_reassignment();
         self.populate_elr();
         let elected = self.elect(&mut record);
@@ -238,6 +239,15 @@ impl<'a> PartitionChange<'a> {
         }
         (record.topic_id, record.partition) = (self.at.topic_id.0.to_vec(), self.at.partition.0);
         Some(BuiltChange { record, elected })
+    }
+
+    /// An unclean election ends the wait for the last leader ([`crate::last_leader`]). It must not pass over a member of the ELR,
+    /// because it would then choose a replica that lacks committed records.
+    fn give_up_last_leader(&mut self) {
+        let has_leader_among = |ids: &Replicas| ids.iter().any(|id| (self.can_lead)(*id));
+        if self.election == Election::Unclean && !has_leader_among(&self.isr) && has_leader_among(&self.elr) {
+            self.isr.clear();
+        }
     }
 
     /// Step 1. The reassignment waits until the added replicas are in sync. The other remaining replicas may be offline (KAFKA-19975),
@@ -383,7 +393,8 @@ impl<'a> PartitionChange<'a> {
         // A member of the ELR has all records of the leader. Without a successor the partition would stay offline if that member
         // stopped, too.
         let successor = || self.replicas.iter().find(|id| self.elr.contains(id)).copied().into_iter().collect();
-        let wanted: Replicas = if isr_becomes_empty && self.partition.has_leader() {
+        let is_leader_awaited = leader == BrokerId::NONE && self.isr.as_slice() == [self.partition.leader];
+        let wanted: Replicas = if (isr_becomes_empty || is_leader_awaited) && self.partition.has_leader() {
             if self.lost == Some(self.partition.leader) {
                 successor()
             } else {

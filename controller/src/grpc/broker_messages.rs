@@ -72,6 +72,10 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
     })
 }
 
+fn sole_copy(copy: &proto::SoleCopy) -> Result<TopicIdPartition, Status> {
+    Ok(TopicIdPartition { topic_id: uuid(&copy.topic_id, "topic_id")?, partition: PartitionIndex(copy.partition) })
+}
+
 pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, Status> {
     let peers = request.silent_peers.iter();
     Ok(Heartbeat {
@@ -81,6 +85,8 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
         metadata_offset: request.metadata_offset,
         want_fence: request.want_fence,
         want_shutdown: request.want_shutdown,
+        is_resigning: request.is_resigning,
+        sole_copies: request.sole_copies.iter().map(sole_copy).collect::<Result<_, _>>()?,
         offline_log_dirs: uuids(&request.offline_log_dirs, "offline_log_dirs")?,
         full_log_dirs: uuids(&request.full_log_dirs, "full_log_dirs")?,
         marks: BrokerMarks {

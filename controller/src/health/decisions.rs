@@ -60,9 +60,12 @@ pub fn log_decision(events: &[Event]) {
             Event::MovesWithdrawn { partitions } => {
                 tracing::info!(event = "balance.moves_withdrawn", partitions, "{event}")
             }
-            Event::LastLeaderTimedOut { partitions, .. } => {
-                tracing::warn!(event = "election.last_leader_timed_out", partitions, "{event}")
-            }
+            Event::LastLeaderAwaited { partitions, .. } => tracing::warn!(
+                event = "election.last_leader_awaited",
+                partitions,
+                remedy = "start that broker, or give up those records with `odradek elect unclean`",
+                "{event}"
+            ),
             Event::LeadersLeaveFullDirectories { partitions } => {
                 tracing::warn!(event = "election.full_disk", partitions, "{event}")
             }

@@ -4,7 +4,7 @@
 //! check and to write: it is brought on a thread of the disk pool, and written without the lock, while others read.
 
 use odradek_broker_core::coordinator::AppendKind;
-use odradek_broker_storage::{AppendError, AppendInfo, AppendStart, CheckedBatch};
+use odradek_broker_storage::{AppendError, AppendInfo, AppendStart, CheckedBatch, LogView};
 
 use super::*;
 
@@ -28,6 +28,14 @@ pub(crate) struct Append<'a> {
 pub(crate) struct ProducePart<'a> {
     pub part: usize,
     pub join: &'a mut LazyJoin,
+    /// Receives the batch if it has yet to be confirmed as a retry. Its result counts only after that.
+    pub unconfirmed: &'a mut Option<Box<UnconfirmedRetry>>,
+}
+
+/// A batch with the sequences of a stored one, and with another checksum.
+pub(crate) struct UnconfirmedRetry {
+    pub view: LogView,
+    pub original: AppendInfo,
 }
 
 /// What became of an append.
@@ -257,6 +265,10 @@ impl PartitionState {
             if acks == 1 {
                 acks = ALL;
             }
+        }
+        self.may_be_sole_holder |= acks == 1;
+        if let Some(log) = self.log.as_ref().filter(|_| info.is_unconfirmed) {
+            *part.unconfirmed = Some(Box::new(UnconfirmedRetry { view: log.view(), original: *info }));
         }
         let effects = self.on_appended(info, context);
         let log_start = odradek_broker_core::tiering::log_start(self.head(), info.log_start);

@@ -33,6 +33,12 @@ impl Partition {
         inner.end != LogEnd::Written && leader.is_replicated(pause.produced_end.min(log_end), successor)
     }
 
+    /// Whether this replica is the only one in sync, and may have acknowledged records that the eligible leader replicas lack.
+    pub fn is_sole_copy(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.registration.isr.len() == 1 && inner.may_be_sole_holder && !inner.is_all_committed()
+    }
+
     /// The time at which the present pause ends by itself.
     pub fn pause_end(&self, now: Instant) -> Option<Instant> {
         self.inner.lock().active_pause(now).map(|pause| pause.until)
@@ -40,6 +46,17 @@ impl Partition {
 }
 
 impl PartitionState {
+    /// Call this before the registration is replaced. A follower of a leader that cannot commit receives its records with `acks=1`.
+    pub(super) fn review_sole_holder(&mut self, local: BrokerId) {
+        let PartitionRegistration { leader, isr, elr, .. } = &*self.registration;
+        let follows_below_minimum = *leader != local && isr.contains(&local) && !elr.is_empty();
+        self.may_be_sole_holder = (self.may_be_sole_holder || follows_below_minimum) && !self.is_all_committed();
+    }
+
+    fn is_all_committed(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.high_watermark() >= log.log_end())
+    }
+
     pub(super) fn active_pause(&mut self, now: Instant) -> Option<&mut AppendPause> {
         let pause = self.pause.as_deref_mut()?;
         (now < pause.until && matches!(self.role, Role::Leader(_))).then_some(pause)

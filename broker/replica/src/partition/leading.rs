@@ -25,6 +25,7 @@ impl Partition {
             inner.move_credit = None;
         }
         self.is_throttled.store(inner.config.has_throttle() || registration.balance_goal.is_some(), Ordering::Relaxed);
+        inner.review_sole_holder(context.local);
         inner.registration = registration.clone();
         inner.pause.take_if(|pause| pause.leader_epoch < registration.leader_epoch);
         if let LogEnd::Cut { has_new_metadata } = &mut inner.end {

@@ -16,13 +16,15 @@ pub struct AppendEntry {
     pub guard: Option<VerificationGuard>,
     /// An earlier batch of the same producer was refused and has not come again.
     pub follows_refusal: bool,
+    /// The producer has given up the batch before this one, and does not reuse its sequences.
+    pub follows_failure: bool,
     /// The client has named the topic without its id, and so cannot tell it from a deleted one of that name.
     pub is_by_name: bool,
 }
 
 impl AppendEntry {
     pub fn new(partition: TopicIdPartition, records: Bytes) -> Self {
-        Self { partition, records, guard: None, follows_refusal: false, is_by_name: false }
+        Self { partition, records, guard: None, follows_refusal: false, follows_failure: false, is_by_name: false }
     }
 }
 

@@ -11,6 +11,7 @@ use odradek_node::world::{DiskWork, Lane};
 use smallvec::SmallVec;
 
 use super::deleted_names::DeletedNames;
+use super::retries::{self, RetryCheck};
 use crate::large_appends::{LargeAppends, RecentAppends, largest_bytes};
 use crate::logs::LogFlusher;
 use crate::partition::waiting::{LazyJoin, ProduceWaiterId};
@@ -67,7 +68,7 @@ impl Appends {
         };
         if entry.follows_refusal {
             FirstSequence::Zero
-        } else if entry.is_by_name && had_namesake() {
+        } else if entry.follows_failure || (entry.is_by_name && had_namesake()) {
             FirstSequence::Any
         } else {
             FirstSequence::ZeroInNewLog
@@ -101,6 +102,7 @@ impl Appends {
         // The results of the entries that do not wait, and the places of those that do.
         let mut results = Vec::with_capacity(entries.len());
         let mut waiting = SmallVec::<[usize; 4]>::new();
+        let mut checks = Vec::new();
         let count = entries.len();
         for (part, entry) in entries.into_iter().enumerate() {
             let Some(partition) = self.registry.get(entry.partition) else {
@@ -119,9 +121,14 @@ impl Appends {
             if part > 0 {
                 context.now = self.world.now();
             }
-            let (outcome, effects) =
-                partition.append(&append, ProducePart { part, join: &mut join }, in_place_max, context);
+            let mut unconfirmed = None;
+            let of_request = ProducePart { part, join: &mut join, unconfirmed: &mut unconfirmed };
+            let (outcome, effects) = partition.append(&append, of_request, in_place_max, context);
             self.flusher.carry_out(&partition, effects);
+            if let Some(retry) = unconfirmed {
+                let disk = partition.saved_dir().map(|dir| dir.id);
+                checks.push(RetryCheck { part, records: entry.records.clone(), retry, disk });
+            }
             match outcome {
                 AppendOutcome::Done(result) => {
                     if result.next_offset == Offset::NONE {
@@ -139,12 +146,12 @@ impl Appends {
         self.large.note(Some(largest_bytes), began, appended);
         self.load.add_work(appended.saturating_since(began));
         let Some((join, receiver)) = join.into_made() else {
-            return Outcome::Done(results);
+            return retries::confirm(&self.world, checks, Outcome::Done(results));
         };
         for (part, result) in (0..count).filter(|part| waiting.binary_search(part).is_err()).zip(results) {
             join.settle(part, result);
         }
-        join.outcome(receiver, guard, &self.world, timeout)
+        retries::confirm(&self.world, checks, join.outcome(receiver, guard, &self.world, timeout))
     }
 
     /// Where on the disk pool these appends are to be made, as one is large, or has to wait until another large one is written.

@@ -65,6 +65,11 @@ impl LeaderHandovers {
         }
     }
 
+    /// The partitions in which only this broker may have records that were acknowledged with `acks=1`.
+    pub fn sole_copies(&self) -> Vec<TopicIdPartition> {
+        self.registry.all().iter().filter(|partition| partition.is_sole_copy()).map(|partition| partition.id).collect()
+    }
+
     /// Whether a request that arrived at `received` has to wait for [`LeaderHandovers::resumed`].
     #[inline]
     pub fn is_paused(&self, entries: &[AppendEntry], received: Instant) -> bool {

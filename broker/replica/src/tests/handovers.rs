@@ -71,3 +71,25 @@ async fn a_leadership_that_is_handed_over_before_its_metadata_arrives_begins_pau
     cluster.until_leads(1, tp).await;
     assert!(is_paused(&cluster, 1, tp));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_uncommitted_records_with_acks_1_make_a_sole_copy() {
+    let mut cluster = Cluster::start(2, "").await;
+    let topic = cluster.create_topic("t", &[&[1, 2], &[1, 2], &[1, 2]], &[("min.insync.replicas", "2")]);
+    let [committed, unacknowledged, sole] = [0, 1, 2].map(|index| tp(topic, index));
+    for partition in [committed, unacknowledged, sole] {
+        cluster.until_leads(1, partition).await;
+    }
+    for acks in [1, -1] {
+        assert_eq!(cluster.produced(1, committed, batch(&["on both"]), acks).await.error, ErrorCode::None);
+    }
+    cluster.stop_broker(2, true).await;
+    let _waiting = cluster.produce(1, unacknowledged, batch(&["waits"]), -1);
+    assert_eq!(cluster.produced(1, sole, batch(&["alone"]), 1).await.error, ErrorCode::None);
+    for partition in [committed, unacknowledged, sole] {
+        cluster.elect(partition, 1, &[1]);
+    }
+    let handovers = cluster.manager(1).handovers.clone();
+    cluster.until("the last change is applied", || handovers.sole_copies().contains(&sole)).await;
+    assert_eq!(handovers.sole_copies(), [sole]);
+}

@@ -18,6 +18,7 @@ mod recreation;
 mod reopening;
 mod repair;
 mod replication;
+mod retries;
 mod sessions;
 mod single;
 mod splitting;

@@ -22,7 +22,7 @@ use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::{BoxFuture, TaskHandle};
 use odradek_node::{Backoff, World, grpc, log};
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
-use odradek_proto::broker::{LivenessRequest, LivenessResponse, SilentPeer};
+use odradek_proto::broker::{LivenessRequest, LivenessResponse, SilentPeer, SoleCopy};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -81,6 +81,8 @@ pub struct Liveness {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct HeartbeatReport {
     wants_shutdown: bool,
+    /// `None` until the broker has stopped leading.
+    sole_copies: Option<Vec<TopicIdPartition>>,
     offline_log_dirs: Vec<Uuid>,
     full_log_dirs: Vec<Uuid>,
 }
@@ -138,6 +140,11 @@ impl Liveness {
     /// Asks the controller to move this broker's leaderships away and to permit its shutdown.
     pub fn ask_for_shutdown(&self) {
         self.update_report(|report| report.wants_shutdown = true);
+    }
+
+    /// The partitions in which only this broker may have acknowledged records. The permission to shut down may wait for them.
+    pub fn set_sole_copies(&self, partitions: Vec<TopicIdPartition>) {
+        self.update_report(|report| report.sole_copies = Some(partitions));
     }
 
     pub fn set_offline_log_dirs(&self, directories: Vec<Uuid>) {
@@ -455,6 +462,8 @@ impl LivenessStream {
             metadata_offset: *self.published.borrow_and_update(),
             want_fence: false,
             want_shutdown: report.wants_shutdown,
+            is_resigning: report.wants_shutdown && report.sole_copies.is_none(),
+            sole_copies: report.sole_copies.iter().flatten().map(sole_copy).collect(),
             offline_log_dirs: ids(&report.offline_log_dirs),
             full_log_dirs: ids(&report.full_log_dirs),
             marked_replicas,
@@ -512,4 +521,8 @@ impl LivenessStream {
         });
         Ok(())
     }
+}
+
+fn sole_copy(id: &TopicIdPartition) -> SoleCopy {
+    SoleCopy { topic_id: id.topic_id.0.to_vec(), partition: id.partition.0 }
 }

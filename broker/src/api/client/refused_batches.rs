@@ -7,6 +7,9 @@
 //!
 //! Either way, the next batch gets the error of the first one again. After OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka would raise its
 //! epoch and send the unacknowledged batches of all partitions as new ones, so that some are stored twice.
+//!
+//! A batch may also fail for good. aiokafka then continues with the next sequence, which an empty partition would reject for ever. The
+//! connection shows that no batch is overtaken in this case.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,7 +27,14 @@ use parking_lot::Mutex;
 /// with it arrive within the clients' default `request.timeout.ms`.
 const REFUSAL_LASTS: Duration = Duration::from_secs(30);
 
-/// The most refusals that a connection remembers, at some 100 bytes each.
+/// How long a failure counts: the default of `connections.max.idle.ms`.
+const FAILURE_LASTS: Duration = Duration::from_secs(600);
+
+/// A producer that continues for this long after a failed batch, and sends none again, has given them up. Clients that retry do so
+/// within a second by default.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(5);
+
+/// The most refusals, and the most failures, that a connection remembers, at some 100 bytes each.
 const REFUSALS_MAX: usize = 4_096;
 
 /// Sequences wrap at 2^31. A distance below half of that identifies a later one.
@@ -59,11 +69,41 @@ impl BatchRefusal {
     }
 }
 
+/// Consecutive batches that have failed with errors that are not retriable.
+#[derive(Clone, Copy, Debug)]
+struct FailedBatches {
+    /// The sequence after the last of them.
+    next_sequence: i32,
+    /// From this time on, no batch before `next_sequence` is expected any more.
+    given_up_at: Instant,
+    at: Instant,
+}
+
+type ProducerKey = (RequestedPartition, ProducerId, ProducerEpoch);
+
 #[derive(Debug, Default)]
 struct RefusalTable {
     /// The earliest refused batch of each producer in each partition.
-    refusals: BTreeMap<(RequestedPartition, ProducerId, ProducerEpoch), BatchRefusal>,
+    refusals: BTreeMap<ProducerKey, BatchRefusal>,
+    failures: BTreeMap<ProducerKey, FailedBatches>,
     swept: Instant,
+}
+
+impl RefusalTable {
+    fn note_failure(&mut self, key: ProducerKey, header: &BatchHeader, error: ErrorCode, now: Instant) {
+        let earlier = self.failures.remove(&key).filter(|failed| failed.next_sequence == header.base_sequence);
+        // The Java client splits such a batch, and sends the parts with the same sequences.
+        let may_be_split = error == ErrorCode::MessageTooLarge && header.record_count > 1;
+        let given_up_at = match earlier {
+            Some(earlier) if !may_be_split => earlier.given_up_at,
+            None if !may_be_split && header.base_sequence == 0 => now,
+            _ => now + GIVEN_UP_AFTER,
+        };
+        if self.failures.len() < REFUSALS_MAX {
+            let next_sequence = header.last_sequence().wrapping_add(1) & i32::MAX;
+            self.failures.insert(key, FailedBatches { next_sequence, given_up_at, at: now });
+        }
+    }
 }
 
 /// Shared by a connection and its requests, which may continue on other threads.
@@ -84,20 +124,38 @@ impl RefusedBatches {
         let now = now();
         if now.saturating_since(table.swept) >= REFUSAL_LASTS {
             table.refusals.retain(|_, refusal| refusal.counts(now));
+            table.failures.retain(|_, failed| now.saturating_since(failed.at) < FAILURE_LASTS);
             table.swept = now;
         }
-        self.may_have_any.store(!table.refusals.is_empty(), Ordering::Release);
-        !table.refusals.is_empty()
+        let has_any = !table.refusals.is_empty() || !table.failures.is_empty();
+        self.may_have_any.store(has_any, Ordering::Release);
+        has_any
     }
 
-    /// Remembers a batch that was not appended, if its producer will send it again.
+    /// Remembers a batch that was not appended.
     pub fn on_refused(&self, partition: RequestedPartition, batch: &[u8], error: ErrorCode, now: Instant) {
-        let Some(header) = header_of_producer(batch).filter(|_| error.is_retriable()) else { return };
+        let Some(header) = header_of_producer(batch) else { return };
+        let key = (partition, header.producer_id, header.producer_epoch);
         let mut table = self.table.lock();
-        if table.refusals.len() < REFUSALS_MAX {
-            let refusal = BatchRefusal { sequence: header.base_sequence, error, at: now };
-            table.refusals.entry((partition, header.producer_id, header.producer_epoch)).or_insert(refusal);
-            self.may_have_any.store(true, Ordering::Release);
+        if !error.is_retriable() {
+            table.note_failure(key, &header, error, now);
+        } else if table.refusals.len() < REFUSALS_MAX {
+            table.refusals.entry(key).or_insert(BatchRefusal { sequence: header.base_sequence, error, at: now });
+        }
+        self.may_have_any.store(true, Ordering::Release);
+    }
+
+    /// Whether the batch directly follows batches that its producer has given up.
+    pub fn follows_failure(&self, partition: RequestedPartition, batch: &[u8], now: Instant) -> bool {
+        let Some(header) = header_of_producer(batch) else { return false };
+        let key = (partition, header.producer_id, header.producer_epoch);
+        let mut table = self.table.lock();
+        match table.failures.get(&key) {
+            Some(failed) if failed.next_sequence == header.base_sequence => now >= failed.given_up_at,
+            _ => {
+                table.failures.remove(&key);
+                false
+            }
         }
     }
 
@@ -160,7 +218,38 @@ mod tests {
             let follows = refused.on_received(partition(index), &batch(producer, epoch, sequence), now);
             assert_eq!(follows, expected.then_some(ErrorCode::NotLeaderOrFollower), "{case:?}");
         }
-        assert!(!refused.has_any(|| now));
+        assert!(refused.table.lock().refusals.is_empty());
+    }
+
+    #[test]
+    fn a_batch_follows_a_failure_only_once_the_earlier_ones_cannot_come_again() {
+        use ErrorCode::{InvalidRecord, MessageTooLarge, OutOfOrderSequenceNumber as Gap};
+        // Each step has the second, the sequence, the number of records, the expected result, and the error of the batch.
+        let stories: [&[(u64, i32, usize, bool, ErrorCode)]; 4] = [
+            &[(0, 0, 1, false, MessageTooLarge), (0, 1, 2, true, InvalidRecord), (90, 3, 1, true, ErrorCode::None)],
+            // The client may split the first batch.
+            &[(0, 0, 2, false, MessageTooLarge), (0, 2, 1, false, Gap), (5, 3, 1, true, ErrorCode::None)],
+            // The first batch has failed elsewhere.
+            &[(0, 4, 1, false, Gap), (4, 5, 1, false, Gap), (5, 6, 1, true, ErrorCode::None)],
+            // The first batch is in flight elsewhere, and the client retries the second.
+            &[(0, 4, 1, false, Gap), (8, 4, 1, false, Gap), (9, 5, 1, false, Gap)],
+        ];
+        for story in stories {
+            let refused = RefusedBatches::default();
+            for (second, sequence, count, expected, error) in story {
+                let now = Instant::default() + Duration::from_secs(*second);
+                let mut builder = RecordBatchBuilder::new().producer(ProducerId(7), ProducerEpoch(0), *sequence);
+                for _ in 0..*count {
+                    builder.append(Timestamp(1), None, None);
+                }
+                let batch = builder.build().expect("a small batch");
+                let follows = refused.has_any(|| now) && refused.follows_failure(partition(0), &batch, now);
+                assert_eq!(follows, *expected, "sequence {sequence} at second {second} of {story:?}");
+                if error.is_error() {
+                    refused.on_refused(partition(0), &batch, *error, now);
+                }
+            }
+        }
     }
 
     #[test]

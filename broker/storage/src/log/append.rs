@@ -115,6 +115,7 @@ impl Log {
             bytes: header.size,
             record_count: header.record_count,
             duplicate: false,
+            is_unconfirmed: false,
             rolled,
             flush_due: self.is_flush_due(now),
         })
@@ -227,6 +228,7 @@ impl Log {
             bytes: records.len(),
             record_count: headers.iter().fold(0, |sum: i32, header| sum.saturating_add(header.record_count)),
             duplicate: false,
+            is_unconfirmed: false,
             rolled,
             flush_due: self.is_flush_due(now),
         }))
@@ -249,15 +251,17 @@ impl Log {
         }
     }
 
-    /// Finds the result of the first append of a duplicate, without validating its records again. New records with the sequences
-    /// of an earlier batch are not a duplicate, and the sequence check refuses them.
+    /// Finds the result of the first append of a batch with the same sequences. Errors in its records do not count.
     fn find_duplicate(&self, batch: &CheckedBatch<'_>, origin: AppendOrigin) -> Option<AppendInfo> {
         let header = &batch.header;
         if !header.has_producer() || !origin.is_client() {
             return None;
         }
         let original = self.producers.find_duplicate(header)?;
-        (!self.has_other_records(batch, original)).then(|| self.duplicate_of(header, original))
+        Some(AppendInfo {
+            is_unconfirmed: !self.has_checksum_of(batch, original),
+            ..self.duplicate_of(header, original)
+        })
     }
 
     fn duplicate_of(&self, header: &BatchHeader, original: BatchMetadata) -> AppendInfo {
@@ -282,6 +286,7 @@ impl Log {
             bytes: 0,
             record_count: header.record_count,
             duplicate: true,
+            is_unconfirmed: false,
             rolled: false,
             flush_due: false,
         }

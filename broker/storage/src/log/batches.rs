@@ -29,6 +29,9 @@ pub struct AppendInfo {
     pub record_count: i32,
     /// The batch is a duplicate and was not appended again.
     pub duplicate: bool,
+    /// Only the sequences suggest a duplicate. It must not be acknowledged before [`LogView::confirm_retry`](crate::LogView::confirm_retry)
+    /// has succeeded.
+    pub is_unconfirmed: bool,
     /// A segment was closed. Flush it soon, but not while the request waits (`Log::flush_job`).
     pub rolled: bool,
     /// `flush.messages` or `flush.ms` requires a flush now.

@@ -4,64 +4,80 @@
 //! them. A different checksum proves nothing, because sarama and KafkaJS encode a retry with new timestamps, so the records are
 //! compared with the stored ones.
 //!
-//! The comparison runs under the partition's lock, so it has size limits and does not wait for the disk. If it is not possible, the
-//! batch counts as a retry, as in Kafka.
+//! An append only marks such a batch as [`AppendInfo::is_unconfirmed`]. Nothing is written whatever the comparison finds, so it runs
+//! afterwards in a [`LogView`], without the partition's lock and on a thread that may wait for the disk.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use odradek_common::Offset;
-use odradek_common::fs::File;
-use odradek_records::{BatchHeader, RawRecord, payload, raw_records};
-use parking_lot::Mutex;
+use odradek_common::time::Timestamp;
+use odradek_records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, RawRecord, RecordError, payload, raw_records};
 
-use crate::log::{CheckedBatch, Log, ReadOutcome};
+use crate::error::{AppendError, LogError, ProducerError};
+use crate::log::{AppendInfo, CheckedBatch, Log, LogView};
 use crate::producer_entry::BatchMetadata;
-use crate::read_mode::{FileRole, ReadMode};
-
-/// The largest stored batch that is compared.
-const STORED_BYTES_MAX: usize = 1 << 20;
-/// The limit for decompressing each of the two batches.
-const COMPARED_BYTES_MAX: usize = 4 << 20;
 
 impl Log {
-    /// Whether `batch` is proven to have other keys, values or headers than `original`, which has the same sequences.
-    pub(super) fn has_other_records(&self, batch: &CheckedBatch<'_>, original: BatchMetadata) -> bool {
-        original.crc != Some(batch.header.crc)
-            && self.read_cached(original).and_then(|stored| records_differ(&stored, batch, original)).unwrap_or(false)
-    }
-
-    /// Reads the batch at the offsets of `original`. Returns `None` if it is deleted, unreadable or not in the page cache, and no
-    /// bytes if it is too large.
-    fn read_cached(&self, original: BatchMetadata) -> Option<Vec<u8>> {
-        let from = Offset(original.first_offset());
-        let upper = Offset(original.last_offset + 1);
-        let Ok(ReadOutcome::Slice(slice)) = self.read_now(from, STORED_BYTES_MAX, upper, false) else { return None };
-        let file = slice.file.as_ref()?;
-        let missed = Mutex::new(None);
-        let mut bytes = vec![0; slice.len];
-        ReadMode::CachedOnly(&missed).reader(file, FileRole::Log).read_exact_at(&mut bytes, slice.position).ok()?;
-        Some(bytes)
+    /// Whether `batch` has the checksum of `original`, as it was sent or as it would be stored.
+    pub(super) fn has_checksum_of(&self, batch: &CheckedBatch<'_>, original: BatchMetadata) -> bool {
+        let Some(crc) = original.crc else { return false };
+        let timestamp = Timestamp(original.timestamp);
+        crc == batch.header.crc
+            || batch
+                .stamped(&self.config, Offset::ZERO, batch.header.leader_epoch, timestamp)
+                .is_ok_and(|stamped| stamped.crc_at(batch.records, timestamp) == crc)
     }
 }
 
-/// Returns `None` unless `stored` is the intact original with all its records, and both batches can be decoded.
-fn records_differ(stored: &[u8], batch: &CheckedBatch<'_>, original: BatchMetadata) -> Option<bool> {
-    let header = BatchHeader::parse(stored).ok()?;
-    let stored = stored.get(..header.size)?;
-    header.check_crc(stored).ok()?;
-    // Compaction may have removed the batch, or some of its records.
-    let identity = |it: &BatchHeader| (it.producer_id, it.producer_epoch, it.base_sequence, it.record_count);
-    if header.base_offset.0 != original.first_offset() || identity(&header) != identity(&batch.header) {
-        return None;
+impl LogView {
+    /// Confirms that `sent` is a retry of the stored batch that its append has returned as `original`. If none of the stored records
+    /// can be read, only an equal timestamp confirms it.
+    ///
+    /// # Errors
+    /// OUT_OF_ORDER_SEQUENCE_NUMBER if the records differ or are gone, and the retriable error of a failed read.
+    pub fn confirm_retry(&self, sent: &[u8], original: &AppendInfo) -> Result<(), AppendError> {
+        let header = BatchHeader::parse(sent)?;
+        let has_same_timestamp = header.max_timestamp.0 >= 0 && header.max_timestamp == original.max_timestamp;
+        let is_retry = match self.read_original(&header, original.first_offset) {
+            Ok(Some(stored)) => has_records_of(&stored, &header, sent)?,
+            Err(error) if !has_same_timestamp => return Err(error.into()),
+            Ok(None) | Err(_) => has_same_timestamp,
+        };
+        if is_retry {
+            return Ok(());
+        }
+        Err(ProducerError::SequenceReused { producer: header.producer_id, sequence: header.base_sequence }.into())
     }
-    let stored_payload = payload(&header, stored, COMPARED_BYTES_MAX).ok()?;
-    let sent_payload = payload(&batch.header, batch.records, COMPARED_BYTES_MAX).ok()?;
-    for (stored, sent) in raw_records(&header, &stored_payload).zip(raw_records(&batch.header, &sent_payload)) {
-        if !has_same_content(&stored.ok()?, &sent.ok()?) {
-            return Some(true);
+
+    /// Reads the batch of this producer and sequence at `offset`. Returns `None` if retention or compaction has removed its records.
+    fn read_original(&self, sent: &BatchHeader, offset: Offset) -> Result<Option<Batch>, LogError> {
+        self.dir.check()?;
+        let Some(segment) = self.segments.iter().rfind(|segment| segment.base <= offset.0) else { return Ok(None) };
+        let found = segment.visit_from(&self.dir, offset.0, |position, header| Ok(Some((position, *header))))?;
+        let Some((position, header)) = found else { return Ok(None) };
+        let bytes = segment.read_batch(&self.dir, position, &header)?;
+        header
+            .check_crc(&bytes)
+            .map_err(|error| segment.corruption(&self.dir, position, header.base_offset.0, error.to_string()))?;
+        let identity = |it: &BatchHeader| (it.producer_id, it.producer_epoch, it.base_sequence);
+        let is_original = header.base_offset == offset && identity(&header) == identity(sent);
+        Ok((is_original && header.record_count > 0).then_some(Batch { header, bytes }))
+    }
+}
+
+/// Whether each stored record equals the sent one at its position. Compaction may have removed some of the stored ones.
+fn has_records_of(stored: &Batch, header: &BatchHeader, sent: &[u8]) -> Result<bool, RecordError> {
+    let stored_payload = payload(&stored.header, &stored.bytes, DECOMPRESSED_BYTES_MAX)?;
+    let sent_payload = payload(header, sent, DECOMPRESSED_BYTES_MAX)?;
+    let mut sent_records = (stored.header.base_offset.0..).zip(raw_records(header, &sent_payload));
+    for record in raw_records(&stored.header, &stored_payload) {
+        let record = record?;
+        let Some((_, sent)) = sent_records.find(|(offset, _)| *offset == record.offset.0) else { return Ok(false) };
+        if !has_same_content(&record, &sent?) {
+            return Ok(false);
         }
     }
-    Some(false)
+    Ok(true)
 }
 
 fn has_same_content<'a>(stored: &RawRecord<'a>, sent: &RawRecord<'a>) -> bool {

@@ -28,7 +28,11 @@ fn pair(codec: Codec, time: Timestamp, key: &str, value: Option<&str>, header: &
 
 /// Returns the first offset of the stored batch.
 fn send(log: &mut Log, batch: &[u8]) -> Result<i64, ErrorCode> {
-    append(log, batch).map(|info| info.first_offset.0).map_err(|error| error.code())
+    let info = append(log, batch).map_err(|error| error.code())?;
+    if info.is_unconfirmed {
+        log.view().confirm_retry(batch, &info).map_err(|error| error.code())?;
+    }
+    Ok(info.first_offset.0)
 }
 
 #[test]
@@ -71,7 +75,7 @@ fn new_records_with_the_sequences_of_a_recent_batch_are_refused() {
 }
 
 #[test]
-fn a_retry_is_acknowledged_after_compaction_and_deletion() {
+fn after_compaction_a_retry_is_confirmed_by_the_remaining_records_or_by_its_timestamp() {
     let config = LogConfig { cleanup_compact: true, ..LogConfig::default() };
     // A later batch replaces the first record of the original, or both.
     for replaced in [1, 2] {
@@ -84,15 +88,20 @@ fn a_retry_is_acknowledged_after_compaction_and_deletion() {
         log.set_high_watermark(log.log_end());
         try_clean(&mut log, None, CLEANER, NOW).expect("cleaned").expect("something to clean");
         assert_eq!(content(&log).len(), 2);
-        let retry = fill(builder(), 2, 10, LATER);
-        assert_eq!(send(&mut log, &retry), Ok(0), "{replaced} compacted");
-        log.delete_records_before(Offset(2)).expect("deleted");
-        assert_eq!(send(&mut log, &retry), Ok(0), "{replaced} compacted, and deleted");
+        let restamped = if replaced == 1 { Ok(0) } else { REFUSED };
+        for (case, batch, expected) in [
+            ("the same bytes", fill(builder(), 2, 10, NOW), Ok(0)),
+            ("another codec", fill(builder().compression(Codec::Lz4), 2, 10, NOW), Ok(0)),
+            ("new timestamps", fill(builder(), 2, 10, LATER), restamped),
+            ("other records", fill(builder(), 2, 11, LATER), REFUSED),
+        ] {
+            assert_eq!(send(&mut log, &batch), expected, "{case}, {replaced} compacted");
+        }
     }
 }
 
 #[test]
-fn a_retry_of_a_corrupt_batch_is_acknowledged() {
+fn a_corrupt_batch_confirms_only_a_retry_with_its_checksum() {
     let fs = MemFs::new();
     let home = Home::memory(&fs);
     let mut log = home.open(&LogConfig::default(), Recovery::NEW);
@@ -101,17 +110,18 @@ fn a_retry_of_a_corrupt_batch_is_acknowledged() {
     // The last byte of the value.
     let position = original.len() - 2;
     fs.corrupt(&home.file("00000000000000000000.log"), |bytes| bytes[position] ^= 1).expect("changed");
-    assert_eq!(send(&mut log, &fill(builder(), 1, 10, LATER)), Ok(0));
+    assert_eq!(send(&mut log, &original), Ok(0));
+    assert_eq!(send(&mut log, &fill(builder(), 1, 10, LATER)), Err(ErrorCode::KafkaStorageError));
 }
 
 #[test]
-fn a_batch_above_the_size_limits_is_recognised_by_its_sequences() {
+fn large_batches_are_compared_too() {
     let config = LogConfig { max_message_bytes: 8 << 20, ..LogConfig::default() };
-    for (codec, value_bytes) in [(Codec::None, 2 << 20), (Codec::Lz4, 5 << 20)] {
+    for (codec, bytes) in [(Codec::None, 2 << 20), (Codec::Lz4, 5 << 20)] {
         let home = Home::memory(&MemFs::new());
         let mut log = home.open(&config, Recovery::NEW);
-        for bytes in [value_bytes, 10] {
-            assert_eq!(send(&mut log, &fill(builder().compression(codec), 1, bytes, NOW)), Ok(0), "{codec:?}");
+        for (bytes, time, expected) in [(bytes, NOW, Ok(0)), (bytes, LATER, Ok(0)), (10, NOW, REFUSED)] {
+            assert_eq!(send(&mut log, &fill(builder().compression(codec), 1, bytes, time)), expected, "{codec:?}");
         }
         assert_eq!(log.log_end(), Offset(1));
     }

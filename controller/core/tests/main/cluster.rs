@@ -349,7 +349,9 @@ fn check_invariants(before: &Image, after: &Image, has_losses: bool) {
         assert!(!distinct.is_empty() && distinct.len() == partition.replicas.len(), "replicas of {at}");
         assert_eq!(partition.directories.len(), partition.replicas.len(), "directories of {at}");
         assert!(partition.isr.iter().all(|id| distinct.contains(id)), "isr of {at}");
-        assert!(partition.isr.iter().all(|id| after.is_active(*id)), "an inactive broker is in the isr of {at}");
+        let awaits_last_leader = partition.isr.len() == 1 && partition.isr == partition.last_known_elr;
+        let are_active = partition.isr.iter().all(|id| after.is_active(*id));
+        assert!(are_active != awaits_last_leader, "only an awaited last leader is inactive in the isr of {at}");
         assert!(partition.elr.iter().all(|id| distinct.contains(id)), "elr of {at}");
         assert!(!partition.elr.iter().any(|id| partition.isr.contains(id)), "elr and isr of {at}");
         let moving = partition.adding.iter().chain(&partition.removing);
@@ -360,7 +362,7 @@ fn check_invariants(before: &Image, after: &Image, has_losses: bool) {
             assert!(partition.isr.contains(&partition.leader), "the leader is not in the isr of {at}");
             assert!(partition.last_known_elr.is_empty(), "led, but with a last known leader: {at}");
         } else {
-            assert!(partition.isr.is_empty(), "in sync, but not led: {at}");
+            assert!(partition.isr.is_empty() || awaits_last_leader, "in sync, but not led: {at}");
             let is_lost = has_losses && partition.elr.is_empty() && partition.last_known_elr.is_empty();
             assert!(is_lost || partition.last_known_elr.len() == 1, "nobody is remembered as the leader of {at}");
         }

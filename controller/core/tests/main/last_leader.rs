@@ -1,67 +1,86 @@
 //! The wait for the last leader after all replicas were stopped gracefully.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use odradek_common::{BrokerId, TopicPartition};
+use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition, TopicPartition};
+use odradek_controller_core::Event;
 use odradek_controller_core::elect_leaders::ElectionType;
-use odradek_controller_core::{Event, LAST_LEADER_TIMEOUT, TICK_INTERVAL};
+use odradek_controller_core::heartbeat::Heartbeat;
 
 use crate::cluster::{Broker, Cluster, settings};
-use crate::losses::stopped;
 
-const OFFLINE: &str = "leader -1 isr [] elr [2,3] last 3";
-const SECOND: Duration = Duration::from_secs(1);
+const WAITING: &str = "leader -1 isr [3] elr [2] last 3";
+const MINIMUM: &str = "min.insync.replicas=2";
 
-/// Broker 2 has returned and waits for broker 3. Returns the new process of broker 2 and the stopped one of broker 3.
-fn waiting() -> (Cluster, Broker, Broker) {
-    let (mut cluster, brokers) = stopped(2);
-    // The wait counts from the return, not from the stop.
-    cluster.pass(SECOND * 60, &mut []);
+fn may_stop(cluster: &mut Cluster, broker: &Broker, is_resigning: bool, has_sole_copy: bool) -> bool {
+    let topic_id = cluster.image.topic_by_name("t").expect("created").id;
+    let at = TopicIdPartition { topic_id, partition: PartitionIndex(0) };
+    let message = Heartbeat {
+        metadata_offset: cluster.image.offset(),
+        want_shutdown: true,
+        is_resigning,
+        sole_copies: BTreeSet::from_iter(has_sole_copy.then_some(at)),
+        ..Heartbeat::default()
+    };
+    cluster.heartbeat(broker, message).expect("registered").should_shut_down
+}
+
+/// Brokers 1 and 2 have stopped, and broker 3 is resigning.
+fn resigning() -> (Cluster, Vec<Broker>) {
+    let mut cluster = Cluster::new(settings(&[MINIMUM]));
+    let brokers: Vec<Broker> = (1..=3).map(|id| cluster.start(id)).collect();
+    cluster.has_losses = true;
+    cluster.create_on("t", &[3, 1, 2]);
+    for follower in &brokers[..2] {
+        assert!(may_stop(&mut cluster, follower, true, false));
+        cluster.kill(follower);
+    }
+    for _ in 0..2 {
+        assert!(!may_stop(&mut cluster, &brokers[2], true, false), "the sole copies are not known yet");
+        assert_eq!(cluster.state("t"), WAITING);
+    }
+    (cluster, brokers)
+}
+
+/// Broker 2 has returned and waits for broker 3. Returns the new process of broker 2 and the stopped ones.
+fn waiting() -> (Cluster, Broker, Vec<Broker>) {
+    let (mut cluster, brokers) = resigning();
+    assert!(may_stop(&mut cluster, &brokers[2], false, true));
+    cluster.kill(&brokers[2]);
     let two = cluster.start_after(2, brokers[1].epoch);
-    assert_eq!(cluster.state("t"), OFFLINE);
-    (cluster, two, brokers[2].clone())
-}
-
-fn has_timed_out(cluster: &Cluster) -> bool {
-    cluster.events.contains(&Event::LastLeaderTimedOut { successor: BrokerId(2), partitions: 1 })
+    assert_eq!(cluster.state("t"), WAITING);
+    assert!(cluster.events.contains(&Event::LastLeaderAwaited { broker: BrokerId(3), partitions: 1 }));
+    (cluster, two, brokers)
 }
 
 #[test]
-fn the_last_leader_leads_again_if_it_returns_in_time() {
-    let (mut cluster, mut two, three) = waiting();
-    cluster.pass(LAST_LEADER_TIMEOUT - SECOND, &mut [&mut two]);
-    let mut three = cluster.start_after(3, three.epoch);
-    assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
-    cluster.pass(LAST_LEADER_TIMEOUT, &mut [&mut two, &mut three]);
-    assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
-    assert!(!has_timed_out(&cluster));
-}
-
-#[test]
-fn a_last_leader_that_has_registered_but_is_still_fenced_is_awaited() {
-    let (mut cluster, brokers) = stopped(2);
+fn a_last_leader_with_a_sole_copy_is_awaited_for_any_time_and_by_any_controller() {
+    let (mut cluster, mut two, brokers) = waiting();
+    cluster.change_leader(settings(&[MINIMUM]));
+    cluster.pass(Duration::from_secs(400), &mut [&mut two]);
+    assert_eq!(cluster.state("t"), WAITING);
     let mut three = cluster.join(3, brokers[2].epoch);
-    cluster.start_after(2, brokers[1].epoch);
-    assert_eq!(cluster.state("t"), OFFLINE);
+    assert_eq!(cluster.state("t"), WAITING);
     cluster.beat(&mut three).expect("registered");
     assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
 }
 
 #[test]
-fn another_eligible_replica_leads_after_the_timeout() {
-    let (mut cluster, mut two, _) = waiting();
-    cluster.pass(LAST_LEADER_TIMEOUT - TICK_INTERVAL, &mut [&mut two]);
-    assert_eq!(cluster.state("t"), OFFLINE);
-    cluster.pass(TICK_INTERVAL, &mut [&mut two]);
+fn a_last_leader_without_a_sole_copy_is_not_awaited() {
+    let (mut cluster, brokers) = resigning();
+    assert!(may_stop(&mut cluster, &brokers[2], false, false));
+    cluster.start_after(2, brokers[1].epoch);
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
-    assert!(has_timed_out(&cluster));
 }
 
 #[test]
-fn a_new_controller_ends_the_wait() {
-    let (mut cluster, _, _) = waiting();
-    cluster.change_leader(settings(&["min.insync.replicas=2"]));
-    cluster.tick();
+fn a_last_leader_that_crashes_during_its_shutdown_is_not_awaited() {
+    let (mut cluster, brokers) = resigning();
+    let mut two = cluster.start_after(2, brokers[1].epoch);
+    assert_eq!(cluster.state("t"), WAITING);
+    cluster.kill(&brokers[2]);
+    cluster.pass(Duration::from_secs(10), &mut [&mut two]);
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
 }
 
@@ -73,10 +92,16 @@ fn the_wait_ends_when_the_last_leader_registers_after_an_unclean_shutdown() {
 }
 
 #[test]
+fn the_wait_ends_when_the_last_leader_is_unregistered() {
+    let (mut cluster, _, _) = waiting();
+    cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(3))).expect("registered");
+    assert_eq!(cluster.state("t"), "leader 2 isr [2]");
+}
+
+#[test]
 fn an_unclean_election_ends_the_wait_with_the_eligible_replica() {
-    let (mut cluster, brokers) = stopped(2);
+    let (mut cluster, _, brokers) = waiting();
     cluster.start_after(1, brokers[0].epoch);
-    cluster.start_after(2, brokers[1].epoch);
     let partitions = [TopicPartition::new("t", 0)];
     cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Unclean, Some(&partitions[..])));
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");

@@ -39,6 +39,24 @@ fn only_a_partition_that_never_held_a_record_insists_on_sequence_0() {
     });
 }
 
+/// aiokafka does not reuse the sequences of a failed batch.
+#[test]
+fn a_producer_continues_in_an_empty_partition_after_its_first_batch_has_failed() {
+    Spec::new(1, 1).run(|cluster| {
+        let mut client = cluster.client();
+        let address = cluster.broker(1).advertised();
+        client.create_topic(&NewTopic::new(TOPIC, 1, 1).config("max.message.bytes", 1_000))?;
+        let producer = Producer::new(&mut client, address)?;
+        let mut send = |sequence, bytes| {
+            let batch = producer.batch(sequence, &values("v", 1, bytes));
+            anyhow::Ok(client.connection(address)?.produce(TOPIC, 0, &batch, -1)?.error)
+        };
+        let too_large = error::MESSAGE_TOO_LARGE;
+        assert_eq!([send(0, 2_000)?, send(1, 2_000)?, send(2, 10)?, send(3, 10)?], [too_large, too_large, 0, 0]);
+        Ok(())
+    });
+}
+
 #[test]
 fn a_batch_that_came_before_its_topic_is_not_overtaken_although_another_producer_has_written() {
     Spec::new(1, 1).run(|cluster| {

@@ -129,7 +129,8 @@ fn planned_changes(cluster: &mut Cluster<'_>) {
     cluster.history.stop.store(true, Ordering::Relaxed);
 }
 
-/// The last leader acknowledges records alone. Broker 2 is eligible too, and returns before it.
+/// The last leader acknowledges records alone. It restarts once more while it is alone. Broker 2 is eligible too, and returns
+/// long before it.
 fn last_leader(cluster: &mut Cluster<'_>) {
     create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
     let watcher = PartitionWatcher::start(cluster, TOPIC);
@@ -139,12 +140,15 @@ fn last_leader(cluster: &mut Cluster<'_>) {
         producer.until_acknowledged(cluster, 30);
         cluster.shut_down(&broker(id), SECOND * 30);
     }
+    producer.stop(cluster);
+    cluster.restart(&broker(3));
+    cluster.run_for(SECOND * 3);
+    cluster.shut_down(&broker(3), SECOND * 30);
     for id in 1..=3 {
-        cluster.run_for(SECOND);
         cluster.restart(&broker(id));
+        cluster.run_for(SECOND * 10);
     }
     cluster.await_full_isr(super::LONG);
-    producer.until_acknowledged(cluster, 30);
 
     producer.check_kept(cluster);
     cluster.history.stop.store(true, Ordering::Relaxed);

@@ -1,0 +1,50 @@
+//! Holds back the response to a produce request until its supposed retries have been compared with the stored batches.
+//!
+//! The comparison may have to read the disk and to decompress large batches, so it runs on the disk pool. It appends nothing, so later
+//! requests of the same client need not wait for it.
+
+use bytes::Bytes;
+use odradek_common::Uuid;
+use odradek_node::World;
+use odradek_node::world::{DiskWork, Lane};
+
+use crate::partition::UnconfirmedRetry;
+use crate::requests::{AppendResult, Outcome};
+
+/// One partition's batch that awaits its comparison.
+pub(super) struct RetryCheck {
+    /// Its place in the request.
+    pub part: usize,
+    pub records: Bytes,
+    pub retry: Box<UnconfirmedRetry>,
+    pub disk: Option<Uuid>,
+}
+
+/// Replaces the results of the batches that are not confirmed.
+pub(super) fn confirm(
+    world: &World,
+    checks: Vec<RetryCheck>,
+    outcome: Outcome<Vec<AppendResult>>,
+) -> Outcome<Vec<AppendResult>> {
+    if checks.is_empty() {
+        return outcome;
+    }
+    let world = world.clone();
+    Outcome::Waiting(Box::pin(async move {
+        let mut refusals = Vec::new();
+        for RetryCheck { part, records, retry, disk } in checks {
+            let compare = move || retry.view.confirm_retry(&records, &retry.original);
+            if let Err(error) = world.on_lane(Lane { work: DiskWork::Request, disk }, compare).await {
+                refusals.push((
+                    part,
+                    AppendResult { message: Some(error.to_string()), ..AppendResult::failed(error.code()) },
+                ));
+            }
+        }
+        let mut results = outcome.wait().await;
+        for (part, refusal) in refusals {
+            results[part] = refusal;
+        }
+        results
+    }))
+}
