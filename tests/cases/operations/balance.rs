@@ -10,7 +10,7 @@ use odradek_tests::disk::SmallDisk;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
-use super::reassignment::ok;
+use super::reassignment::{keeping_acks_1, ok};
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -168,7 +168,12 @@ fn brokers_are_evened_out_by_their_reported_sizes_and_a_cordoned_one_gets_nothin
         })?;
         ensure_eq!(until(cluster, "advising", None)?["moves"], json!([]));
         cli.says("reassign run big:0=3", 1, "cordoned")?;
-        cli.ok("config set brokers odradek.balance.mode=full")?;
+        keeping_acks_1(cluster, &["big", "large"], || {
+            cli.ok("config set brokers odradek.balance.mode=full")?;
+            wait_for("a leader has moved", LIMIT, || {
+                Ok((client.leader("big", 0)?.0 == 2 || client.leader("large", 0)?.0 == 2).then_some(()))
+            })
+        })?;
         until(cluster, "balanced", None)?;
         let mut brokers_of = |topic: &str| -> Result<Vec<i32>> {
             Ok(client.metadata(Some(&[topic]))?.partition(topic, 0).map(|one| one.replicas.clone()).unwrap_or_default())

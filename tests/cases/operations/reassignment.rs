@@ -1,12 +1,14 @@
 //! Partitions move under load, records are deleted, leaders chosen, a broker retired: by the command line, as an operator
 //! would.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::Cli;
 use odradek_tests::client::NewTopic;
+use odradek_tests::wire::{Batch, error};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::Value;
 
@@ -29,6 +31,44 @@ fn refused(cluster: &Cluster, line: &str, words: &str) -> anyhow::Result<()> {
     let is_json = ended.out.lines().all(|line| serde_json::from_str::<Value>(line).is_ok());
     ensure!(is_json && ended.code != Some(0) && ended.text().contains(words), "expected {words}: {ended}");
     Ok(())
+}
+
+/// Runs `change` while one producer for each topic writes to partition 0 with acks=1, and checks that no acknowledged record is lost.
+pub(super) fn keeping_acks_1<T>(
+    cluster: &Cluster,
+    topics: &[&str],
+    change: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let stop = AtomicBool::new(false);
+    let produce = |topic: &str| {
+        let mut client = cluster.client();
+        let mut acknowledged = Vec::new();
+        while acknowledged.is_empty() || !stop.load(Ordering::Relaxed) {
+            let value = acknowledged.len().to_string().into_bytes();
+            let batch = Batch::of(std::slice::from_ref(&value)).encode();
+            let (code, offset) = client.at_leader(topic, 0, |connection| {
+                connection.produce(topic, 0, &batch, 1).map(|answer| (answer.error, answer.base_offset))
+            })?;
+            ensure_eq!(code, error::NONE, "a produce to {topic}");
+            acknowledged.push((offset, value));
+        }
+        // This commits all earlier records.
+        client.produce(topic, 0, &values("last", 1, 10))?;
+        let records = client.read_all(topic, 0, acknowledged[0].0)?;
+        let stored = BTreeSet::from_iter(records.into_iter().map(|record| (record.offset, record.value)));
+        let lost =
+            Vec::from_iter(acknowledged.iter().filter(|record| !stored.contains(*record)).map(|record| record.0));
+        ensure!(lost.is_empty(), "{topic} has lost the acknowledged records at {lost:?}");
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let produce = &produce;
+        let producers = Vec::from_iter(topics.iter().map(|topic| scope.spawn(move || produce(topic))));
+        let changed = change();
+        stop.store(true, Ordering::Relaxed);
+        producers.into_iter().try_for_each(|producer| producer.join().expect("no panic"))?;
+        changed
+    })
 }
 
 #[test]
@@ -121,7 +161,12 @@ fn retires(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(plan["partitions"][0]["bytes"].as_u64().is_some_and(|bytes| bytes > 50_000), "{plan}");
     let dry = ok(cluster, "broker decommission 4 --dry-run")?;
     ensure!(dry["partitions_left"] == 1, "{dry}");
-    let done = ok(cluster, "broker decommission 4")?;
+    ok(cluster, "reassign run moved:0=4,2,3")?;
+    wait_for("broker 4 leads", Duration::from_secs(30), || {
+        ok(cluster, "elect preferred moved:0")?;
+        Ok((client.leader("moved", 0)?.0 == 4).then_some(()))
+    })?;
+    let done = keeping_acks_1(cluster, &["moved"], || ok(cluster, "broker decommission 4"))?;
     ensure!(done["state"] == "decommissioned", "{done}");
     let state = client.wait_isr("moved", 0, &[1, 2, 3])?;
     ensure!(!state.replicas.contains(&4), "{state:?}");
