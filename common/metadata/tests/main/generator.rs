@@ -40,7 +40,7 @@ pub fn broker(number: i32, epoch: i64) -> Record {
             security_protocol: "PLAINTEXT".to_owned(),
         }],
         features: vec![proto::FeatureRange { name: "metadata.version".to_owned(), min_level: 1, max_level: 30 }],
-        rack: (number.is_multiple_of(2)).then(|| "a".to_owned()),
+        rack: (number % 2 == 0).then(|| "a".to_owned()),
         fenced: number % 3 == 0,
         in_controlled_shutdown: false,
         decommissioning: number % 5 == 0,
@@ -118,7 +118,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
             from_offset: (small(3) == 0).then_some(number.into()),
             count: small(7),
             is_acknowledged: small(8) == 0,
-            witnesses: vec![2; usize::from(number % 2 == 0)],
+            witnesses: vec![2; usize::from(number.is_multiple_of(2))],
             ..Default::default()
         }))),
         (8, _) => config(4, if small(2) == 0 { "" } else { "1" }, "num.io.threads", (small(3) > 0).then_some("9")),
