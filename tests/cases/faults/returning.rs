@@ -290,7 +290,7 @@ fn a_replica_gets_its_removed_first_segment_back() {
             if is_killed {
                 cluster.broker(1).kill()?
             } else {
-                drop(cluster.broker(1).stop()?)
+                cluster.broker(1).stop().map(drop)?
             }
             remove_first_segment(cluster.broker(1))?;
             client.wait_isr(TOPIC, 0, &[2, 3])?;

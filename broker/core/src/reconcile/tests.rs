@@ -1,6 +1,7 @@
 //! One table for each reason of a cut.
 
 use odradek_common::{PartitionIndex, TopicIdPartition, Uuid};
+use odradek_metadata::losses::LossCause;
 use odradek_metadata::proto::Record;
 use odradek_metadata::{Image, RECOVERY_EPOCH_GAP};
 

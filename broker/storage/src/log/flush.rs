@@ -123,7 +123,7 @@ impl Log {
             Err(error) => {
                 // None of the files will be synced now, so all of them are marked again.
                 let first = self.segment_index(self.recovery_point);
-                let leaving = self.leaving.map_or(i64::MIN, |leaving| leaving.end);
+                let leaving = self.leaving.as_ref().map_or(i64::MIN, |leaving| leaving.end);
                 let kept = self.segments.iter_mut().skip(first).filter(|segment| segment.base >= leaving);
                 kept.for_each(|segment| Arc::make_mut(segment).mark_unsynced());
                 self.epochs.mark_unsynced();
@@ -174,7 +174,7 @@ impl Log {
             .segments
             .get(self.segment_index(flushed.until))
             .is_some_and(|segment| segment.base == flushed.until.0 && segment.base > flushed.active.0);
-        let may_bring_back = self.leaving.is_some_and(|leaving| leaving.is_unsynced);
+        let may_bring_back = self.leaving.as_ref().is_some_and(|leaving| leaving.is_unsynced);
         if flushed.truncations == self.dir.truncations() && !begins_there && !may_bring_back {
             self.recovery_point = self.recovery_point.max(flushed.until);
             self.check_offsets();
