@@ -219,7 +219,6 @@ impl Draft {
             self.marks.holds_move(image, at, partition, remaining, removing)
         };
         let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
-        let awaits_last_leader = |_: BrokerId| false;
         let default_directory = |id: BrokerId| default_directory(image, id);
         let change =
             PartitionChange::new(partition, at, &can_lead, settings.min_in_sync_of(partition), settings.elr_enabled)
@@ -227,7 +226,6 @@ impl Draft {
                 .is_whole(&is_whole)
                 .holds_move(&holds_move)
                 .is_furthest(&is_furthest)
-                .awaits_last_leader(&awaits_last_leader)
                 .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
         if let Some(replicas) = &record.replicas {

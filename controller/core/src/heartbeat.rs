@@ -91,7 +91,7 @@ impl Decider {
             if message.want_shutdown {
                 reply.should_shut_down = true;
             } else if !message.want_fence && !broker.fenced_by_operator && caught_up && log_dir_online {
-                draft.unfence(&broker, now, &self.settings);
+                draft.unfence(&broker, &self.settings);
                 self.continue_decommissions(&mut draft, context.now);
             }
         } else if draft.image.broker(id).is_some_and(|broker| broker.fenced) {
@@ -236,7 +236,7 @@ impl Draft {
         self.event(Event::BrokerFenced { broker: broker.id, reason });
     }
 
-    fn unfence(&mut self, broker: &BrokerRegistration, _now: Instant, settings: &Settings) {
+    fn unfence(&mut self, broker: &BrokerRegistration, settings: &Settings) {
         assert!(!broker.fenced_by_operator, "no heartbeat ends the fencing by an operator");
         self.push(Kind::BrokerRegistrationChange(proto::BrokerRegistrationChangeRecord {
             fenced: Some(false),

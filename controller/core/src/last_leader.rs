@@ -11,8 +11,6 @@
 //! Any sign of a failure removes the broker from the ISR as usual: a crash before step 3, a registration after an unclean shutdown,
 //! a lost log or directory, or its unregistration. An unclean election also ends the wait.
 
-use std::time::Duration;
-
 use odradek_common::{BrokerId, TopicIdPartition};
 use odradek_metadata::{Image, PartitionRegistration};
 
@@ -20,9 +18,6 @@ use crate::decider::{Draft, Event};
 use crate::effective::TopicSettingsCache;
 use crate::elections::{IsrDeparture, can_lead};
 use crate::settings::Settings;
-
-/// The longest wait for a last leader that has crashed.
-pub(crate) const LAST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the partition has eligible leader replicas, and its only in-sync replica is this broker, with its directory online.
 fn is_last_before_elr(image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {

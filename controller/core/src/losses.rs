@@ -25,6 +25,7 @@
 //! knows none, and may enter a loss that is none.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -36,9 +37,11 @@ use odradek_metadata::{Image, PartitionRegistration};
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::{TopicSettings, is_durable};
 use crate::elections::can_lead;
-use crate::last_leader::LAST_LEADER_TIMEOUT;
 use crate::ledger;
 use crate::settings::Settings;
+
+/// The time for which an intact replica waits for the reports of replicas that may have further records with `acks=1`.
+const LAST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A report on a broker's logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -57,7 +57,6 @@ pub struct PartitionChange<'a> {
     is_whole: &'a dyn Fn(BrokerId) -> bool,
     holds_move: &'a dyn Fn(&[BrokerId], &[BrokerId]) -> bool,
     is_furthest: &'a dyn Fn(BrokerId) -> bool,
-    awaits_last_leader: &'a dyn Fn(BrokerId) -> bool,
     min_insync_replicas: usize,
     elr_enabled: bool,
     election: Election,
@@ -92,7 +91,6 @@ impl<'a> PartitionChange<'a> {
             is_whole: &|_| true,
             holds_move: &|_, _| false,
             is_furthest: &|_| true,
-            awaits_last_leader: &|_| false,
             min_insync_replicas,
             elr_enabled,
             election: Election::Online,
@@ -133,12 +131,6 @@ impl<'a> PartitionChange<'a> {
     /// `is_furthest` says of the last known leader whether no other replica can have records that it lacks.
     pub fn is_furthest(mut self, is_furthest: &'a dyn Fn(BrokerId) -> bool) -> Self {
         self.is_furthest = is_furthest;
-        self
-    }
-
-    /// `awaits` says whether a member of the ELR still waits for the last leader. It counts only while that leader is in the ELR too.
-    pub fn awaits_last_leader(mut self, awaits: &'a dyn Fn(BrokerId) -> bool) -> Self {
-        self.awaits_last_leader = awaits;
         self
     }
 
@@ -310,21 +302,17 @@ impl<'a> PartitionChange<'a> {
     }
 
     fn find_leader(&self) -> (BrokerId, Elected) {
-        let last_leader = self.eligible_last_leader();
-        if let Some(leader) = last_leader
+        if let Some(leader) = self.eligible_last_leader()
             && (self.can_lead)(leader)
         {
             return (leader, Elected::Clean(leader));
         }
-        // An unclean election must not pass over a member of the ELR, because it would then choose a replica with fewer records.
-        let may_wait = last_leader.is_some() && self.election != Election::Unclean;
-        let waits = |id: BrokerId| may_wait && (self.awaits_last_leader)(id);
         // A leader without room stops all producers, and a corrupt one only some readers. Among equals, the current leader stays.
         let flaws = |id: &BrokerId| (!(self.has_room)(*id), !(self.is_whole)(*id));
         let is_wanted = |id: &&BrokerId| self.election == Election::Preferred && flaws(id) == (false, false);
         let preferred = self.replicas.first().filter(is_wanted).copied();
         let candidates = preferred.into_iter().chain([self.partition.leader]).chain(self.replicas.iter().copied());
-        let able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id) && !waits(*id));
+        let able = candidates.filter(|id| self.is_in_sync(*id) && (self.can_lead)(*id));
         if let Some(leader) = able.clone().find(|id| flaws(id) == (false, false)).or_else(|| able.min_by_key(flaws)) {
             return (leader, Elected::Clean(leader));
         }
