@@ -102,7 +102,7 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
     reader.explain_missing_key();
     output::print(context.output, &summary, text)?;
     interrupt.exit_if_caught();
-    Ok(())
+    reader.consumer.check_complete()
 }
 
 async fn target_context(context: &Context, command: &TopicCopyArgs) -> Result<Context, ClientError> {

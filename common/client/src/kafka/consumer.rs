@@ -104,6 +104,8 @@ pub struct Consumer {
     may_be_compacted: Option<bool>,
     /// See [`Self::check_complete`].
     missing_offsets: u64,
+    /// The offset of each partition that was last fetched again because of a fault.
+    refetched: BTreeMap<i32, i64>,
 }
 
 impl Consumer {
@@ -123,6 +125,7 @@ impl Consumer {
             codecs: BTreeMap::new(),
             may_be_compacted: None,
             missing_offsets: 0,
+            refetched: BTreeMap::new(),
             cluster,
         }
     }
@@ -356,7 +359,8 @@ impl Consumer {
                 }
                 Continuity::Gap(base) => from..base,
             };
-            if self.meets_corruption(partition, from).await {
+            if self.meets_corruption(partition, from).await
+ || self.may_be_compacted == Some(false) && self.is_first_fault(partition, from) {
                 return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await.map(|()| None);
             }
             if self.note_missing(partition, from..gap.end.min(wanted.end)) {
@@ -394,10 +398,15 @@ impl Consumer {
         offsets: &Range<i64>,
         error: &str,
     ) -> Result<(), ClientError> {
-        if self.is_leader_corrupt(partition, offsets).await {
+        if self.is_leader_corrupt(partition, offsets).await || self.is_first_fault(partition, offsets.start) {
             return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await;
         }
         Err(ClientError::failed(format!("{}-{partition}, from offset {}: {error}", self.cluster.topic, offsets.start)))
+    }
+
+    /// The leader may have been repaired between the fetch and its check, so each fault is fetched twice.
+    fn is_first_fault(&mut self, partition: i32, offset: i64) -> bool {
+        self.refetched.insert(partition, offset) != Some(offset)
     }
 
     /// Has the leader check the segments with these offsets and the one before. A missing segment shows at the end of its predecessor.
