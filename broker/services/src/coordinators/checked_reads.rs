@@ -45,10 +45,12 @@ impl CheckedLog {
         let found =
             self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
         let Some(range) = &found.records else { return Ok(Bytes::new()) };
+        let replica = self.replicas.describe_partition(self.id);
+        let log_end = replica.ok_or(ReadFailure::Log(ErrorCode::NotLeaderOrFollower))?.log_end;
         let mut bytes = vec![0; range.len];
         let read = range.file.read_exact_at(&mut bytes, range.position).map_err(ReadFailure::Io);
-        let length = read
-            .and_then(|()| sound_length(&bytes, from, found.bound).map_err(|fault| ReadFailure::Corrupt(from, fault)));
+        let length =
+            read.and_then(|()| sound_length(&bytes, from, log_end).map_err(|fault| ReadFailure::Corrupt(from, fault)));
         bytes.truncate(length.inspect_err(|_| self.replicas.suspect(self.id, from))?);
         Ok(bytes.into())
     }

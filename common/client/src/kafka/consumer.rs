@@ -360,7 +360,8 @@ impl Consumer {
                 Continuity::Gap(base) => from..base,
             };
             if self.meets_corruption(partition, from).await
- || self.may_be_compacted == Some(false) && self.is_first_fault(partition, from) {
+                || self.may_be_compacted == Some(false) && self.is_first_fault(partition, from)
+            {
                 return self.recover(AttemptFailure::Refused(ErrorCode::KafkaStorageError)).await.map(|()| None);
             }
             if self.note_missing(partition, from..gap.end.min(wanted.end)) {
