@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use odradek_common::fs::Fs as _;
+use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
 use super::keys::{
