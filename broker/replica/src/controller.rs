@@ -80,7 +80,7 @@ pub trait ControllerChannel: Send + Sync {
 
     /// Takes this broker's replica out of the ISR and the ELR, so that it can copy its log from the leader of this epoch. Fails
     /// if the partition cannot do without it, and with UNSUPPORTED_VERSION if the controller does not know the request.
-    fn leave_isr_for_repair(&self, _: TopicIdPartition, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
+    fn leave_isr_for_repair(&self, _: LogReport, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
         Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
     }
 

@@ -108,6 +108,25 @@ impl ControllerChannel for ControllerRequests {
         })
     }
 
+    fn leave_isr_for_repair(&self, report: LogReport, epoch: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
+        
+        let request = proto::ReportLogsRequest {
+            broker_id: self.broker_id.0,
+            broker_epoch: self.broker_epoch.get().0,
+            logs: vec![proto::LogReport { leaves_for_repair_at: Some(epoch.0), ..log_report(&report) }],
+        };
+        let client = self.client.clone();
+        Box::pin(async move {
+            let response = client.report_logs(request, TIMEOUT).await.map_err(failure_code)?;
+            let result = response.results.first();
+            match error_code(result.map_or(response.error_code, |result| result.error_code)) {
+                ErrorCode::None if result.is_some_and(|result| result.has_left) => Ok(()),
+                ErrorCode::None => Err(ErrorCode::UnsupportedVersion),
+                error => Err(error),
+            }
+        })
+    }
+
     fn report_losses(&self, losses: Vec<Loss>) -> BoxFuture<Result<(), ErrorCode>> {
         let request = proto::ReportLossesRequest {
             broker_id: self.broker_id.0,

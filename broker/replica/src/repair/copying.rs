@@ -12,6 +12,7 @@ use odradek_common::LeaderEpoch;
 use odradek_common::seeded_bugs::{Bug, active};
 
 use super::job::{AttemptEnd, RepairAttempt};
+use crate::controller::LogReport;
 use crate::partition::Cut;
 
 /// Producers wait while an in-sync replica does not fetch.
@@ -44,7 +45,9 @@ impl RepairAttempt<'_> {
         let context = &self.repairs.context;
         let epoch = self.replica.leader_epoch;
         if context.registry.counts_as_whole(&self.replica.registration) {
-            let leave = self.controller.leave_isr_for_repair(self.partition.id, epoch);
+            let Some((last_epoch, log_end)) = self.partition.reach() else { return false };
+let report = LogReport { partition: self.partition.id, has_lost: false, last_epoch, log_end };
+let leave = self.controller.leave_isr_for_repair(report, epoch);
             if !matches!(context.world.timeout(LEAVE_TIMEOUT, leave).await, Ok(Ok(()))) {
                 return false;
             }

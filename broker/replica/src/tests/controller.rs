@@ -191,7 +191,8 @@ impl ControllerChannel for BrokerClient {
     }
 
     /// Grants it while all replicas are in sync.
-    fn leave_isr_for_repair(&self, at: TopicIdPartition, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
+    fn leave_isr_for_repair(&self, report: LogReport, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
+let at = report.partition;
         let controller = self.controller.clone();
         let broker = self.broker;
         Box::pin(async move {
