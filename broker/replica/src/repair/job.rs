@@ -233,7 +233,8 @@ impl RepairAttempt<'_> {
         let log = self.replica.log.clone();
         let segment_of = |mark: &DamageMark| log.segment_offsets(mark.offsets.start).start;
         let mut waits = None;
-        for marks in marks.chunk_by(|one, next| segment_of(one) == segment_of(next)) {
+        let by_segment = Vec::from_iter(marks.chunk_by(|one, next| segment_of(one) == segment_of(next)));
+for marks in by_segment {
             match self.repair_segment(marks).await {
                 AttemptEnd::Wait(state) => waits = waits.or(Some(state)),
                 end => return end,

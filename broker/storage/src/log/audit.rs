@@ -137,7 +137,7 @@ impl TransactionAudit {
             // A marker may have been here.
             self.forget_open();
         } else if let Some((marker, _)) = read_marker(walk, position, header)? {
-            let first_offset = self.open.remove(&producer).inspect(|first| drop(self.open_offsets.take(first)));
+            let first_offset = self.open.remove(&producer).inspect(|first| _ = self.open_offsets.remove(first));
             let previous_marker = self.last_markers.insert(producer, offset);
             if !marker.is_commit {
                 let last_stable_offset_max = self.open_offsets.first().copied().unwrap_or(offset.plus(1));
