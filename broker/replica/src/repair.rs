@@ -14,11 +14,11 @@ mod query;
 mod scrub;
 mod splicing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use odradek_broker_core::repair::RepairState;
+use odradek_broker_core::repair::{DAY_MS, RepairState};
 use odradek_broker_storage::{DamageKind, DamageMark, LogDir, LogDirs, ScrubCheckpoint};
 use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicIdPartition, Uuid};
@@ -39,6 +39,9 @@ use crate::partition::Partition;
 use crate::registry::PartitionRegistry;
 use crate::remote::RemoteTier;
 use crate::upkeep::cleaner::LogCleaner;
+
+/// Within a day.
+const FINDINGS_OF_A_FAILING_DISK: usize = 20;
 
 /// A replica that has damaged offsets, or is being copied again because it had some.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,8 +85,28 @@ struct DirRepairs {
     configs_changed: Notify,
     scrubbed_bytes: Counter,
     found: Counter,
+    /// When the last replicas were marked, oldest first.
+    found_at: Mutex<VecDeque<Timestamp>>,
+
     repaired: Counter,
     fetched_bytes: Counter,
+}
+
+impl DirRepairs {
+    fn note_finding(&self, now: Timestamp) {
+        self.found.increment();
+        let mut found_at = self.found_at.lock();
+        if found_at.len() == FINDINGS_OF_A_FAILING_DISK {
+            found_at.pop_front();
+        }
+        found_at.push_back(now);
+    }
+
+    /// The daily limit counts partitions, so it never names a disk that damages the same few again and again.
+    fn keeps_failing(&self, now: Timestamp) -> bool {
+        let found_at = self.found_at.lock();
+        found_at.iter().filter(|at| now.0.saturating_sub(at.0) < DAY_MS).count() == FINDINGS_OF_A_FAILING_DISK
+    }
 }
 
 impl Repairs {
@@ -98,6 +121,7 @@ impl Repairs {
             configs_changed: Notify::new(),
             scrubbed_bytes: Counter::default(),
             found: Counter::default(),
+            found_at: Mutex::default(),
             repaired: Counter::default(),
             fetched_bytes: Counter::default(),
         };
@@ -156,7 +180,7 @@ impl Repairs {
             None => {
                 let since = self.context.world.timestamp();
                 marked.insert(id, MarkedReplica { directory, offsets, since, state: RepairState::Repairing });
-                self.by_dir.get(&directory).iter().for_each(|dir| dir.found.increment());
+                self.by_dir.get(&directory).iter().for_each(|dir| dir.note_finding(since));
                 true
             }
         });

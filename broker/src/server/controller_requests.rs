@@ -109,7 +109,6 @@ impl ControllerChannel for ControllerRequests {
     }
 
     fn leave_isr_for_repair(&self, report: LogReport, epoch: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
-        
         let request = proto::ReportLogsRequest {
             broker_id: self.broker_id.0,
             broker_epoch: self.broker_epoch.get().0,

@@ -46,8 +46,8 @@ impl RepairAttempt<'_> {
         let epoch = self.replica.leader_epoch;
         if context.registry.counts_as_whole(&self.replica.registration) {
             let Some((last_epoch, log_end)) = self.partition.reach() else { return false };
-let report = LogReport { partition: self.partition.id, has_lost: false, last_epoch, log_end };
-let leave = self.controller.leave_isr_for_repair(report, epoch);
+            let report = LogReport { partition: self.partition.id, has_lost: false, last_epoch, log_end };
+            let leave = self.controller.leave_isr_for_repair(report, epoch);
             if !matches!(context.world.timeout(LEAVE_TIMEOUT, leave).await, Ok(Ok(()))) {
                 return false;
             }

@@ -234,7 +234,7 @@ impl RepairAttempt<'_> {
         let segment_of = |mark: &DamageMark| log.segment_offsets(mark.offsets.start).start;
         let mut waits = None;
         let by_segment = Vec::from_iter(marks.chunk_by(|one, next| segment_of(one) == segment_of(next)));
-for marks in by_segment {
+        for marks in by_segment {
             match self.repair_segment(marks).await {
                 AttemptEnd::Wait(state) => waits = waits.or(Some(state)),
                 end => return end,

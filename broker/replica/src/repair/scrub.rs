@@ -42,7 +42,7 @@ pub struct ScrubDescription {
     /// The time that those bytes take at `odradek.scrub.bytes.per.second`.
     pub round_duration: Duration,
     pub repaired_in_last_day: usize,
-    /// It has reached `odradek.repair.partitions.per.day`.
+    /// It has reached `odradek.repair.partitions.per.day`, or its replicas are marked again and again.
     pub is_failing: bool,
     pub scrubbed_bytes_total: u64,
     /// Replicas that were marked.
@@ -72,7 +72,7 @@ impl Repairs {
                     checkpoint.total_bytes.div_ceil(config.scrub_bytes_per_second.max(1)),
                 ),
                 repaired_in_last_day,
-                is_failing: repaired_in_last_day >= config.repaired_partitions_per_day.max(1),
+                is_failing: repaired_in_last_day >= config.repaired_partitions_per_day.max(1) || dir.keeps_failing(now),
                 scrubbed_bytes_total: dir.scrubbed_bytes.get(),
                 found_total: dir.found.get(),
                 repaired_total: dir.repaired.get(),

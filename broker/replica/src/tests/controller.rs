@@ -192,7 +192,7 @@ impl ControllerChannel for BrokerClient {
 
     /// Grants it while all replicas are in sync.
     fn leave_isr_for_repair(&self, report: LogReport, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
-let at = report.partition;
+        let at = report.partition;
         let controller = self.controller.clone();
         let broker = self.broker;
         Box::pin(async move {
