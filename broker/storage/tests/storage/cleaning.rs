@@ -425,7 +425,7 @@ fn truncating_closing_or_deleting_a_log_ends_its_cleaning() {
             if let Some(log) = &mut left {
                 let completed = log.complete_cleaning(&cleaning, Offset(40));
                 assert!(name == "closed" || matches!(completed, Err(CleanError::Superseded)), "{name}");
-                crate::support::verify(&log).expect("sound");
+                crate::support::verify(log).expect("sound");
             }
         }
     }
@@ -636,7 +636,7 @@ impl World {
     /// All records were appended, unchanged and in order. The latest value of each key exists. Producers can continue.
     fn check(&mut self) {
         let (_, log) = self.log.as_mut().expect("open");
-        crate::support::verify(&log).expect("sound");
+        crate::support::verify(log).expect("sound");
         let end = log.log_end().0;
         assert!(end >= self.safe, "the log ends at {end}, {} was flushed", self.safe);
         self.appended.retain(|line| line.0 < end);

@@ -111,7 +111,7 @@ impl World {
     /// Checks that the log is a prefix of the appended batches, with all flushed ones, and has their producers and epochs.
     fn check(&mut self) {
         let (_, log) = self.log.as_mut().expect("open");
-        crate::support::verify(&log).expect("sound");
+        crate::support::verify(log).expect("sound");
         let start = log.log_start().0;
         let end = log.log_end().0;
         assert!(end >= self.model.safe, "the log ends at {end}, {} was flushed", self.model.safe);

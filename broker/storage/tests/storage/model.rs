@@ -276,7 +276,7 @@ impl World {
     /// Compares the log with the model and removes lost batches from the model.
     fn check(&mut self) {
         let (_, log) = self.log.as_ref().expect("open");
-        crate::support::verify(&log).expect("sound");
+        crate::support::verify(log).expect("sound");
         let model = &mut self.model;
         let start = log.log_start().0;
         let end = log.log_end().0;
