@@ -241,9 +241,7 @@ fn offsets(cluster: &Cluster, partition: TopicIdPartition) -> Vec<i64> {
     let mut found = Vec::new();
     let mut next = 0;
     loop {
-        let super::super::Outcome::Done(mut results) = cluster.fetch(1, vec![entry(partition, next)], 0, 1) else {
-            panic!("the answer was to be here at once");
-        };
+        let mut results = cluster.fetch_checked(1, vec![entry(partition, next)]);
         let before = next;
         next = records(&results.remove(0), &mut found).unwrap_or(next);
         if next == before {

@@ -45,9 +45,7 @@ fn offsets(cluster: &Cluster, partition: TopicIdPartition) -> Vec<i64> {
     let mut found = Vec::new();
     let mut next = 0;
     while next < end {
-        let super::super::Outcome::Done(mut results) = cluster.fetch(1, vec![entry(partition, next)], 0, 1) else {
-            panic!("the answer was to be here at once");
-        };
+        let mut results = cluster.fetch_checked(1, vec![entry(partition, next)]);
         let before = next;
         for batch in Batches::new(read(&results.remove(0)).into()).map_while(Result::ok) {
             for record in batch.records(1 << 20).expect("readable") {
@@ -97,7 +95,7 @@ async fn a_log_is_compacted_and_the_checkpoint_goes_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_is_reported_and_tried_again() {
+async fn a_damaged_log_is_marked_and_compacted_once_its_file_is_restored() {
     let (mut cluster, topic) = one("log.cleaner.threads=2", COMPACTED).await;
     let other = cluster.create_topic("other", &[&[1]], COMPACTED);
     cluster.until_leads(1, tp(other, 0)).await;
@@ -116,16 +114,13 @@ async fn a_damaged_log_is_reported_and_tried_again() {
     overwrite(&cluster, tp(topic, 0), 1, 5).await;
     overwrite(&cluster, tp(other, 0), 0, 5).await;
     let manager = cluster.manager(1);
-    cluster.until("the log is uncleanable", || !manager.cleaner.uncleanable().is_empty()).await;
-    let told = manager.cleaner.uncleanable();
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0].0, tp(topic, 0));
-    assert!(told[0].1.cause.contains("00000000000000000000.log"), "{:?}", told[0].1);
+    let marked = manager.marked_replicas();
+    cluster.until("the log is marked", || !marked.borrow().is_empty()).await;
+    assert_eq!(Vec::from_iter(marked.borrow().keys().copied()), [tp(topic, 0)]);
     assert!(found.log_dir.join("t-0").exists() && !manager.registry.get(tp(topic, 0)).expect("there").is_offline());
-    until_offsets(&cluster, tp(other, 0), &[3, 4]).await;
-    cluster.until("it is tried again", || manager.cleaner.uncleanable()[0].1.failures > 1).await;
     flip();
-    cluster.until("it is compacted at last", || manager.cleaner.uncleanable().is_empty()).await;
+    until_offsets(&cluster, tp(other, 0), &[3, 4]).await;
+    cluster.until("the mark ends", || marked.borrow().is_empty()).await;
     until_offsets(&cluster, tp(topic, 0), &[4, 5]).await;
 }
 

@@ -382,6 +382,16 @@ impl Cluster {
     pub fn fetch(&self, id: i32, entries: Vec<FetchEntry>, wait_ms: u64, bytes_min: u64) -> Outcome<Vec<FetchResult>> {
         self.manager(id).fetch(params(wait_ms, bytes_min), entries)
     }
+
+    /// Waits only for the check of bytes that the broker has not just written.
+    pub fn fetch_checked(&self, id: i32, entries: Vec<FetchEntry>) -> Vec<FetchResult> {
+        match self.fetch(id, entries, 0, 1) {
+            Outcome::Done(results) => results,
+            Outcome::Waiting(results) => {
+                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(results))
+            }
+        }
+    }
 }
 
 pub fn params(wait_ms: u64, bytes_min: u64) -> FetchParams {

@@ -201,9 +201,7 @@ fn values(cluster: &Cluster, partition: TopicIdPartition) -> BTreeMap<String, St
     let mut values = BTreeMap::new();
     let mut next = 0;
     while next < end {
-        let super::super::Outcome::Done(mut results) = cluster.fetch(1, vec![entry(partition, next)], 0, 1) else {
-            panic!("the answer was to be here at once");
-        };
+        let mut results = cluster.fetch_checked(1, vec![entry(partition, next)]);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         for batch in Batches::new(read(&results.remove(0)).into()).map_while(Result::ok) {
             next = batch.header.next_offset().0;

@@ -55,6 +55,9 @@ pub struct SegmentCheck {
     epochs: Vec<EpochEntry>,
     contradicts_epochs: bool,
     marks: Vec<(DamageMark, Corruption)>,
+    /// Holes that are no damage. They keep their verdict.
+    shared_holes: Vec<Range<Offset>>,
+
     has_damaged_indexes: bool,
     has_damaged_txn_index: bool,
     has_damaged_snapshot: bool,
@@ -91,6 +94,7 @@ impl LogView {
             epochs: Vec::new(),
             contradicts_epochs: false,
             marks: Vec::new(),
+            shared_holes: Vec::new(),
             has_damaged_indexes: false,
             has_damaged_txn_index: false,
             has_damaged_snapshot: false,
@@ -137,11 +141,10 @@ impl SegmentCheck {
         self.marks.first().map(|(_, damage)| damage)
     }
 
-    /// Whether neither batches nor other files were found damaged.
+    /// Whether neither batches nor other files were found damaged. Only the latest producer snapshot is synced, so a power failure
+    /// may tear the others.
     pub fn is_sound(&self) -> bool {
-        self.marks.is_empty()
-            && !(self.has_damaged_indexes || self.has_damaged_txn_index)
-            && !(self.has_damaged_snapshot || self.contradicts_epochs)
+        self.marks.is_empty() && !(self.has_damaged_indexes || self.has_damaged_txn_index) && !self.contradicts_epochs
     }
 
     /// The damaged offsets. Holes that may be a cleaner's are left out.
@@ -214,6 +217,9 @@ impl SegmentCheck {
         let reason = format!("the records from offset {} to {} are missing", offsets.start, offsets.end);
         if self.view.dir.is_unexplained(&offsets) {
             self.note(self.view.hole_mark(offsets), position, reason);
+        } else if !offsets.is_empty() && self.view.dir.read_marks(|marks| marks.is_shared_hole(&offsets)) == Some(true)
+        {
+            self.shared_holes.push(offsets);
         }
     }
 
@@ -281,7 +287,11 @@ impl Log {
         }
         if check.has_damaged_snapshot {
             let path = self.dir.file(base, producer_snapshot::SUFFIX);
-            tracing::warn!(event = "index.damaged", "the producer snapshot {} is corrupt: removing it", path.display());
+            tracing::info!(
+                event = "index.damaged",
+                "the producer snapshot {} is incomplete or corrupt: removing it",
+                path.display()
+            );
             self.dir.remove(&path)?;
             if self.producers.snapshot == base {
                 self.producers.snapshot = -1;
@@ -309,7 +319,11 @@ impl Log {
             let Range { start, end } = check.offsets();
             let start = if start <= check.view.log_start { Offset::ZERO } else { start };
             let end = if check.next_segment().is_none() { Offset(i64::MAX) } else { end };
-            self.dir.change_marks(|marks| marks.replace(start..end, found.collect()));
+            let shared = check
+                .shared_holes
+                .iter()
+                .map(|hole| DamageMark { offsets: hole.clone(), kind: DamageKind::SharedHole });
+            self.dir.change_marks(|marks| marks.replace(start..end, found.chain(shared).collect()));
         }
     }
 

@@ -38,12 +38,17 @@ impl LogView {
         damaged.filter(|(_, segment)| !is_marked(segment)).map(|(number, _)| number).collect()
     }
 
-    /// Rebuilds all indexes of segment `number`. Returns `None` if there is no such segment.
+    /// Rebuilds all indexes of segment `number`. Returns `None` if there is no such segment, or its file cannot be opened.
     pub fn reindex(&self, number: usize) -> Result<Option<RebuiltIndexes>, LogError> {
         let dir = &self.dir;
         dir.check()?;
         let files = dir.with_tail(TEMPORARY_SUFFIX);
         let Some(current) = self.segments.get(number) else { return Ok(None) };
+        if self.walk(number)?.is_err() {
+            // Its repair writes the indexes too.
+            dir.suspect(Offset(current.base));
+            return Ok(None);
+        }
         let mut segment = current.without_indexes();
         remove_files(&files, segment.base)?;
         let has_control = match segment.rebuild_indexes(dir, &files, self.config.index_interval_bytes) {

@@ -211,9 +211,10 @@ impl World {
                 log.delete_records_before(Offset(to))?;
             }
             17 => {
-                let deferred = log.delete_old_segments(Timestamp(NOW.0 + 1))?;
-                model.start = model.start.max(log.log_start().0);
-                if self.rng.below(2) == 0 {
+                let deferred = crate::support::remove_old_segments(dirs, log, &mut model.start, Timestamp(NOW.0 + 1))?;
+                if let Some(deferred) = deferred
+                    && self.rng.below(2) == 0
+                {
                     deferred.run()?;
                 }
             }

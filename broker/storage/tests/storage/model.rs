@@ -499,10 +499,10 @@ impl World {
                 log.delete_records_before(Offset(to))?;
             }
             16 | 17 => {
-                let deferred = log.delete_old_segments(now);
-                model.start = model.start.max(log.log_start().0);
-                let deferred = deferred?;
-                if self.rng.below(2) == 0 {
+                let deferred = crate::support::remove_old_segments(dirs, log, &mut model.start, now)?;
+                if let Some(deferred) = deferred
+                    && self.rng.below(2) == 0
+                {
                     deferred.run()?;
                 }
             }

@@ -181,13 +181,17 @@ fn leave_holes_behind_segments(home: &Home) -> Vec<i64> {
     let size = batch(2, 20, NOW).len();
     let names = segments(home);
     let mut gone = Vec::new();
+    // Readers pass a hole once the other replicas are known to have it too.
+    let mut marks = "0\n2\n".to_owned();
     for name in names.iter().take(2) {
         change(home, name, |bytes| bytes.truncate(bytes.len() - size));
     }
     for name in names.iter().skip(1).take(2) {
         let next: i64 = name[..20].parse().expect("a base offset");
         gone.extend([next - 2, next - 1]);
+        marks.push_str(&format!("shared-hole {} {next}\n", next - 2));
     }
+    std::fs::write(home.file("damaged-offsets"), marks).expect("written");
     (0..120).filter(|offset| !gone.contains(offset)).collect()
 }
 

@@ -180,7 +180,8 @@ fn changed_files_end_the_log_before_anything_is_written_and_a_loss_shows_when_it
     let changes: [(Change, bool); 5] = [
         (|fs| fs.corrupt(files(fs, ".log").last().expect("one"), |bytes| bytes.truncate(70)).expect("there"), true),
         (|fs| fs.remove_file(files(fs, ".log").last().expect("one")).expect("removed"), true),
-        (|fs| fs.remove_file(&files(fs, ".log")[1]).expect("removed"), true),
+        // The hole is repaired, and the records after it stay.
+        (|fs| fs.remove_file(&files(fs, ".log")[1]).expect("removed"), false),
         (|fs| files(fs, "").iter().for_each(|file| fs.remove_file(file).expect("removed")), true),
         (|fs| fs.remove_file(&files(fs, "partition.metadata")[0]).expect("removed"), false),
     ];

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_broker_storage::{
-    AppendError, AppendInfo, AppendOrigin, CheckScope, Log, LogConfig, LogDir, LogError, LogLocation,
-    ProducerStateConfig, Recovery,
+    AppendError, AppendInfo, AppendOrigin, CheckScope, DeferredDelete, Log, LogConfig, LogDir, LogDirs, LogError,
+    LogLocation, ProducerStateConfig, Recovery, RetentionLimits,
 };
 use odradek_common::fs::{Fs, RealFs};
 use odradek_common::time::Timestamp;
@@ -107,6 +107,30 @@ pub fn read_all(log: &Log, from: Offset) -> Vec<Record> {
         }
         assert!(next > before, "a read of {before} made no progress");
     }
+}
+
+/// Retention in the broker's order: the new start is stored before the first file goes. `start` follows the log's, also on an error.
+pub fn remove_old_segments(
+    dirs: &LogDirs,
+    log: &mut Log,
+    start: &mut i64,
+    now: Timestamp,
+) -> Result<Option<DeferredDelete>, Box<dyn std::error::Error>> {
+    log.rebuild_damaged_indexes()?;
+    let view = log.view();
+    let count = view.count_old(RetentionLimits::of(view.config()), now, usize::MAX)?;
+    let expired = log.expire(&view, count, now);
+    *start = log.log_start().0.max(*start);
+    if expired? == 0 {
+        return Ok(None);
+    }
+    dirs.write_checkpoints(log.log_dir(), &[log.checkpoint()])?;
+    let view = log.view();
+    let Some(mut removal) = log.begin_removal(&view, view.count_before(log.log_start()), now)? else { return Ok(None) };
+    let result = removal.run();
+    let deferred = log.complete_removal(removal);
+    result?;
+    Ok(Some(deferred))
 }
 
 /// Checks all segments as the scrub does. Returns the first damaged batch, and panics at any other finding.
