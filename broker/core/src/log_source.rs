@@ -65,7 +65,7 @@ pub struct LogFacts {
     pub home: HomeDir,
     pub suspicion: Option<Suspicion>,
     /// The replica is in the ISR or the ELR, or is the last known leader: it counts as one that has all records. While no replica
-    /// is known to be complete, each may count.
+    /// is known to be complete, each may count. So does the witness of an unclean election.
     pub counts: bool,
     pub is_led_elsewhere: bool,
     /// A log directory cannot be looked into.

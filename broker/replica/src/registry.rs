@@ -232,6 +232,14 @@ impl PartitionRegistry {
         registration.leader == self.local || [isr, elr, last_known_elr].iter().any(|ids| ids.contains(&self.local))
     }
 
+    /// Whether the controller must learn of this log's loss before the log is replaced. The ledger would take the new log of a witness
+    /// as proof that an election has lost nothing.
+    pub fn is_relied_on(&self, id: TopicIdPartition, image: &Image) -> bool {
+        let mut doubts = image.losses().of_partition(id).filter(|loss| !loss.is_acknowledged);
+        image.partition(id.topic_id, id.partition).is_some_and(|found| self.counts_as_whole(found))
+            || doubts.any(|loss| loss.witnesses.contains(&self.local))
+    }
+
     /// How many partitions this broker leads.
     pub fn leader_count(&self) -> usize {
         let image = self.image();

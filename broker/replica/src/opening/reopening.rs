@@ -84,9 +84,7 @@ impl LogOpener {
             return true;
         }
         dirs.on_deleted(&dir);
-        let image = self.registry.image();
-        let registration = image.partition(partition.id.topic_id, partition.id.partition);
-        if registration.is_some_and(|registration| self.registry.counts_as_whole(registration)) {
+        if self.registry.is_relied_on(partition.id, &self.registry.image()) {
             found.suspect(partition.id, Suspicion::Missing);
         }
         true
