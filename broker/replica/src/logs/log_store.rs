@@ -122,7 +122,8 @@ impl LogStore {
             closed: self.found.closed_facts(partition),
             home: HomeDir::of(registered, is_online),
             suspicion: self.found.suspicion(partition.id),
-            counts: self.registry.is_relied_on(partition.id, &image) || registration.is_some_and(|found| found.is_contested()),
+            counts: self.registry.is_relied_on(partition.id, &image)
+                || registration.is_some_and(|found| found.is_contested()),
             is_led_elsewhere: self.registry.is_led_elsewhere(partition.id),
             has_failed_dir: self.dirs.has_failed(),
             has_new_dir: self.dirs.has_new(),

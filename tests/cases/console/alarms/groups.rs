@@ -144,11 +144,14 @@ fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
 
     let manager = Alertmanager::start(observers)?;
     if let Some(manager) = &manager {
-        let alerts = manager.wait_for(&["OdradekConsoleHeartbeat", "OdradekConsoleTest", "lag", "lost"])?;
+        let alerts = manager.wait_for(&["OdradekConsoleHeartbeat", "OdradekConsoleTest", "lag", "lost", "lost"])?;
+        // The other one is that of the ledger.
+        let lost =
+            alerts[3..].iter().find(|alert| alert["labels"]["group"] == "billing").context("the group's alert")?;
         let labels =
             json!({"alertname": "lost", "kind": "lost", "severity": "critical", "cluster": "shop", "group": "billing"});
-        ensure_eq!((&alerts[3]["labels"], &alerts[3]["generatorURL"]), (&labels, &json!(link)));
-        ensure!(alerts[3]["annotations"]["description"].to_string().contains("9,900 records of orders"), "{alerts:?}");
+        ensure_eq!((&lost["labels"], &lost["generatorURL"]), (&labels, &json!(link)));
+        ensure!(lost["annotations"]["description"].to_string().contains("9,900 records of orders"), "{alerts:?}");
     }
     observers.says("loss ack --all", "exit 0")?;
     let status = console.run(&format!("odradek -b {} status", observers.cluster.bootstrap()))?;

@@ -117,12 +117,8 @@ impl Shop<'_> {
     }
 
     fn shrink(&self) -> Result<()> {
-        self.cli.ok("broker decommission 2 --timeout 60")?;
-        self.cluster.broker(2).stop()?;
-        if self.cli.run("broker describe 2")?.expect(0, "").is_ok() {
-            wait_for("broker 2 is gone", LIMIT, || self.cli.ok("broker unregister 2").map(Some))?;
-        }
-        Ok(())
+        self.cli.says("broker decommission 2", 0, "is decommissioned")?;
+        self.cluster.broker(2).wait_exit(LIMIT).map(drop)
     }
 
     fn produce(&self, topic: &str, count: usize) -> Result<()> {
@@ -215,7 +211,7 @@ impl Shop<'_> {
                 for _ in 0..3 {
                     let scrape = self.next_measurement(id)?;
                     let mut lost = scrape.lines().filter(|line| line.starts_with("odradek_group_lost_records{"));
-                    ensure_eq!(lost.find(|line| !line.ends_with(" 0")), None::<&str>);
+                    ensure_eq!(lost.find(|line| !line.ends_with(" 0.0")), None::<&str>);
                 }
                 anyhow::Ok(())
             };
@@ -225,7 +221,11 @@ impl Shop<'_> {
         let status = wait_for("the cluster is healthy", LIMIT, || {
             let status = self.cli.run("status")?;
             // A verdict of loss must not even be brief.
-            Ok(Some(if status.out.contains("lost") { status.text() } else { status.expect(0, "all data is safe")? }))
+            Ok(Some(if status.out.contains("records are lost") {
+                status.text()
+            } else {
+                status.expect(0, "all data is safe")?
+            }))
         })?;
         ensure!(status.contains("all data is safe"), "{status}");
         for group in ["audit", "books", "billing"] {
