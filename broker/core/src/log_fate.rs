@@ -80,7 +80,9 @@ pub fn may_have_lost_records(id: TopicIdPartition, log: LogReach, image: &Image)
 /// Whether a log that a replica has replaced by a new copy is erased. `in_sync_to` is the high watermark of that copy, once it is in
 /// the ISR.
 pub fn erases_replaced(id: TopicIdPartition, replaced: LogReach, in_sync_to: Option<Offset>, image: &Image) -> bool {
-    let is_copied = in_sync_to >= Some(replaced.high_watermark) && !may_have_lost_records(id, replaced, image);
+    let has_open_election = later_elections(id, replaced.last_epoch, image.losses()).any(|loss| !loss.is_acknowledged);
+    let is_in_doubt = has_open_election || may_have_lost_records(id, replaced, image);
+    let is_copied = in_sync_to >= Some(replaced.high_watermark) && !is_in_doubt;
     is_copied || image.is_removed_topic(id.topic_id)
 }
 

@@ -219,10 +219,13 @@ impl ReplicaFacts<'_> {
         if has_more && !self.local.is_electable { self.copied_again().map(Some) } else { Ok(None) }
     }
 
-    /// Sets the lost records aside before the leader's start deletes them.
+    /// Sets the records that may be lost aside before the leader's start deletes them. A log that reaches beyond that start can be
+    /// compared, and is truncated first if it differs.
     fn without_lost(&self, leader_start: Offset) -> Option<TruncationPlan> {
-        let tail = self.lost_tail().filter(|tail| tail.start < leader_start);
-        if tail.is_some() && !self.local.is_electable { Some(self.restarted_keeping_lost(leader_start)) } else { None }
+        if self.local.end > leader_start || self.local.is_electable {
+            return None;
+        }
+        Some(self.restarted_keeping_lost(leader_start)).filter(|plan| plan.tail().is_some() || plan.keeps_replaced())
     }
 
     fn restarted_keeping_lost(&self, start: Offset) -> TruncationPlan {
@@ -231,11 +234,16 @@ impl ReplicaFacts<'_> {
         if !self.may_be_last_copy() {
             return plan;
         }
-        let is_unlocated = self.later_elections().any(|loss| loss.from.is_none());
         let is_here = |loss: &Loss| loss.from.is_none_or(|from| from < local.end) && loss.to > Some(local.start);
         let has_damaged = open_damage(local.id, self.ledger).any(is_here);
         let plan = plan.with_tail(self.lost_tail());
-        if is_unlocated || has_damaged { plan.keeping_replaced() } else { plan }
+        if has_damaged || self.has_open_election() { plan.keeping_replaced() } else { plan }
+    }
+
+    /// An entry begins at the end of the elected log. If that log ended with uncommitted records, earlier offsets are lost too, so
+    /// a log that cannot be compared stays whole until an operator has acknowledged the entry.
+    fn has_open_election(&self) -> bool {
+        self.may_be_last_copy() && self.later_elections().any(|loss| !loss.is_acknowledged)
     }
 
     /// The records that a later election is known to have lost.
@@ -283,7 +291,8 @@ impl ReplicaFacts<'_> {
             return None;
         }
         let plan = TruncationPlan::new(self.local, LogChange::Restart(store.restart), ErasureGrounds::Stored);
-        Some(plan.with_tail(self.not_in_store(store)))
+        let plan = plan.with_tail(self.not_in_store(store));
+        Some(if self.has_open_election() { plan.keeping_replaced() } else { plan })
     }
 
     /// The offsets that the store lacks, or where it may have other records after an unclean election or a recovery.

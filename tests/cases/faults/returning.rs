@@ -380,6 +380,9 @@ fn a_compacted_replica_gets_the_values_back_that_lost_records_had_replaced() {
             compact_away(cluster, client, &[1], &[1])
         })?;
         cluster.broker(1).start()?;
+        client.wait_isr(TOPIC, 0, &[1, 2])?;
+        ensure_eq!(strays(cluster.broker(1), "-replaced-")?.len(), 1, "the old log stays while the entry is open");
+        cluster.cli().ok("loss ack 1")?;
         leave_alone(cluster, &mut client, 1)?;
         ensure_eq!(table(cluster.broker(1))?, ["key=earlier", "other=1"]);
         let tail = strays(cluster.broker(1), "-tail-")?.pop().context("the lost records are kept")?;
@@ -405,8 +408,12 @@ fn a_replica_behind_its_leaders_start_keeps_the_records_that_the_ledger_misses()
             cluster.cli().ok(&format!("records delete t --before {start}"))?;
             cluster.broker(1).start()?;
             client.wait_isr(TOPIC, 0, &[1, 2])?;
-            let tail = strays(cluster.broker(1), "-tail-")?.pop().context("the lost records are kept")?;
-            ensure_eq!(stored_offsets(&tail)?, [2, 3, 4, 5]);
+            let mut kept = Vec::new();
+            for tail in strays(cluster.broker(1), "-tail-")? {
+                kept.extend(stored_offsets(&tail)?);
+            }
+            kept.sort_unstable();
+            ensure_eq!(kept, [2, 3, 4, 5]);
             wait_for("the ledger names them", LIMIT, || Ok(entry()?.to_string().contains("-tail-").then_some(())))
         });
     }

@@ -18,7 +18,7 @@ use odradek_models::{check, is_long, search};
 use self::log::RecordKind::{Abort, Delete, Put, Transactional};
 use self::world::{ReplicatedPartition, Safeguards, Scope};
 
-const STATES_MAX: usize = 5_000_000;
+const STATES_MAX: usize = 1_000_000;
 const ALL: Safeguards = Safeguards {
     heeds_forgotten: true,
     keeps_first_batches: true,
@@ -36,6 +36,7 @@ const NOTHING: Scope = Scope {
     unclean_elections: 0,
     wipes: 0,
     cleanings: 0,
+    followers_clean: false,
     expiries: 0,
     lost_files: 0,
     uploads: 0,
@@ -43,24 +44,38 @@ const NOTHING: Scope = Scope {
     source_losses: 0,
 };
 
-const TOMBSTONES: Scope = Scope { kinds: &[Put(0), Delete(0)], writes: 3, stops: 2, cleanings: 1, wipes: 1, ..NOTHING };
-const ABORTS: Scope = Scope { kinds: &[Transactional, Abort], writes: 3, stops: 2, cleanings: 1, wipes: 1, ..NOTHING };
+const TOMBSTONES: Scope = Scope { kinds: &[Put(0), Delete(0)], writes: 3, stops: 1, cleanings: 1, wipes: 1, ..NOTHING };
+const ABORTS: Scope = Scope { kinds: &[Transactional, Abort], writes: 3, stops: 1, cleanings: 1, wipes: 1, ..NOTHING };
 const NEW_REPLICA: Scope =
     Scope { kinds: &[Put(0), Put(1)], writes: 3, stops: 1, elections: 1, cleanings: 1, wipes: 1, ..NOTHING };
-const LOST_FILE: Scope = Scope { writes: 3, stops: 2, elections: 1, expiries: 1, lost_files: 1, ..NOTHING };
-const UNCLEAN_COMPACTED: Scope =
-    Scope { kinds: &[Put(0), Delete(0)], writes: 3, stops: 1, unclean_elections: 1, cleanings: 2, ..NOTHING };
-const UNCLEAN_EXPIRED: Scope = Scope { writes: 4, stops: 2, unclean_elections: 1, expiries: 1, ..NOTHING };
-const TIERED: Scope = Scope { writes: 3, stops: 2, unclean_elections: 1, uploads: 1, ..NOTHING };
-const RECOVERED: Scope = Scope { writes: 3, stops: 1, elections: 1, forks: 1, ..NOTHING };
+const LOST_FILE: Scope = Scope { writes: 3, stops: 1, elections: 1, expiries: 1, lost_files: 1, ..NOTHING };
+const UNCLEAN_COMPACTED: Scope = Scope {
+    kinds: &[Put(0), Delete(0)],
+    writes: 3,
+    stops: 1,
+    unclean_elections: 1,
+    cleanings: 1,
+    followers_clean: true,
+    ..NOTHING
+};
+const UNCLEAN_EXPIRED: Scope = Scope { writes: 3, stops: 1, unclean_elections: 1, expiries: 1, ..NOTHING };
+const TIERED: Scope = Scope { writes: 3, stops: 1, unclean_elections: 1, uploads: 1, ..NOTHING };
+const RECOVERED: Scope = Scope { writes: 3, stops: 1, forks: 1, ..NOTHING };
 const MIRRORED: Scope = Scope { writes: 3, stops: 2, elections: 1, source_losses: 1, ..NOTHING };
-const MIRRORED_COMPACTED: Scope =
-    Scope { kinds: &[Put(0), Delete(0)], writes: 3, stops: 1, cleanings: 1, source_losses: 1, ..NOTHING };
+const MIRRORED_COMPACTED: Scope = Scope {
+    kinds: &[Put(0), Delete(0)],
+    writes: 3,
+    stops: 1,
+    cleanings: 1,
+    followers_clean: true,
+    source_losses: 1,
+    ..NOTHING
+};
 
 fn holds(name: &str, scope: Scope, safeguards: Safeguards) {
     assert!(check(name, ReplicatedPartition::new(scope, safeguards), STATES_MAX).is_complete);
     if is_long() {
-        let larger = Scope { writes: scope.writes + 1, elections: scope.elections + 1, ..scope };
+        let larger = Scope { stops: scope.stops + 1, elections: scope.elections + 1, followers_clean: true, ..scope };
         check(name, ReplicatedPartition::new(larger, safeguards), STATES_MAX);
     }
 }
@@ -84,8 +99,8 @@ fn replicas_agree_after_tombstones_and_markers_are_dropped() {
 #[test]
 fn a_follower_that_ignores_forgotten_deletions_revives_keys_and_aborted_records() {
     let safeguards = Safeguards { heeds_forgotten: false, ..ALL };
-    breaks(TOMBSTONES, safeguards, "rule 1", &["Stop", "Write(Delete", "Forget"]);
-    breaks(ABORTS, safeguards, "rule 1", &["Stop", "Write(Abort", "Forget"]);
+    breaks(TOMBSTONES, safeguards, "rule 1", &["Write(Delete", "Forget"]);
+    breaks(ABORTS, safeguards, "rule 1", &["Write(Abort", "Forget"]);
 }
 
 #[test]

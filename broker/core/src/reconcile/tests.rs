@@ -118,9 +118,15 @@ fn a_log_behind_its_leaders_start_keeps_what_the_ledger_misses() {
     let damaged = |from, to| Some(Loss::of_range(LossCause::DamagedSegment, AT, Offset(from)..Offset(to)));
     for (what, loss, tail, is_replaced) in [
         ("no loss", None, None, false),
-        ("an unclean election", election(5, Some(110)), Some(Offset(110)..Offset(120)), false),
+        ("an unclean election", election(5, Some(110)), Some(Offset(110)..Offset(120)), true),
         ("whose leader has not reported", election(5, None), None, true),
-        ("whose leader had all", election(5, Some(120)), None, false),
+        ("whose leader had as many records", election(5, Some(120)), None, true),
+        (
+            "once that is acknowledged",
+            election(5, Some(120)).map(|loss| Loss { is_acknowledged: true, ..loss }),
+            None,
+            false,
+        ),
         ("before the last record", election(4, Some(50)), None, false),
         ("damage elsewhere", damaged(50, 60), None, true),
         ("of later offsets", damaged(120, 130), None, false),

@@ -134,7 +134,9 @@ impl Partition {
         let from = log.log_end();
         match (plan.change(), reason) {
             (LogChange::MoveStart(_), _) => {}
-            (LogChange::Restart(Offset::ZERO), _) if plan.keeps_replaced() => {
+            (LogChange::Restart(Offset::ZERO), _)
+                if plan.keeps_replaced() && !matches!(reason, CutReason::Stored(_)) =>
+            {
                 let reason = match reason {
                     CutReason::Skips { .. } => "the leader may have compacted away deletions that it lacks",
                     CutReason::FirstBatch(_) => "the files of its first records are missing",
@@ -237,10 +239,9 @@ pub(super) fn apply_plan(
                 log.truncate_keeping_tail(tail.start.max(log.log_start()), now)?;
             }
             if plan.keeps_replaced() {
-                log.restart_keeping_records(start, now)
-            } else {
-                log.restart_with_producers(start, producers, now)
+                log.restart_keeping_records(start, now)?;
             }
+            log.restart_with_producers(start, producers, now)
         }
     }
 }

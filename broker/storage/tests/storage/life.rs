@@ -228,7 +228,7 @@ fn an_interrupted_removal_leaves_a_consistent_log_and_the_next_one_completes_it(
     assert!(log.segment_count() > count);
     assert_eq!(offsets(&read_all(&log, start)), (start.0..110).collect::<Vec<_>>());
     log.delete_old_segments(now).expect("deleted").run().expect("removed");
-    assert_eq!((log.log_start(), log.checkpoint().log_start), (start, None));
+    assert_eq!((log.log_start(), log.checkpoint().log_start), (start, Some(start)));
     drop(log);
     let log = home.reopen_after_crash(&config);
     assert_eq!((log.log_start(), log.log_end()), (start, Offset(110)));

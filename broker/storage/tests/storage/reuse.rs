@@ -153,7 +153,7 @@ fn recreating_thousands_of_topics_rewrites_each_checkpoint_once() {
     for partition in 0..LOGS {
         create(&dirs, partition, NEW).expect("made");
     }
-    assert_eq!(rewrites.load(Ordering::Relaxed), 2, "recovery points and high watermarks");
+    assert_eq!(rewrites.load(Ordering::Relaxed), 3, "recovery points, high watermarks and log starts");
 }
 
 #[test]

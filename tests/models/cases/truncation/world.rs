@@ -53,6 +53,8 @@ pub struct Scope {
     pub unclean_elections: u8,
     pub wipes: u8,
     pub cleanings: u8,
+    /// Otherwise only leaders do.
+    pub followers_clean: bool,
     pub expiries: u8,
     pub lost_files: u8,
     pub uploads: u8,
@@ -72,7 +74,7 @@ pub enum PartitionStep {
     Elect(usize),
     /// All in-sync replicas stop, and this one leads.
     ElectUncleanly(usize),
-    /// It starts with an empty disk, as a new replica does.
+    /// The last replica starts with an empty disk, as a new replica does.
     Wipe(usize),
     Clean(usize),
     /// A cleaning after `delete.retention.ms`.
@@ -135,8 +137,9 @@ pub struct ReplicatedPartition {
     pub source: Option<(ModelLog, i32)>,
     pub decided: MirroredPartition,
     is_forked: bool,
-    /// The committed records that nobody has asked to delete.
     committed: BTreeSet<ModelRecord>,
+    /// The records that retention or a cleaner has removed from some replica.
+    released: BTreeSet<ModelRecord>,
     /// Rule 1 does not hold: a replica with a hole has led, or a compacted log was only partly copied when committed records were lost.
     may_differ: bool,
 }
@@ -164,6 +167,7 @@ impl ReplicatedPartition {
             decided: MirroredPartition::default(),
             is_forked: false,
             committed: BTreeSet::new(),
+            released: BTreeSet::new(),
             may_differ: false,
         };
         partition.elect(0, if is_mirrored { MIRROR_EPOCH } else { 0 });
@@ -334,7 +338,7 @@ impl ReplicatedPartition {
         let forgettable_to = if forgets { awaited.map_or(i64::MAX, |offset| offset.0) } else { 0 };
         let dropped = self.replicas[replica].log.clean(forgettable_to, self.safeguards.keeps_first_batches);
         for record in dropped {
-            self.committed.remove(&record);
+            self.released.insert(record);
             let is_deletion = matches!(record.kind, RecordKind::Delete(_) | RecordKind::Abort);
             if awaits && is_deletion && record.offset < forgettable_to {
                 self.leading.on_forgotten(Offset(record.offset + 1));
@@ -349,7 +353,7 @@ impl ReplicatedPartition {
         let is_expired = |record: &ModelRecord| {
             record.offset < start && (record.offset < log.missing_to || log.records.contains(record))
         };
-        self.committed.retain(|record| !is_expired(record));
+        self.released.extend(self.committed.iter().filter(|record| is_expired(record)));
         log.move_start(start);
         for replica in 0..REPLICAS {
             if replica != self.leader && self.replicas[replica].is_in_sync {
@@ -385,7 +389,7 @@ impl ReplicatedPartition {
     }
 
     fn check_records(&self) -> Result<(), String> {
-        match self.committed.iter().find(|record| !self.exists(record)) {
+        match self.committed.difference(&self.released).find(|record| !self.exists(record)) {
             Some(record) => Err(format!("rule 2: {record:?} is on no disk: {:?}", self.replicas)),
             None => Ok(()),
         }
@@ -413,7 +417,8 @@ impl ReplicatedPartition {
         let ModelReplica { log, is_down, is_in_sync, .. } = &self.replicas[at];
         let leader = &self.replicas[self.leader].log;
         let is_follower = at != self.leader;
-        let is_cleanable = left.cleanings > 0 && !is_down && log.high_watermark > 0;
+        let may_clean = left.cleanings > 0 && (left.followers_clean || !is_follower);
+        let is_cleanable = may_clean && !is_down && log.high_watermark > 0;
         let has_deletion = log.records.iter().any(|it| matches!(it.kind, RecordKind::Delete(_) | RecordKind::Abort));
         let has_lost_file = self.replicas.iter().any(|replica| replica.log.start.max(replica.log.missing_to) > 0);
         let is_longest = (log.last_epoch(), log.end) == (leader.last_epoch(), leader.end);
@@ -424,7 +429,7 @@ impl ReplicatedPartition {
             (left.elections > 0 && is_follower && *is_in_sync, PartitionStep::Elect(at)),
             (left.elections > 0 && has_lost_file && *is_down && is_longest, PartitionStep::ElectLongest(at)),
             (left.unclean_elections > 0 && !is_in_sync, PartitionStep::ElectUncleanly(at)),
-            (left.wipes > 0 && is_follower && log.end > 0, PartitionStep::Wipe(at)),
+            (left.wipes > 0 && at == REPLICAS - 1 && is_follower && log.end > 0, PartitionStep::Wipe(at)),
             (is_cleanable, PartitionStep::Clean(at)),
             (is_cleanable && has_deletion, PartitionStep::Forget(at)),
             (left.lost_files > 0 && *is_down && log.records.len() > 1, PartitionStep::LoseFile(at)),
@@ -561,7 +566,16 @@ impl Model for ReplicatedPartition {
 
     fn describe(&self, out: &mut dyn Write) -> fmt::Result {
         let mut hasher = DefaultHasher::new();
-        (self.left, &self.replicas, self.leader, self.epoch, &self.store, &self.source, &self.committed)
+        (
+            self.left,
+            &self.replicas,
+            self.leader,
+            self.epoch,
+            &self.store,
+            &self.source,
+            &self.committed,
+            &self.released,
+        )
             .hash(&mut hasher);
         (self.is_forked, self.may_differ, self.decided.cut.map(|cut| (cut.from.0, cut.epoch_max.0))).hash(&mut hasher);
         self.image
