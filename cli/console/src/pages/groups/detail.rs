@@ -97,7 +97,20 @@ fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Mar
         ),
     );
     let of_share = v.t("The group continues at the oldest record that is left.", "该组会从剩余的最早记录继续。");
-    let detail = if group.r#type == SHARE { of_share } else { detail };
+    let of_stopped = v.t(
+        (
+            "Delete the group if nobody uses it",
+            "If its consumers return, or its offsets are reset, the missed records are recorded as data loss.",
+        ),
+        ("如果无人使用该组，请将其删除", "如果其消费者恢复运行或位移被重置，错过的记录将被记为数据丢失。"),
+    );
+    let (step, detail) = if group.r#type == SHARE {
+        (step, of_share)
+    } else if lag.members == 0 && !lag.has_lost() {
+        of_stopped
+    } else {
+        (step, detail)
+    };
     let (tone, tag) =
         if lag.has_lost() { findings::tag(v, GroupTrouble::Lost) } else { (Tone::Plain, v.t("missed", "错过")) };
     let reset = ui::action(v, &action_url::<ResetOffsets>(group), v.t("Reset offsets…", "重置位移…"));

@@ -9,6 +9,9 @@ use crate::prelude::*;
 pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
     if let Some(loss) = &lag.loss {
         let records = at_most(v, loss.records);
+        if !lag.has_lost() {
+            return tr!(v, "has missed {records}", "错过了 {records}");
+        }
         return tr!(v, "has lost {records} that it had not read", "丢失了 {records}，它们尚未被读取");
     }
     match lag.queue.filter(|_| matches!(lag.reason, LagReason::CaughtUp | LagReason::Reading)) {
