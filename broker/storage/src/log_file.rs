@@ -215,11 +215,12 @@ impl File for LogFile {
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        let is_cached = self.file.is_cached(offset, len);
-        if !is_cached {
-            self.checked.on_miss(offset, len);
-        }
-        is_cached
+        // A reader's range often reaches beyond the checked bytes, which must not lose their trust for that.
+        let run = (offset < self.checked.written_from()).then(|| self.checked.run_at(offset)).flatten();
+        let checked = run.map_or(0, |run| (run.bytes.end - offset).min(len as u64) as usize);
+        let parts = [(offset, checked), (offset + checked as u64, len - checked)];
+        let missing = parts.into_iter().find(|(offset, len)| *len > 0 && !self.file.is_cached(*offset, *len));
+        missing.inspect(|(offset, len)| self.checked.on_miss(*offset, *len)).is_none()
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

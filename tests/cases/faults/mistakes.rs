@@ -237,17 +237,22 @@ fn remove_segment(cluster: &Cluster, broker: i32, base: i64) -> anyhow::Result<(
     cluster.client().wait_isr("t", 0, &[1, 2]).map(drop)
 }
 
-fn await_stray(cluster: &Cluster) -> anyhow::Result<()> {
-    wait_for("the whole log is set aside", LIMIT, || cluster.cli().says("broker strays", 0, "copy").map(Some))
+fn await_records(cluster: &Cluster, count: usize) -> anyhow::Result<()> {
+    wait_for("the whole log leads", LIMIT, || Ok((read_values(cluster, "t", 0, 0)?.len() == count).then_some(())))?;
+    await_ledger(cluster, &json!([]))
 }
 
 #[test]
-fn a_hole_in_a_follower_is_in_the_ledger_and_a_move_keeps_the_whole_log() {
-    Spec::new(1, 2).set("log.retention.check.interval.ms", 200).run(|cluster| {
+fn the_scrub_fills_a_hole_in_a_follower_and_a_move_keeps_the_whole_log() {
+    Spec::new(1, 2).set("odradek.scrub.interval.ms", 1_000).run(|cluster| {
         remove_segment(cluster, 2, 100)?;
-        await_ledger(cluster, &json!([["damaged_segment", 100, 200, false]]))?;
+        let file = cluster.broker(2).partition_dir("t-0").join(format!("{:020}.log", 100));
+        let first = cluster.broker(2).partition_dir("t-0").join(format!("{:020}.log", 0));
+        let whole = std::fs::metadata(cluster.broker(1).partition_dir("t-0").join(format!("{:020}.log", 0)))?.len();
+        let is_filled = || anyhow::Ok(file.exists() || std::fs::metadata(&first)?.len() > whole);
+        wait_for("the hole is filled", LIMIT, || Ok(is_filled()?.then_some(())))?;
         cluster.cli().ok("reassign run t:0=2 --watch")?;
-        await_stray(cluster)
+        await_records(cluster, 400)
     });
 }
 
@@ -257,7 +262,7 @@ fn a_move_that_finds_a_hole_in_its_leader_keeps_the_whole_log() {
         remove_segment(cluster, 1, 100)?;
         cluster.cli().ok("elect preferred --all")?;
         cluster.cli().ok("reassign run t:0=1,3 --watch")?;
-        await_stray(cluster)
+        await_records(cluster, 400)
     });
 }
 
@@ -265,11 +270,10 @@ fn a_move_that_finds_a_hole_in_its_leader_keeps_the_whole_log() {
 fn a_follower_keeps_the_first_segment_that_its_leader_has_lost() {
     Spec::new(1, 2).run(|cluster| {
         remove_segment(cluster, 1, 0)?;
-        await_ledger(cluster, &json!([["damaged_segment", 0, 100, false]]))?;
-        cluster.cli().ok("elect preferred --all")?;
+        wait_for("the repaired replica leads", LIMIT, || cluster.cli().ok("elect preferred --all").map(Some))?;
         (0..2).try_for_each(|_| write(cluster, "later", 1).map(drop))?;
         cluster.broker(1).stop()?;
-        wait_for("the whole log leads", LIMIT, || Ok((read_values(cluster, "t", 0, 0)?.len() == 402).then_some(())))
+        await_records(cluster, 402)
     });
 }
 

@@ -200,6 +200,10 @@ impl Log {
                 return Err(marked_error(&self.dir, marked));
             }
             if located.base_offset >= upper.0 {
+                if located.base_offset >= self.log_end.0 {
+                    // No checksum covers an offset, and this one is wrong even if its bytes are trusted.
+                    self.dir.suspect(from);
+                }
                 self.checked_len(mode, (index, &file), start, &located, located.size)?;
                 return Ok(ReadSlice::empty(from, segment.base));
             }
