@@ -47,6 +47,7 @@ mod repeats;
 pub mod replication_quota;
 pub mod share;
 pub mod share_state;
+pub mod stray_fate;
 pub mod tiering;
 pub mod transaction;
 pub mod usage;

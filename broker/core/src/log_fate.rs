@@ -6,8 +6,6 @@
 //! A move destroys records only if the leader's log has them, or if they were never committed. The ledger of losses says where that
 //! is in doubt. `reconcile` decides about the records of a log that stays in use.
 
-pub mod strays;
-
 use std::ops::Range;
 
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};

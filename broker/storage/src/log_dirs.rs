@@ -283,9 +283,14 @@ impl LogDirs {
         self.epoch_of_last_stop().filter(|_| !self.has_lost())
     }
 
-    /// As [`LogDirs::previous_broker_epoch`], even if logs have lost records.
+    /// As [`LogDirs::previous_broker_epoch`], even if logs have lost records. A directory that was added since has no say. If it has
+    /// taken the place of another, the logs of that one are reported as missing.
     pub fn epoch_of_last_stop(&self) -> Option<i64> {
-        let mut epochs = self.opened.iter().map(|entry| entry.previous_broker_epoch.filter(|_| entry.clean));
+        let mut epochs = self
+            .opened
+            .iter()
+            .filter(|entry| !entry.is_new)
+            .map(|entry| entry.previous_broker_epoch.filter(|_| entry.clean));
         let first = epochs.next()??;
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
     }

@@ -140,7 +140,8 @@ fn a_further_disk_ends_the_finding_of_a_full_one_as_its_text_says() {
         until(cluster, "balanced", None)?;
         cli.says(&format!("reassign disk bulk:1 --broker 1 --to {}", further.path().display()), 1, "")?;
         ensure!(cluster.broker(1).data().join("bulk-1").exists(), "the second replica does not fit");
-        cli.ok("status").map(drop)
+        ensure_eq!(ok(cluster, "loss list --all")?["losses"], json!([]), "a further disk is no unclean shutdown");
+        Ok(())
     });
 }
 
@@ -173,7 +174,6 @@ fn the_logs_of_a_repaired_broker_expire_once_their_partitions_are_whole() {
 fn two_of_three_killed_brokers_bring_their_partitions_back() {
     Spec::new(1, 3).set("min.insync.replicas", 2).run(|cluster| {
         fill(cluster, "orders", &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], 1)?;
-        cluster.active_controller()?.kill()?;
         cluster.kill_all()?;
         cluster.controllers().chain([1, 2].map(|id| cluster.broker(id))).try_for_each(|node| node.start())?;
         cluster.wait_served()?;

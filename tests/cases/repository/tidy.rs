@@ -596,6 +596,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("partition", &[]),
             ("log_fate", &[]),
             ("reconcile", &["log_fate", "partition", "tiering"]),
+            ("stray_fate", &["log_fate", "reconcile"]),
             ("mirror_source", &["partition"]),
             ("peer_silence", &[]),
             ("purgatory", &[]),

@@ -11,7 +11,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
-use odradek_broker_core::log_fate::{self, LogFate, LogReach, strays};
+use odradek_broker_core::log_fate::{self, LogFate, LogReach};
+use odradek_broker_core::stray_fate;
 use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
 use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicId, TopicIdPartition, TopicPartition, Uuid};
@@ -238,7 +239,7 @@ impl LogDeletion {
 
     /// Returns whether another attempt may succeed.
     pub fn set_aside(&self, stray: &LoadRequest) -> bool {
-        self.set_aside_from(stray, strays::continues_history(self.registry.local(), &self.registry.image()))
+        self.set_aside_from(stray, stray_fate::continues_history(self.registry.local(), &self.registry.image()))
     }
 
     /// `is_of_this_history`: the log was written under the present metadata.
@@ -248,7 +249,7 @@ impl LogDeletion {
         // A log under another name than its topic's is somebody's copy.
         let topic_id = stray.topic_id.filter(|id| is_of_this_history && image.topic_id(&name.topic) == Some(*id));
         let id = topic_id.map(|topic_id| TopicIdPartition { topic_id, partition: name.partition });
-        let has_moved = id.is_some_and(|id| strays::has_moved_away(id, self.registry.local(), &image));
+        let has_moved = id.is_some_and(|id| stray_fate::has_moved_away(id, self.registry.local(), &image));
         let Err(error) = self.dirs.set_aside_closed(stray, has_moved) else { return false };
         tracing::error!(
             event = "log.stray", partition = %stray.location.partition, %error,

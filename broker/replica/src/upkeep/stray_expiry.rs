@@ -1,4 +1,4 @@
-//! Erases the logs of moved replicas that were set aside, once the core's `log_fate` finds their partitions whole elsewhere.
+//! Erases the logs of moved replicas that were set aside, once the core's `stray_fate` finds their partitions whole elsewhere.
 //!
 //! The verdict must hold for `file.delete.delay.ms`, as long as the files of any other moved replica stay. A restart begins that time anew.
 
@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use odradek_broker_core::log_fate;
-use odradek_broker_core::log_fate::strays::{self, EVERY_OFFSET, MovedStray};
+use odradek_broker_core::stray_fate::{self, EVERY_OFFSET, MovedStray};
 use odradek_broker_storage::{LogDirs, StrayLog};
 use odradek_common::time::Instant;
 use odradek_node::World;
@@ -54,7 +54,7 @@ impl StrayExpiry {
 
     fn has_expired(&self, stray: &StrayLog) -> bool {
         let moved = MovedStray { id: stray.place.id, last_epoch: stray.last_epoch, is_superseded: stray.is_superseded };
-        stray.has_moved && strays::has_expired(moved, self.registry.local(), &self.registry.image())
+        stray.has_moved && stray_fate::has_expired(moved, self.registry.local(), &self.registry.image())
     }
 
     fn delay_of(&self, stray: &StrayLog) -> Duration {

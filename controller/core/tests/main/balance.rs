@@ -153,6 +153,8 @@ impl Scene {
     }
 
     fn report_usage(&mut self) {
+        // A decommissioned broker stops.
+        self.running.retain(|_, broker| self.cluster.image.broker(broker.id).is_some());
         for (id, broker) in self.running.clone() {
             let held =
                 self.cluster.image.partitions().filter(|(.., partition)| partition.replicas.contains(&broker.id));
@@ -641,7 +643,7 @@ fn short_outages_do_not_keep_a_dead_broker_from_being_replaced() {
 #[test]
 fn a_reassignment_by_hand_to_a_lost_broker_needs_a_person() {
     let mut it = Scene::new("repair", &[""; 5]);
-    it.create("t", &[&[1, 2]], &[]);
+    it.create("t", &[&[1, 2], &[1, 2]], &[]);
     it.reassign("t", Some(&[1, 5])).expect("valid");
     it.kill(&[5]);
     it.fail_over();

@@ -82,9 +82,9 @@ fn a_broker_is_emptied_bit_by_bit_and_then_unregistered() {
     // Another controller, and a restart of the broker, change nothing.
     cluster.change_leader(crate::cluster::settings(&["min.insync.replicas=2"]));
     let four = cluster.start_after(4, brokers[3].epoch);
-    let brokers = [&brokers[..3], &[four]].concat();
+    let mut brokers = [&brokers[..3], &[four]].concat();
     // No broker reports its disks here, so the new controller waits for a moment.
-    cluster.now = cluster.now + std::time::Duration::from_secs(3);
+    cluster.pass(std::time::Duration::from_secs(3), &mut Vec::from_iter(&mut brokers));
     let mut rounds = 0;
     while replicas_on(&cluster.image, 4) > 0 {
         let progress = progress(&cluster.image, BrokerId(4)).expect("registered");

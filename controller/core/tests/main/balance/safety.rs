@@ -116,6 +116,7 @@ fn a_new_controller_continues_a_decommission_only_when_it_knows_the_disks() {
     it.create("t", &[&[1][..]; 21], &[]);
     it.decommission(1, false).expect("there is room");
     it.fail_over();
+    it.cluster.pass(Duration::from_secs(1), &mut Vec::from_iter(it.running.values_mut()));
     it.catch_up(&[]);
     assert!(it.cluster.image.partitions().all(|(.., partition)| !partition.is_reassigning()));
     it.foreign.extend([(2, 895 * GIB), (3, 895 * GIB)]);

@@ -9,7 +9,7 @@ use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, LeaderRecoveryState};
 
-use super::LogReach;
+use crate::log_fate::{LogReach, uploaded};
 use crate::reconcile::PartitionHistory;
 
 /// The offsets that a log which is not open may have.
@@ -60,7 +60,7 @@ pub fn has_expired(stray: MovedStray, local: BrokerId, image: &Image) -> bool {
     let is_tiered = image
         .topic_config(&topic.name, "remote.storage.enable")
         .is_some_and(|is| is.trim().eq_ignore_ascii_case("true"));
-    let lacks_store = !is_tiered && super::uploaded(id, EVERY_OFFSET, image).is_some();
+    let lacks_store = !is_tiered && uploaded(id, EVERY_OFFSET, image).is_some();
     is_whole && is_continued && !may_be_taken_back && !is_in_doubt && !lacks_store
 }
 
