@@ -10,7 +10,7 @@ use bytes::Bytes;
 use odradek_broker_replica::ReplicaManager;
 use odradek_client::kafka::continuity::{self, Continuity};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
-use odradek_records::{BatchError, slices};
+use odradek_records::{BatchError, BatchHeader, slices};
 
 /// The reason why a log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -42,17 +42,34 @@ pub(crate) struct CheckedLog {
 impl CheckedLog {
     /// The next whole batches, or none at the log's end. It waits for the disk.
     pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
-        let found =
-            self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
-        let Some(range) = &found.records else { return Ok(Bytes::new()) };
+        let read = self.read_checked(from, bytes_max);
+        if let Err(ReadFailure::Io(_) | ReadFailure::Corrupt(..)) = read {
+            self.replicas.suspect(self.id, from);
+        }
+        read
+    }
+
+    fn read_checked(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
+        let mut bytes = self.read_unchecked(from, bytes_max)?;
         let replica = self.replicas.describe_partition(self.id);
         let log_end = replica.ok_or(ReadFailure::Log(ErrorCode::NotLeaderOrFollower))?.log_end;
-        let mut bytes = vec![0; range.len];
-        let read = range.file.read_exact_at(&mut bytes, range.position).map_err(ReadFailure::Io);
-        let length =
-            read.and_then(|()| sound_length(&bytes, from, log_end).map_err(|fault| ReadFailure::Corrupt(from, fault)));
-        bytes.truncate(length.inspect_err(|_| self.replicas.suspect(self.id, from))?);
+        bytes.truncate(sound_length(&bytes, from, log_end).map_err(|fault| ReadFailure::Corrupt(from, fault))?);
+        // A segment's last batch has no successor that would contradict its offset. A wrong one leads into another segment.
+        let lone = BatchHeader::parse(&bytes).ok().filter(|first| first.size == bytes.len() && first.base_offset > from);
+        if let Some(BatchHeader { base_offset, size, .. }) = lone
+            && self.read_unchecked(base_offset, size)? != bytes
+        {
+            return Err(ReadFailure::Corrupt(from, BatchFault::Misplaced(base_offset.0)));
+        }
         Ok(bytes.into())
+    }
+
+    fn read_unchecked(&self, from: Offset, bytes_max: usize) -> Result<Vec<u8>, ReadFailure> {
+        let found = self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
+        let Some(range) = &found.records else { return Ok(Vec::new()) };
+        let mut bytes = vec![0; range.len];
+        range.file.read_exact_at(&mut bytes, range.position)?;
+        Ok(bytes)
     }
 }
 

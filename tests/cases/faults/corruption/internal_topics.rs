@@ -7,6 +7,7 @@ use odradek_common::ErrorCode;
 use odradek_tests::client::NewTopic;
 use odradek_tests::commits::commit;
 use odradek_tests::share::{ACCEPT, ShareMember, call, configure_group};
+use odradek_tests::wire::batches;
 use odradek_tests::{Cluster, ensure_eq, wait_for};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestTopic;
 use odradek_wire::{InitProducerIdRequest, OffsetFetchRequest};
@@ -91,6 +92,14 @@ fn a_group_gets_the_offset_that_it_has_committed() {
             check_all()?;
             settle(cluster, OFFSETS)?;
         }
+        // The last batch of a segment claims to be in the next one.
+        let second = segments(cluster, 2, OFFSETS, 0)?.swap_remove(1);
+        let bytes = fs::read(&second)?;
+        let last = *batches(&bytes)?.last().context("a batch")?;
+        overwrite(&second, bytes.len() - last.bytes.len(), &(last.base_offset + 4).to_be_bytes())?;
+        let_damaged_replica_lead(cluster, OFFSETS)?;
+        check_all()?;
+        settle(cluster, OFFSETS)?;
         cluster.broker(2).stop()?;
         Damage::MissingSegment.apply(&segments(cluster, 2, OFFSETS, 0)?[1])?;
         cluster.broker(2).start()?;
