@@ -93,11 +93,9 @@ fn integrity_metrics(replicas: &ReplicaManager) -> Vec<Metric> {
         gauge("odradek_log_directory_repaired_replicas", "Replicas that were repaired within a day.", &|scrub| {
             scrub.repaired_in_last_day as f64
         }),
-        gauge(
-            "odradek_log_directory_failing",
-            "Whether a directory has reached its daily limit of repairs.",
-            &|scrub| scrub.is_failing.into(),
-        ),
+        gauge("odradek_log_directory_failing", "Whether corruption keeps recurring in a directory.", &|scrub| {
+            scrub.is_failing.into()
+        }),
         gauge(
             "odradek_log_directory_last_scrub_timestamp_seconds",
             "The end of the last complete scrub, or 0.",

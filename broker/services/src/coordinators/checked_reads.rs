@@ -29,6 +29,8 @@ pub(crate) enum BatchFault {
     Invalid(#[from] BatchError),
     #[error("the next batch claims offset {0}")]
     Misplaced(i64),
+    #[error("no further batch can be read")]
+    EarlyEnd,
 }
 
 /// A log that this broker leads.
@@ -49,13 +51,28 @@ impl CheckedLog {
         read
     }
 
+    /// Checks the rest of the log, after a read has returned nothing before its end. Compaction may have removed all of it, but a
+    /// corrupt offset beyond the log's end looks the same.
+    pub async fn check_rest(&self, from: Offset) -> Result<(), ReadFailure> {
+        let mut next = Some(from);
+        while let Some(offset) = next {
+            let checked = self.replicas.check_replica(self.id, offset, false).await.map_err(ReadFailure::Log)?;
+            if !checked.damage.is_empty() {
+                return Err(ReadFailure::Corrupt(from, BatchFault::EarlyEnd));
+            }
+            next = checked.next;
+        }
+        Ok(())
+    }
+
     fn read_checked(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
         let mut bytes = self.read_unchecked(from, bytes_max)?;
         let replica = self.replicas.describe_partition(self.id);
         let log_end = replica.ok_or(ReadFailure::Log(ErrorCode::NotLeaderOrFollower))?.log_end;
         bytes.truncate(sound_length(&bytes, from, log_end).map_err(|fault| ReadFailure::Corrupt(from, fault))?);
         // A segment's last batch has no successor that would contradict its offset. A wrong one leads into another segment.
-        let lone = BatchHeader::parse(&bytes).ok().filter(|first| first.size == bytes.len() && first.base_offset > from);
+        let lone =
+            BatchHeader::parse(&bytes).ok().filter(|first| first.size == bytes.len() && first.base_offset > from);
         if let Some(BatchHeader { base_offset, size, .. }) = lone
             && self.read_unchecked(base_offset, size)? != bytes
         {
@@ -65,7 +82,8 @@ impl CheckedLog {
     }
 
     fn read_unchecked(&self, from: Offset, bytes_max: usize) -> Result<Vec<u8>, ReadFailure> {
-        let found = self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
+        let found =
+            self.replicas.read_as_coordinator(self.id, self.epoch, from, bytes_max).map_err(ReadFailure::Log)?;
         let Some(range) = &found.records else { return Ok(Vec::new()) };
         let mut bytes = vec![0; range.len];
         range.file.read_exact_at(&mut bytes, range.position)?;

@@ -99,6 +99,9 @@ pub(super) async fn load<S: DrivenShard>(
         }
         next = runtime.written();
     }
+    if replicas.describe_partition(partition.id).is_none_or(|replica| next < replica.log_end) {
+        log.check_rest(next).await?;
+    }
     for (why, count) in runtime.skipped() {
         tracing::warn!(event = "coordinator.records_skipped", partition = partition.name, "left out {count} {why}");
     }

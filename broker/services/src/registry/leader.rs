@@ -171,12 +171,14 @@ impl SchemaRegistry {
         if from >= committed {
             return Ok((LogExtent::Records { next: from, committed }, Bytes::new()));
         }
-        let read = move || {
-            let bytes = CheckedLog { replicas, id: partition, epoch }.read(from, READ_BYTES_MAX).map_err(unreadable)?;
-            let (length, next) = committed_part(&bytes, committed);
-            Ok::<_, RegistryError>((LogExtent::Records { next, committed }, bytes.slice(..length)))
-        };
-        self.parts.world.on_disk(read).await
+        let log = CheckedLog { replicas, id: partition, epoch };
+        let reader = log.clone();
+        let bytes = self.parts.world.on_disk(move || reader.read(from, READ_BYTES_MAX)).await.map_err(unreadable)?;
+        let (length, next) = committed_part(&bytes, committed);
+        if length == 0 {
+            log.check_rest(from).await.map_err(unreadable)?;
+        }
+        Ok((LogExtent::Records { next, committed }, bytes.slice(..length)))
     }
 
     /// Proves that no later leader existed when this was called. This broker may have been paused or cut off, and replaced meanwhile.

@@ -11,7 +11,7 @@ use odradek_tests::wire::{batches, now_ms};
 use odradek_tests::{Cluster, ensure_eq, wait_for};
 
 use super::damage::{Damage, segments};
-use super::{LIMIT, SEGMENT_BYTES, check_no_loss, read_replica, with_scrub};
+use super::{LIMIT, SEGMENT_BYTES, read_replica, with_scrub};
 use crate::values;
 
 const TOPIC: &str = "orders";
@@ -73,7 +73,12 @@ fn every_replica_has_every_acknowledged_record_after_damage_in_a_hundred_places(
                 .and_then(|acknowledged| damaged.map(|()| acknowledged))
         })?;
         wait_for("all replicas are repaired", LIMIT * 2, || cluster.cli().ok("topic verify orders").map(Some))?;
-        check_no_loss(cluster)?;
+        // The exit code varies, because so much damage may make a disk count as failing.
+        wait_for("nothing is marked or lost", LIMIT, || {
+            let status = cluster.cli().run("status")?;
+            ensure!(status.out.contains("all data is safe"), "{status}");
+            Ok(Some(()))
+        })?;
 
         // After a restart, the brokers know only what their files have.
         cluster.brokers().try_for_each(|broker| broker.stop().map(drop))?;

@@ -36,7 +36,7 @@ pub fn concern(v: &Reader, id: i32, path: &str, reported: &LogDirIntegrity) -> M
                 None => (v.t("The broker is repairing it from the other replicas. ", "该 Broker 正在从其他副本修复。")),
             }
         }
-        (v.t("Last full check: ", "上次完整检查：")) (last_check(v, reported))
+        (v.t("Last full check: ", "上次完整检查：")) (last_check(v, reported)) (v.t(".", "。"))
     };
     let tone = if reported.is_failing || stuck.is_some() { Tone::Bad } else { Tone::Warn };
     ui::concern(tone, v.t("corrupt", "损坏"), headline, detail, ui::button(&links::broker(id), v.t("Details", "详情")))
@@ -67,11 +67,10 @@ pub fn section(v: &Visit, disks: &[DiskSummary]) -> Markup {
             html! { @if one.obstacle.is_empty() { (v.t("in progress", "进行中")) } @else { (ui::message(&one.obstacle)) } }
         })
         .prefix("corrupt");
-    let body = html! {
-        (directories.render())
-        @if !marked.is_empty() { (replicas.render()) }
-    };
-    ui::section(v.t("Corruption and repair", "损坏与修复"), "", body)
+    html! {
+        (ui::section(v.t("Corruption and repair", "损坏与修复"), "", directories.render()))
+        @if !marked.is_empty() { (ui::section(v.t("Corrupt replicas", "损坏的副本"), "", replicas.render())) }
+    }
 }
 
 fn name(replica: &CorruptReplica) -> Markup {
