@@ -315,6 +315,12 @@ impl RegistryServer {
                 return Err(Problem::TooLarge.because(message));
             }
             let Some(data) = self.next_data(connection, body).await? else { return Ok(received.into_bytes()) };
+            // The allocator keeps the buffers that a body has outgrown, so it takes few steps, and none beyond its announced length.
+            let needed = received.bytes.len() + data.len();
+            if needed > received.bytes.capacity() {
+                let rest = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64) as usize;
+                received.bytes.reserve_exact(data.len() + rest.min((BODY_MEMORY_FACTOR - 1) * needed));
+            }
             received.bytes.extend_from_slice(&data);
             received.count_in(self, BODY_MEMORY_FACTOR)?;
         }
