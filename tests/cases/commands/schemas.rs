@@ -67,7 +67,7 @@ fn a_file_gets_an_id_only_where_consumers_expect_one(cluster: &Cluster, operator
     operator.ok(&format!("export SCHEMA_REGISTRY={stopped}; {ADA} plain --schema user.avsc"))?;
     operator.create("empty", 1)?;
     let unknown = format!("export SCHEMA_REGISTRY={stopped}; {ADA} empty --schema user.avsc");
-    operator.mentions(&unknown, 1, "empty-value may exist")?;
+    operator.mentions(&unknown, 1, "may exist, and its consumers then need schema ids")?;
     operator.prints("odradek consume plain -e --value-as hex", &["06416461"; 4].join(" "))
 }
 

@@ -158,7 +158,7 @@ fn an_invalid_file_is_refused_with_its_place() {
         ("syntax = 'proto3';\nmessage A {\n  B b = 1;\n}", "(schema):3:3: name 'B' is not defined"),
         ("syntax = 'proto3';\nmessage A { int32 a = 1 }", "(schema):2:25: expected"),
         ("syntax = 'proto3';\nmessage A {\n  B b = 1 [(undeclared) = 1];\n}", "(schema):3:3: name 'B' is not defined"),
-        ("syntax = 'proto3'; message A { int32 a = 1; int32 a = 2; }", "defined twice"),
+        ("syntax = 'proto3'; message A { int32 a = 1; int32 a = 2; }", "conflicts with field 'a'"),
         (
             "import 'other.proto'; message A { optional Other o = 1; }",
             "it imports other.proto, which is not among its references",

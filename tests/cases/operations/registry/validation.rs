@@ -98,8 +98,15 @@ fn a_broker_without_the_registry_asks_for_a_retry_and_names_the_cause() {
         let client = &mut cluster.client();
         wait_for("the health check", LIMIT, || cluster.registry(other).get("/ready").map(Some))?;
         cluster.broker(holder).kill()?;
+        let mut builder = RecordBatchBuilder::new();
+        builder.append(Timestamp(now_ms()), None, Some(&framed(99)));
+        let batch = builder.build()?;
         let line = wait_for("the refusal in the log", LIMIT, || {
-            produce(client, TOPIC, &[(None, Some(&framed(99)))])?;
+            // The client would repeat the batch after this error.
+            client.at_leader(TOPIC, 0, |connection| {
+                connection.send_produce(TOPIC, 0, &batch, -1)?;
+                Ok((error::NONE, connection.receive()?))
+            })?;
             Ok(cluster
                 .broker(other)
                 .log_text()
