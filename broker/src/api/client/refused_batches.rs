@@ -225,7 +225,8 @@ mod tests {
     fn a_batch_follows_a_failure_only_once_the_earlier_ones_cannot_come_again() {
         use ErrorCode::{InvalidRecord, MessageTooLarge, OutOfOrderSequenceNumber as Gap};
         // Each step has the second, the sequence, the number of records, the expected result, and the error of the batch.
-        let stories: [&[(u64, i32, usize, bool, ErrorCode)]; 4] = [
+        type Step = (u64, i32, usize, bool, ErrorCode);
+        let stories: [&[Step]; 4] = [
             &[(0, 0, 1, false, MessageTooLarge), (0, 1, 2, true, InvalidRecord), (90, 3, 1, true, ErrorCode::None)],
             // The client may split the first batch.
             &[(0, 0, 2, false, MessageTooLarge), (0, 2, 1, false, Gap), (5, 3, 1, true, ErrorCode::None)],
