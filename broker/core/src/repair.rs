@@ -235,6 +235,15 @@ impl DamageFacts<'_> {
     /// Batches of two compacted logs do not mix: one side may have dropped the tombstone of a value that the other still has.
     fn about_compacted(&self) -> RepairStep {
         let PartitionRegistration { leader, isr, removing, balance_goal, .. } = self.partition;
+        // An operator keeps this replica alone. It need not lead, because leadership moves only to a whole replica.
+        let is_chosen = balance_goal.is_none()
+            && (*leader == self.local || isr.contains(&self.local))
+            && !removing.contains(&self.local)
+            && self.replies.iter().all(|(id, reply)| removing.contains(id) && matches!(reply, PeerReply::Answer(_)))
+            && self.answers().all(|(_, answer)| answer.check == LogCheck::Marked);
+        if is_chosen && self.cause == DamageCause::Corrupt {
+            return RepairStep::GiveUp(self.offsets.end);
+        }
         if *leader != self.local {
             let is_whole = |answer: &PeerAnswer| {
                 answer.check == LogCheck::Whole
@@ -252,13 +261,6 @@ impl DamageFacts<'_> {
         }
         if self.in_sync().any(|(_, answer)| answer.check != LogCheck::Marked && !answer.is_damaged) {
             return RepairStep::Wait(RepairState::AwaitsLeader);
-        }
-        let is_chosen = balance_goal.is_none()
-            && !removing.contains(&self.local)
-            && self.replies.iter().all(|(id, reply)| removing.contains(id) && matches!(reply, PeerReply::Answer(_)))
-            && self.answers().all(|(_, answer)| answer.check == LogCheck::Marked);
-        if is_chosen && self.cause == DamageCause::Corrupt {
-            return RepairStep::GiveUp(self.offsets.end);
         }
         let is_hopeless =
             self.answers().filter(|(_, answer)| answer.check == LogCheck::Marked).count() == self.replies.len();

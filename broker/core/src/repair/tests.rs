@@ -130,6 +130,7 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
     let small_isr = partition(2, &[1, 2], &[]);
     let outside = partition(2, &[2], &[]);
     let chosen = partition(1, &[1, 2, 3], &[2, 3]);
+    let chosen_follower = partition(2, &[1, 2, 3], &[2, 3]);
     let marked = Answer(MARKED_ELSEWHERE);
     for (what, partition, replies, expected) in [
         ("a whole leader", &follows, [Answer(WHOLE), Silent], CopyAnew),
@@ -142,6 +143,7 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
         ("all in one place", &leads, [Answer(LACKS), Answer(LACKS)], GiveUp(Offset(20))),
         ("a silent peer", &leads, [Answer(LACKS), Silent], Wait(AwaitsPeer)),
         ("chosen by an operator", &chosen, [marked, marked], GiveUp(Offset(20))),
+        ("chosen as a follower", &chosen_follower, [marked, marked], GiveUp(Offset(20))),
         ("chosen beside an intact one", &chosen, [marked, Answer(HAS)], Wait(AwaitsLeader)),
     ] {
         assert_eq!(step(partition, &replies, |facts| facts.was_compacted = true), expected, "{what}");
