@@ -257,6 +257,8 @@ fn a_failed_directory_takes_its_partitions_out_of_the_isrs() {
 fn with_copy() -> (Cluster, Broker, RegisterBroker) {
     let (mut cluster, mut brokers) = Cluster::with_brokers(1);
     let mut broker = brokers.remove(0);
+    cluster.create_on("t", &[1]);
+    cluster.has_losses = true;
     cluster.kill(&broker);
     cluster.pass(Duration::from_secs(30), &mut []);
     let request = RegisterBroker { files_id: 5, previous_broker_epoch: broker.epoch, ..cluster.registration(1) };

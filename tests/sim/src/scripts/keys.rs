@@ -56,11 +56,24 @@ pub(super) fn fill(cluster: &mut Cluster<'_>) {
 }
 
 pub(super) fn fill_until(cluster: &mut Cluster<'_>, what: &str, is_so: impl Fn(&Cluster<'_>) -> bool) {
-    let limit = cluster.elapsed() + LONG;
+    let limit = cluster.elapsed() + LONG / 4;
     while !is_so(cluster) {
-        assert!(cluster.elapsed() < limit, "liveness: not within {LONG:?}: {what}");
+        assert!(cluster.elapsed() < limit, "liveness: compaction does not bring about that {what}");
         fill(cluster);
     }
+}
+
+/// Whether a condition on the disks comes true within `limit`. Such a look costs too much for every step of the simulation.
+pub(super) fn happens(cluster: &mut Cluster<'_>, limit: Duration, is_so: impl Fn(&Cluster<'_>) -> bool) -> bool {
+    let end = cluster.elapsed() + limit;
+    while !is_so(cluster) && cluster.elapsed() < end {
+        cluster.run_for(Duration::from_millis(50));
+    }
+    is_so(cluster)
+}
+
+pub(super) fn until(cluster: &mut Cluster<'_>, what: &str, is_so: impl Fn(&Cluster<'_>) -> bool) {
+    assert!(happens(cluster, LONG / 2, is_so), "liveness: not within a minute: {what}");
 }
 
 pub(super) fn contains(bytes: &[u8], text: &str) -> bool {

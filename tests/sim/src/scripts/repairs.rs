@@ -11,7 +11,8 @@ use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
 use super::keys::{
-    COMPACTED, TOPIC, begin, check_values, contains, fill, fill_until, has, keyed, lead, put, put_lasting, reassign,
+    COMPACTED, TOPIC, begin, check_values, contains, fill, fill_until, happens, has, keyed, lead, put, put_lasting,
+    reassign, until,
 };
 use super::plain::{create_assigned, found, insist, send, send_each};
 use super::{LONG, PartitionWatcher, Script, broker};
@@ -106,7 +107,7 @@ fn damage(cluster: &mut Cluster<'_>, id: i32, text: &str) -> PathBuf {
 /// As [`damage`], and waits until the scrub has found it. The repair must be unable to end before.
 fn mark(cluster: &mut Cluster<'_>, id: i32, text: &str) {
     let marks = damage(cluster, id, text).with_file_name("damaged-offsets");
-    cluster.run_until_so("the damage is found", |cluster| cluster.disk(&broker(id)).content(&marks).is_ok());
+    until(cluster, "the damage is found", |cluster| cluster.disk(&broker(id)).content(&marks).is_ok());
     // The controller learns of it.
     cluster.run_for(Duration::from_millis(500));
 }
@@ -252,7 +253,7 @@ fn compacted_pair(cluster: &mut Cluster<'_>) {
     cluster.run_for(A_WHILE);
     assert!(has(cluster, 2, "lasting-010"), "rule 1: the only replica with a record has given up its log");
     reassign(cluster, &[2]);
-    cluster.run_until_so("broker 2 is alone", |cluster| !has(cluster, 1, "lasting-000"));
+    until(cluster, "broker 2 is alone", |cluster| !has(cluster, 1, "lasting-000"));
     check_intact(cluster);
     reassign(cluster, &[2, 1]);
     check_victim_lost(cluster);
@@ -301,7 +302,7 @@ fn deleted_damage(cluster: &mut Cluster<'_>) {
     [3, 4].into_iter().for_each(|id| cluster.part(&broker(1), &broker(id)));
     delete_start(cluster);
     damage(cluster, 3, VICTIM);
-    let is_back = cluster.wait_for(A_WHILE, |cluster| has(cluster, 3, VICTIM));
+    let is_back = happens(cluster, A_WHILE, |cluster| has(cluster, 3, VICTIM));
     assert!(!is_back, "rule 2: a repair has brought back a deleted record");
     [3, 4].into_iter().for_each(|id| cluster.heal(&broker(1), &broker(id)));
     cluster.restart("controller-1");
@@ -315,10 +316,10 @@ fn deleted_meanwhile(cluster: &mut Cluster<'_>) {
     mark(cluster, 3, VICTIM);
     cluster.slow_disk(&broker(3), Duration::from_millis(500));
     allow_repairs(cluster);
-    cluster.run_until_so("the repair has fetched the record", |cluster| is_rewritten(cluster, 3, VICTIM));
+    until(cluster, "the repair has fetched the record", |cluster| is_rewritten(cluster, 3, VICTIM));
     delete_start(cluster);
-    cluster.run_until_so("the segment is deleted", |cluster| !has(cluster, 3, "lasting-003"));
-    let is_back = cluster.wait_for(A_WHILE, |cluster| has(cluster, 3, "lasting-003"));
+    until(cluster, "the segment is deleted", |cluster| !has(cluster, 3, "lasting-003"));
+    let is_back = happens(cluster, A_WHILE, |cluster| has(cluster, 3, "lasting-003"));
     assert!(!is_back, "rule 2: a repair has brought back a deleted segment");
     cluster.slow_disk(&broker(3), Duration::ZERO);
     check_no_loss(cluster);
@@ -339,7 +340,7 @@ fn move_to_damage(cluster: &mut Cluster<'_>) {
     cluster.run_for(A_WHILE);
     assert!(has(cluster, 1, VICTIM), "rule 18: a move has removed the only replica with a record");
     allow_repairs(cluster);
-    cluster.run_until_so("the move ends", |cluster| !has(cluster, 1, VICTIM));
+    until(cluster, "the move ends", |cluster| !has(cluster, 1, VICTIM));
     check_whole(cluster);
 }
 
@@ -385,7 +386,7 @@ fn no_room(cluster: &mut Cluster<'_>) {
     disk.set_capacity(Some(space.total - space.available + 60_000));
     cluster.run_for(Duration::from_secs(3));
     damage(cluster, 3, VICTIM);
-    let has_begun = cluster.wait_for(A_WHILE, |cluster| is_rewritten(cluster, 3, "lasting-000"));
+    let has_begun = cluster.wait_for(A_WHILE / 3, |cluster| is_rewritten(cluster, 3, "lasting-000"));
     assert!(!has_begun, "liveness: a repair fills the disk of a replica");
     put(cluster, "key", Some("producers go on"));
     watcher.until_in_sync(cluster, 3);

@@ -73,6 +73,8 @@ fn missed_tombstone(cluster: &mut Cluster<'_>) {
 /// The producer's next marker commits, and would end the first transaction as well.
 fn missed_abort(cluster: &mut Cluster<'_>) {
     let watcher = begin(cluster, &[1, 2, 3], COMPACTED);
+    // The first batch of a leader epoch stays, and so would the marker of its transaction.
+    put(cluster, "first", Some("value"));
     let producer = insist(cluster, "a producer begins", TOPIC, async |client| client.init_transactional("one").await);
     let who = Transactional { id: "one".to_owned(), producer, is_second_version: false };
     write_in_transaction(cluster, &who, 0, "aborted");
