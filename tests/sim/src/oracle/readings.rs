@@ -45,10 +45,11 @@ pub(crate) fn check(cluster: &mut Cluster<'_>, only: Option<BTreeSet<(String, i3
 }
 
 async fn read_topics(context: JobContext, only: Option<BTreeSet<(String, i32)>>) {
-    let mut client = context.client();
     let mut agreed = BTreeSet::new();
     let limit = context.world.instant() + AGREEMENT_MAX;
     for (host, port) in context.bootstrap.iter().cycle() {
+        // A broker may leave meanwhile, so each attempt relies on the metadata of one.
+        let mut client = Client::new(context.world.clone(), vec![(host.clone(), *port)]);
         let is_last = context.world.instant() >= limit;
         let problem = match client.metadata_of(host, *port).await {
             Ok(metadata) => {

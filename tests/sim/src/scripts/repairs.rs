@@ -39,7 +39,7 @@ const fn story(name: &'static str, about: &'static str, play: fn(&mut Cluster<'_
 pub(super) const SCRIPTS: &[Script] = &[
     story("unchecked-bytes-served", "a consumer is the first to meet a flipped bit", met_by_a_reader),
     story("marked-leader-stays", "the leader finds damage that it may not repair yet", damaged_leader),
-    story("stale-replica-repairs", "the only peer within reach has other records at the damaged offsets", stale_peer),
+    story("stale-replica-repairs", "a peer outside the ISR has other records at the damaged offsets", stale_peer),
     story("damaged-source-copied", "two replicas have the same damaged batch", same_batch),
     story("marked-peer-denies", "each replica is damaged in another place", all_damaged),
     story("silence-is-denial", "the only replica with an intact batch is down", absent_copy),
@@ -179,19 +179,24 @@ fn stale_peer(cluster: &mut Cluster<'_>) {
     cluster.run_for(Duration::from_secs(2));
     mark(cluster, follower, VICTIM);
     assert!(has(cluster, 1, "discarded"), "the story needs a replica with another history");
-    cluster.part(&broker(leader), &broker(follower));
     allow_repairs(cluster);
     cluster.run_for(A_WHILE);
     assert!(!has(cluster, follower, "discarded"), "rule 2: a repair has copied records that were never committed");
-    [1, follower].into_iter().for_each(|id| cluster.heal(&broker(leader), &broker(id)));
+    cluster.heal(&broker(leader), &broker(1));
     check_whole(cluster);
 }
 
 fn same_batch(cluster: &mut Cluster<'_>) {
     begin_filled(cluster, &[1, 2, 3], PLAIN);
     hold_repairs(cluster);
-    [1, 2].into_iter().for_each(|id| mark(cluster, id, VICTIM));
+    mark(cluster, 1, VICTIM);
+    mark(cluster, 2, "ting-004");
+    // What the flipped bits have made of the key.
+    let damaged_keys = |cluster: &Cluster<'_>, id| ["masting", "lasuing"].map(|text| has(cluster, id, text));
+    assert_eq!([1, 2].map(|id| damaged_keys(cluster, id)), [[true, false], [false, true]]);
     allow_repairs(cluster);
+    let has_spread = happens(cluster, A_WHILE, |cluster| damaged_keys(cluster, 1)[1] || damaged_keys(cluster, 2)[0]);
+    assert!(!has_spread, "rule 2: a repair has copied a damaged batch");
     check_whole(cluster);
 }
 

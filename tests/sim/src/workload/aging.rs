@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use odradek_common::time::Timestamp;
 use parking_lot::Mutex;
 
 use super::{Job, JobContext, Topic, Workload, leading_number};
@@ -42,6 +43,7 @@ impl Aging {
             let sending = BatchOptions {
                 acks: -1,
                 producer: Some((producer, number as i32)),
+                timestamp: Some(Timestamp(sent_ms)),
                 records: vec![RecordToSend::of_value(format!("{number} {}", "x".repeat(80)))],
                 ..Default::default()
             };

@@ -61,6 +61,7 @@ impl Keyed {
             let sending = BatchOptions {
                 acks: -1,
                 producer: Some((producer, sequence)),
+                timestamp: Some(context.world.timestamp()),
                 records: vec![RecordToSend {
                     key: Some(key.to_string().into_bytes()),
                     value: (!number.is_multiple_of(TOMBSTONE_EVERY)).then_some(value),

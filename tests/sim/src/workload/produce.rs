@@ -107,6 +107,9 @@ pub(crate) async fn produce_at(
     let mut client = Client::new(world.clone(), bootstrap);
     let mut identity: Option<Producer> = None;
     let mut number = 0u64;
+    // Some clients give a retry new timestamps. A broker can confirm such a retry only while it has the records on its disk.
+    let keeps_timestamps = topic.configs.contains(&("remote.storage.enable", "true"));
+    let mut first_attempt = None;
     let name = format!("producer {producer} of {}", topic.name);
     history.expects(&name);
     while !history.stops() {
@@ -124,6 +127,7 @@ pub(crate) async fn produce_at(
         let sending = BatchOptions {
             acks: topic.acks,
             producer: Some((known, number as i32)),
+            timestamp: keeps_timestamps.then(|| *first_attempt.get_or_insert_with(|| world.timestamp())),
             records: (number..number + count).map(|number| RecordToSend::of_value(value(producer, number))).collect(),
             ..Default::default()
         };
@@ -140,6 +144,7 @@ pub(crate) async fn produce_at(
                 history.note(format_args!("producer {producer}: {count} from {number} at {partition}/{base}"));
                 history.progressed(&name);
                 number += count;
+                first_attempt = None;
             }
             Err(RequestFailure::Kafka(code)) if !code.is_retriable() => {
                 history.broken(format!("rules 1 and 6: producer {producer}, record {number}: {code} is final"));

@@ -120,6 +120,7 @@ impl Transactions {
                 producer: Some((who.producer, *sequence)),
                 transactional_id: Some(who.id.clone()),
                 joins: who.is_second_version,
+                timestamp: Some(context.world.timestamp()),
                 // No key is written twice, so compaction removes only aborted records and markers.
                 records: vec![RecordToSend { key: Some(value.clone()), value: Some(value) }],
                 ..Default::default()
