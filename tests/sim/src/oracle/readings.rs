@@ -18,6 +18,7 @@ use crate::workload::JobContext;
 /// Replicas may differ this long, because a connection that lost a message is closed only after `replica.socket.timeout.ms`.
 const AGREEMENT_MAX: Duration = Duration::from_secs(60);
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(300);
+const CATCH_UP_ATTEMPTS: usize = 4;
 /// No run lasts this long, whatever its clocks do.
 const DAY_MS: i64 = 86_400_000;
 
@@ -98,7 +99,14 @@ async fn read_topic(
             let expected = client.read_replica(view.leader, at, committed_only).await;
             let expected = expected.map_err(|failure| unread(view.leader, failure))?;
             for &follower in view.replicas.iter().filter(|id| **id != view.leader) {
-                let found = client.read_replica(follower, at, committed_only).await;
+                let mut found = client.read_replica(follower, at, committed_only).await;
+                // While clients write, a distant follower is always behind its leader's latest high watermark.
+                for _ in 0..CATCH_UP_ATTEMPTS {
+                    if found.as_ref().is_ok_and(|found| found.end < expected.end) {
+                        context.world.sleep(ATTEMPT_INTERVAL).await;
+                        found = client.read_replica(follower, at, committed_only).await;
+                    }
+                }
                 let found = found.map_err(|failure| unread(follower, failure))?;
                 if let Some(what) = difference(&expected, &found, policy, committed_only) {
                     return Err(told(follower, format!("{what} at its leader {}", view.leader)));
