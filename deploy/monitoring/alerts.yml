@@ -174,7 +174,7 @@ groups:
       # `predict_linear` uses, so the two cancel out.
       - alert: OdradekDiskFillingUp
         expr: >-
-          predict_linear(odradek_log_directory_usable_bytes[6h], 24 * 3600) + on (job, instance) group_left () 24 * 3600 *
+          predict_linear(odradek_log_directory_usable_bytes[6h], 24 * 3600) + on (job, instance) group_left() 24 * 3600 *
           (sum by (job, instance) (deriv(kafka_server_brokertopicmetrics_reassignmentbytesin_total[6h]) > 0)
           or 0 * count by (job, instance) (odradek_log_directory_usable_bytes)) < 0
           and odradek_log_directory_usable_bytes / odradek_log_directory_total_bytes < 0.3
@@ -188,7 +188,7 @@ groups:
 
       - alert: OdradekDiskFullSoon
         expr: >-
-          predict_linear(odradek_log_directory_usable_bytes[5m], 1800) + on (job, instance) group_left () 1800 *
+          predict_linear(odradek_log_directory_usable_bytes[5m], 1800) + on (job, instance) group_left() 1800 *
           (sum by (job, instance) (deriv(kafka_server_brokertopicmetrics_reassignmentbytesin_total[5m]) > 0)
           or 0 * count by (job, instance) (odradek_log_directory_usable_bytes)) < 0
           and odradek_log_directory_full == 0
