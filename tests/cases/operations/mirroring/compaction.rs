@@ -1,11 +1,13 @@
 //! A source whose cleaner removes markers and tombstones while its mirror is away.
 
 use std::collections::BTreeMap;
+use std::fs;
 
 use anyhow::{Result, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::Node;
 use odradek_tests::wire::{batches, now_ms};
 use odradek_tests::{Cluster, ensure_eq, wait_for};
 use rdkafka::Message;
@@ -53,6 +55,37 @@ fn await_removal(source: &Cluster, offset: i64) -> Result<()> {
         let bytes = ServedLog::read(&mut source.client(), TOPIC, 0)?.batches.concat();
         Ok(batches(&bytes)?.iter().all(|batch| batch.base_offset != offset).then_some(()))
     })
+}
+
+/// Leaves the logs as Kafka's cleaner would, which does not keep the emptied first batch of a leader epoch.
+fn remove_first_batch_of_epoch(source: &Cluster, offset: i64) -> Result<()> {
+    let first_segment = |broker: &Node| broker.partition_dir("accounts-0").join(format!("{:020}.log", 0));
+    wait_for("the batch is emptied, inside the first segment", LIMIT, || {
+        write(source, "filler", Some("1"))?;
+        for broker in source.brokers() {
+            let bytes = fs::read(first_segment(broker))?;
+            ensure!(
+                batches(&bytes)?.iter().any(|batch| batch.base_offset > offset),
+                "{} has not cleaned it",
+                broker.name
+            );
+        }
+        Ok(Some(()))
+    })?;
+    for broker in source.brokers() {
+        broker.stop()?;
+        let path = first_segment(broker);
+        let bytes = fs::read(&path)?;
+        let others = batches(&bytes)?.into_iter().filter(|batch| batch.base_offset != offset);
+        fs::write(&path, others.flat_map(|batch| batch.bytes).copied().collect::<Vec<u8>>())?;
+        for index in ["index", "timeindex"] {
+            // A short segment has none.
+            let _ = fs::remove_file(path.with_extension(index));
+        }
+    }
+    source.brokers().try_for_each(Node::start)?;
+    source.client().wait_isr(TOPIC, 0, &[1, 2])?;
+    await_removal(source, offset)
 }
 
 /// The last committed value of each key but the filler.
@@ -154,7 +187,7 @@ fn a_reverse_that_an_absent_follower_could_not_notice_is_refused() {
         let first_own = wait_for("the failover", LIMIT, || write(west, "filler", Some("1")).map(Some))?;
         ensure_eq!(write(east, "alice", Some("X"))?, first_own);
         // In a new copy, the east's epoch now seems to include that offset.
-        await_removal(west, first_own)?;
+        remove_first_batch_of_epoch(west, first_own)?;
         let follower = east.broker(3 - east.client().wait_isr(TOPIC, 0, &[1, 2])?.leader);
         follower.stop()?;
 
