@@ -284,7 +284,8 @@ fn compare(kafka: &KafkaNode, cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(differences.is_empty(), "{differences}");
     for side in &mut sides {
         ensure!(side.has_sequence("sequences", 10)?, "{}: the producer's last batch stays", side.name);
-        ensure!(!side.has_sequence("sequences", 0)?, "{}: its first batch is gone", side.name);
+        // Odradek also keeps the first one, with which the leader epoch begins.
+        ensure!(!side.has_sequence("sequences", 2)?, "{}: its second batch is gone", side.name);
         keyless(side)?;
     }
     Ok(())
