@@ -6,6 +6,8 @@
 //!     0                    version
 //!     2                    number of lines that follow
 //!     topic 0 1234         topic, partition, offset
+//! log-start-offset-checkpoint has one more line, which Kafka and earlier releases take for a partition that does not exist:
+//!     #crc32c 0 3808858755 the checksum of the partitions' lines
 //! partition.metadata:
 //!     version: 0
 //!     topic_id: MkU3OEVBNTcwNTJENDM2Qg
@@ -36,6 +38,8 @@ pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
 /// Room for 4,000,000 lines. A larger file is damaged.
 const CHECKPOINT_BYTES_MAX: u64 = 1 << 30;
+/// The beginning of the line with a checksum. No topic can have this name.
+const CHECKSUM_LINE: &str = "#crc32c 0 ";
 const SMALL_BYTES_MAX: u64 = 64 * 1024;
 
 /// The offsets of a partition in the checkpoint files.
@@ -147,7 +151,15 @@ pub fn read_offsets(fs: &dyn Fs, path: &Path) -> io::Result<BTreeMap<TopicPartit
 
 fn parse_offsets(bytes: &[u8]) -> io::Result<BTreeMap<TopicPartition, Offset>> {
     let mut offsets = BTreeMap::new();
-    for line in parse_lines(bytes)? {
+    let mut lines = parse_lines(bytes)?;
+    if let Some(last) = lines.pop_if(|line| line.starts_with(CHECKSUM_LINE)) {
+        let crc =
+            lines.iter().fold(0, |crc, line| crc32c::crc32c_append(crc32c::crc32c_append(crc, line.as_bytes()), b"\n"));
+        if last != format!("{CHECKSUM_LINE}{crc}") {
+            return Err(invalid("its lines do not match their checksum".to_owned()));
+        }
+    }
+    for line in lines {
         let mut words = line.split_ascii_whitespace();
         let entry = (|| {
             let topic = words.next()?;
@@ -168,10 +180,17 @@ pub fn write_offsets<'a>(
     path: &Path,
     offsets: impl ExactSizeIterator<Item = (&'a TopicPartition, Offset)>,
 ) -> io::Result<()> {
-    let mut text = format!("0\n{}\n", offsets.len());
+    // A wrong log start would delete records, on the other replicas too.
+    let has_checksum = path.ends_with(LOG_STARTS) && offsets.len() > 0;
+    let mut text = format!("0\n{}\n", offsets.len() + usize::from(has_checksum));
+    let header_bytes = text.len();
     for (partition, offset) in offsets {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{} {} {offset}", partition.topic, partition.partition);
+    }
+    if has_checksum {
+        let crc = crc32c::crc32c(text.split_at(header_bytes).1.as_bytes());
+        let _ = writeln!(text, "{CHECKSUM_LINE}{crc}");
     }
     write_file_atomically(fs, path, text.as_bytes())
 }
@@ -249,6 +268,21 @@ mod tests {
         }
         assert!(parse_offsets(b"1\n0\n").is_err());
         assert!(parse_offsets(b"0\n1\na b c\n").is_err());
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_a_log_start() {
+        let lines = "a 0 0\nb 1 120\n";
+        let text = format!("0\n3\n{lines}#crc32c 0 {}\n", crc32c::crc32c(lines.as_bytes()));
+        let starts = parse_offsets(text.as_bytes()).expect("valid");
+        assert_eq!(Vec::from_iter(starts.values().map(|start| start.0)), [0, 120]);
+        for bit in 0..text.len() * 8 {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            if let Ok(found) = parse_offsets(&bytes) {
+                assert!(starts.iter().all(|(partition, start)| found.get(partition) == Some(start)), "bit {bit}");
+            }
+        }
     }
 
     #[test]

@@ -354,6 +354,29 @@ fn neither_retention_nor_a_deletion_is_undone_or_taken_for_damage_by_a_crash() {
     });
 }
 
+#[test]
+fn a_corrupt_time_index_or_stored_start_on_one_replica_deletes_nothing() {
+    spec(2).run(|cluster| {
+        let mut client = create(cluster, &NewTopic::assigned(TOPIC, &[&[1, 2]]).config("segment.ms", 1))?;
+        let expected = write_keys(&mut client)?;
+        let broker = cluster.broker(2);
+        broker.stop()?;
+        let index = segments(&broker.partition_dir(PARTITION))?[0].with_extension("timeindex");
+        fs::write(&index, [0; 12])?;
+        let starts = broker.data().join("log-start-offset-checkpoint");
+        let text = fs::read_to_string(&starts)?;
+        ensure!(text.contains("\nt 0 0\n"), "the start is stored: {text}");
+        fs::write(&starts, text.replace("\nt 0 0\n", "\nt 0 8\n"))?;
+        broker.start()?;
+        wait_for("retention looks at the index", LIMIT, || {
+            Ok(broker.log_text().contains("index.damaged").then_some(()))
+        })?;
+        leave_alone(cluster, &mut client, 2)?;
+        ensure_eq!(table(broker)?, expected);
+        Ok(())
+    });
+}
+
 /// Broker 2 has only the first two records, and is elected uncleanly after broker 1 has stopped.
 fn lose_later_records(
     cluster: &Cluster,

@@ -119,6 +119,8 @@ impl LogView {
         if active(Bug::RemoteAbortMissing) {
             aborted.retain(|txn| txn.last_offset < end);
         }
+        // Remote retention goes by this time.
+        segment.confirm_max_timestamp(&self.dir)?;
         Ok(Some(SegmentExport {
             end,
             retention_timestamp: self.retention_timestamp(segment)?,

@@ -133,11 +133,18 @@ impl LogView {
         if limits.ms < 0 {
             return Ok(false);
         }
-        let newest = match limits.uploaded_end {
-            Some(_) => self.local_timestamp(segment, now)?,
-            None => self.retention_timestamp(segment)?,
+        let is_old = || -> Result<bool, LogError> {
+            let newest = match limits.uploaded_end {
+                Some(_) => self.local_timestamp(segment, now)?,
+                None => self.retention_timestamp(segment)?,
+            };
+            Ok(now.0.saturating_sub(newest.0) > limits.ms)
         };
-        Ok(now.0.saturating_sub(newest.0) > limits.ms)
+        if !is_old()? {
+            return Ok(false);
+        }
+        segment.confirm_max_timestamp(&self.dir)?;
+        is_old()
     }
 
     /// The largest timestamp of a segment. If no record has one, the time of the file counts, as in Kafka.

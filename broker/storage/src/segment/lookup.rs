@@ -33,12 +33,40 @@ impl Segment {
         Ok(*self.max_timestamp.lock().insert(max))
     }
 
+    /// Raises [`Segment::max_timestamp`] to what the batches say. The time index has no checksum, so call this before its last entry
+    /// decides that records are deleted. If that entry is sound, only the batches after it are read. Where they cannot be read, the
+    /// index stands.
+    pub fn confirm_max_timestamp(&self, dir: &PartitionDir) -> Result<(), StorageError> {
+        let indexed = self.max_timestamp(dir)?;
+        if self.size == 0 {
+            return Ok(());
+        }
+        let mut first = None;
+        let mut max = indexed;
+        let visited = self.visit_from(dir, indexed.1, |_, header| {
+            let found = (header.max_timestamp.0, header.last_offset().0);
+            first.get_or_insert(found);
+            if found.0 > max.0 {
+                max = found;
+            }
+            Ok(None::<()>)
+        });
+        if visited.is_ok() && first != Some(indexed) {
+            max = max.max(self.largest_in_headers(dir).unwrap_or(max));
+        }
+        if max.0 > indexed.0 {
+            self.distrust_index(dir);
+            *self.max_timestamp.lock() = Some(max);
+        }
+        Ok(())
+    }
+
     /// As [`Segment::max_timestamp`], if it is known without reading files.
     pub fn known_max_timestamp(&self) -> Option<(i64, i64)> {
         *self.max_timestamp.lock()
     }
 
-    /// As [`Segment::max_timestamp`], from the batch headers up to the first damaged one.
+    /// As [`Segment::max_timestamp`], from the batch headers. After a damaged one, only the time index knows the rest.
     fn largest_in_headers(&self, dir: &PartitionDir) -> Result<(i64, i64), StorageError> {
         let file = self.file(dir)?;
         let mut scan = Scan::new(&*file, 0, self.size, RECOVERY_BUFFER_BYTES);
@@ -49,7 +77,10 @@ impl Segment {
                     max = (header.max_timestamp.0, header.last_offset().0);
                 }
                 Ok(Some(_)) => {}
-                Ok(None) | Err(ScanError::Batch(..)) => return Ok(max),
+                Ok(None) => return Ok(max),
+                Err(ScanError::Batch(..)) => {
+                    return Ok(max.max(self.time_index.last(dir).ok().flatten().unwrap_or(max)));
+                }
                 Err(ScanError::Io(error)) => return Err(dir.log_dir.fail("reading", self.path(dir), &error)),
             }
         }
