@@ -46,10 +46,15 @@ pub fn bin_dir() -> PathBuf {
 
 /// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else as [`first_release_bin_dir`].
 pub fn released_bin_dir() -> Option<PathBuf> {
+    bin_dir_of_release("0.3.0")
+}
+
+/// As [`released_bin_dir`], with this release in place of the default one.
+pub fn bin_dir_of_release(version: &str) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    built_release("0.3.0")
+    built_release(version)
 }
 
 /// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`,
@@ -58,8 +63,7 @@ pub fn first_release_bin_dir() -> Option<PathBuf> {
     built_release("0.1.0")
 }
 
-/// As [`first_release_bin_dir`], for any release.
-pub fn built_release(version: &str) -> Option<PathBuf> {
+fn built_release(version: &str) -> Option<PathBuf> {
     let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {
         let mut build = Command::new(repository().join("tests/compat/build"));

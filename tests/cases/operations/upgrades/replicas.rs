@@ -10,7 +10,7 @@ use bytes::Bytes;
 use odradek_common::time::Timestamp;
 use odradek_records::{Batches, RecordBatchBuilder};
 use odradek_tests::client::{FetchOptions, NewTopic};
-use odradek_tests::cluster::{Node, bin_dir, built_release};
+use odradek_tests::cluster::{Node, bin_dir, bin_dir_of_release};
 use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::json;
@@ -99,7 +99,7 @@ fn check_untouched(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn no_log_of_0_4_0_is_copied_again_or_called_corrupt_and_the_release_opens_them_afterwards() {
-    let Some(released) = built_release("0.4.0") else { return };
+    let Some(released) = bin_dir_of_release("0.4.0") else { return };
     let spec = Spec::new(1, 3).set("log.cleaner.backoff.ms", 200).set("log.roll.ms", 2_000);
     // The release ignores this.
     let spec = spec.set("odradek.scrub.interval.ms", 1_000);
