@@ -67,6 +67,7 @@ fn a_group_gets_the_offset_that_it_has_committed() {
         let mut client = cluster.client();
         client.create_topic(&NewTopic::assigned("orders", &[&[1, 2, 3]]))?;
         client.wait_isr("orders", 0, &[1, 2, 3])?;
+        client.produce("orders", 0, &values("order", 1_300, 10))?;
         for number in 0..GROUPS {
             let request = commit(&format!("group-{number}"), "orders", [0], 1234 + number);
             let answer = client.at_leader(OFFSETS, 0, |connection| {
