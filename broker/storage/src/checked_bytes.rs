@@ -72,8 +72,10 @@ impl CheckedBytes {
         self.runs.lock().retain(|run| run.bytes.end <= position || run.bytes.start >= end);
     }
 
-    pub fn forget(&self) {
-        self.on_miss(0, usize::MAX);
+    /// Somebody else has cut the file. What is checked before the cut stays so, or its readers would never get it.
+    pub fn on_found_short(&self, len: u64) {
+        self.written_from.store(u64::MAX, Ordering::Relaxed);
+        self.on_cut(len);
     }
 
     pub fn on_cut(&self, len: u64) {

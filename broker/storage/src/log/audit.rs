@@ -107,6 +107,8 @@ pub(super) struct TransactionAudit {
     aborts: BTreeMap<Offset, SeenAbort>,
     /// No batch is absent, and all open transactions are known.
     is_exact: bool,
+    /// The log may have forgotten transactions that began before its start.
+    log_start: i64,
 }
 
 /// Reads the marker of a control batch that a walk has found.
@@ -124,10 +126,14 @@ pub(super) fn read_marker(
 
 impl TransactionAudit {
     /// For a segment of a log that was never compacted, with the producers at its start.
-    pub fn exact(producers: &BTreeMap<i64, ProducerEntry>) -> Self {
+    pub fn exact(producers: &BTreeMap<i64, ProducerEntry>, log_start: Offset) -> Self {
         let open = producers.iter().filter_map(|(id, entry)| Some((ProducerId(*id), Offset(entry.txn_first_offset?))));
         let open: BTreeMap<_, _> = open.collect();
-        Self { open_offsets: open.values().copied().collect(), open, is_exact: true, ..Self::default() }
+        if open.values().any(|first| *first < log_start) {
+            return Self::default();
+        }
+        let open_offsets = open.values().copied().collect();
+        Self { open_offsets, open, is_exact: true, log_start: log_start.0, ..Self::default() }
     }
 
     pub fn on_batch(&mut self, walk: &BatchWalk, position: u64, header: &BatchHeader) -> Result<(), StorageError> {
@@ -184,7 +190,7 @@ impl TransactionAudit {
             let found = entries.binary_search_by_key(marker, |txn| txn.last_offset).ok().and_then(|at| entries.get(at));
             let Some(txn) = found else { return seen.first_offset.is_none() };
             let begins_right = match seen.first_offset {
-                Some(first) if self.is_exact => txn.first_offset == first,
+                Some(first) if self.is_exact && txn.first_offset.0 >= self.log_start => txn.first_offset == first,
                 first => txn.first_offset <= first.unwrap_or(*marker) && Some(txn.first_offset) > seen.previous_marker,
             };
             txn.producer_id == seen.producer && begins_right && txn.last_stable_offset <= seen.last_stable_offset_max

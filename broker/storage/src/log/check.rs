@@ -192,7 +192,9 @@ impl SegmentCheck {
             SegmentPiece::Batch { position, header, contradicts_epochs } => {
                 if let Some(indexes) = &mut self.indexes {
                     indexes.on_batch(position, &header);
-                    self.transactions.on_batch(walk, position, &header)?;
+                    if header.next_offset() > self.view.log_start {
+                        self.transactions.on_batch(walk, position, &header)?;
+                    }
                     self.contradicts_epochs |= contradicts_epochs;
                     EpochEntry::note(&mut self.epochs, &header);
                 }
@@ -226,8 +228,8 @@ impl SegmentCheck {
     fn read_snapshot(&mut self, base: i64) {
         let dir = &self.view.dir;
         match producer_snapshot::read(dir, base) {
-            Ok(Some(producers)) if !self.view.may_be_compacted => {
-                self.transactions = TransactionAudit::exact(&producers)
+            Ok(Some(producers)) if !self.view.may_be_compacted && base >= self.view.log_start.0 => {
+                self.transactions = TransactionAudit::exact(&producers, self.view.log_start)
             }
             Ok(Some(_)) => {}
             Err(error) if is_full(&error) => {}

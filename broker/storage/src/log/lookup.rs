@@ -192,9 +192,9 @@ impl Log {
                 continue;
             };
             let file = segment.log_file(&self.dir)?;
-            if index + 1 < self.segments.len() && segment.stored_bytes(&self.dir)? < segment.size {
-                // Somebody has cut the file.
-                file.checked.forget();
+            let stored = if index + 1 < self.segments.len() { segment.stored_bytes(&self.dir)? } else { segment.size };
+            if stored < segment.size {
+                file.checked.on_found_short(stored);
             }
             if let Some(marked) = marked.filter(|marked| located.base_offset >= marked.0) {
                 return Err(marked_error(&self.dir, marked));
