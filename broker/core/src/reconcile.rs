@@ -220,9 +220,9 @@ impl ReplicaFacts<'_> {
     }
 
     /// Sets the records that may be lost aside before the leader's start deletes them. A log that reaches beyond that start can be
-    /// compared, and is truncated first if it differs.
+    /// compared, and is truncated first if it differs. Any other loses all its records anyway, in sync or not.
     fn without_lost(&self, leader_start: Offset) -> Option<TruncationPlan> {
-        if self.local.end > leader_start || self.local.is_electable {
+        if self.local.end > leader_start {
             return None;
         }
         Some(self.restarted_keeping_lost(leader_start)).filter(|plan| plan.tail().is_some() || plan.keeps_replaced())
