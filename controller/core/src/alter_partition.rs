@@ -78,6 +78,8 @@ impl Decider {
             })
             .collect();
         request.partitions.iter().for_each(|change| self.note_copies(&draft.image, change));
+        // The next moves of a decommission must count these copies with their whole size.
+        draft.usage = self.balancer.reports.usage.clone();
         self.continue_decommissions(&mut draft, context.now);
         self.decide(draft, Ok(results))
     }

@@ -643,11 +643,14 @@ fn short_outages_do_not_keep_a_dead_broker_from_being_replaced() {
 #[test]
 fn a_reassignment_by_hand_to_a_lost_broker_needs_a_person() {
     let mut it = Scene::new("repair", &[""; 5]);
-    it.create("t", &[&[1, 2], &[1, 2]], &[]);
+    it.create("t", &[&[1, 2]], &[]);
     it.reassign("t", Some(&[1, 5])).expect("valid");
     it.kill(&[5]);
     it.fail_over();
-    assert_eq!((summary(&it.pass(LONG)), it.moves), ((Stuck, vec![FindingKind::Blocked, FindingKind::Lost]), 0));
+    assert_eq!(
+        (summary(&it.pass(LONG)), it.moves),
+        ((Stuck, vec![FindingKind::Blocked, FindingKind::Lost, FindingKind::Emptied]), 0)
+    );
     it.reassign("t", None).expect("it moves");
     assert_eq!(summary(&it.pass(1)), (Balanced, vec![]));
 }
