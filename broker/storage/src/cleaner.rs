@@ -37,10 +37,11 @@ use crate::error::{LogError, OPENING, StorageError};
 use crate::log_file::LazyFile;
 use crate::names::CLEANED_SUFFIX;
 use crate::partition_dir::PartitionDir;
+use crate::recovery::marker_at;
 use crate::segment::{LOG_SUFFIX, Segment};
 use crate::txn_index::AbortedTxn;
 use offset_map::{KeyHash, OffsetMap};
-use transactions::TransactionTracker;
+use transactions::{TransactionFault, TransactionTracker};
 
 /// Limits of one cleaning.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -205,6 +206,8 @@ pub struct Cleaning {
     now: Timestamp,
     first_dirty: i64,
     sources: Vec<SourceSegment>,
+    /// All segments of the log, during the first phase.
+    segments: Vec<Arc<Segment>>,
     aborted: Vec<AbortedTxn>,
     producers: BTreeMap<i64, LastBatch>,
     truncations: u64,
@@ -232,6 +235,7 @@ pub(crate) struct CleaningInput {
     pub log_config: Arc<LogConfig>,
     pub first_dirty: i64,
     pub sources: Vec<SourceSegment>,
+    pub segments: Vec<Arc<Segment>>,
     pub aborted: Vec<AbortedTxn>,
     pub producers: BTreeMap<i64, LastBatch>,
     pub truncations: u64,
@@ -239,7 +243,8 @@ pub(crate) struct CleaningInput {
 
 impl Cleaning {
     pub(crate) fn new(material: CleaningInput, config: CleanerConfig, now: Timestamp) -> Self {
-        let CleaningInput { dir, log_config, first_dirty, sources, aborted, producers, truncations } = material;
+        let CleaningInput { dir, log_config, first_dirty, sources, segments, aborted, producers, truncations } =
+            material;
         let end = sources.last().map_or(first_dirty, |source| source.next_base);
         let keys_max = u64::try_from(end - first_dirty).unwrap_or(0);
         let map = OffsetMap::new(config.map_bytes_max, config.load_factor, keys_max, config.hash_keys);
@@ -254,6 +259,7 @@ impl Cleaning {
             now,
             first_dirty,
             sources,
+            segments,
             aborted,
             producers,
             truncations,
@@ -361,6 +367,41 @@ impl Cleaning {
         self.next_offset = next_offset;
         self.stats.bytes_read += at - position;
         Ok(batches)
+    }
+
+    /// Reads the markers of the transactions that are open where the map ends. Their records are about to replace older ones, and
+    /// a lost index of aborted transactions would make them look committed.
+    fn confirm_commits(&self) -> Result<(), CleanError> {
+        let CleaningPhase::Map { transactions, .. } = &self.phase else { return Ok(()) };
+        let mut open = transactions.unconfirmed();
+        let from = self.latest + 1;
+        let first = self.segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+        for segment in self.segments.iter().skip(first) {
+            if open.is_empty() {
+                break;
+            }
+            let found = segment.visit_from(&self.dir, from.max(segment.base), |position, header| {
+                let ends_one = header.attributes.is_control() && open.remove(&header.producer_id.0);
+                if ends_one
+                    && marker_at(&self.dir, segment, position, header)?.is_some_and(|(marker, _)| !marker.is_commit)
+                {
+                    return Ok(Some(Some(*header)));
+                }
+                Ok(open.is_empty().then_some(None))
+            })?;
+            if let Some(abort) = found.flatten() {
+                return Err(self.transaction_fault(&abort, &TransactionFault::NotIndexed));
+            }
+        }
+        Ok(())
+    }
+
+    fn transaction_fault(&self, header: &BatchHeader, fault: &TransactionFault) -> CleanError {
+        let segment = self.segments.iter().rfind(|segment| segment.base <= header.base_offset.0);
+        if let (Some(segment), TransactionFault::NotIndexed) = (segment, fault) {
+            segment.txn_index.distrust();
+        }
+        self.unreadable(header, fault)
     }
 
     fn unreadable(&self, header: &BatchHeader, error: &dyn std::fmt::Display) -> CleanError {

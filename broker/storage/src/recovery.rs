@@ -421,7 +421,7 @@ fn read_failed(dir: &PartitionDir, segment: &Segment, error: &io::Error) -> LogE
 }
 
 /// Reads the marker in a control batch.
-fn marker_at(
+pub(crate) fn marker_at(
     dir: &PartitionDir,
     segment: &Segment,
     position: u64,

@@ -41,7 +41,7 @@ impl Cleaning {
         let header = &batch.header;
         let CleaningPhase::Map { transactions, .. } = &mut self.phase else { return Ok(true) };
         let seen = transactions.on_batch(batch);
-        let seen = seen.map_err(|error| self.unreadable(header, &error))?;
+        let seen = seen.map_err(|fault| self.transaction_fault(header, &fault))?;
         if !header.attributes.is_control() && !seen.is_obsolete && header.last_offset().0 >= self.first_dirty {
             let unreadable = |error: RecordError| self.unreadable(header, &error);
             let payload = payload(header, batch.bytes, DECOMPRESSED_BYTES_MAX).map_err(unreadable)?;

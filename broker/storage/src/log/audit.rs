@@ -109,6 +109,8 @@ pub(super) struct TransactionAudit {
     is_exact: bool,
     /// The log may have forgotten transactions that began before its start.
     log_start: i64,
+    /// Where the next batch begins, if none has been absent since the snapshot.
+    next_offset: Option<Offset>,
 }
 
 /// Reads the marker of a control batch that a walk has found.
@@ -125,20 +127,26 @@ pub(super) fn read_marker(
 }
 
 impl TransactionAudit {
-    /// For a segment of a log that was never compacted, with the producers at its start.
-    pub fn exact(producers: &BTreeMap<i64, ProducerEntry>, log_start: Offset) -> Self {
+    /// With the producers at a segment's start. `is_exact`: the log was never compacted.
+    pub fn after(producers: &BTreeMap<i64, ProducerEntry>, base: Offset, log_start: Offset, is_exact: bool) -> Self {
         let open = producers.iter().filter_map(|(id, entry)| Some((ProducerId(*id), Offset(entry.txn_first_offset?))));
         let open: BTreeMap<_, _> = open.collect();
         if open.values().any(|first| *first < log_start) {
             return Self::default();
         }
         let open_offsets = open.values().copied().collect();
-        Self { open_offsets, open, is_exact: true, log_start: log_start.0, ..Self::default() }
+        Self { open_offsets, open, is_exact, log_start: log_start.0, next_offset: Some(base), ..Self::default() }
     }
 
     pub fn on_batch(&mut self, walk: &BatchWalk, position: u64, header: &BatchHeader) -> Result<(), StorageError> {
         let producer = header.producer_id;
         let offset = header.base_offset;
+        // The cleaner gives a marker a delete horizon when it drops the entry.
+        let is_cleaned = header.attributes.is_control() && header.attributes.has_delete_horizon();
+        if self.next_offset.is_some_and(|expected| expected != offset || is_cleaned) {
+            self.forget_open();
+        }
+        self.next_offset = self.next_offset.map(|_| header.next_offset());
         if header.record_count == 0 {
             // A marker may have been here.
             self.forget_open();
@@ -161,6 +169,7 @@ impl TransactionAudit {
         self.open.clear();
         self.open_offsets.clear();
         self.is_exact = false;
+        self.next_offset = None;
     }
 
     pub fn has_aborts(&self) -> bool {

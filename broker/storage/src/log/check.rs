@@ -228,8 +228,10 @@ impl SegmentCheck {
     fn read_snapshot(&mut self, base: i64) {
         let dir = &self.view.dir;
         match producer_snapshot::read(dir, base) {
-            Ok(Some(producers)) if !self.view.may_be_compacted && base >= self.view.log_start.0 => {
-                self.transactions = TransactionAudit::exact(&producers, self.view.log_start)
+            // The cleaner drops the entries of transactions that have no records left.
+            Ok(Some(producers)) if base >= self.view.log_start.max(self.view.cleaned_to.unwrap_or(Offset::ZERO)).0 => {
+                self.transactions =
+                    TransactionAudit::after(&producers, Offset(base), self.view.log_start, !self.view.may_be_compacted)
             }
             Ok(Some(_)) => {}
             Err(error) if is_full(&error) => {}

@@ -214,6 +214,7 @@ impl LogView {
             log_config: self.config.clone(),
             first_dirty: cleanable.first_dirty.0,
             sources,
+            segments: self.segments.clone(),
             aborted,
             producers,
             truncations: self.truncations,

@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use odradek_common::Offset;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -116,6 +117,12 @@ impl ReadCheck {
         }
         if transactions.has_aborts() && !transactions.is_covered(&self.dir, &self.segment) {
             self.segment.txn_index.distrust();
+            self.dir.suspect(Offset(self.segment.base));
+        } else if transactions.has_aborts()
+            && self.segment.txn_index.count() == 0
+            && !self.file.checked.has_doubted_index.swap(true, Ordering::Relaxed)
+        {
+            // The transaction has no records here, or has begun before these bytes.
             self.dir.suspect(Offset(self.segment.base));
         }
         if damage.is_none() {

@@ -479,6 +479,36 @@ fn the_cleaner_does_not_take_aborted_records_for_committed_ones_when_their_index
     clean(&mut log).expect("cleaned");
 }
 
+#[test]
+fn a_lost_index_is_noticed_when_the_aborted_records_are_in_an_earlier_segment_than_their_marker() {
+    let whole = Replica::of(|log| {
+        let producer = RecordBatchBuilder::new().producer(ProducerId(1), ProducerEpoch(0), 0).transactional(true);
+        let abort = EndTxnMarker { is_commit: false, coordinator_epoch: 0 }.batch(ProducerId(1), ProducerEpoch(0), NOW);
+        for _ in 0..97 {
+            log.append_as_leader(&batch(2, 20, NOW), LeaderEpoch(0), AppendOrigin::Client, NOW).expect("appended");
+        }
+        log.append_as_leader(&fill(producer, 5, 20, NOW), LeaderEpoch(0), AppendOrigin::Client, NOW).expect("appended");
+        log.roll(None, NOW).expect("rolled");
+        log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, NOW).expect("appended");
+    });
+    let last = whole.bases.len() - 1;
+    let intact = whole.fs.content(&whole.file(last, ".txnindex")).expect("it exists");
+    for finder in ["a reader", "the cleaner", "the scrub"] {
+        let replica = whole.copy();
+        replica.remove(last, &[".txnindex"]);
+        let mut log = replica.open_as(&LogConfig { cleanup_compact: true, ..small() }, CLOSED);
+        match finder {
+            "a reader" => assert!(served(&log).1),
+            "the cleaner" => assert!(clean(&mut log).is_err() && replica.bytes() == whole.bytes()),
+            _ => {}
+        }
+        assert_eq!(log.log_dir().findings.take_suspicions().is_empty(), finder == "the scrub", "{finder}");
+        assert_eq!(scrub(&mut log), [], "{finder}");
+        assert_eq!(replica.fs.content(&replica.file(last, ".txnindex")).expect("it exists"), intact, "{finder}");
+        clean(&mut log).expect("cleaned");
+    }
+}
+
 /// Real files. One page of one of them cannot be read.
 #[derive(Debug, Clone)]
 struct BadSector {
