@@ -103,7 +103,6 @@ const ARROWS: &[(&str, Arrows)] = &[
                 ],
             ),
             ("tail", &["checkpoints", "error", "names", "partition_dir", "segment"]),
-            ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "segment", "txn_index"]),
             (
                 "recovery",
                 &[
@@ -124,6 +123,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "txn_index",
                 ],
             ),
+            ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "recovery", "segment", "txn_index"]),
             (
                 "files",
                 &[
