@@ -194,7 +194,9 @@ impl RegistryRequest {
 
     /// Whether the response has only the fields of Confluent's registry 7.9.
     pub(crate) fn is_of_old_client(&self) -> bool {
-        self.setting.may_be_old_client && self.query.normalize.is_none()
+        // Clients 8.0 and 8.1 ask for the latest version exactly as the old ones do, and their serializers need its GUID.
+        let needs_guid = matches!(self.route, Route::Version(_, VersionChoice::Latest, _));
+        self.setting.may_be_old_client && self.query.normalize.is_none() && self.query.subject.is_empty() && !needs_guid
     }
 
     /// The response to a registration comes from the leader, which does not know the client.

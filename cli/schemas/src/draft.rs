@@ -57,6 +57,9 @@ pub struct SubjectVerdict {
     /// A rule of its language that a new schema breaks, and that registries tolerate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flaw: Option<String>,
+    /// An Avro default that cannot be used, and that the latest version does not have. Registries accept it.
+    #[serde(skip)]
+    pub invalid_default: Option<String>,
 }
 
 /// Only `problem` is set if the finding is that of another project's registry.
@@ -206,7 +209,10 @@ impl SchemaDraft {
                 text: part.text.to_owned(),
                 references: references.cloned().collect(),
             };
-            verdicts.push(judge(registry, verdict, &versions, &ParsedSchema::parse(&own)?, text.as_ref()).await?);
+            let new = ParsedSchema::parse(&own)?;
+            let invalid_default = invalid_default(registry, &verdict, &new).await?;
+            let verdict = judge(registry, verdict, &versions, &new, text.as_ref()).await?;
+            verdicts.push(SubjectVerdict { invalid_default, ..verdict });
         }
         Ok(verdicts)
     }
@@ -268,6 +274,19 @@ async fn describe(
     let level = registry.setting(RegistrySetting::Level, Some(subject)).await?.value;
     let latest_version = versions.last().copied();
     Ok((SubjectVerdict { subject: subject.to_owned(), level, latest_version, ..Default::default() }, versions))
+}
+
+async fn invalid_default(
+    registry: &RegistryClient,
+    verdict: &SubjectVerdict,
+    new: &ParsedSchema,
+) -> Result<Option<String>, RegistryFailure> {
+    let mut latest = None;
+    if verdict.latest_version.is_some() && new.invalid_default(None).is_some() {
+        let found = registry.version(&verdict.subject, verdict.latest_version).await?;
+        latest = ParsedSchema::parse(&registry.source(&found.text).await?).ok();
+    }
+    Ok(new.invalid_default(latest.as_ref()).map(|flaw| flaw.to_string()))
 }
 
 /// Completes the verdict for a schema that its subject lacks. Without `text`, the registry lacks an import and cannot judge.

@@ -7,6 +7,7 @@
 
 mod contents;
 mod rehearsal;
+mod unlisted;
 
 use std::collections::{BTreeMap, BTreeSet};
 

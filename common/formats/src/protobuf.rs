@@ -143,12 +143,12 @@ impl ProtobufFile {
     }
 
     /// Whether Confluent's registry may have made the stored text of this file. It prints `map<K, V>` before all nested messages,
-    /// and it cannot read the custom options of a descriptor.
+    /// and it cannot read the custom options of a descriptor. So a text with undeclared options was not made of one.
     pub(crate) fn finds_reprinted(&self, stored: &Self, normalize: bool) -> bool {
         let expected = print(&stored.descriptor, MapStyle::InPlace, normalize).text;
         let matches = |maps, has_custom| print_with(&self.descriptor, maps, normalize, has_custom).text == expected;
         let matches = |maps| matches(maps, true) || self.is_descriptor && matches(maps, false);
-        (self.is_descriptor || self.has_options_of(stored))
+        self.has_options_of(stored)
             && (matches(MapStyle::InPlace) || stored.maps == MapStyle::InPlace && matches(MapStyle::Unplaced))
     }
 

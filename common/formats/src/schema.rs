@@ -216,8 +216,16 @@ impl ParsedSchema {
 
     /// The first rule of its language that the schema breaks, even if a registry tolerates that.
     pub fn flaw(&self) -> Option<SchemaError> {
-        let of_defaults = || if let SchemaModel::Avro(schema) = &self.0 { schema.check_defaults().err() } else { None };
-        self.flaws()?.first().or_else(of_defaults)
+        self.flaws()?.first().or_else(|| self.invalid_default(None))
+    }
+
+    /// The first default of an Avro field that is no value of its type, unless the `earlier` version has it too.
+    pub fn invalid_default(&self, earlier: Option<&Self>) -> Option<SchemaError> {
+        self.as_avro()?.check_defaults(earlier.and_then(Self::as_avro)).err()
+    }
+
+    fn as_avro(&self) -> Option<&AvroSchema> {
+        if let SchemaModel::Avro(schema) = &self.0 { Some(&**schema) } else { None }
     }
 
     fn flaws(&self) -> Option<&SchemaFlaws> {

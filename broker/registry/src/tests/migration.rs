@@ -130,6 +130,9 @@ fn an_old_client_gets_only_the_fields_that_it_knows() {
     }
     assert_eq!(it.call("POST /subjects/a?deleted=false", &order(&["x"])), version);
     assert!(it.call("POST /subjects/a/versions?normalize=false", &order(&["x"]))["guid"].is_string());
+    for request in ["GET /subjects/a/versions/latest", "GET /schemas/ids/1?fetchMaxId=false&subject=a"] {
+        assert!(it.ask(request)["guid"].is_string(), "{request}");
+    }
     it.register("b", &proto("message M {}"));
     assert_eq!(it.ask("GET /schemas/ids/2")["schemaType"], "PROTOBUF");
     it.ask("DELETE /subjects/a");

@@ -25,6 +25,7 @@ pub struct RegistryContents {
     pub hollow_subjects: Vec<String>,
     /// It lies above all versions' ids after a permanent deletion, and after an import.
     pub(super) highest_id: Option<u32>,
+    pub(super) has_contexts: bool,
 }
 
 #[derive(Default)]
@@ -55,7 +56,9 @@ impl RegistryContents {
             .iter()
             .flat_map(|(name, one)| one.other_configs.iter().map(move |config| format!("{config} of {name}")));
         let configs = Vec::from_iter(global_configs.into_iter().chain(of_subjects));
-        let contexts = match registry.contexts().await {
+        let contexts = registry.contexts().await;
+        let has_contexts = !in_contexts.is_empty() || contexts.as_ref().is_ok_and(|names| !names.is_empty());
+        let contexts = match contexts {
             Err(failure @ RegistryFailure::Unreachable(_)) => return Err(failure),
             Err(failure) => vec![format!("that it may have ({failure})")],
             Ok(names) => names,
@@ -71,6 +74,7 @@ impl RegistryContents {
             omissions,
             hollow_subjects: listed.into_iter().filter(|name| subjects[name].versions.is_empty()).collect(),
             highest_id: registry.highest_id().await?,
+            has_contexts,
             subjects,
         })
     }

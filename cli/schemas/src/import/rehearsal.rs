@@ -37,7 +37,9 @@ impl RegistryContents {
             return Ok(Some("a look-up by its text finds nothing".to_owned()));
         };
         // A subject may have one text twice, and the later version is found.
-        if found.id != one.id && !is_same_schema((self, &text), (self, &found.text)) {
+        let is_other =
+            |found: &SchemaVersion| found.id != one.id && !is_same_schema((self, &text), (self, &found.text));
+        if is_other(&found) {
             return Ok(Some(format!("a look-up by its text finds another schema, with id {}", found.id)));
         }
         if is_deleted {
@@ -46,9 +48,16 @@ impl RegistryContents {
         if let Some(messages) = target.objections(&one.subject, Some(one.version), &text).await? {
             return Ok(Some(format!("it could not be registered again: {}", messages.join("; "))));
         }
-        let printed = self.parse(&text).map(|parsed| parsed.serialized().unwrap_or_else(|| parsed.stored_text(false)));
+        // No compiler makes a descriptor of a Protobuf file that keeps its layout, so its serializers send the text.
+        let printed = self.parse(&text).map(|parsed| {
+            parsed.serialized().filter(|_| !parsed.keeps_its_layout()).unwrap_or_else(|| parsed.stored_text(false))
+        });
         let Some(schema) = printed.filter(|printed| *printed != text.schema) else { return Ok(None) };
-        let found = target.look_up(&one.subject, &SchemaText { schema, ..text }, false).await?;
-        Ok(found.is_none().then(|| "a look-up in the form that serializers send finds nothing".to_owned()))
+        let result = match target.look_up(&one.subject, &SchemaText { schema, ..text.clone() }, false).await? {
+            Some(found) if is_other(&found) => format!("another schema, with id {}", found.id),
+            Some(_) => return Ok(None),
+            None => "nothing".to_owned(),
+        };
+        Ok(Some(format!("a look-up in the form that serializers send finds {result}")))
     }
 }

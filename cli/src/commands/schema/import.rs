@@ -118,6 +118,13 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
     report.differences.extend(wanted.hollow_subjects.iter().map(|subject| {
         format!("{source} lists the subject {subject}, and shows none of its versions; delete it permanently there")
     }));
+    match wanted.unlisted_ids(&source, copy.as_ref().unwrap_or(&present)).await {
+        Ok(ids) => report.differences.extend(ids.iter().map(|id| {
+            format!("{source} serves id {id}, and lists no version with it; copy it as docs/guide/registry.md shows")
+        })),
+        Err(failure) if failure.is_general() => return Err(failure.into()),
+        Err(failure) => report.omissions.push(format!("the ids without a listed version that it may have ({failure})")),
+    }
     if report.conflicts.is_empty() && (plan.is_empty() || copy.is_some()) {
         progress(&format!("verifying {target}"));
         let problems = wanted.rehearse(target, copy.as_ref().unwrap_or(&present)).await?;

@@ -128,7 +128,8 @@ async fn refuse_if_incompatible(
 
 pub async fn check(context: &Context, registry: &RegistryClient, command: SchemaFileArgs) -> Result<(), ClientError> {
     let draft = read_file(registry, &command).await?;
-    let report = judge(registry, &draft, &command).await?;
+    let mut report = judge(registry, &draft, &command).await?;
+    fail_invalid_defaults(&mut report);
     print_verdicts(context, &command.file, &report)?;
     if report.file.as_ref().is_some_and(|verdict| verdict.latest_version.is_none()) {
         note_near_subjects(registry, &command.subject).await;
@@ -141,6 +142,17 @@ pub async fn check(context: &Context, registry: &RegistryClient, command: Schema
         output::note(&format!("{} takes no new version now, because its mode is {mode}", command.subject));
     }
     if report.all().all(|verdict| verdict.compatible) { Ok(()) } else { Err(output::reported()) }
+}
+
+/// A registration accepts them, as Confluent's registry does, but consumers fail when they need one.
+fn fail_invalid_defaults(report: &mut FileReport<SubjectVerdict>) {
+    for verdict in report.imports.iter_mut().chain(&mut report.file) {
+        if let Some(problem) = verdict.invalid_default.clone() {
+            verdict.flaw.take_if(|flaw| *flaw == problem);
+            verdict.findings.push(VersionFinding { problem, ..Default::default() });
+            verdict.compatible = false;
+        }
+    }
 }
 
 async fn judge(
@@ -186,6 +198,9 @@ fn verdict_lines(file: &str, verdict: &SubjectVerdict) -> Vec<String> {
         match (verdict.registered_as, findings.first().and_then(|one| one.version).or(verdict.latest_version)) {
             (Some(version), _) => format!("{file} is version {version} of {subject} already"),
             _ if !verdict.compatible && findings.is_empty() => format!("{file} cannot be registered in {subject}"),
+            _ if findings.first().is_some_and(|one| verdict.invalid_default.as_ref() == Some(&one.problem)) => {
+                format!("{file} has an invalid default, which {subject} would accept and its consumers may fail on")
+            }
             (None, None) => format!("{file} is valid, and would be the first version of {subject}"),
             (None, Some(version)) if verdict.compatible => {
                 format!("{file} can follow version {version} of {subject}, whose level is {level}")

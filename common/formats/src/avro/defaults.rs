@@ -1,7 +1,9 @@
 //! Checks that the default of each field of an Avro schema is a value of the field's type.
 //!
 //! The default of a union may belong to any branch, as in Avro 1.12. Confluent's registry does not check defaults, and
-//! connectors write wrong ones, so a finding here is only a warning.
+//! connectors write wrong ones, so a finding here refuses no registration.
+
+use std::collections::BTreeSet;
 
 use super::{AvroKind, AvroSchema, AvroType};
 use crate::{JsonValue, SchemaError};
@@ -10,7 +12,16 @@ use crate::{JsonValue, SchemaError};
 const STEPS_MAX: usize = 1_000_000;
 
 impl AvroSchema {
-    pub(crate) fn check_defaults(&self) -> Result<(), SchemaError> {
+    /// An invalid default passes if the `earlier` version has it too.
+    pub(crate) fn check_defaults(&self, earlier: Option<&Self>) -> Result<(), SchemaError> {
+        let inherited = BTreeSet::from_iter(earlier.and_then(|it| it.invalid_defaults().ok()).unwrap_or_default());
+        let new = self.invalid_defaults()?.into_iter().find(|flaw| !inherited.contains(flaw));
+        new.map_or(Ok(()), |(place, problem)| Err(SchemaError::invalid(&place, problem)))
+    }
+
+    /// The place and the problem of each.
+    fn invalid_defaults(&self) -> Result<Vec<(String, String)>, SchemaError> {
+        let mut found = Vec::new();
         let mut steps_left = STEPS_MAX;
         for schema in &self.named[..self.own_count] {
             let AvroType::Record(record) = schema else { continue };
@@ -27,10 +38,10 @@ impl AvroSchema {
                     _ => "change the default or the type",
                 };
                 let problem = format!("the default {default:.60} is no {}; {remedy}", self.describe(&field.schema));
-                return Err(SchemaError::invalid(&format!("{}.{}", record.name, field.name), problem));
+                found.push((format!("{}.{}", record.name, field.name), problem));
             }
         }
-        Ok(())
+        Ok(found)
     }
 
     fn is_value(&self, schema: &AvroType, json: &JsonValue, steps_left: &mut usize) -> bool {

@@ -239,10 +239,10 @@ impl<'a> Inclusion<'a> {
         })
     }
 
-    /// Whether the reader's `oneOf` takes the place of an `anyOf`, whose values may well match several branches.
+    /// Whether the reader's `oneOf` takes the place of an `anyOf` with several branches for the case's kind of value.
     fn may_overlap(&self, case: &Case) -> bool {
-        !self.is_trial
-            && self.rules(case).any(|rule| rule.all(Keyword::AnyOf).len() > 1)
+        let has_kind = |link: &&Link| self.writer[referent(self.writer, link.target)].facts.kinds & case.kind != 0;
+        self.rules(case).any(|rule| rule.all(Keyword::AnyOf).iter().filter(has_kind).nth(1).is_some())
             && self.rules(case).all(|rule| rule.one(Keyword::OneOf).is_none())
     }
 

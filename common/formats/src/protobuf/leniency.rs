@@ -86,6 +86,7 @@ impl FileRelaxer {
         message.enum_type.iter_mut().for_each(|definition| self.enumeration(definition, &name));
         message.nested_type.iter_mut().for_each(|inner| self.message(inner, &name));
         separate_oneofs(message);
+        separate_entries(message);
         self.separate_fields(&mut message.field, &name);
     }
 
@@ -157,6 +158,25 @@ fn separate_oneofs(message: &mut DescriptorProto) {
             && names.contains(oneof.name())
         {
             oneof.name = Some(format!("X{}_{}", oneof.name(), field.number()));
+        }
+    }
+}
+
+/// The maps `tags` and `_tags` both generate a message `TagsEntry`. Fields and entries have the same order, so both are numbered.
+fn separate_entries(message: &mut DescriptorProto) {
+    let is_entry = |inner: &DescriptorProto| inner.options.as_ref().is_some_and(|options| options.map_entry());
+    let totals = counts(message.nested_type.iter().filter(|it| is_entry(it)).map(|it| it.name().to_owned()));
+    let entries = message.nested_type.iter_mut().filter(|it| is_entry(it)).filter_map(|it| it.name.as_mut());
+    // The parser leaves the type of a field open if the text names it.
+    let maps = message.field.iter_mut().filter(|it| it.r#type.is_some()).filter_map(|it| it.type_name.as_mut());
+    for names in [Vec::from_iter(entries), Vec::from_iter(maps)] {
+        let mut seen = BTreeMap::<String, usize>::new();
+        for name in names {
+            let count = seen.entry(name.clone()).or_default();
+            *count += 1;
+            if *count > 1 && totals.get(name.as_str()).is_some_and(|total| *total > 1) {
+                *name = format!("{name}_{count}");
+            }
         }
     }
 }

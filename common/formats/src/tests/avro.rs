@@ -108,6 +108,15 @@ fn a_wrong_default_and_an_odd_namespace_are_named_and_pass() {
 }
 
 #[test]
+fn only_the_same_invalid_default_is_inherited() {
+    let field = |name: &str| format!(r#"{{"name": "{name}", "type": "int", "default": null}}"#);
+    let [one, both] = [field("a"), [field("a"), field("b")].join(",")].map(|fields| avro(&record(&fields)));
+    assert!(one.invalid_default(None).is_some() && one.invalid_default(Some(&both)).is_none());
+    let new = both.invalid_default(Some(&one)).expect("a new flaw").to_string();
+    assert!(new.starts_with("R.b: the default null is no int"), "{new}");
+}
+
+#[test]
 fn a_resolved_text_defines_each_type_at_its_first_use() {
     let money = r#"{"type": "record", "name": "pay.Money", "fields": [
         {"name": "unit", "type": {"type": "enum", "name": "Unit", "symbols": ["EUR"]}}, {"name": "rest", "type": ["null", "Money"]}]}"#;

@@ -179,6 +179,11 @@ fn a_one_of_may_gain_a_member_and_a_member_may_grow() {
     let optional = |inner: Value| union("anyOf", &[inner, json!({"type": "null"})]);
     check_verdicts(&optional(pet("cat", &[])), &optional(json!({"oneOf": two})), ["", "$.pet"]);
     check_verdicts(&union("anyOf", &two), &earlier, ["$.pet: a value of the earlier schema may match both branch", ""]);
+    let nested = |keyword: &str| {
+        let member = json!({"type": "object", "properties": {"a": {keyword: two}}});
+        union("oneOf", &[json!({"type": "null"}), member])
+    };
+    check_verdicts(&nested("anyOf"), &nested("oneOf"), ["$.pet.a: a value of the earlier schema may match both", ""]);
 }
 
 #[test]

@@ -218,7 +218,8 @@ fn the_files_of_connectors_are_stored_as_they_came_and_evolve() {
     assert_eq!(finds("__deleted = 5", "_deleted = 5"), [false; 2]);
     let names = Vec::from_iter(descriptor(&row).message_type[0].field.iter().map(|field| field.name().to_owned()));
     assert_eq!(names, ["id", "_id", "price", "deleted", "__deleted"]);
-    assert!(proto(&row.serialized().unwrap()).finds_reprinted(&row, false));
+    // The descriptor lacks the scale, so it would find a version with any scale.
+    assert!(!proto(&row.serialized().unwrap()).finds_reprinted(&row, false));
     let small =
         r#"= 5; int32 count = 6 [(confluent.field_meta) = { params: [{ key: "connect.type", value: "int16" }] }];"#;
     check_verdicts(&row, &proto(&ROW.replace("= 5;", small)), ["", ""]);
@@ -239,11 +240,22 @@ fn what_confluent_accepts_beyond_protoc_is_accepted() {
     ] {
         let schema = proto3(body);
         assert!(schema.keeps_its_layout(), "{body}");
-        assert!(proto(&schema.serialized().unwrap()).finds_reprinted(&schema, false), "{body}");
+        let has_options = body.contains('(');
+        assert_eq!(proto(&schema.serialized().unwrap()).finds_reprinted(&schema, false), !has_options, "{body}");
         check_verdicts(&schema, &schema, ["", ""]);
     }
     let imported = [("row.proto", ROW)];
     valid(Protobuf, "import 'row.proto'; message M { optional db.shop.orders.Value after = 1; }", &imported);
+}
+
+#[test]
+fn maps_with_similar_names_keep_their_own_types() {
+    let file = |more: &str| proto3(&format!("message M {{ map<string, string> tags = 1; {more} }}"));
+    let both = file("map<string, int32> _tags = 2;");
+    assert_eq!(proto(&both.serialized().unwrap()).record_names(), ["M"]);
+    check_verdicts(&file(""), &both, ["", ""]);
+    check_verdicts(&file("map<string, int32> other = 2;"), &both, ["", ""]);
+    check_verdicts(&both, &file("map<string, string> _tags = 2;"), ["M.TagsEntry_2.value: "; 2]);
 }
 
 #[test]

@@ -47,6 +47,15 @@ fn an_import_verifies_what_producers_will_do() {
         std::fs::write(operator.home().join("next.avsc"), next)?;
         operator.mentions("odradek schema check users-value next.avsc", 0, "has a flaw: User.name")?;
         operator.ok("odradek schema register users-value next.avsc")?;
+        let worse = flawed.replace("}]}", r#"},{"name":"size","type":"int","default":null}]}"#);
+        std::fs::write(operator.home().join("worse.avsc"), worse)?;
+        operator.mentions(
+            "odradek schema check users-value worse.avsc",
+            1,
+            "  User.size: the default null is no int",
+        )?;
+        operator.mentions("odradek schema check first-value next.avsc", 1, "has an invalid default")?;
+        operator.ok("odradek schema register users-value worse.avsc")?;
         operator.create("rows", 1)?;
         operator.ok(r#"echo '{"id": 7, "_id": "a"}' | odradek produce rows --encode"#)?;
         operator.prints("odradek consume rows -e --decode", r#"{"id":7,"_id":"a","count":0}"#)?;
@@ -60,6 +69,27 @@ fn an_import_verifies_what_producers_will_do() {
         import(&versions, 1, &["this name is reserved", "lists the subject hollow, and shows none"])?;
         ensure_eq!(registry.get("/subjects/place/versions/1")?["id"], json!(5));
         ensure_eq!(registry.call("GET", "/mode/place", Value::Null)?.0, 404);
+        Ok(())
+    });
+}
+
+#[test]
+fn an_import_names_the_ids_that_the_source_serves_and_does_not_list() {
+    Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
+        let hidden = [("/schemas/ids/1001", json!({"schema": PLACE})), ("/schemas/ids/1003", json!({"schema": AGED}))];
+        let old = old_registry(&[("users-value", json!({"id": 1002, "schema": USER}))], &hidden)?;
+        let import = || cluster.cli().run(&format!("schema import {}", old.url()));
+        let said = import()?;
+        for words in ["serves id 1001, and lists no version", "serves id 1003", "with 2 differences"] {
+            said.expect(1, words)?;
+        }
+        let registry = cluster.registry(1);
+        ensure_eq!(registry.call("PUT", "/mode/retired?force=true", json!({"mode": "IMPORT"}))?.0, 200);
+        for (id, schema) in [(1001, PLACE), (1003, AGED)] {
+            let body = json!({"id": id, "version": id, "schema": schema});
+            ensure_eq!(registry.call("POST", "/subjects/retired/versions", body)?.0, 200);
+        }
+        import()?.expect(0, "Verified")?;
         Ok(())
     });
 }
