@@ -8,7 +8,7 @@ use crate::effective::TopicSettings;
 use crate::elections::awaits_recovered_metadata;
 use crate::liveness::Liveness;
 use crate::losses::LogEnds;
-use crate::partition_change::Election;
+use crate::partition_change::{Elected, Election};
 use crate::room::ROOM_HOLD;
 use crate::settings::Settings;
 
@@ -105,7 +105,10 @@ fn elect(
         Some((furthest, _)) => builder.election(change).nominate(furthest),
         None => builder.election(change),
     });
-    if let Some((_, end)) = furthest {
+    // A member of the ELR takes precedence over the longest log, and reports the first lost offset itself.
+    if let Some((_, end)) = furthest
+        && !matches!(changed, Some(Elected::Clean(_)))
+    {
         draft.locate_loss(at, end);
     }
     match changed {

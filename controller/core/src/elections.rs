@@ -14,6 +14,7 @@ use odradek_metadata::{DirectoryId, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Draft, Event};
 use crate::effective::{TopicSettings, TopicSettingsCache};
+use crate::last_leader::is_last_before_elr;
 use crate::liveness::Liveness;
 use crate::losses::may_lead_unasked;
 use crate::partition_change::{BuiltChange, Elected, Election, PartitionChange};
@@ -164,7 +165,9 @@ impl Draft {
                 departure = IsrDeparture::Restored(broker);
             }
         }
-        self.change_partition(at, settings, |change| {
+        // A last leader that leaves with its directory online has named no sole copy.
+        let is_released = matches!(departure, IsrDeparture::Clean(id) if is_last_before_elr(&self.image, &before, id));
+        self.change_or_release(at, settings, is_released, |change| {
             let change = change.election(settings.election());
             match departure {
                 IsrDeparture::None => change,
@@ -184,11 +187,24 @@ impl Draft {
         settings: TopicSettings,
         describe: impl FnOnce(PartitionChange<'_>) -> PartitionChange<'_>,
     ) -> Option<Elected> {
+        self.change_or_release(at, settings, false, describe)
+    }
+
+    /// `is_released`: if the change ends a wait for the last leader, that is no loss.
+    fn change_or_release(
+        &mut self,
+        at: TopicIdPartition,
+        settings: TopicSettings,
+        is_released: bool,
+        describe: impl FnOnce(PartitionChange<'_>) -> PartitionChange<'_>,
+    ) -> Option<Elected> {
         let before = self.image.partition(at.topic_id, at.partition)?.clone();
         let elected = self.push_change(at, &before, settings, describe)?;
         let after = self.image.partition(at.topic_id, at.partition)?.clone();
         if let Elected::Unclean(leader) = elected {
             self.note_unclean_election(at, &before, leader);
+        } else if !is_released {
+            self.note_abandoned_last_leader(at, &before);
         }
         if matches!(elected, Elected::LastKnown(_) | Elected::Unclean(_)) {
             self.note_doubt_for_registry(at);

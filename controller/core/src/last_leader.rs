@@ -9,18 +9,21 @@
 //! 3. It is fenced, and leaves all other ISRs.
 //!
 //! Any sign of a failure removes the broker from the ISR as usual: a crash before step 3, a registration after an unclean shutdown,
-//! a lost log or directory, or its unregistration. An unclean election also ends the wait.
+//! a lost log or directory, or its unregistration. An unclean election also ends the wait. The ledger of losses gets an entry
+//! in these cases, except for a crash before step 3, when no sole copy is known yet.
 
 use odradek_common::{BrokerId, TopicIdPartition};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Draft, Event};
 use crate::effective::TopicSettingsCache;
 use crate::elections::{IsrDeparture, can_lead};
+use crate::ledger;
 use crate::settings::Settings;
 
 /// Whether the partition has eligible leader replicas, and its only in-sync replica is this broker, with its directory online.
-fn is_last_before_elr(image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
+pub(crate) fn is_last_before_elr(image: &Image, partition: &PartitionRegistration, id: BrokerId) -> bool {
     let is_online = |directory| image.broker(id).is_some_and(|broker| broker.has_online_directory(directory));
     partition.isr.as_slice() == [id] && !partition.elr.is_empty() && partition.directory(id).is_none_or(is_online)
 }
@@ -45,6 +48,23 @@ impl Draft {
             });
             self.depart(at, topic_settings, if stays { IsrDeparture::None } else { IsrDeparture::Clean(broker) });
         }
+    }
+
+    /// Enters a loss if a partition has stopped waiting for its last leader, although that broker does not lead it.
+    pub(crate) fn note_abandoned_last_leader(&mut self, at: TopicIdPartition, before: &PartitionRegistration) {
+        let &[last] = before.isr.as_slice() else { return };
+        let Some(after) = self.image.partition(at.topic_id, at.partition) else { return };
+        if before.has_leader() || before.elr.is_empty() || after.isr.contains(&last) {
+            return;
+        }
+        // The members of the ELR lack the records in question, so they are no witnesses.
+        let loss = Loss {
+            witnesses: Vec::from_iter(after.replicas.contains(&last).then_some(last)),
+            copies: ledger::logs_of([last].into_iter()),
+            is_acknowledged: self.confirms_loss,
+            ..ledger::of_election(LossCause::UncleanElection, at, before)
+        };
+        self.note_loss(loss);
     }
 
     /// Whether some partition without a leader waits for this broker.

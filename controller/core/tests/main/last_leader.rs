@@ -26,6 +26,12 @@ fn may_stop(cluster: &mut Cluster, broker: &Broker, is_resigning: bool, has_sole
     cluster.heartbeat(broker, message).expect("registered").should_shut_down
 }
 
+/// For each open loss, the brokers that may still have its records.
+fn open_losses(cluster: &Cluster) -> Vec<Vec<i32>> {
+    let open = cluster.image.losses().all().filter(|loss| !loss.is_acknowledged);
+    open.map(|loss| loss.copies.iter().map(|copy| copy.broker_id).collect()).collect()
+}
+
 /// Brokers 1 and 2 have stopped, and broker 3 is resigning.
 fn resigning() -> (Cluster, Vec<Broker>) {
     let mut cluster = Cluster::new(settings(&[MINIMUM]));
@@ -64,6 +70,7 @@ fn a_last_leader_with_a_sole_copy_is_awaited_for_any_time_and_by_any_controller(
     assert_eq!(cluster.state("t"), WAITING);
     cluster.beat(&mut three).expect("registered");
     assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
+    assert_eq!(cluster.image.losses().all().count(), 0);
 }
 
 #[test]
@@ -72,6 +79,7 @@ fn a_last_leader_without_a_sole_copy_is_not_awaited() {
     assert!(may_stop(&mut cluster, &brokers[2], false, false));
     cluster.start_after(2, brokers[1].epoch);
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
+    assert_eq!(cluster.image.losses().all().count(), 0);
 }
 
 #[test]
@@ -89,6 +97,7 @@ fn the_wait_ends_when_the_last_leader_registers_after_an_unclean_shutdown() {
     let (mut cluster, _, _) = waiting();
     cluster.start(3);
     assert_eq!(cluster.state("t"), "leader 2 isr [2]");
+    assert_eq!(open_losses(&cluster), [[3]]);
 }
 
 #[test]
@@ -96,6 +105,7 @@ fn the_wait_ends_when_the_last_leader_is_unregistered() {
     let (mut cluster, _, _) = waiting();
     cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(3))).expect("registered");
     assert_eq!(cluster.state("t"), "leader 2 isr [2]");
+    assert_eq!(open_losses(&cluster), [[3]]);
 }
 
 #[test]
@@ -105,4 +115,5 @@ fn an_unclean_election_ends_the_wait_with_the_eligible_replica() {
     let partitions = [TopicPartition::new("t", 0)];
     cluster.run(|decider, context| decider.elect_leaders(context, ElectionType::Unclean, Some(&partitions[..])));
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
+    assert_eq!(open_losses(&cluster), [[3]]);
 }
