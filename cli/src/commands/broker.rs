@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::some_of;
+use odradek_operations::cluster::partitions::elections;
 use odradek_operations::cluster::{BrokerClient, ClusterAdmin, brokers, evidence};
 use odradek_proto::admin::{BrokerDescription, FenceBrokerRequest, UnfenceBrokerRequest, UnregisterBrokerRequest};
 use odradek_terminal::output::{self, Page, Table};
@@ -76,6 +78,8 @@ struct UnregistrationReport {
     unregistered: bool,
     /// Partitions that still list the broker.
     replicas: i32,
+    /// Partitions that lose the records which only this broker has, as `topic:partition`.
+    losing_partitions: Vec<String>,
 }
 
 async fn unregister(
@@ -93,8 +97,14 @@ async fn unregister(
     }
     let replicas = output::counted(broker.replicas as usize, "partition");
     let preview = Page::of(format!("Broker {id} has replicas of {replicas}, which stay missing until a reassignment."));
+    let losing_partitions = elections::awaiting(admin, id).await?;
+    let losing = (!losing_partitions.is_empty()).then(|| some_of(&losing_partitions));
+    let preview = preview.lines(losing.iter().map(|names| {
+        format!("Acknowledged acks=1 records of {names} will be lost, because only this broker has them. To keep them, start it.")
+    }));
+    let report =
+        UnregistrationReport { broker_id: id, unregistered: false, replicas: broker.replicas, losing_partitions };
     if flags.dry_run {
-        let report = UnregistrationReport { broker_id: id, unregistered: false, replicas: broker.replicas };
         return output::print(context.output, &report, |_| preview.line(question::NOT_DONE));
     }
     if broker.replicas > 0 && question::is_due(flags.yes) {
@@ -107,11 +117,12 @@ async fn unregister(
         Err(error) if error.kind == ErrorKind::NotFound && admin.in_doubt() => {}
         Err(error) => return Err(error),
     }
-    let done = UnregistrationReport { broker_id: id, unregistered: true, replicas: broker.replicas };
+    let done = UnregistrationReport { unregistered: true, ..report };
+    let loss = losing.map(|names| format!("; the last acks=1 records of {names} are lost")).unwrap_or_default();
     output::print(context.output, &done, |done| match done.replicas {
         0 => format!("broker {} is unregistered", done.broker_id),
         replicas => format!(
-            "broker {} is unregistered; it stays a missing replica of {} until a reassignment",
+            "broker {} is unregistered; it stays a missing replica of {} until a reassignment{loss}",
             done.broker_id,
             output::counted(replicas as usize, "partition")
         ),

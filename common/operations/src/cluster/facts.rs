@@ -42,6 +42,9 @@ pub fn of_topics(
             let adding = *adding.get(&(&*topic.name, index.0)).unwrap_or(&0);
             let copies = partition.replicas.len().saturating_sub(adding);
             let leader = partition.has_leader().then_some(partition.leader.0);
+            if leader.is_none() && partition.isr.len() == 1 && partition.replicas.len() > 1 {
+                facts.awaited_leaders.insert(partition.isr[0].0);
+            }
             let isr = partition.isr.iter().map(|id| id.0);
             match nodes.partition(StoredPartition { leader, isr, copies, min_isr }) {
                 PartitionState::Offline => facts.offline += 1,

@@ -183,7 +183,7 @@ impl ClusterCall for proto::DescribeTopicRequest {
     }
 }
 
-async fn add_eligible_leaders(
+pub(super) async fn add_eligible_leaders(
     brokers: &mut BrokerClient,
     topic: &str,
     partitions: &mut BTreeMap<i32, proto::PartitionDescription>,

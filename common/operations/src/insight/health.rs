@@ -2,6 +2,8 @@
 //!
 //! `odradek status`, and the console's pages, alarms and metrics, all show this judgement.
 
+use std::collections::BTreeSet;
+
 use odradek_client::text::{bytes, counted, some_of};
 use odradek_node::log::VERSION_REFUSED;
 use odradek_proto::admin::{BalanceFinding, LogDirIntegrity, Loss, OpenLosses};
@@ -44,6 +46,8 @@ pub struct TopicFacts {
     pub below_min_isr: usize,
     pub under_replicated: usize,
     pub unconfirmed: usize,
+    /// The brokers that offline partitions wait for, because they have led them last.
+    pub awaited_leaders: BTreeSet<i32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -88,7 +92,7 @@ pub struct HealthFinding {
     pub verdict: HealthVerdict,
     pub problem: String,
     pub next_command: String,
-    /// The node's own advice. Only for a problem that a node reports.
+    /// Advice that takes more than one command, such as that of a node which reports the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     #[serde(skip)]
@@ -198,7 +202,7 @@ impl ClusterFacts {
             self.of_cut_off_brokers(),
             self.of_absent_brokers(),
             self.of_unchecked_brokers(),
-            self.of_partitions("offline", "no leader for", |topic| topic.offline),
+            self.of_offline_partitions(),
             self.of_partitions("writes", "too few replicas for acks=all in", |topic| topic.below_min_isr),
             self.of_partitions("copies", "replicas are out of sync in", |topic| topic.under_replicated),
         ];
@@ -296,6 +300,25 @@ impl ClusterFacts {
         let problem = format!("the state of {} is unknown", counted(ids.len(), "broker"));
         // A gap names the cause.
         (!ids.is_empty() && self.gaps.is_empty()).then(|| HealthFinding::of_gap(&problem))
+    }
+
+    fn of_offline_partitions(&self) -> Option<HealthFinding> {
+        let offline = self.of_partitions("offline", "no leader for", |topic| topic.offline)?;
+        let waiting = Vec::from_iter(self.topics.iter().flatten().filter(|topic| !topic.awaited_leaders.is_empty()));
+        let election = match waiting.as_slice() {
+            [] => return Some(offline),
+            [topic] => command("elect unclean", &topic.name),
+            _ => "odradek elect unclean --all".to_owned(),
+        };
+        let ids = BTreeSet::from_iter(waiting.iter().flat_map(|topic| topic.awaited_leaders.iter().copied()));
+        let brokers = format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, some_of(&ids));
+        let problem = format!(
+            "{}; partitions of {} wait for their last leader ({brokers}), which may have records that no other replica has",
+            offline.problem,
+            some_of(waiting.iter().map(|topic| &topic.name))
+        );
+        let remedy = format!("start {brokers}; if that is impossible, give up those records with `{election}`");
+        Some(HealthFinding { problem, remedy: Some(remedy), ..offline })
     }
 
     fn of_partitions(&self, kind: &'static str, words: &str, count: fn(&TopicFacts) -> usize) -> Option<HealthFinding> {

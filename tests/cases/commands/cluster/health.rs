@@ -1,6 +1,8 @@
 //! `status`, `quorum status` and `changes` while nodes fail.
 
 use anyhow::Context;
+use odradek_tests::client::Connection;
+use odradek_tests::wire::Batch;
 
 use super::{Operator, spec};
 
@@ -29,6 +31,34 @@ fn an_unclean_election_at_a_terminal_shows_its_loss_and_asks() {
         let repeated = operator.start_at_terminal(100, "odradek -o json elect unclean thin")?.ends_with(0)?;
         anyhow::ensure!(repeated.contains("elections"), "{repeated}");
         operator.sees(&[("loss list --all -o json", 0, r#""acknowledged":true"#), ("consume thin -e", 0, "3")])
+    });
+}
+
+#[test]
+fn the_wait_for_a_last_leader_is_explained_and_its_end_is_a_loss() {
+    spec(1, 2).run(|cluster| {
+        let operator = Operator::new(cluster.broker(2).advertised())?;
+        operator.ok(
+            "odradek topic create thin --assignment 1:2 -c min.insync.replicas=2 && seq 3 | odradek produce thin",
+        )?;
+        cluster.broker(2).stop()?;
+        let batch = Batch::of(&crate::values("alone", 2, 10)).encode();
+        let answer = Connection::open(&cluster.broker(1).address)?.produce("thin", 0, &batch, 1)?;
+        anyhow::ensure!(answer.base_offset == 3, "{answer:?}");
+        cluster.broker(1).stop()?;
+        cluster.broker(2).start()?;
+        operator.sees(&[
+            ("status", 1, "partitions of thin wait for their last leader (broker 1)"),
+            (
+                "status",
+                1,
+                "start broker 1; if that is impossible, give up those records with `odradek elect unclean thin`",
+            ),
+            ("elect unclean thin --dry-run -o json", 0, r#""broker":2,"end":3,"absent":[1]"#),
+            ("broker unregister 1 --dry-run", 0, "acks=1 records of thin:0 will be lost"),
+        ])?;
+        operator.types(&[("broker unregister 1 --yes", 0, "acks=1 records of thin:0 are lost")])?;
+        operator.sees(&[("status", 1, "thin:0 may have lost records from offset 3 on")])
     });
 }
 

@@ -9,11 +9,14 @@ use odradek_client::kafka::address_of;
 use odradek_client::kafka::offsets::OffsetQuery;
 use odradek_client::kafka::traffic::WITHIN;
 use odradek_common::TopicPartition;
-use odradek_proto::admin::{ElectLeadersRequest, ElectionType, PartitionName, PartitionOutcome};
+use odradek_proto::admin::{
+    DescribeTopicRequest, ElectLeadersRequest, ElectionType, PartitionDescription, PartitionName, PartitionOutcome,
+};
 use serde::Serialize;
 
 use super::moves::with_progress;
-use crate::cluster::{BrokerClient, ClusterAdmin};
+use crate::cluster::topics::add_eligible_leaders;
+use crate::cluster::{BrokerClient, ClusterAdmin, selection};
 
 /// The error of a partition that has the requested leader already. It is no failure.
 pub const NOT_NEEDED: &str = "ELECTION_NOT_NEEDED";
@@ -37,6 +40,18 @@ pub async fn elect(
         outcomes.extend(response.map_err(|error| with_progress(error, outcomes.len(), partitions.len()))?.partitions);
     }
     Ok(outcomes)
+}
+
+/// The partitions that wait for this broker as their last leader, as `topic:partition`. They lose records if they go on without it.
+pub async fn awaiting(admin: &mut ClusterAdmin, broker: i32) -> Result<Vec<String>, ClientError> {
+    let mut names = Vec::new();
+    for topic in selection::all_topics(admin, true).await?.into_iter().filter(|topic| topic.offline > 0) {
+        let ask = DescribeTopicRequest { name: topic.name.clone(), ..Default::default() };
+        let partitions = admin.call(&topic.name, ask).await?.partitions;
+        let waiting = partitions.iter().filter(|one| one.leader < 0 && one.isr == [broker] && !one.elr.is_empty());
+        names.extend(waiting.map(|one| format!("{}:{}", topic.name, one.partition)));
+    }
+    Ok(names)
 }
 
 /// What unclean elections would do.
@@ -69,18 +84,31 @@ impl UncleanPreview {
         brokers.addresses = metadata.brokers.iter().filter_map(address_of).collect();
         let serving = BTreeSet::from_iter(brokers.broker_ids());
         let mut leaderless = Vec::new();
+        // The partitions that may wait for their last leader, by topic and index.
+        let mut waiting = BTreeMap::<String, BTreeMap<i32, PartitionDescription>>::new();
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
             for one in topic.partitions.iter().filter(|one| one.leader_id < 0 && is_chosen(name, one.partition_index)) {
                 leaderless.push((name, one.partition_index, &one.replica_nodes));
+                if !one.isr_nodes.is_empty() {
+                    waiting
+                        .entry(name.to_owned())
+                        .or_default()
+                        .insert(one.partition_index, PartitionDescription::default());
+                }
             }
+        }
+        for (topic, partitions) in &mut waiting {
+            add_eligible_leaders(brokers, topic, partitions).await?;
         }
         let calls = Vec::from_iter(serving.iter().map(|id| ends_at(brokers, *id, &leaderless)));
         let ends = ReplicaEnds::from_iter(join_all(calls).await.into_iter().flatten());
         leaderless.sort();
-        let candidates = leaderless
-            .iter()
-            .filter_map(|(topic, index, replicas)| UncleanCandidate::of(topic, *index, replicas, &serving, &ends));
+        let candidates = leaderless.iter().filter_map(|(topic, index, replicas)| {
+            let described = waiting.get(*topic).and_then(|partitions| partitions.get(index));
+            let elr = described.map(|one| one.elr.as_slice()).unwrap_or_default();
+            UncleanCandidate::of(topic, *index, replicas, elr, &serving, &ends)
+        });
         let candidates = Vec::from_iter(candidates);
         Ok(Self { stranded: leaderless.len() - candidates.len(), candidates })
     }
@@ -98,9 +126,19 @@ impl UncleanPreview {
 }
 
 impl UncleanCandidate {
-    /// The controller elects the serving replica with the longest log, and the first one among equals.
-    fn of(topic: &str, partition: i32, replicas: &[i32], serving: &BTreeSet<i32>, ends: &ReplicaEnds) -> Option<Self> {
+    /// The controller elects the first serving member of the ELR, or else the serving replica with the longest log, and the first
+    /// one among equals.
+    fn of(
+        topic: &str,
+        partition: i32,
+        replicas: &[i32],
+        elr: &[i32],
+        serving: &BTreeSet<i32>,
+        ends: &ReplicaEnds,
+    ) -> Option<Self> {
         let (up, absent): (Vec<i32>, _) = replicas.iter().partition(|id| serving.contains(id));
+        let eligible = up.iter().copied().find(|id| elr.contains(id));
+        let up = eligible.map_or(up, |id| vec![id]);
         let logs = up.into_iter().rev().map(|id| (id, ends.get(&(id, topic.to_owned(), partition)).copied()));
         let (broker, end) = logs.max_by_key(|(_, end)| *end)?;
         Some(Self { topic: topic.to_owned(), partition, broker, end, absent })
@@ -126,12 +164,14 @@ mod tests {
     fn the_longest_serving_log_is_the_candidate() {
         let candidate = |serving: &[i32], ends: &[(i32, i64)]| {
             let ends = ends.iter().map(|(id, end)| ((*id, "t".to_owned(), 0), *end)).collect();
-            let found = UncleanCandidate::of("t", 0, &[3, 2, 1], &serving.iter().copied().collect(), &ends)?;
+            let found = UncleanCandidate::of("t", 0, &[3, 2, 1], &[], &serving.iter().copied().collect(), &ends)?;
             Some((found.broker, found.end, found.absent))
         };
         assert_eq!(candidate(&[4], &[]), None);
         assert_eq!(candidate(&[1, 2], &[]), Some((2, None, vec![3])));
         assert_eq!(candidate(&[1, 2], &[(1, 20), (2, 20)]), Some((2, Some(20), vec![3])));
         assert_eq!(candidate(&[1, 2], &[(1, 30), (2, 20)]), Some((1, Some(30), vec![3])));
+        let eligible = UncleanCandidate::of("t", 0, &[3, 2, 1], &[1], &BTreeSet::from([1, 2]), &ReplicaEnds::new());
+        assert_eq!(eligible.map(|found| found.broker), Some(1));
     }
 }
