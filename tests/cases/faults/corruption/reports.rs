@@ -100,3 +100,27 @@ fn valid_replicas_that_differ_are_reported_and_left_alone() {
         Ok(())
     });
 }
+
+#[test]
+fn a_later_log_start_is_a_difference_unless_retention_explains_it() {
+    let spec = without_scrub(2).set_broker(1, "log.retention.check.interval.ms", 3_600_000);
+    spec.set_broker(2, "log.retention.check.interval.ms", 100).run(|cluster| {
+        let cli = cluster.cli();
+        fill(cluster, "orders", &[1, 2])?;
+        cli.ok("config set broker/2 log.retention.bytes=50000")?;
+        wait_for("only the follower applies retention", LIMIT, || {
+            Ok((segments(cluster, 2, "orders", 0)?.len() < 6).then_some(()))
+        })?;
+        cli.ok("config unset broker/2 log.retention.bytes")?;
+        wait_for("the difference is reported", LIMIT, || {
+            cli.says(
+                "topic verify orders",
+                1,
+                "differs from broker 1 at offset 0: the log of broker 2 starts at offset",
+            )
+            .map(Some)
+        })?;
+        cli.ok("config set topic/orders retention.bytes=50000")?;
+        wait_for("retention explains it", LIMIT, || cli.says("topic verify orders", 0, "intact and equal").map(Some))
+    });
+}

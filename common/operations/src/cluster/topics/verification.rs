@@ -8,9 +8,10 @@ use std::ops::Range;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use odradek_client::kafka::AttemptFailure;
-use odradek_client::kafka::leaders::LeaderQuery as _;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::leaders::{EARLIEST, LeaderQuery as _};
 use odradek_client::kafka::offsets::OffsetQuery;
+use odradek_client::kafka::{AttemptFailure, TopicClient};
 use odradek_client::text::some_of;
 use odradek_common::ErrorCode;
 use odradek_metadata::{PartitionRegistration, Topic};
@@ -29,6 +30,8 @@ const FETCH: (i16, i16) = (11, 12);
 /// ListOffsets for the first offset on the broker's own disk. All replicas share the older records in the object store.
 const EARLIEST_LOCAL: i64 = -4;
 const LIST_OFFSETS: (i16, i16) = (8, 8);
+/// A broker's clock may be this far ahead, and expire records earlier.
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -104,7 +107,7 @@ impl TopicVerifier<'_> {
         let mut intact = replicas.iter_mut().filter(|replica| replica.verdict == ReplicaVerdict::Intact);
         if let Some(first) = intact.next() {
             for other in intact {
-                match self.compare([&*first, &*other]).await {
+                match self.compare([&*first, &*other], partition.leader.0).await {
                     Ok(equal_records) => other.equal_records = equal_records,
                     Err(ComparisonFailure::Different { offset, reason }) => {
                         let reason = format!("it differs from broker {} at offset {offset}: {reason}", first.broker);
@@ -158,13 +161,14 @@ impl TopicVerifier<'_> {
     }
 
     /// The number of equal records among the committed offsets that both replicas have on their disks.
-    async fn compare(&self, replicas: [&VerifiedReplica; 2]) -> Result<i64, ComparisonFailure> {
+    async fn compare(&self, replicas: [&VerifiedReplica; 2], leader: i32) -> Result<i64, ComparisonFailure> {
         let is_compacted = replicas.iter().any(|replica| replica.may_be_compacted);
         let unreadable = |side: LogSide, offset, failure| {
             ComparisonFailure::unreadable(side, offset, self.describe(replicas[side as usize].broker, failure))
         };
         let end_of = |data: &PartitionData| if is_compacted { data.last_stable_offset } else { data.high_watermark };
         let mut offsets = 0..i64::MAX;
+        let mut log_starts = [0; 2];
         for (side, replica) in LogSide::BOTH.into_iter().zip(replicas) {
             let start = self.local_start(replica).await.map_err(|failure| unreadable(side, 0, failure))?;
             let data = self
@@ -172,6 +176,7 @@ impl TopicVerifier<'_> {
                 .await
                 .map_err(|failure| unreadable(side, start, failure))?;
             offsets = offsets.start.max(start)..offsets.end.min(end_of(&data));
+            log_starts[side as usize] = data.log_start_offset;
         }
         let names = replicas.map(|replica| format!("broker {}", replica.broker));
         let mut comparison = LogComparison::new(offsets.start.min(offsets.end)..offsets.end, is_compacted).named(names);
@@ -206,11 +211,54 @@ impl TopicVerifier<'_> {
             }
             comparison.advance()?;
         }
+        let [longer, shorter] = if log_starts[0] < log_starts[1] { [0, 1] } else { [1, 0] };
+        let start = log_starts[shorter];
+        // Followers take over their leader's start with their next fetch.
+        if log_starts[longer] < start && replicas[shorter].broker != leader {
+            let retained = self.first_retained(replicas[longer], replicas[shorter]).await;
+            let retained =
+                retained.map_err(|failure| unreadable(LogSide::BOTH[longer], log_starts[longer], failure))?;
+            if let Some(offset) = retained.filter(|offset| *offset < start) {
+                let reason = format!(
+                    "the log of broker {} starts at offset {start}, although retention keeps the records before it",
+                    replicas[shorter].broker
+                );
+                return Err(ComparisonFailure::Different { offset, reason });
+            }
+        }
         Ok(comparison.equal_records)
     }
 
+    /// The first offset of the `longer` log that retention cannot have deleted from the `shorter` one. Each replica applies retention
+    /// to its own segments, so their starts may differ.
+    async fn first_retained(
+        &self,
+        longer: &VerifiedReplica,
+        shorter: &VerifiedReplica,
+    ) -> Result<Option<i64>, AttemptFailure> {
+        let mut topic =
+            TopicClient::open(self.brokers.sibling(), &longer.topic).await.map_err(AttemptFailure::Final)?;
+        let Some(policy) = topic.topic_config("cleanup.policy").await else {
+            let message = "the logs start at different offsets, and the topic's retention cannot be read; this needs DESCRIBE_CONFIGS";
+            return Err(AttemptFailure::Final(ClientError::failed(message)));
+        };
+        let limit = |value: Option<String>| value?.parse::<u64>().ok().filter(|_| policy.contains("delete"));
+        if limit(topic.topic_config("retention.bytes").await).is_some_and(|bytes| shorter.checked_bytes >= bytes) {
+            return Ok(None);
+        }
+        let now_ms = self.brokers.world.timestamp().0;
+        let kept_from = limit(topic.topic_config("retention.ms").await)
+            .map(|ms| now_ms.saturating_sub_unsigned(ms) + CLOCK_SKEW_MS);
+        let offset = self.list_offset(longer, kept_from.filter(|time| *time > 0).unwrap_or(EARLIEST)).await?;
+        Ok((offset >= 0).then_some(offset))
+    }
+
     async fn local_start(&self, replica: &VerifiedReplica) -> Result<i64, AttemptFailure> {
-        let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::at(EARLIEST_LOCAL) };
+        self.list_offset(replica, EARLIEST_LOCAL).await
+    }
+
+    async fn list_offset(&self, replica: &VerifiedReplica, timestamp: i64) -> Result<i64, AttemptFailure> {
+        let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::at(timestamp) };
         let request =
             OffsetQuery::request([(replica.topic.as_str().into(), vec![(replica.partition, query)])].into_iter());
         let response = self.brokers.call_broker(replica.broker, self.brokers.timeout, LIST_OFFSETS, &request).await?;
