@@ -64,6 +64,7 @@ pub fn hasten_alarms(console: &Console) -> Result<()> {
     // These fire at once by default, and would be counted below.
     alarm_command(console, "delete lost")?;
     alarm_command(console, "delete letters")?;
+    alarm_command(console, "delete disk-corrupt")?;
     for rule in RULES {
         alarm_command(console, &format!("add {rule} --kind {rule} --for 0s --level critical"))?;
     }
