@@ -1,6 +1,8 @@
 //! Queries of a partition beside its records: offsets by time and by epoch, producers, its state; and the deletion of
 //! records.
 
+use std::ops::Range;
+
 use odradek_broker_core::purgatory::WaiterId;
 use odradek_broker_storage::{LogView, TimestampLookup};
 
@@ -160,19 +162,20 @@ impl Partition {
 
     /// DeleteRecords: moves the log start to `offset` (-1: to the high watermark). `waiter` is settled when all living
     /// replicas have followed; if that takes longer, its id is returned. The start of a tiered partition is in its head, and
-    /// `commit_start` has it committed there. `note_request` gets an accepted offset before a reader can see its effect.
+    /// `commit_start` has it committed there. `note_request` gets the offsets that go, before a reader can see the effect.
     pub fn delete_records(
         &self,
         offset: Offset,
         waiter: DeleteWaiter,
         commit_start: impl FnOnce(Offset),
-        note_request: impl FnOnce(Offset),
+        note_request: impl FnOnce(Range<Offset>),
         context: PartitionContext<'_>,
     ) -> Result<Option<WaiterId>, PartitionError> {
         let mut guard = self.inner.lock();
         guard.leader(LeaderEpoch::NONE)?;
         guard.check_writable()?;
         let is_tiered = guard.starts_by_head();
+        let start = guard.log.as_ref().map_or(Offset::ZERO, |log| guard.log_start(log));
         let Some(log) = &mut guard.log else { return Err(ErrorCode::KafkaStorageError.into()) };
         // An empty policy protects records from retention, not from DeleteRecords.
         if log.config().cleanup_compact && !log.config().cleanup_delete {
@@ -185,8 +188,8 @@ impl Partition {
         if offset < Offset::ZERO {
             return Err(PartitionError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is negative")));
         }
-        if offset <= log.high_watermark() {
-            note_request(offset);
+        if start < offset && offset <= log.high_watermark() {
+            note_request(start..offset);
         }
         if is_tiered && offset <= log.high_watermark() {
             commit_start(offset);

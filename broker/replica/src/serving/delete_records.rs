@@ -4,6 +4,7 @@
 //! watermark). It moves with the followers' fetches, which say where their logs begin, and with brokers that go. The leader
 //! answers only after it has stored its own start, and each follower stores its start a moment after it has followed.
 
+use std::ops::Range;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,18 @@ impl Drop for DeleteGuard {
 }
 
 impl ReplicaManager {
+    /// A request excuses only the offsets that it deletes. Retention may have taken unread records before them.
+    fn note_requested_deletion(&self, id: TopicIdPartition, offsets: Range<Offset>) {
+        let (start, end) = (offsets.start.0, offsets.end.0);
+        let mut known = self.registry.harmless_deletions.lock();
+        let known = known.entry(id).or_default();
+        if known.first_due(0, start) >= start {
+            known.note_request(end);
+        } else {
+            known.note_empty(start..end);
+        }
+    }
+
     /// Moves the log start of each partition to its offset (-1: the high watermark). Answers when all living replicas
     /// have followed, or after `timeout`. Results are in the order of the entries.
     pub fn delete_records(
@@ -58,9 +71,7 @@ impl ReplicaManager {
                 Ok(partition) => {
                     let commit_start =
                         |start| self.remote.iter().for_each(|remote| remote.delete_records(partition.clone(), start));
-                    let note_request = |end: Offset| {
-                        self.registry.harmless_deletions.lock().entry(id).or_default().note_request(end.0)
-                    };
+                    let note_request = |offsets| self.note_requested_deletion(id, offsets);
                     let context = self.registry.context(&image);
                     let deleted = partition.delete_records(offset, waiter, commit_start, note_request, context);
                     if let (Ok(_), Some(dir)) = (&deleted, partition.saved_dir()) {

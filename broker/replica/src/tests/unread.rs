@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::time::Timestamp;
+use odradek_common::unread::HarmlessDeletions;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use odradek_records::{Codec, EndTxnMarker, RecordBatchBuilder};
 
@@ -95,4 +96,27 @@ async fn markers_and_aborted_records_are_passed_over_and_an_open_transaction_cou
     let replica = cluster.manager(1).registry.get(at).expect("there");
     let view = replica.with_log(|log| Ok(log.view())).expect("open");
     assert_eq!(view.trailing_without_records(1).expect("read"), Offset(1)..Offset(5));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_excuses_only_the_offsets_that_it_deletes() {
+    let mut cluster = Cluster::start(1, "").await;
+    let at = tp(cluster.create_topic("t", &[&[1]], &[]), 0);
+    cluster.until_leads(1, at).await;
+    append(&cluster, at, RecordBatchBuilder::new(), &[10_000; 20]).await;
+    let manager = cluster.manager(1);
+    let missed = |from: i64, log_start: i64| {
+        let known = HarmlessDeletions::of_numbers(&manager.harmless_deletions(at)).expect("three numbers");
+        known.missed(from, log_start)
+    };
+    let deleted = manager.delete_records(vec![(at, Offset(10))], LIMIT).wait().await;
+    assert_eq!((deleted[0].error, missed(2, 10)), (ErrorCode::None, 10..10));
+    // From here on the log is one whose first ten records retention has deleted.
+    manager.registry.harmless_deletions.lock().clear();
+    for (offset, log_start) in [(5, 10), (10, 10), (14, 14), (18, 18)] {
+        let deleted = manager.delete_records(vec![(at, Offset(offset))], LIMIT).wait().await;
+        assert_eq!(deleted[0].error, ErrorCode::None);
+        assert_eq!(missed(2, log_start), 2..10, "after a request for {offset}");
+        assert!(missed(10, log_start).is_empty(), "after a request for {offset}");
+    }
 }

@@ -171,7 +171,11 @@ impl Retention {
 
     fn note_empty(&self, partition: &Partition, offsets: Range<Offset>) {
         let mut known = self.registry.harmless_deletions.lock();
-        known.entry(partition.id).or_default().note_empty(offsets.start.0..offsets.end.0);
+        let known = known.entry(partition.id).or_default();
+        // Segments that a request has deleted already must not shorten what is known of that request.
+        if known.first_due(offsets.end.0, offsets.end.0) == offsets.end.0 {
+            known.note_empty(offsets.start.0..offsets.end.0);
+        }
     }
 
     fn after_removal(&self, partition: &Arc<Partition>, deferred: DeferredDelete) -> Option<DeferredDelete> {
