@@ -273,8 +273,6 @@ pub struct Decider {
     pub(crate) balancer: BalanceState,
     /// The offset of the first entry that waits for a handover.
     pub(crate) first_held: Option<i64>,
-    /// The offset of this term's last change of a flush policy. A broker that had stopped by then has not followed it.
-    pub(crate) flush_changed_offset: i64,
 }
 
 impl Decider {
@@ -298,7 +296,6 @@ impl Decider {
             liveness,
             balance_due,
             balance_from: None,
-            flush_changed_offset: 0,
             unclean_due,
             log_ends: LogEnds::default(),
             intact: IntactReplicas::new(),
@@ -373,7 +370,6 @@ impl Decider {
             time: context.now.wall,
             intact: self.intact.clone(),
             confirms_loss: false,
-            rebooted: None,
             full: self.full.clone(),
             marks: self.marks.clone(),
             usage: self.balancer.reports.usage.clone(),
@@ -386,9 +382,6 @@ impl Decider {
     pub(crate) fn decide<R>(&mut self, mut draft: Draft, response: R) -> Decision<R> {
         if draft.end_outdated_reliefs(&self.overlay) {
             self.balancer.departures.clear();
-        }
-        if draft.changes_flush_policy(&self.overlay) {
-            self.flush_changed_offset = draft.offset;
         }
         self.intact = draft.intact;
         if !draft.records.is_empty() {
@@ -434,8 +427,6 @@ pub(crate) struct Draft {
     pub(crate) intact: IntactReplicas,
     /// The caller has confirmed the losses of unclean elections in a preview.
     pub(crate) confirms_loss: bool,
-    /// This broker registers with all that it had synced, and maybe with nothing else.
-    pub(crate) rebooted: Option<BrokerId>,
     /// The directories without room.
     pub(crate) full: FullDirectories,
     pub(crate) marks: ReportedMarks,

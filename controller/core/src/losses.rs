@@ -11,8 +11,8 @@
 //! The longest log may still lack committed records. It has them if any replica was complete and has kept its files and its page
 //! cache: such a replica is *intact*. When the last complete replica turns out not to be, the ledger gets an entry.
 //!
-//! In a topic with `flush.messages=1`, every committed record is on the disks of the complete replicas, so a reboot raises no doubt.
-//! Such a replica still does not count as intact: nothing shows whether its volume was rolled back while the machine was down.
+//! A topic with `flush.messages=1` is no exception. A reboot costs it nothing, but nothing shows whether a volume was rolled back to a
+//! snapshot while the machine was down.
 //!
 //! A partition with an intact replica need not wait for a broker that stays away: the longest of the reported logs is complete, and leads.
 //! Two logs must have been reported, so that one volume that was rolled back in place does not decide alone. The others get a few seconds,
@@ -35,7 +35,7 @@ use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::effective::{TopicSettings, is_durable};
+use crate::effective::TopicSettings;
 use crate::elections::can_lead;
 use crate::ledger;
 use crate::settings::Settings;
@@ -187,9 +187,6 @@ impl Draft {
     /// A replica may lack records that it had. Enters a loss if no other replica must have them.
     pub(crate) fn note_doubtful(&mut self, at: TopicIdPartition, before: &PartitionRegistration, broker: BrokerId) {
         self.intact.remove(&(at, broker));
-        if self.rebooted == Some(broker) && is_durable(at.topic_id, broker, &self.image) {
-            return;
-        }
         let has_complete = before.isr.iter().chain(&before.elr).any(|id| *id != broker);
         if !has_complete && self.first_intact(at).is_none() {
             self.note_loss(ledger::of_election(LossCause::LostReplicas, at, before));

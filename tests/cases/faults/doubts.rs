@@ -56,7 +56,7 @@ fn an_unclean_election_resolves_itself_unless_a_replica_truncates_or_has_lost_it
 }
 
 #[test]
-fn a_reboot_raises_no_doubt_about_a_topic_that_syncs_each_record() {
+fn a_reboot_raises_a_doubt_even_about_a_topic_that_syncs_each_record() {
     Spec::new(1, 1).run(|cluster| {
         let mut client = cluster.client();
         for (topic, messages) in [("cached", i64::MAX), ("synced", 1)] {
@@ -65,9 +65,9 @@ fn a_reboot_raises_no_doubt_about_a_topic_that_syncs_each_record() {
         }
         let broker = cluster.broker(1);
         broker.kill()?;
-        // Like a reboot, this changes the id by which the controller knows the files and their page cache.
+        // Like a reboot from a snapshot, this changes the id by which the controller knows the files and their page cache.
         std::fs::set_permissions(broker.data().join("meta.properties"), std::fs::Permissions::from_mode(0o640))?;
         broker.start()?;
-        await_ledger(cluster, &json!([["cached", 10, null, false]]))
+        await_ledger(cluster, &json!([["cached", 10, null, false], ["synced", 10, null, false]]))
     });
 }

@@ -119,29 +119,17 @@ fn a_killed_process_loses_nothing_and_other_files_may_have() {
 }
 
 #[test]
-fn a_reboot_costs_a_durable_topic_nothing_if_the_disks_are_the_same() {
-    for (story, open) in
-        [("a reboot", 0), ("a copy", 1), ("an earlier life", 1), ("a late config", 1), ("no config", 1)]
-    {
-        let (mut cluster, broker) = with_topic();
-        cluster.has_losses = true;
-        let make_durable = |cluster: &mut Cluster| {
-            alter(cluster, &ConfigResource::topic("t"), &[("flush.messages", set("1"))]).expect("valid");
-        };
-        if !story.ends_with("config") {
-            make_durable(&mut cluster);
-        }
-        let mut request = cluster.registration(1);
-        request.stored_offset = if story == "an earlier life" { broker.epoch.0 - 1 } else { cluster.image.offset() };
-        request.has_synced_writes = story != "a copy";
-        cluster.kill(&broker);
-        cluster.pass(std::time::Duration::from_secs(30), &mut []);
-        if story == "a late config" {
-            make_durable(&mut cluster);
-        }
-        cluster.register(&request).expect("registered");
-        assert_eq!(cluster.image.losses().open_count(), open, "{story}");
-    }
+fn a_durable_topic_is_in_doubt_after_a_reboot_because_its_volume_may_be_a_snapshot() {
+    let (mut cluster, broker) = with_topic();
+    cluster.has_losses = true;
+    alter(&mut cluster, &ConfigResource::topic("t"), &[("flush.messages", set("1"))]).expect("valid");
+    let mut request = cluster.registration(1);
+    // Records change no metadata, so a snapshot that lacks some can have the latest.
+    request.stored_offset = cluster.image.offset();
+    cluster.kill(&broker);
+    cluster.pass(std::time::Duration::from_secs(30), &mut []);
+    cluster.register(&request).expect("registered");
+    assert_eq!(entries(&cluster), ["1 -1--1 x1!"]);
 }
 
 #[test]
