@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
-use odradek_metadata::losses::{Loss, LossCause};
+use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause};
 use odradek_metadata::{Image, LeaderRecoveryState};
 
 use crate::log_fate::{LogReach, uploaded};
@@ -55,7 +55,9 @@ pub fn has_expired(stray: MovedStray, local: BrokerId, image: &Image) -> bool {
         _ => true,
     };
     let ledger = image.losses();
-    let is_in_doubt = !image.records_losses() || ledger.of_partition(id).chain(ledger.overflow()).any(may_have_lost);
+    // A ledger that has been full has forgotten acknowledged entries, or has never taken them.
+    let is_complete = image.records_losses() && usize::try_from(ledger.next_id()).is_ok_and(|id| id < LOSSES_MAX);
+    let is_in_doubt = !is_complete || ledger.of_partition(id).chain(ledger.overflow()).any(may_have_lost);
     // A store that the topic has given up is no other copy.
     let is_tiered = image
         .topic_config(&topic.name, "remote.storage.enable")
@@ -125,6 +127,7 @@ mod tests {
             (Loss::new(LossCause::LostObject, AT), false),
             (Loss::new(LossCause::Overflow, Loss::NO_PARTITION), false),
             (Loss::new(LossCause::Unread, AT), true),
+            (Loss { id: 4_095, ..Loss::new(LossCause::Unread, AT) }, false),
         ] {
             assert_eq!(expires(|_| {}, Some(loss.clone()), false), expected, "{loss:?}");
         }

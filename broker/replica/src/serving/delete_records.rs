@@ -4,8 +4,8 @@
 //! watermark). It moves with the followers' fetches, which say where their logs begin, and with brokers that go. The leader
 //! answers only after it has stored its own start, and each follower stores its start a moment after it has followed.
 
-use std::ops::Range;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
