@@ -293,6 +293,10 @@ fn a_replica_gets_its_removed_first_segment_back() {
                 cluster.broker(1).stop().map(drop)?
             }
             remove_first_segment(cluster.broker(1))?;
+            if !is_killed {
+                // After a clean stop, the leader epochs show the start too.
+                fs::remove_file(cluster.broker(1).data().join("log-start-offset-checkpoint"))?;
+            }
             client.wait_isr(TOPIC, 0, &[2, 3])?;
             cluster.broker(1).start()?;
             await_first_record(cluster.broker(1))?;

@@ -32,8 +32,9 @@ impl Log {
                 if !active(Bug::CompactionHidesEpochs) {
                     self.forgotten_to = self.forgotten_to.max(header.next_offset());
                 }
-                // Gaps and empty batches also stand for records that damage has destroyed.
-                if self.config.cleanup_compact || (is_thinned && header.record_count > 0) {
+                // An empty batch may also stand for records that damage has destroyed, and a mirror's source may have lost some.
+                let is_gap = header.base_offset > end && self.first_own_epoch().is_none();
+                if self.config.cleanup_compact || is_gap || (is_thinned && header.record_count > 0) {
                     self.cleaned_to.get_or_insert(self.log_start);
                 }
             }

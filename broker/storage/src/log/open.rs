@@ -151,8 +151,14 @@ impl Log {
         segments.iter_mut().for_each(Segment::release);
         let first = segments.first().map_or(log_end, |segment| Offset(segment.base));
         let first_present = recovery.log_start.max(first);
-        let is_stored = recovery.is_start_stored && !active(Bug::FirstFileIsStart);
-        let log_start = if is_stored { recovery.log_start } else { first_present };
+        // Without a stored start, the first leader epoch shows it. Only a clean stop has brought that file up to date.
+        let of_epochs = epochs.entries().first().map(|entry| entry.start.max(recovery.log_start));
+        let log_start = match of_epochs {
+            _ if active(Bug::FirstFileIsStart) => first_present,
+            _ if recovery.is_start_stored => recovery.log_start,
+            Some(start) if recovery.clean && start < recovery.committed => start.min(first_present),
+            _ => first_present,
+        };
         epochs.truncate_start(first_present);
         producers.on_log_start(first_present.0);
         let recovery_point =

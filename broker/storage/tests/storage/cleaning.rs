@@ -858,3 +858,17 @@ fn an_expired_tombstone_is_dropped_only_before_the_limit_and_then_counts_as_forg
     }
     assert_eq!((content(&log), log.forgotten_to()), (lines(&[(1, "b", None), (2, "c", Some("1"))]), Offset(1)));
 }
+
+#[test]
+fn a_copy_knows_that_it_was_compacted_after_the_policy_has_changed() {
+    let mut log = Home::memory(&MemFs::new()).open(&compacted(), Recovery::NEW);
+    for key in ["a", "b", "b"] {
+        append(&mut log, &records(&[(key, Some("1"))])).expect("appended");
+    }
+    clean(&mut log, None, NOW);
+    let mut copy = Home::memory(&MemFs::new()).open(&LogConfig::default(), Recovery::NEW);
+    assert!(!copy.was_compacted());
+    let slice = log.read(Offset::ZERO, 1 << 20, log.log_end(), true).expect("readable");
+    copy.append_as_follower(&log.load(&slice).expect("loaded"), LeaderEpoch(0), NOW).expect("appended");
+    assert_eq!((copy.was_compacted(), copy.forgotten_to()), (true, Offset(3)));
+}
