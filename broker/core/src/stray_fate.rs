@@ -127,6 +127,7 @@ mod tests {
             (Loss::new(LossCause::LostObject, AT), false),
             (Loss::new(LossCause::Overflow, Loss::NO_PARTITION), false),
             (Loss::new(LossCause::Unread, AT), true),
+            (Loss { id: LOSSES_MAX as i64, ..Loss::new(LossCause::Unread, AT) }, false),
             (Loss { id: 4_095, ..Loss::new(LossCause::Unread, AT) }, false),
         ] {
             assert_eq!(expires(|_| {}, Some(loss.clone()), false), expected, "{loss:?}");
