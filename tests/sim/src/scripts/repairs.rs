@@ -182,6 +182,10 @@ fn stale_peer(cluster: &mut Cluster<'_>) {
     allow_repairs(cluster);
     cluster.run_for(A_WHILE);
     assert!(!has(cluster, follower, "discarded"), "rule 2: a repair has copied records that were never committed");
+    assert!(
+        has(cluster, follower, VICTIM),
+        "liveness: a replica outside the ISR keeps a repair from the leader's records"
+    );
     cluster.heal(&broker(leader), &broker(1));
     check_whole(cluster);
 }
