@@ -136,6 +136,7 @@ fn overtaken(cluster: &mut Cluster<'_>) {
         compare_replicas(cluster, &[EVENTS]);
         cluster.shut_down(&Standby.broker(2), LONG);
         assert_eq!(found(cluster, EVENTS.name), retained, "rule 17: the replica that has missed the gap");
+        cluster.restart(&Standby.broker(2));
     });
 }
 

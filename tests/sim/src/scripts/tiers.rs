@@ -167,6 +167,11 @@ fn batch(producer: Producer, sequence: i32) -> BatchOptions {
     BatchOptions { acks: -1, producer: Some((producer, sequence)), records, ..Default::default() }
 }
 
+/// A first batch that keeps its timestamp, by which a broker recognises its retry when the records have left the disk.
+fn repeatable_batch(producer: Producer) -> BatchOptions {
+    BatchOptions { timestamp: Some(Timestamp(EPOCH_MS)), ..batch(producer, 0) }
+}
+
 fn new_producer(cluster: &mut Cluster<'_>) -> Producer {
     insist(cluster, "a producer has an id", TOPIC, async |client| client.init_producer().await)
 }
@@ -315,7 +320,7 @@ fn aborts(cluster: &mut Cluster<'_>) {
 fn new_disk(cluster: &mut Cluster<'_>) {
     let (mut log, watcher) = TieredLog::create(cluster);
     let early = new_producer(cluster);
-    let first = send(cluster, batch(early, 0));
+    let first = send(cluster, repeatable_batch(early));
     log.written.insert(first, value(early, 0).into());
     let uploaded = log.write_remote(cluster, RECORDS);
     set_config(cluster, "local.retention.ms", "600000");
@@ -330,7 +335,7 @@ fn new_disk(cluster: &mut Cluster<'_>) {
     reorder(cluster, [2, 1, 3]);
     elect(cluster, TOPIC, false);
     watcher.until_led_by(cluster, 2);
-    assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
+    assert_eq!(send(cluster, repeatable_batch(early)), first, "rule 1: a repeated batch is stored again");
     log.write(cluster, RECORDS);
     log.finish(cluster, 0);
 }
@@ -339,7 +344,7 @@ fn new_disk(cluster: &mut Cluster<'_>) {
 fn rebuild_in_outage(cluster: &mut Cluster<'_>) {
     let (mut log, watcher) = TieredLog::create(cluster);
     let early = new_producer(cluster);
-    let first = send(cluster, batch(early, 0));
+    let first = send(cluster, repeatable_batch(early));
     log.written.insert(first, value(early, 0).into());
     log.write_remote(cluster, RECORDS);
     cluster.store.set_fault(Some(StoreFault::Silence));
@@ -351,7 +356,7 @@ fn rebuild_in_outage(cluster: &mut Cluster<'_>) {
     reorder(cluster, [2, 1, 3]);
     elect(cluster, TOPIC, false);
     watcher.until_led_by(cluster, 2);
-    assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
+    assert_eq!(send(cluster, repeatable_batch(early)), first, "rule 1: a repeated batch is stored again");
     cluster.store.set_fault(None);
     log.write_remote(cluster, RECORDS);
     log.finish(cluster, 0);
@@ -383,14 +388,14 @@ fn tail_in_outage(cluster: &mut Cluster<'_>) {
 fn moved(cluster: &mut Cluster<'_>) {
     let (mut log, _) = TieredLog::create(cluster);
     let early = new_producer(cluster);
-    let first = send(cluster, batch(early, 0));
+    let first = send(cluster, repeatable_batch(early));
     log.written.insert(first, value(early, 0).into());
     log.write_remote(cluster, RECORDS);
     for dir in ["/data-2", "/data"] {
         insist(cluster, "the log is moved", TOPIC, async move |client| client.move_log(1, TOPIC, 0, dir).await);
         cluster.run_for(ROUNDS);
     }
-    assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
+    assert_eq!(send(cluster, repeatable_batch(early)), first, "rule 1: a repeated batch is stored again");
     log.finish(cluster, 0);
 }
 
