@@ -79,7 +79,7 @@ fn who_leads_after_what() {
             &[1],
             Election::Online,
             &[2],
-            "leader -1 isr [2] elr [1] (new epoch)",
+            "leader -1 isr [2] elr [1] last 2 (new epoch)",
             none(),
         ),
         (
