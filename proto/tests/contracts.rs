@@ -99,7 +99,7 @@ fn each_kind_of_breaking_change_is_noticed() {
         ("rpc ListBrokers(", "rpc GetBrokers("),
         ("returns (ListTopicsResponse)", "returns (stream ListTopicsResponse)"),
         ("bool keep_replication_factor = 2;", ""),
-        ("keep_replication_factor = 2", "keep_replication_factor = 3"),
+        ("keep_replication_factor = 2", "keep_replication_factor = 99"),
         ("keep_replication_factor", "keep_factor"),
         ("int64 high_watermark", "sint64 high_watermark"),
         ("repeated int32 waits_for", "int32 waits_for"),
