@@ -99,6 +99,8 @@ pub struct PeerAnswer {
     pub lacks_to: Offset,
     /// Some of those offsets are damaged there, and not just absent.
     pub is_damaged: bool,
+    /// It lacks all the offsets, and has no hole between any of its segments. Kafka's cleaner would have left some.
+    pub is_contiguous: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +151,7 @@ pub enum RepairStep {
     CopyAnew,
     /// The hole is no damage.
     ShareHole,
-    /// Another replica has records in the hole.
+    /// Another replica has records in the hole, or shows that no cleaner has left it.
     ConfirmHole,
     /// No replica has the first offsets, up to this one. Give them up once [`is_in_ledger`].
     GiveUp(Offset),
@@ -159,6 +161,13 @@ pub enum RepairStep {
 /// The replicas that have to be asked. Only an operator excuses one, by unregistering its broker.
 pub fn peers(image: &Image, partition: &PartitionRegistration, local: BrokerId) -> Vec<BrokerId> {
     partition.replicas.iter().copied().filter(|id| *id != local && image.broker(*id).is_some()).collect()
+}
+
+/// Whether a reassignment removes all other replicas, and this one was not copied for it. Nothing could repair it afterwards, so the
+/// controller waits until it has checked its log.
+pub fn is_left_alone(partition: &PartitionRegistration, local: BrokerId) -> bool {
+    let remaining = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+    !partition.removing.is_empty() && remaining.eq([&local]) && !partition.adding.contains(&local)
 }
 
 pub fn decide(facts: &DamageFacts<'_>) -> RepairStep {
@@ -198,18 +207,32 @@ impl DamageFacts<'_> {
     }
 
     fn about_hole(&self) -> RepairStep {
-        if self.in_sync().any(|(_, answer)| answer.lacks_to < self.offsets.end) {
+        let end = self.offsets.end;
+        let mut witnesses = Vec::from_iter(self.replies.iter().filter(|(id, _)| self.partition.isr.contains(id)));
+        // The others may be unable to join the ISR, because they cannot fetch past the hole.
+        let is_alone = witnesses.is_empty();
+        if is_alone {
+            witnesses.extend(self.replies);
+        }
+        let counts = |answer: &PeerAnswer| answer.is_in_sync || is_alone;
+        let answers = witnesses.iter().filter_map(|(_, reply)| match reply {
+            PeerReply::Answer(answer) if counts(answer) => Some(*answer),
+            _ => None,
+        });
+        let answers = Vec::from_iter(answers);
+        // Then no log is from Kafka, and the others may have dropped a tombstone whose value this one still has.
+        let is_only_hole = answers.iter().all(|answer| answer.is_contiguous)
+            && answers.iter().any(|answer| answer.high_watermark >= end);
+        if is_only_hole || answers.iter().any(|answer| answer.lacks_to < end) {
             return RepairStep::ConfirmHole;
         }
-        let mut members = self.replies.iter().filter(|(id, _)| self.partition.isr.contains(id)).peekable();
-        let has_witness = members.peek().is_some() || self.replies.is_empty();
         let shares = |(_, reply): &(BrokerId, PeerReply)| match reply {
-            PeerReply::Answer(answer) => answer.is_in_sync && !answer.is_damaged,
+            PeerReply::Answer(answer) => counts(answer) && !answer.is_damaged,
             // Readers pass the hole, as they do on that replica.
             PeerReply::Outdated => true,
             PeerReply::Disagrees | PeerReply::Silent => false,
         };
-        if has_witness && members.all(shares) {
+        if witnesses.into_iter().all(shares) {
             RepairStep::ShareHole
         } else {
             RepairStep::Wait(RepairState::AwaitsPeer)

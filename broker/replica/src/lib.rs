@@ -71,7 +71,7 @@ pub use odradek_broker_core::partition::{EpochEnd, Isolation, IsrCommitted, IsrM
 pub use odradek_broker_core::repair::RepairState;
 pub use odradek_broker_storage::{ActiveProducer, AppendOrigin, UnverifiedBatch};
 pub use partition::{FetchResult, ReadableOffsets, ReplicaDescription};
-pub use repair::{CheckedSegment, MarkedReplica, ScrubDescription, is_repair_query};
+pub use repair::{CheckedSegment, LastReplicaCheck, MarkedReplica, ScrubDescription, is_repair_query};
 pub use requests::{
     AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FileRange,
     ListedOffset, Outcome, PartitionError, timestamp,

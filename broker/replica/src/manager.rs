@@ -38,7 +38,7 @@ use super::opening::losses::LossReporter;
 use super::partition::{FetchResult, OldestUnread};
 use super::registry::PartitionRegistry;
 use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
-use super::repair::{CheckedSegment, MarkedReplica, RepairContext, Repairs, ScrubDescription};
+use super::repair::{CheckedSegment, LastReplicaCheck, MarkedReplica, RepairContext, Repairs, ScrubDescription};
 use super::requests::{AppendEntry, AppendResult, FetchEntry, FetchParams, ListedOffset, Outcome, PartitionError};
 use super::serving::{Appends, FetchSet, IsrSender, LeaderHandovers, Reads, ReadsByThread, SessionResult};
 use super::throttle::Quotas;
@@ -402,6 +402,7 @@ impl ReplicaManager {
     pub fn publish(&self, image: &Arc<Image>, delta: &Delta) {
         self.appends.note_deleted_topics(delta);
         self.assignments.apply(image, delta);
+        self.repairs.on_metadata(image, delta);
     }
 
     /// This broker has registered.
@@ -580,6 +581,11 @@ impl ReplicaManager {
     /// The replicas that await their repair. From the start on, it has those that an earlier process has marked.
     pub fn marked_replicas(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>> {
         self.repairs.marked()
+    }
+
+    /// The replicas that a reassignment leaves as the only ones of their partitions.
+    pub fn last_replicas(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, LastReplicaCheck>> {
+        self.repairs.last_replicas()
     }
 
     /// One for each online log directory.

@@ -1,6 +1,7 @@
 //! Finds the damage of this broker's replicas, and repairs it from the others (`docs/decisions/0042-replica-repair.md`).
 //!
-//! - `checking` checks segments: where somebody has met a fault, for the `scrub`, and for operators. It marks what is damaged.
+//! - `checking` checks segments: where somebody has met a fault, for the `scrub`, for `last_replicas`, and for operators. It marks
+//!   what is damaged.
 //! - `job` repairs a marked replica, as `odradek_broker_core::repair` decides, by `splicing` or by `copying` the log again.
 //! - `query` is what one replica asks another, and `answering` is the other's side.
 //!
@@ -10,6 +11,7 @@ mod answering;
 mod checking;
 mod copying;
 mod job;
+mod last_replicas;
 mod query;
 mod scrub;
 mod splicing;
@@ -29,6 +31,7 @@ use tokio::sync::{Notify, watch};
 
 pub use self::answering::is_repair_query;
 pub use self::checking::CheckedSegment;
+pub use self::last_replicas::LastReplicaCheck;
 pub use self::scrub::ScrubDescription;
 use crate::background::BackgroundTasks;
 use crate::config::ReplicaConfigs;
@@ -68,6 +71,7 @@ pub struct RepairContext {
 pub struct Repairs {
     context: RepairContext,
     marked: watch::Sender<BTreeMap<TopicIdPartition, MarkedReplica>>,
+    last_replicas: watch::Sender<BTreeMap<TopicIdPartition, LastReplicaCheck>>,
     by_dir: BTreeMap<Uuid, Arc<DirRepairs>>,
     whole_checks: Mutex<BTreeMap<TopicIdPartition, answering::WholeCheck>>,
 }
@@ -133,7 +137,13 @@ impl Repairs {
                 .findings
                 .on_suspicion(move || woken.upgrade().iter().for_each(|it| it.has_suspicions.notify_one()));
         }
-        Self { context, marked: watch::Sender::default(), by_dir, whole_checks: Mutex::default() }
+        Self {
+            context,
+            marked: watch::Sender::default(),
+            last_replicas: watch::Sender::default(),
+            by_dir,
+            whole_checks: Mutex::default(),
+        }
     }
 
     pub async fn start(self: &Arc<Self>, tasks: &BackgroundTasks, controller: &Arc<dyn ControllerChannel>) {
@@ -144,6 +154,7 @@ impl Repairs {
             tasks.spawn("log scrub", self.clone().scrub(dir.clone()));
         }
         tasks.spawn("refused batches", self.clone().report_refusals());
+        tasks.spawn("last replicas", self.clone().check_last_replicas());
     }
 
     pub fn marked(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>> {
@@ -159,6 +170,13 @@ impl Repairs {
         self.publish(id, directory, marks);
         if !marks.is_empty() {
             self.request(id, directory, None);
+        }
+    }
+
+    /// Call after each check outside of a job. Readers raise no suspicion at a mark, so nothing else would start its job.
+    fn note_marks_of(&self, partition: &Partition) {
+        if let Some((directory, marks)) = partition.marks() {
+            self.note_marks(partition.id, directory, &marks);
         }
     }
 

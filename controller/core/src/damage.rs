@@ -2,7 +2,8 @@
 //!
 //! A broker marks a replica in which it has found damage, and repairs it from the others. The replica stays in the ISR, because it has
 //! the newest records, but refuses reads of the damaged offsets. So another member of the ISR leads, if one is whole. A reassignment
-//! keeps its old replicas meanwhile, because they may be the only source for the repair.
+//! keeps its old replicas meanwhile, because they may be the only source for the repair. If it leaves a single replica, it also waits
+//! until that one has checked its log, because damage may be unknown.
 //!
 //! Brokers report their marks on their liveness streams. The reports are soft state of the active controller.
 
@@ -25,11 +26,15 @@ pub struct BrokerMarks {
     pub replicas: BTreeSet<TopicIdPartition>,
     /// These have too many marks for a heartbeat. All their replicas count as marked.
     pub directories: BTreeSet<DirectoryId>,
+    /// Its release checks a replica that a reassignment leaves as the only one.
+    pub checks_last_replicas: bool,
+    /// Those that it has found whole.
+    pub whole_last_replicas: BTreeSet<TopicIdPartition>,
 }
 
 impl BrokerMarks {
     fn is_empty(&self) -> bool {
-        self.replicas.is_empty() && self.directories.is_empty()
+        self.replicas.is_empty() && self.directories.is_empty() && self.whole_last_replicas.is_empty()
     }
 }
 
@@ -83,9 +88,20 @@ impl ReportedMarks {
         remaining: &[BrokerId],
         removing: &[BrokerId],
     ) -> bool {
-        removing.iter().any(|id| image.broker(*id).is_some())
-            && remaining.iter().any(|id| self.is_in_doubt(image, at, partition, *id))
-            && !active(Bug::MoveEndsDespiteDamage)
+        let mut sources = removing.iter().filter(|id| image.broker(**id).is_some()).peekable();
+        if sources.peek().is_none() || active(Bug::MoveEndsDespiteDamage) {
+            return false;
+        }
+        // A new replica has checked each batch while it copied it. Cancelling its addition takes no copy that the partition had.
+        let is_old = |id: &BrokerId| !partition.adding.contains(id);
+        remaining.iter().any(|id| self.is_in_doubt(image, at, partition, *id))
+            || (sources.any(is_old) && matches!(remaining, [last] if is_old(last) && self.owes_check(at, *last)))
+    }
+
+    fn owes_check(&self, at: TopicIdPartition, id: BrokerId) -> bool {
+        self.brokers
+            .get(&id)
+            .is_some_and(|marks| marks.checks_last_replicas && !marks.whole_last_replicas.contains(&at))
     }
 }
 

@@ -91,6 +91,8 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
         marks: BrokerMarks {
             replicas: request.marked_replicas.iter().map(marked_replica).collect::<Result<_, _>>()?,
             directories: uuids(&request.marked_log_dirs, "marked_log_dirs")?.into_iter().collect(),
+            checks_last_replicas: request.checks_last_replicas,
+            whole_last_replicas: request.whole_last_replicas.iter().map(marked_replica).collect::<Result<_, _>>()?,
         },
         reconnect_time: Duration::from_millis(request.reconnect_ms.into()),
         next_heartbeat: (request.next_heartbeat_ms > 0)

@@ -73,6 +73,7 @@ fn a_repair_undoes_no_deletion() {
 #[test]
 fn neither_a_move_nor_a_power_failure_makes_damage_worse() {
     play("move-ends-despite-damage");
+    play("move-to-unknown-damage");
     play("repair-not-synced");
 }
 
@@ -80,4 +81,9 @@ fn neither_a_move_nor_a_power_failure_makes_damage_worse() {
 fn repairs_respect_the_daily_limit_and_the_free_space() {
     play("repairs-unlimited");
     play("repair-without-room");
+}
+
+#[test]
+fn a_compacted_segment_that_has_lost_its_end_is_repaired() {
+    play("cut-compacted-segment");
 }

@@ -19,6 +19,7 @@ const HAS: PeerAnswer = PeerAnswer {
     high_watermark: Offset(100),
     lacks_to: Offset(10),
     is_damaged: false,
+    is_contiguous: false,
 };
 const ABSENT: PeerAnswer = PeerAnswer { lacks_to: Offset(20), ..HAS };
 const LACKS: PeerAnswer = PeerAnswer { check: LogCheck::Marked, is_damaged: true, ..ABSENT };
@@ -155,6 +156,8 @@ fn a_hole_is_no_damage_if_the_isr_shares_it() {
     use PeerReply::*;
     let all = partition(1, &[1, 2, 3], &[]);
     let alone = partition(1, &[1], &[]);
+    let cleaned = PeerAnswer { is_contiguous: true, ..ABSENT };
+    let new = Answer(PeerAnswer { is_in_sync: false, high_watermark: Offset(10), ..cleaned });
     for (what, partition, replies, expected) in [
         ("shared", &all, &[Answer(ABSENT), Answer(ABSENT)][..], ShareHole),
         ("with an earlier release", &all, &[Answer(ABSENT), Outdated], ShareHole),
@@ -162,6 +165,10 @@ fn a_hole_is_no_damage_if_the_isr_shares_it() {
         ("one has records", &all, &[Silent, Answer(PeerAnswer { lacks_to: Offset(19), ..HAS })], ConfirmHole),
         ("one is damaged there", &all, &[Answer(ABSENT), Answer(LACKS)], Wait(AwaitsPeer)),
         ("one is silent", &all, &[Answer(ABSENT), Silent], Wait(AwaitsPeer)),
+        ("logs without holes have compacted the offsets", &all, &[Answer(cleaned), Answer(cleaned)], ConfirmHole),
+        ("one is a copy of Kafka's log", &all, &[Answer(ABSENT), Answer(cleaned)], ShareHole),
+        ("new replicas wait at the hole", &alone, &[new, new], ShareHole),
+        ("a lagging one has records", &alone, &[new, Answer(PeerAnswer { is_in_sync: false, ..HAS })], ConfirmHole),
         ("all are away", &alone, &[Silent, Silent], Wait(AwaitsPeer)),
     ] {
         assert_eq!(step(partition, replies, |facts| facts.cause = DamageCause::Hole), expected, "{what}");

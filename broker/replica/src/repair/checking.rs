@@ -91,11 +91,9 @@ impl Repairs {
         scope: CheckScope,
         pause: impl FnMut(u64) -> Duration,
     ) -> Result<CheckedSegment, ErrorCode> {
-        let checked = self.check(partition, from, scope, DiskWork::Upkeep, pause).await?;
-        if let Some(dir) = partition.saved_dir().filter(|_| !checked.damage.is_empty()) {
-            self.request(partition.id, dir.id, None);
-        }
-        Ok(checked)
+        let checked = self.check(partition, from, scope, DiskWork::Upkeep, pause).await;
+        self.note_marks_of(partition);
+        checked
     }
 
     /// `pause` is told the bytes of each step, and returns how long to wait.

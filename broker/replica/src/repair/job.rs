@@ -39,6 +39,8 @@ struct RepairJob {
     obstacles: BTreeSet<Offset>,
     /// The log is being copied again.
     is_copying: bool,
+    /// What the last unsuccessful attempt has waited for.
+    waits: Option<RepairState>,
 }
 
 /// One attempt of a job.
@@ -76,6 +78,7 @@ impl RepairJob {
             denied_since: None,
             obstacles: BTreeSet::new(),
             is_copying: false,
+            waits: None,
         }
     }
 }
@@ -164,7 +167,9 @@ impl Repairs {
             AttemptEnd::Copying => job.is_copying = true,
             AttemptEnd::Wait(state) => {
                 job.due = job.due + job.backoff.next_pause();
-                if self.set_state(id, state) && state != RepairState::Repairing {
+                // A replica that has only holes is not reported, but its readers wait too.
+                let is_new = job.waits.replace(state) != Some(state);
+                if (self.set_state(id, state) || is_new) && state != RepairState::Repairing {
                     tracing::warn!(
                         event = "repair.waiting", recurring = state.name(), partition = %partition.name,
                         remedy = state.remedy(), "a corrupt replica cannot be repaired yet"

@@ -1,6 +1,7 @@
 //! Replicas find their damage, and repair it from each other.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use odradek_common::fs::Fs;
 use odradek_common::time::Timestamp;
@@ -178,4 +179,25 @@ async fn beyond_the_daily_limit_a_replica_is_only_marked() {
     let damaged = cluster.log_bytes(2, partition);
     cluster.until("it waits", || state(&cluster, 2, partition) == Some(RepairState::DailyLimit)).await;
     assert!(cluster.log_bytes(2, partition) == damaged);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hole_in_a_compacted_log_is_repaired_when_a_check_finds_it_before_any_reader() {
+    let fs = MemFs::new();
+    let (mut cluster, partition) = filled(&fs, "log.cleaner.backoff.ms=3600000\n", "compact").await;
+    let whole = cluster.log_bytes(1, partition);
+    cluster.stop_broker(2, true).await;
+    let lost = segment(&fs, 2, 3);
+    for suffix in ["log", "index", "timeindex"] {
+        fs.remove_file(&lost.with_extension(suffix)).expect("removed");
+    }
+    cluster.start_broker(2).await;
+    // The log is opened again once its files are compared with its summary.
+    let checked = async {
+        while cluster.manager(2).check_replica(partition, Offset(0), true).await.is_err() {
+            cluster.world.sleep(Duration::from_millis(20)).await;
+        }
+    };
+    cluster.world.timeout(Duration::from_secs(30), checked).await.expect("the log is opened");
+    until_whole(&cluster, partition, &whole).await;
 }

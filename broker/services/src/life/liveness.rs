@@ -34,7 +34,7 @@ use crate::metadata::{
     ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, ELECTION_BACKOFF, MetadataCache,
     jittered, log_if_other_history, log_if_refused, log_reached, log_same_history, log_unreachable,
 };
-use odradek_broker_replica::{LeaderHandovers, MarkedReplica, PeerContacts, ReplicaManager};
+use odradek_broker_replica::{LastReplicaCheck, LeaderHandovers, MarkedReplica, PeerContacts, ReplicaManager};
 
 /// While a peer is silent, a controller that is silent for this time may have a successor.
 const SEARCH_AFTER: Duration = Duration::from_millis(500);
@@ -121,6 +121,7 @@ impl Liveness {
             published: cache.subscribe_published(),
             report: report.subscribe(),
             marked: replicas.marked_replicas(),
+            last_replicas: replicas.last_replicas(),
             status: status_sender,
             controller_state,
             workers: WorkerProbe::new(world),
@@ -187,6 +188,7 @@ struct LivenessStream {
     published: watch::Receiver<i64>,
     report: watch::Receiver<HeartbeatReport>,
     marked: watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>>,
+    last_replicas: watch::Receiver<BTreeMap<TopicIdPartition, LastReplicaCheck>>,
     status: watch::Sender<LifeStatus>,
     controller_state: ActiveControllerState,
     workers: WorkerProbe,
@@ -366,6 +368,10 @@ impl LivenessStream {
                     has_changed = true;
                     continue;
                 }
+                Ok(()) = self.last_replicas.changed(), if !has_changed => {
+                    has_changed = true;
+                    continue;
+                }
                 changed = self.published.changed(), if !has_changed => {
                     changed.map_err(|_| LivenessStreamEnd::Closed)?;
                     has_changed = true;
@@ -454,6 +460,7 @@ impl LivenessStream {
         self.interval = self.pace.interval(&self.peers, report.wants_shutdown);
         let peers = self.peers.silent.iter();
         let ids = |directories: &[Uuid]| directories.iter().map(|id| id.0.to_vec()).collect();
+        let whole_last_replicas = marks::whole(&self.last_replicas.borrow_and_update());
         let (marked_replicas, marked_log_dirs) = marks::report(&self.marked.borrow_and_update());
         LivenessRequest {
             broker_id: broker_id.0,
@@ -468,6 +475,8 @@ impl LivenessStream {
             full_log_dirs: ids(&report.full_log_dirs),
             marked_replicas,
             marked_log_dirs: ids(&marked_log_dirs),
+            checks_last_replicas: true,
+            whole_last_replicas,
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),

@@ -1,8 +1,8 @@
-//! The replicas that are marked as corrupt, as a heartbeat names them.
+//! The replicas that are marked as corrupt, or were checked for a reassignment, as a heartbeat names them.
 
 use std::collections::BTreeMap;
 
-use odradek_broker_replica::MarkedReplica;
+use odradek_broker_replica::{LastReplicaCheck, MarkedReplica};
 use odradek_common::{TopicIdPartition, Uuid};
 use odradek_proto::broker as proto;
 
@@ -19,15 +19,22 @@ pub(super) fn report(marked: &BTreeMap<TopicIdPartition, MarkedReplica>) -> (Vec
     let mut directories = Vec::new();
     for (directory, ids) in by_directory {
         if replicas.len() + ids.len() <= MARKS_MAX {
-            replicas.extend(
-                ids.iter()
-                    .map(|id| proto::MarkedReplica { topic_id: id.topic_id.0.to_vec(), partition: id.partition.0 }),
-            );
+            replicas.extend(ids.into_iter().map(named));
         } else {
             directories.push(directory);
         }
     }
     (replicas, directories)
+}
+
+/// The last replicas that are whole. Those that do not fit follow when the reassignments of the others have ended.
+pub(super) fn whole(last: &BTreeMap<TopicIdPartition, LastReplicaCheck>) -> Vec<proto::MarkedReplica> {
+    let whole = last.iter().filter(|(_, check)| **check == LastReplicaCheck::Whole);
+    whole.take(MARKS_MAX).map(|(id, _)| named(id)).collect()
+}
+
+fn named(id: &TopicIdPartition) -> proto::MarkedReplica {
+    proto::MarkedReplica { topic_id: id.topic_id.0.to_vec(), partition: id.partition.0 }
 }
 
 #[cfg(test)]

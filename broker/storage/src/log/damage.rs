@@ -227,12 +227,24 @@ impl LogView {
         Ok(None)
     }
 
-    /// The kind of a hole. No cleaner has left one before the first segment, or where a segment has left its index.
+    /// Whether each segment is known to end where the next one begins. Reads the last batch headers of each.
+    pub fn is_contiguous(&self) -> bool {
+        let mut pairs = self.segments.iter().zip(self.segments.iter().skip(1));
+        pairs.all(|(segment, next)| segment.end_offset(&self.dir, ReadMode::Blocking).is_ok_and(|end| end == next.base))
+    }
+
+    /// The kind of a hole. No cleaner has left one before the first segment, or at offsets that an index knows.
     pub(super) fn hole_mark(&self, offsets: Range<Offset>) -> DamageMark {
         let has_index = || self.dir.fs.exists(&self.dir.file(offsets.start.0, offset_index::SUFFIX)).unwrap_or(false);
-        let is_empty_segment = self.segments[self.segment_index(offsets.start)].base == offsets.start.0;
+        let before = &self.segments[self.segment_index(offsets.start)];
+        let is_empty_segment = before.base == offsets.start.0;
+        let is_cut = || {
+            let by_offset = before.offset_index.last(&self.dir).ok().flatten().map(|entry| entry.offset);
+            let by_time = before.time_index.last(&self.dir).ok().flatten().map(|(_, offset)| offset);
+            by_offset.into_iter().chain(by_time).any(|offset| offsets.contains(&Offset(offset)))
+        };
         let is_front = offsets.start.0 < self.segments[0].base;
-        let is_missing = !self.may_be_compacted || is_front || (!is_empty_segment && has_index());
+        let is_missing = !self.may_be_compacted || is_front || (!is_empty_segment && has_index()) || is_cut();
         DamageMark { offsets, kind: if is_missing { DamageKind::Corrupt } else { DamageKind::Hole } }
     }
 }

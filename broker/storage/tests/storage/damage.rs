@@ -470,6 +470,28 @@ fn neither_the_cleaner_nor_an_upload_passes_a_hole_before_it_is_known_to_be_shar
 }
 
 #[test]
+fn a_cut_segment_of_a_compacted_log_is_corrupt_and_no_hole_of_a_cleaner() {
+    let compacted = LogConfig { cleanup_compact: true, ..small() };
+    let whole = Replica::new();
+    assert!(whole.open().view().is_contiguous());
+    let batch_bytes = batch(2, 20, NOW).len();
+    for number in [0, 1, whole.bases.len() - 2] {
+        let offsets = whole.offsets(number..number + 1);
+        let len = whole.fs.content(&whole.file(number, ".log")).expect("it exists").len();
+        for kept in [0, 5, batch_bytes, batch_bytes + 70, len - batch_bytes, len - 1] {
+            let what = format!("segment {number}, {kept} bytes");
+            let replica = whole.copy();
+            replica.damage(number, ".log", |bytes| bytes.truncate(kept));
+            let mut log = replica.open_as(&compacted, CLOSED);
+            assert!(!served(&log).1 && !log.view().is_contiguous(), "{what}");
+            let first = offsets.start.plus((kept / batch_bytes * 2) as i64);
+            assert_eq!(scrub(&mut log), [first..offsets.end], "{what}");
+            assert_eq!(log.marks()[0].kind, DamageKind::Corrupt, "{what}");
+        }
+    }
+}
+
+#[test]
 fn the_cleaner_does_not_take_aborted_records_for_committed_ones_when_their_index_is_lost() {
     let replica = Replica::of(transactions);
     replica.remove(1, &[".txnindex"]);

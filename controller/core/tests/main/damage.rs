@@ -151,6 +151,24 @@ fn fewer_replicas_and_a_cancellation_do_not_remove_the_last_whole_copy() {
 }
 
 #[test]
+fn a_move_that_leaves_one_replica_waits_until_that_has_checked_its_log() {
+    let (mut cluster, brokers) = Cluster::with_brokers(3);
+    cluster.create_on("t", &[1, 2, 3]);
+    report(&mut cluster, &brokers, &[]);
+    let checks = BrokerMarks { checks_last_replicas: true, ..Default::default() };
+    say(&mut cluster, &brokers[1], Heartbeat { marks: checks.clone(), ..Default::default() });
+    reassign(&mut cluster, Some(&[1, 2])).expect("begun");
+    assert_eq!(replicas(&cluster), [1, 2], "two replicas can repair each other");
+    reassign(&mut cluster, Some(&[2])).expect("begun");
+    cluster.tick();
+    assert_eq!(replicas(&cluster), [2, 1]);
+    let marks = BrokerMarks { whole_last_replicas: [at(&cluster)].into(), ..checks };
+    say(&mut cluster, &brokers[1], Heartbeat { marks, ..Default::default() });
+    cluster.tick();
+    assert_eq!(replicas(&cluster), [2]);
+}
+
+#[test]
 fn one_replica_at_a_time_leaves_the_isr_for_a_repair_and_producers_go_on() {
     let (mut cluster, brokers) = Cluster::with_brokers(4);
     cluster.create_on("t", &[1, 2, 3, 4]);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use odradek_common::fs::Fs as _;
 use odradek_common::rng::Rng;
+use odradek_records::slices;
 use odradek_test_disks::Crash;
 
 use super::keys::{
@@ -50,6 +51,8 @@ pub(super) const SCRIPTS: &[Script] = &[
     story("repair-undoes-deletion", "damaged records are deleted before their repair", deleted_damage),
     story("repair-of-changed-log", "records are deleted during their repair", deleted_meanwhile),
     story("move-ends-despite-damage", "a move would leave only a damaged replica", move_to_damage),
+    story("move-to-unknown-damage", "a move would leave only a replica whose damage nobody has met", move_to_unknown),
+    story("cut-compacted-segment", "a closed segment of a compacted log loses its end, and its indexes", cut_segment),
     story("repair-not-synced", "the power fails right after a repair", power_failure),
     story("repairs-unlimited", "more partitions are damaged than a day allows", daily_limit),
     story("repair-without-room", "a damaged replica's disk is nearly full", no_room),
@@ -350,6 +353,54 @@ fn move_to_damage(cluster: &mut Cluster<'_>) {
     assert!(has(cluster, 1, VICTIM), "rule 18: a move has removed the only replica with a record");
     allow_repairs(cluster);
     until(cluster, "the move ends", |cluster| !has(cluster, 1, VICTIM));
+    check_whole(cluster);
+}
+
+/// Odd seeds remove a middle segment, and even ones flip a bit in it.
+fn move_to_unknown(cluster: &mut Cluster<'_>) {
+    let watcher = begin_filled(cluster, &[1, 2], PLAIN);
+    set(cluster, "odradek.scrub.interval.ms", "0");
+    cluster.shut_down(&broker(2), LONG);
+    watcher.until(cluster, "the broker is out of sync", |view| !view.isr.contains(&2));
+    let segment = damage(cluster, 2, VICTIM);
+    if cluster.seed() & 1 == 1 {
+        remove_siblings(cluster, 2, &segment, |_| true);
+    }
+    cluster.restart(&broker(2));
+    watcher.until_in_sync(cluster, 2);
+    reassign(cluster, &[2]);
+    watcher.until(cluster, "the move ends", |view| view.replicas.len() == 1);
+    assert!(has(cluster, 2, VICTIM), "rule 18: a move has removed the only replica with a record");
+    check_whole(cluster);
+}
+
+/// Removes those files of a segment whose names are `wanted`.
+fn remove_siblings(cluster: &mut Cluster<'_>, id: i32, segment: &Path, wanted: fn(&str) -> bool) {
+    let base = segment.file_stem().and_then(|stem| stem.to_str()).expect("a segment's name");
+    let dir = segment.parent().expect("a partition's directory");
+    cluster.remove_files(&broker(id), dir, |name| name.starts_with(base) && wanted(name));
+}
+
+/// Without the indexes, only the other replicas can tell the cut from a cleaner's hole. The scrub is the first to meet it.
+fn cut_segment(cluster: &mut Cluster<'_>) {
+    let watcher = begin(cluster, &[1, 2, 3], COMPACTED);
+    set_of_topic(cluster, "min.compaction.lag.ms", "3600000");
+    put_lasting(cluster, RECORDS);
+    cluster.shut_down(&broker(3), LONG);
+    watcher.until(cluster, "the broker is out of sync", |view| !view.isr.contains(&3));
+    let segment = damage(cluster, 3, VICTIM);
+    let cut = |bytes: &mut Vec<u8>| {
+        let before = slices(bytes).map_while(Result::ok).take_while(|batch| batch.header.base_offset.0 < 4);
+        let kept = before.map(|batch| batch.bytes.len()).sum();
+        bytes.truncate(kept);
+    };
+    cluster.disk(&broker(3)).corrupt(&segment, cut).expect("the file is there");
+    remove_siblings(cluster, 3, &segment, |name| name.ends_with("index"));
+    cluster.restart(&broker(3));
+    let is_back = happens(cluster, 2 * A_WHILE, |cluster| has(cluster, 3, VICTIM));
+    assert!(is_back, "liveness: a cut segment of a compacted log is not repaired");
+    watcher.until_in_sync(cluster, 3);
+    lead(cluster, &watcher, &[3, 1, 2]);
     check_whole(cluster);
 }
 
