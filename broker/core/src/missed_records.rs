@@ -8,10 +8,14 @@
 //!
 //! A member's commit trails what it has read. If the log's start passes the commit only briefly, or between two looks, the member may
 //! have read the records in time. Only the leader knows whether it has refused a read there.
+//!
+//! A consumer that uses `assign()` is no member, and may commit nothing after a refusal. A fetch names no group either. A read that is
+//! refused at the very commit of a group without members therefore counts as that group's, unless another group explains it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use odradek_common::TopicIdPartition;
 use odradek_common::unread::HarmlessDeletions;
 
 /// For each partition.
@@ -27,6 +31,8 @@ pub struct GroupUse {
     pub harmless: HarmlessDeletions,
     /// A member holds the partition.
     pub is_assigned: bool,
+    /// A member holds any partition.
+    pub has_members: bool,
     /// A mirror has made the commit, for a group that reads in another cluster.
     pub is_mirrored: bool,
 }
@@ -57,38 +63,58 @@ struct GroupSighting {
     missed: Range<i64>,
     /// No member can have read those records in time.
     is_certain: bool,
+    refusal: CommitRefusal,
 }
 
-/// The last look at each group. `K` names a group with a partition.
-#[derive(Debug)]
-pub struct MissedRecords<K>(BTreeMap<K, GroupSighting>);
+/// Whose read the leader refuses at a group's commit. It is decided once for each commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CommitRefusal {
+    Unknown,
+    /// Another group has run from the same commit, or a read was refused before any record was missing.
+    Explained,
+    Own,
+}
 
-impl<K> Default for MissedRecords<K> {
+/// The last look at each group in each partition. `G` names a group.
+#[derive(Debug)]
+pub struct MissedRecords<G>(BTreeMap<(G, TopicIdPartition), GroupSighting>);
+
+impl<G> Default for MissedRecords<G> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<K: Ord + Clone> MissedRecords<K> {
-    /// The offset that was due at the last look, if the group and the log's start have both passed it since. Ask the leader for its
-    /// first refused read from there on.
-    pub fn passed_commit(&self, key: &K, group: GroupUse) -> Option<i64> {
-        let earlier = self.0.get(key)?.missed.start;
-        (!group.is_mirrored && earlier < group.committed.min(group.log_start)).then_some(earlier)
+impl<G: Ord + Clone> MissedRecords<G> {
+    /// The offset from which to ask the leader for its first refused read. It is the group's commit if only the log's start has passed
+    /// that, and the offset that was due at the last look if the group has passed it too.
+    pub fn refusal_query(&self, key: &(G, TopicIdPartition), group: GroupUse) -> Option<i64> {
+        let known = self.0.get(key)?;
+        if group.is_mirrored {
+            None
+        } else if known.committed == group.committed {
+            // Readers of all kinds ask for offset 0.
+            let is_overtaken = (1..group.log_start).contains(&group.committed);
+            (is_overtaken && known.refusal == CommitRefusal::Unknown).then_some(group.committed)
+        } else {
+            Some(known.missed.start).filter(|due| *due < group.committed.min(group.log_start))
+        }
     }
 
     /// The first offset whose deletion the group may miss, according to the last look.
-    pub fn first_due(&self, key: &K) -> Option<i64> {
+    pub fn first_due(&self, key: &(G, TopicIdPartition)) -> Option<i64> {
         self.0.get(key).map(|known| known.missed.start)
     }
 
     /// Takes in a look at all groups, with `None` where a leader did not respond. `refused` has the leaders' answers for
-    /// [`Self::passed_commit`]. Returns the losses; those that last are repeated.
+    /// [`Self::refusal_query`]. Returns the losses; those that last are repeated.
     pub fn look(
         &mut self,
-        groups: impl Iterator<Item = (K, Option<GroupUse>)>,
-        refused: &BTreeMap<K, i64>,
-    ) -> Vec<(K, Range<i64>)> {
+        groups: impl Iterator<Item = ((G, TopicIdPartition), Option<GroupUse>)>,
+        refused: &BTreeMap<(G, TopicIdPartition), i64>,
+    ) -> Vec<((G, TopicIdPartition), Range<i64>)> {
+        let groups = Vec::from_iter(groups);
+        let running = BTreeSet::from_iter(groups.iter().filter_map(|(key, group)| self.runs_from(key, (*group)?)));
         let mut earlier = std::mem::take(&mut self.0);
         let mut losses = Vec::new();
         for (key, group) in groups {
@@ -97,62 +123,134 @@ impl<K: Ord + Clone> MissedRecords<K> {
                 self.0.extend(known.map(|known| (key, known)));
                 continue;
             };
-            let sighting = group.sighting(known.as_ref());
+            let refused = refused.get(&key).copied();
+            let sighting = group.sighting(known.as_ref(), refused, running.contains(&(key.1, group.committed)));
             let passed = known.filter(|known| known.is_certain && group.committed > known.missed.start);
             let passed =
                 passed.filter(|known| group.harmless.first_due(known.missed.start, group.log_start) < known.missed.end);
-            let skipped =
-                refused.get(&key).map(|from| group.harmless.missed(*from, group.committed.min(group.log_start)));
-            let held = (group.is_assigned && sighting.is_certain).then(|| sighting.missed.clone());
+            let skipped = refused.map(|from| group.harmless.missed(from, group.committed.min(group.log_start)));
+            let is_needed = group.is_assigned && sighting.is_certain || sighting.refusal == CommitRefusal::Own;
+            let held = is_needed.then(|| sighting.missed.clone());
             let found = [passed.map(|known| known.missed), skipped, held].into_iter().flatten();
             losses.extend(found.filter(|offsets| !offsets.is_empty()).map(|offsets| (key.clone(), offsets)));
             self.0.insert(key, sighting);
         }
         losses
     }
+
+    /// The deleted offset from which the group has tried to read since the last look, as its member or its new commit shows.
+    fn runs_from(&self, key: &(G, TopicIdPartition), group: GroupUse) -> Option<(TopicIdPartition, i64)> {
+        let from = self.0.get(key).map_or(group.committed, |known| known.committed);
+        (from < group.log_start && (group.is_assigned || from != group.committed)).then_some((key.1, from))
+    }
 }
 
 impl GroupUse {
-    fn sighting(self, earlier: Option<&GroupSighting>) -> GroupSighting {
+    /// `has_runner`: some group is known to read from this group's commit.
+    fn sighting(self, earlier: Option<&GroupSighting>, refused: Option<i64>, has_runner: bool) -> GroupSighting {
         let unmoved = earlier.filter(|earlier| earlier.committed == self.committed);
         let from = unmoved.map_or(self.first_due, |earlier| earlier.missed.start.max(self.first_due));
         let missed = self.harmless.missed(from, self.log_start);
         let is_stuck = unmoved.is_some_and(|earlier| !earlier.missed.is_empty());
         let is_certain =
             !missed.is_empty() && (is_stuck || !self.is_assigned) && (self.is_assigned || !self.is_mirrored);
-        GroupSighting { committed: self.committed, missed, is_certain }
+        // A consumer's position may have passed the marker after its commit.
+        let is_refused = unmoved.is_some() && refused.is_some_and(|offset| offset <= missed.start.saturating_add(1));
+        let refusal = match unmoved.map_or(CommitRefusal::Unknown, |earlier| earlier.refusal) {
+            CommitRefusal::Unknown if has_runner && !self.is_assigned || is_refused && missed.is_empty() => {
+                CommitRefusal::Explained
+            }
+            CommitRefusal::Unknown if is_refused && !self.has_members => CommitRefusal::Own,
+            known => known,
+        };
+        GroupSighting { committed: self.committed, missed, is_certain, refusal }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use odradek_common::{PartitionIndex, TopicId};
+
     use super::*;
+
+    const AT: TopicIdPartition = TopicIdPartition { topic_id: TopicId::ZERO, partition: PartitionIndex(0) };
 
     /// In a log that starts at 100.
     fn stopped(committed: i64) -> GroupUse {
-        let harmless = HarmlessDeletions::default();
-        GroupUse { committed, first_due: committed, log_start: 100, harmless, is_assigned: false, is_mirrored: false }
+        GroupUse {
+            committed,
+            first_due: committed,
+            log_start: 100,
+            harmless: HarmlessDeletions::default(),
+            is_assigned: false,
+            has_members: false,
+            is_mirrored: false,
+        }
     }
 
     fn running(committed: i64) -> GroupUse {
-        GroupUse { is_assigned: true, ..stopped(committed) }
+        GroupUse { is_assigned: true, has_members: true, ..stopped(committed) }
     }
 
-    /// Before the last look, clients have asked the leader for the deleted offsets `asked`.
-    fn losses(looks: &[Option<GroupUse>], asked: &[i64]) -> Vec<(i64, i64)> {
+    /// Clients have asked the leader for the deleted offsets `asked`.
+    fn look(missed: &mut MissedRecords<usize>, groups: &[Option<GroupUse>], asked: &[i64]) -> Vec<(usize, i64, i64)> {
         let mut reads = RefusedReads::default();
         asked.iter().for_each(|offset| reads.note(*offset));
+        let groups = groups.iter().enumerate().map(|(name, group)| ((name, AT), *group));
+        let answer =
+            |(key, group): (_, Option<GroupUse>)| Some((key, reads.first_from(missed.refusal_query(&key, group?)?)?));
+        let refused = BTreeMap::from_iter(groups.clone().filter_map(answer));
+        missed.look(groups, &refused).into_iter().map(|((name, _), it)| (name, it.start, it.end)).collect()
+    }
+
+    /// The losses of one group. The reads were refused before the last look.
+    fn losses(looks: &[Option<GroupUse>], asked: &[i64]) -> Vec<(i64, i64)> {
         let mut missed = MissedRecords::default();
         let mut found = Vec::new();
-        for (index, look) in looks.iter().enumerate() {
-            let passed = look.and_then(|group| missed.passed_commit(&(), group)).filter(|_| index + 1 == looks.len());
-            let refused =
-                BTreeMap::from_iter(passed.and_then(|from| reads.first_from(from)).map(|offset| ((), offset)));
-            found
-                .extend(missed.look([((), *look)].into_iter(), &refused).into_iter().map(|(_, it)| (it.start, it.end)));
+        for (index, group) in looks.iter().enumerate() {
+            let asked = if index + 1 == looks.len() { asked } else { &[] };
+            found.extend(look(&mut missed, &[*group], asked).into_iter().map(|(_, from, to)| (from, to)));
         }
         found.dedup();
         found
+    }
+
+    #[test]
+    fn a_read_that_is_refused_at_the_commit_of_a_group_without_members_is_its_loss() {
+        for (what, group, asked, expected) in [
+            ("it is refused at its commit", stopped(10), 10, Some((10, 100))),
+            ("it has passed a marker", stopped(10), 11, Some((10, 100))),
+            (
+                "it restarts before an aborted transaction",
+                GroupUse { first_due: 20, ..stopped(10) },
+                10,
+                Some((20, 100)),
+            ),
+            ("another reader was further behind", stopped(10), 5, None),
+            ("another reader was ahead", stopped(10), 40, None),
+            ("another reader seeks to offset 0", stopped(0), 0, None),
+            ("its members read other topics", GroupUse { has_members: true, ..stopped(10) }, 10, None),
+            ("the records were deleted on request", GroupUse { first_due: 100, ..stopped(10) }, 10, None),
+            ("it reads in the source of a mirror", GroupUse { is_mirrored: true, ..stopped(10) }, 10, None),
+        ] {
+            assert_eq!(losses(&[Some(group); 2], &[asked]), Vec::from_iter(expected), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_that_has_another_explanation_is_no_loss_of_a_stopped_group() {
+        for returned in [running(10), stopped(150)] {
+            let missed = &mut MissedRecords::default();
+            assert_eq!(look(missed, &[Some(stopped(10)); 2], &[]), []);
+            let found = look(missed, &[Some(stopped(10)), Some(returned)], &[10]);
+            assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), BTreeSet::from([(1, 10, 100)]));
+            assert_eq!(look(missed, &[Some(stopped(10))], &[10]), [], "the leader still remembers the refusal");
+        }
+        let missed = &mut MissedRecords::default();
+        for log_start in [100, 100, 150, 150] {
+            let purged = GroupUse { first_due: 100, log_start, ..stopped(10) };
+            assert_eq!(look(missed, &[Some(purged)], &[10]), [], "it was refused before retention took any record");
+        }
     }
 
     #[test]

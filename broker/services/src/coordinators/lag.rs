@@ -196,6 +196,7 @@ impl LagWatch {
         loop {
             self.world.sleep(interval).await;
             let image = self.cache.image();
+            self.report_rollbacks(&image);
             let assigned = self.groups.assigned();
             let mut positions = self.positions(&image, &assigned).await;
             let lost = self.report_losses(&image, &assigned, &positions, &mut missed).await;

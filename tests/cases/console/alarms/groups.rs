@@ -102,6 +102,43 @@ fn a_group_has_read_everything_only_with_evidence() {
     });
 }
 
+#[test]
+fn a_consumer_that_uses_assign_loses_records_when_its_fetch_is_rejected() {
+    let spec = Spec::new(1, 1)
+        .set("odradek.group.lag.interval.ms", 200)
+        .set("log.retention.check.interval.ms", 200)
+        .set("offsets.topic.num.partitions", 1)
+        .set("offsets.topic.replication.factor", 1);
+    spec.run(|cluster| {
+        let cli = cluster.cli();
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::new("clicks", 1, 1))?;
+        client.produce("clicks", 0, &values("click", 100, 16))?;
+        commit(&consumer(cluster.bootstrap(), "peek", "peek")?, "clicks", &[5])?;
+        let job = consumer(cluster.bootstrap(), "flink", "flink")?;
+        commit(&job, "clicks", &[10])?;
+        cli.ok("config set topic/clicks retention.ms=1")?;
+        wait_for("the records are deleted", LIMIT, || {
+            cli.says("status", 0, "retention has passed 2 stopped groups").map(Some)
+        })?;
+        let mut assigned = rdkafka::TopicPartitionList::new();
+        assigned.add_partition_offset("clicks", 0, rdkafka::Offset::Stored)?;
+        job.assign(&assigned)?;
+        // It continues at the log's end, where it has nothing to commit.
+        wait_for("the ledger has the loss", LIMIT, || {
+            drop(job.poll(Duration::from_millis(20)));
+            let listed = cli.json("loss list --all")?;
+            let losses = listed["losses"].as_array().context("losses")?.iter();
+            let brief = losses.map(|loss| json!([loss["reader"], loss["from_offset"], loss["to_offset"]]));
+            ensure_eq!(Vec::from_iter(brief), [json!(["flink", 10, 100])]);
+            Ok(Some(()))
+        })?;
+        cli.says("status", 1, "before group flink had read them")?;
+        cli.ok("loss ack --all")?;
+        cli.says("status", 0, "all data is safe")
+    });
+}
+
 fn a_clock_is_ahead(observers: &Observers<'_>) -> Result<()> {
     observers.fill("sensors", &[500], now_ms() + HOUR_MS / 2)?;
     observers.commit("skewed", "sensors", 0)?;

@@ -1,4 +1,6 @@
 //! Carries out what `missed_records` decides in each round: reports the losses of groups, and stores which deletions were harmless.
+//!
+//! A commit is also evidence of how far a log went before its broker rebooted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,21 +8,29 @@ use std::sync::Arc;
 use futures::future::join_all;
 use odradek_broker_core::group::{FirstDue, GroupRequest, OffsetKey};
 use odradek_broker_core::missed_records::{GroupUse, MissedRecords};
-use odradek_common::{Offset, TopicIdPartition};
+use odradek_common::Offset;
 use odradek_metadata::Image;
 use odradek_metadata::losses::{Loss, LossCause};
 
 use super::leaders::{EARLIEST, UnreadQuery};
 use super::{GroupPosition, GroupPositions, LagWatch, TIMEOUT, locate};
 
-pub(super) type MissedByGroups = MissedRecords<(Arc<str>, TopicIdPartition)>;
+pub(super) type MissedByGroups = MissedRecords<Arc<str>>;
 
 impl GroupPosition {
-    fn used(self, is_assigned: bool) -> Option<GroupUse> {
+    fn used(self, is_assigned: bool, has_members: bool) -> Option<GroupUse> {
         let Self { read, harmless, is_mirrored, .. } = self;
         let committed = read.committed.filter(|_| self.share.is_none())?;
         let first_due = self.first_due.unwrap_or(committed);
-        Some(GroupUse { committed, first_due, log_start: read.log_start, harmless, is_assigned, is_mirrored })
+        Some(GroupUse {
+            committed,
+            first_due,
+            log_start: read.log_start,
+            harmless,
+            is_assigned,
+            has_members,
+            is_mirrored,
+        })
     }
 }
 
@@ -33,20 +43,21 @@ impl LagWatch {
         positions: &GroupPositions,
         missed: &mut MissedByGroups,
     ) -> BTreeMap<Arc<str>, i64> {
+        let active = BTreeSet::from_iter(assigned.iter().map(|of| &of.group));
         let assigned = BTreeSet::from_iter(assigned);
         let groups = positions.iter().filter_map(|(of, position)| {
             let group = match position {
-                Some(position) => Some(position.used(assigned.contains(of))?),
+                Some(position) => Some(position.used(assigned.contains(of), active.contains(&of.group))?),
                 None => None,
             };
             Some((of, locate(image, of)?, group))
         });
-        let passed = groups.clone().filter_map(|(of, at, group)| {
+        let queries = groups.clone().filter_map(|(of, at, group)| {
             let key = (of.group.clone(), at.id);
-            let offset = missed.passed_commit(&key, group?)?;
+            let offset = missed.refusal_query(&key, group?)?;
             Some((key, at, UnreadQuery { offset, delayed_group: None }))
         });
-        let refused = self.leaders(image).ask_each(EARLIEST, passed.collect()).await;
+        let refused = self.leaders(image).ask_each(EARLIEST, queries.collect()).await;
         let refused = refused.into_iter().filter(|(_, offset)| *offset >= 0).collect();
         let groups = groups.map(|(of, at, group)| ((of.group.clone(), at.id), group));
         let mut lost = BTreeMap::<_, i64>::new();
@@ -66,11 +77,32 @@ impl LagWatch {
         lost
     }
 
+    /// Opens the resolved entry of a reboot again if a group had read records that the log then lacked.
+    pub(super) fn report_rollbacks(&self, image: &Image) {
+        let is_trusted = |loss: &&Loss| loss.cause == LossCause::LostReplicas && loss.is_resolved();
+        if !image.losses().all().any(|loss| is_trusted(&loss)) {
+            return;
+        }
+        for (of, commit) in self.groups.committed() {
+            let Some(at) = locate(image, &of) else { continue };
+            for reboot in image.losses().of_partition(at.id).filter(is_trusted) {
+                // Some clients commit no leader epoch, and the clocks of two machines may differ.
+                let is_earlier =
+                    commit.commit_timestamp < reboot.first_at.0 && commit.leader_epoch < reboot.leader_epoch.0;
+                let to = Some(Offset(commit.offset));
+                if is_earlier && !commit.is_mirrored && to > reboot.from {
+                    let evidence = Loss::new(reboot.cause, at.id);
+                    self.replicas.report_loss(Loss { to, leader_epoch: reboot.leader_epoch, ..evidence });
+                }
+            }
+        }
+    }
+
     /// Brings `positions` up to date with the last look, and stores the news. The next round repeats a write that has failed.
     pub(super) async fn store_first_due(&self, image: &Image, positions: &mut GroupPositions, missed: &MissedByGroups) {
         let news = positions.iter_mut().filter_map(|(of, position)| {
             let position = position.as_mut()?;
-            let group = position.used(false)?;
+            let group = position.used(false, false)?;
             let at = locate(image, of)?.id;
             let first_due = missed.first_due(&(of.group.clone(), at)).filter(|due| *due > group.first_due)?;
             position.first_due = Some(first_due);
