@@ -61,7 +61,11 @@ impl SmallDisk {
     }
 
     pub fn clear(&self) -> anyhow::Result<()> {
-        self.remount(&format!("size={}m", self.mebibytes))
+        self.resize(self.mebibytes)
+    }
+
+    pub fn resize(&self, mebibytes: u32) -> anyhow::Result<()> {
+        self.remount(&format!("size={mebibytes}m"))
     }
 
     pub fn limit_inodes(&self, count: u32) -> anyhow::Result<()> {

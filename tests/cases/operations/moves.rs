@@ -145,6 +145,53 @@ fn a_further_disk_ends_the_finding_of_a_full_one_as_its_text_says() {
     });
 }
 
+/// Waits until `status` has a finding about a disk with these words, or none.
+fn await_disk_finding(cluster: &Cluster, words: Option<&str>) -> Result<()> {
+    wait_for(words.unwrap_or("no disk is in trouble"), LIMIT, || {
+        let status = cluster.cli().run("status")?;
+        let finding = status.out.lines().find(|line| line.trim_start().starts_with("disk "));
+        let is_expected = words.map_or(finding.is_none(), |words| finding.is_some_and(|line| line.contains(words)));
+        ensure!(is_expected && status.out.contains("all data is safe"), "{}", status.text());
+        Ok(Some(()))
+    })
+}
+
+#[test]
+fn the_warnings_of_status_about_a_disk_end_as_their_texts_say() {
+    on_small_disks(Spec::new(1, 1).set("log.retention.check.interval.ms", 200), |cluster, disks| {
+        let cli = cluster.cli();
+        let data = cluster.broker(1).data();
+        fill(cluster, "bulk", &[&[1]], 30)?;
+        let forecast = "shorten retention or enlarge the disk  odradek topic list --sort growth";
+        await_disk_finding(cluster, Some(forecast))?;
+        cli.says("topic list --sort growth", 0, "bulk")?;
+        disks[0].resize(4_096)?;
+        await_disk_finding(cluster, None)?;
+        disks[0].clear()?;
+        await_disk_finding(cluster, Some(forecast))?;
+        cli.ok("config set topic/bulk retention.bytes=4000000")?;
+        await_disk_finding(cluster, None)?;
+
+        // Less than a tenth of the disk stays free.
+        let crowd = |name: &str| -> Result<()> {
+            let space = rustix::fs::statvfs(&data)?;
+            Ok(fs::write(data.join(name), vec![1; (space.f_bavail * space.f_frsize - 1_400_000) as usize])?)
+        };
+        cluster.broker(1).stop()?;
+        odradek_tests::disk::copy(&data.join("bulk-0"), &data.join("bulk-0.mine-stray"))?;
+        cluster.broker(1).start()?;
+        wait_strays(cluster, 1)?;
+        crowd("ballast")?;
+        await_disk_finding(cluster, Some("odradek broker strays"))?;
+        cli.ok("broker strays remove bulk --execute")?;
+        await_disk_finding(cluster, None)?;
+        crowd("more-ballast")?;
+        await_disk_finding(cluster, Some("shorten retention or enlarge the disk  odradek topic list --sort size"))?;
+        cli.ok("config set topic/bulk retention.ms=1")?;
+        await_disk_finding(cluster, None)
+    });
+}
+
 #[test]
 fn the_logs_of_a_repaired_broker_expire_once_their_partitions_are_whole() {
     balancing(3, "repair").set("log.segment.delete.delay.ms", 0).run(|cluster| {

@@ -225,7 +225,10 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Freeing => (
             "freeing",
-            format!("the next moves need disk space that other replicas are about to free: {partitions}"),
+            format!(
+                "the next moves need disk space that other replicas are about to free: {partitions}; wait until their files \
+                 are deleted, after file.delete.delay.ms"
+            ),
             odradek("broker log-dirs"),
         ),
         FindingKind::NoTarget => (
@@ -239,7 +242,8 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::NoProgress => (
             "no_progress",
             format!(
-                "the replicas of {partitions} on {brokers} have copied nothing for too long, so they count as lost"
+                "the replicas of {partitions} on {brokers} have copied nothing for too long, so they count as lost; \
+                 check the disks there, or add a broker to which they can move"
             ),
             odradek(&format!("broker log-dirs {broker}")),
         ),
@@ -314,7 +318,8 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::Uneven => (
             "uneven",
             format!(
-                "after all moves, broker {broker} is {} fuller than broker {other}: racks, disk space or partition sizes allow no better move",
+                "after all moves, broker {broker} is {} fuller than broker {other}: racks, disk space or partition sizes \
+                 allow no better move; shorten the retention of large topics, or raise odradek.balance.floor.bytes to accept it",
                 bytes(finding.bytes)
             ),
             odradek("broker log-dirs"),

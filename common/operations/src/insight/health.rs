@@ -367,6 +367,8 @@ fn of_losses(open: &OpenLosses) -> Vec<HealthFinding> {
     named.chain(more).collect()
 }
 
+const DISK_REMEDY: &str = "shorten retention or enlarge the disk";
+
 fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<HealthFinding> {
     let DirectoryFacts { broker, path, .. } = directory;
     let (trouble, problem, next) = if directory.is_offline {
@@ -381,7 +383,7 @@ fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<Health
         let trouble = DirectoryTrouble::NearlyFull { free_bytes };
         match directory.stray_bytes.filter(|strays| *strays > free_bytes) {
             Some(strays) => (trouble, format!("{problem}; stray logs take {}", bytes(strays)), "broker strays".into()),
-            None => (trouble, problem, "topic list --sort size".into()),
+            None => (trouble, format!("{problem}; {DISK_REMEDY}"), "topic list --sort size".into()),
         }
     } else {
         let forecast = directory.forecast()?;
@@ -393,7 +395,7 @@ fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<Health
             let time = clock.at(clock.now_ms + forecast.full_in_ms);
             format!("broker {broker} will be full by {time}: {topic} grows by {} a day", bytes(forecast.bytes_per_day))
         };
-        (DirectoryTrouble::Filling(forecast), problem, "topic list --sort growth".into())
+        (DirectoryTrouble::Filling(forecast), format!("{problem}; {DISK_REMEDY}"), "topic list --sort growth".into())
     };
     let subject = FindingSubject::Directory { broker: *broker, path: path.clone(), trouble };
     Some(finding("disk", subject, problem, format!("odradek {next}")))
@@ -448,8 +450,8 @@ mod tests {
                 "broker 3 does not serve | odradek broker list",
                 "no leader for 1 partition of orders | odradek topic describe orders",
                 "replicas are out of sync in 2 partitions of orders | odradek topic describe orders",
-                "broker 1 has 1.0 GiB of disk space left in /d | odradek topic list --sort size",
-                "broker 2 will be full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
+                "broker 1 has 1.0 GiB of disk space left in /d; shorten retention or enlarge the disk | odradek topic list --sort size",
+                "broker 2 will be full by +172800s: clicks grows by 41.0 GiB a day; shorten retention or enlarge the disk | odradek topic list --sort growth",
             ]
         );
     }
@@ -530,7 +532,9 @@ mod tests {
         let disk = DirectoryFacts { free_bytes: Some(3_600 << 20), replicas: vec![clicks], ..Default::default() };
         assert_eq!(
             lines(&ClusterFacts { directories: vec![disk], ..healthy() }),
-            ["broker 0 will be full in 6 min: clicks grows by 10.0 MiB/s | odradek topic list --sort growth"]
+            [
+                "broker 0 will be full in 6 min: clicks grows by 10.0 MiB/s; shorten retention or enlarge the disk | odradek topic list --sort growth"
+            ]
         );
     }
 

@@ -48,6 +48,8 @@ struct Scene {
     sizes: BTreeMap<&'static str, u64>,
     /// The size of the replicas that are out of sync on these brokers.
     lagging: BTreeMap<i32, u64>,
+    /// The bytes of replicas that have left these brokers, and whose files are still there.
+    leaving: BTreeMap<i32, u64>,
     /// The moves that have begun.
     moves: usize,
     wall_ahead_ms: i64,
@@ -69,6 +71,7 @@ impl Scene {
             foreign: BTreeMap::new(),
             sizes: BTreeMap::new(),
             lagging: BTreeMap::new(),
+            leaving: BTreeMap::new(),
             moves: 0,
             wall_ahead_ms: 0,
         };
@@ -178,6 +181,7 @@ impl Scene {
                     total_bytes: 1_000 * GIB,
                     free_bytes,
                     free_bytes_min: GIB,
+                    leaving_bytes: self.leaving.get(&id).copied().unwrap_or(0),
                     ..DiskUsage::default()
                 }],
                 replicas,
@@ -697,12 +701,8 @@ fn a_repair_that_waits_for_the_removal_of_files_says_so() {
     it.full.insert(3);
     it.kill(&[2]);
     it.pass(LONG);
-    let broker = it.running[&3].clone();
-    let disk =
-        DiskUsage { total_bytes: 1_000 * GIB, free_bytes: 100 * GIB, leaving_bytes: 500 * GIB, ..DiskUsage::default() };
-    let report =
-        UsageReport { broker_id: broker.id, broker_epoch: broker.epoch, disks: vec![disk], ..UsageReport::default() };
-    it.run(|decider, _| decider.report_usage(report)).expect("registered");
+    it.leaving.insert(3, 500 * GIB);
+    it.report_usage();
     assert_eq!((summary(&it.round()), it.moves), ((Waiting, vec![FindingKind::Lost, FindingKind::Freeing]), 0));
 }
 

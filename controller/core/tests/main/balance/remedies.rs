@@ -14,6 +14,11 @@ fn of_balancer(it: &mut Scene) -> Vec<Finding> {
     it.finish().findings.into_iter().map(|(_, finding)| finding).collect()
 }
 
+/// The findings of the balancer while nothing is copied, after longer than a move may stall.
+fn while_idle(it: &mut Scene) -> Vec<Finding> {
+    it.pass(300 + LONG).findings.into_iter().map(|(_, finding)| finding).collect()
+}
+
 fn check(kind: FindingKind, scene: impl Fn() -> Scene, remedies: &[Remedy]) {
     check_in(of_balancer, kind, scene, remedies);
 }
@@ -50,6 +55,14 @@ fn shorten_retention(it: &mut Scene) {
 
 fn raise_limit(it: &mut Scene) {
     it.set(ConfigResource::cluster(), "odradek.balance.disk.percent", "95").expect("valid");
+}
+
+fn resume(it: &mut Scene) {
+    it.hold(HoldSubject::Cluster, Some(0)).expect("resumed");
+}
+
+fn cancel(it: &mut Scene) {
+    it.reassign("t", None).expect("it moves");
 }
 
 /// A topic `t` on these brokers. Other files take so many GiB of the last broker's disk.
@@ -142,7 +155,6 @@ fn brokers_that_stay_below_their_share() {
         it.swing_to(&[(1, 0)]);
         it
     };
-    let resume = |it: &mut Scene| _ = it.hold(HoldSubject::Cluster, Some(0)).expect("resumed");
     check(FindingKind::Relieved, relieved, &[("odradek balance resume", resume)]);
     let emptied = || {
         let mut it = scene("full", &[""; 2], &[&[2]], 0);
@@ -182,4 +194,102 @@ fn a_plan_that_overfills_a_disk() {
         let crowded = || scene("advise", &[""; 2], &[&[1][..]; 8], foreign);
         check_in(of_plan, kind, crowded, &[("add a broker", add_broker), ("enlarge the disk", free_disks)]);
     }
+}
+
+#[test]
+fn brokers_that_stay_uneven() {
+    let accept = |it: &mut Scene| {
+        it.set(ConfigResource::cluster(), "odradek.balance.floor.bytes", &(20 * GIB).to_string()).expect("valid");
+    };
+    check(
+        FindingKind::Uneven,
+        || scene("full", &[""; 2], &[&[1], &[2], &[1]], 0),
+        &[("shorten the retention", shorten_retention), ("raise odradek.balance.floor.bytes", accept)],
+    );
+}
+
+#[test]
+fn a_repair_that_waits_for_room() {
+    let freeing = || {
+        let mut it = without(scene("repair", &[""; 3], &[&[1, 2]], 900), &[2]);
+        it.leaving.insert(3, 900 * GIB);
+        it
+    };
+    let wait = |it: &mut Scene| {
+        it.leaving.clear();
+        free_disks(it);
+        it.pass(1);
+        it.finish();
+        assert_eq!(it.replicas("t"), [1, 3]);
+    };
+    check(FindingKind::Freeing, freeing, &[("wait until their files are deleted", wait)]);
+}
+
+#[test]
+fn replicas_that_copy_nothing() {
+    let mend = |it: &mut Scene| it.catch_up(&[]);
+    let moving = || without(scene("repair", &[""; 4], &[&[1, 2, 3]], 0), &[2]);
+    check_in(
+        while_idle,
+        FindingKind::Stalled,
+        moving,
+        &[("check the new brokers", mend), ("cancel the moves", cancel)],
+    );
+    let lagging = || {
+        let mut it = scene("repair", &[""; 3], &[&[1, 2, 3]], 0);
+        it.catch_up(&[3]);
+        it
+    };
+    let replace = |it: &mut Scene| {
+        add_broker(it);
+        it.pass(LONG);
+        it.catch_up(&[3]);
+        assert_eq!(it.replicas("t"), [1, 2, 4]);
+    };
+    check_in(while_idle, FindingKind::NoProgress, lagging, &[("check the disks", mend), ("add a broker", replace)]);
+    let blocked = || {
+        let mut it = scene("repair", &[""; 5], &[&[1, 2]], 0);
+        it.reassign("t", Some(&[1, 5])).expect("valid");
+        without(it, &[5])
+    };
+    check_in(while_idle, FindingKind::Blocked, blocked, &[("odradek reassign cancel t:0", cancel)]);
+}
+
+#[test]
+fn an_outage() {
+    let down = || without(scene("repair", &[""; 6], &[&[3, 1], &[4, 2]], 0), &[1, 2]);
+    let start = |it: &mut Scene| [1, 2].into_iter().for_each(|id| it.start(id));
+    let decommission = |it: &mut Scene| {
+        for id in [1, 2] {
+            it.decommission(id, false).expect("there is room");
+        }
+        it.catch_up(&[]);
+    };
+    check(FindingKind::Outage, down, &[("start them", start), ("decommission those", decommission)]);
+}
+
+#[test]
+fn holds_of_an_operator() {
+    let held = |subject, seconds| {
+        let mut it = without(scene("repair", &[""; 4], &[&[1, 2, 3]], 0), &[2]);
+        it.hold(subject, seconds).expect("valid");
+        it
+    };
+    check(FindingKind::Paused, || held(HoldSubject::Cluster, None), &[("odradek balance resume", resume)]);
+    let end = |it: &mut Scene| _ = it.hold(HoldSubject::Broker(BrokerId(2)), Some(0)).expect("registered");
+    let resting = || held(HoldSubject::Broker(BrokerId(2)), Some(3_600));
+    check(FindingKind::Maintenance, resting, &[("odradek broker maintenance 2 --end", end)]);
+    let cancelled = || {
+        let mut it = without(scene("repair", &[""; 4], &[&[1, 2, 3]], 0), &[2]);
+        it.pass(LONG);
+        cancel(&mut it);
+        it
+    };
+    check(FindingKind::Held, cancelled, &[("odradek balance resume", resume)]);
+    let placed = || {
+        let mut it = scene("full", &[""; 2], &[&[1], &[1]], 0);
+        it.reassign("t", Some(&[2])).expect("valid");
+        it
+    };
+    check(FindingKind::Placed, placed, &[("odradek balance resume", resume)]);
 }
