@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use odradek_common::fs::DiskSpace;
 use odradek_common::time::Instant;
-use odradek_common::{TopicIdPartition, Uuid};
+use odradek_common::{Offset, TopicIdPartition, Uuid};
 use odradek_metadata::plan::{DiskUsage, ReplicaUsage};
 
 /// Further changes follow in the next report.
@@ -36,6 +36,8 @@ pub struct LogSample {
     pub directory: Uuid,
     pub bytes: u64,
     pub is_in_sync: bool,
+    /// Only of a leader with `flush.messages=1`.
+    pub durable_high_watermark: Option<Offset>,
     /// `file.delete.delay.ms`
     pub delete_delay: Duration,
 }
@@ -48,6 +50,7 @@ pub struct UsageChanges {
     /// `None`: the replica has left.
     pub replicas: Vec<(TopicIdPartition, Option<ReplicaUsage>)>,
     pub has_more: bool,
+    pub high_watermarks: Vec<(TopicIdPartition, Offset)>,
 }
 
 /// Turns samples into reports.
@@ -55,6 +58,8 @@ pub struct UsageChanges {
 pub struct UsageTracker {
     sequence: u64,
     reported: BTreeMap<TopicIdPartition, ReplicaUsage>,
+    /// Each reported high watermark, with the sequence number of its report.
+    high_watermarks: BTreeMap<TopicIdPartition, (Offset, u64)>,
     /// The last sample, with the device of each log.
     logs: BTreeMap<TopicIdPartition, (u64, LogSample)>,
     sampled_at: Option<Instant>,
@@ -69,6 +74,7 @@ impl UsageTracker {
     pub fn begin_anew(&mut self) {
         self.sequence = 0;
         self.reported.clear();
+        self.high_watermarks.clear();
     }
 
     pub fn report(&mut self, directories: &[DirectorySample], logs: &[LogSample], now: Instant) -> UsageChanges {
@@ -96,9 +102,25 @@ impl UsageTracker {
                 None => self.reported.remove(at),
             };
         }
+        let high_watermarks = self.changed_high_watermarks();
         self.sequence += 1;
         let disks = devices.iter().filter_map(|device| self.disk(*device, directories)).collect();
-        UsageChanges { sequence: self.sequence - 1, disks, replicas, has_more }
+        UsageChanges { sequence: self.sequence - 1, disks, replicas, has_more, high_watermarks }
+    }
+
+    /// If they do not all fit, those that have waited longest go first.
+    fn changed_high_watermarks(&mut self) -> Vec<(TopicIdPartition, Offset)> {
+        let reported = &mut self.high_watermarks;
+        reported.retain(|at, _| self.logs.get(at).is_some_and(|(_, log)| log.durable_high_watermark.is_some()));
+        let present = self.logs.iter().filter_map(|(at, (_, log))| Some((*at, log.durable_high_watermark?)));
+        let mut changed =
+            Vec::from_iter(present.filter(|(at, new)| reported.get(at).is_none_or(|(old, _)| old != new)));
+        changed.sort_by_key(|(at, _)| reported.get(at).map(|(_, sequence)| *sequence));
+        changed.truncate(REPLICAS_PER_REPORT_MAX);
+        for (at, offset) in &changed {
+            reported.insert(*at, (*offset, self.sequence));
+        }
+        changed
     }
 
     fn note_logs(&mut self, logs: BTreeMap<TopicIdPartition, (u64, LogSample)>, now: Instant) {
@@ -171,7 +193,14 @@ mod tests {
 
     fn log(partition: i32, bytes: u64) -> LogSample {
         let at = TopicIdPartition { topic_id: Uuid([9; 16]), partition: PartitionIndex(partition) };
-        LogSample { at, directory: Uuid([1; 16]), bytes, is_in_sync: true, delete_delay: Duration::from_secs(60) }
+        LogSample {
+            at,
+            directory: Uuid([1; 16]),
+            bytes,
+            is_in_sync: true,
+            durable_high_watermark: None,
+            delete_delay: Duration::from_secs(60),
+        }
     }
 
     fn report(tracker: &mut UsageTracker, logs: &[LogSample], seconds: u64) -> UsageChanges {
@@ -225,6 +254,19 @@ mod tests {
         let later = (3..=300).map(|step| growth([3_603_000, 0], 2 * step).0).min();
         assert_eq!(later, Some(846), "ten minutes after 3.6 MB");
         assert_eq!(UsageTracker::default().filling(&directories, 39).len(), 2, "they are 40 % full");
+    }
+
+    #[test]
+    fn a_high_watermark_is_reported_when_it_is_news_to_the_controller() {
+        let tracker = &mut UsageTracker::default();
+        let reported = |tracker: &mut UsageTracker, offset: Option<i64>| {
+            let logs = [LogSample { durable_high_watermark: offset.map(Offset), ..log(0, 1) }];
+            report(tracker, &logs, 0).high_watermarks.first().map(|(_, offset)| offset.0)
+        };
+        let offsets = [Some(5), Some(5), Some(6), None, Some(6)].map(|offset| reported(tracker, offset));
+        assert_eq!(offsets, [Some(5), None, Some(6), None, Some(6)]);
+        tracker.begin_anew();
+        assert_eq!(reported(tracker, Some(6)), Some(6));
     }
 
     #[test]

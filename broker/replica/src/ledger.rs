@@ -1,6 +1,6 @@
 //! Tells the ledger of losses what only this broker can see: where a new leader's log ended, the tails that cuts have kept, the
 //! offsets that no replica has, the objects that readers cannot get, and the records that groups have missed. It also tells it of
-//! unclean elections that this broker's logs prove harmless.
+//! unclean elections and reboots that this broker's logs prove harmless.
 //!
 //! Elections and tails are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
 //! the next reader or the next round. The controller ignores what it knows.
@@ -117,7 +117,7 @@ impl LedgerReporter {
         located.collect()
     }
 
-    /// The unclean elections that have lost nothing: this replica had every committed record, and is in sync again without a cut.
+    /// The unclean elections and reboots that have lost nothing: this replica had every committed record, and is in sync again without a cut.
     async fn of_witnessed(&self, image: &Image) -> Vec<Loss> {
         let local = self.registry.local();
         let doubts = image.losses().all().filter(|loss| !loss.is_acknowledged && loss.witnesses.contains(&local));

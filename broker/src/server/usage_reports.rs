@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odradek_broker_core::usage::{UsageChanges, UsageTracker};
 use odradek_broker_services::metadata::ControllerError;
-use odradek_proto::broker::{DiskReport, ReplicaReport, ReportUsageRequest};
+use odradek_proto::broker::{DiskReport, HighWatermarkReport, ReplicaReport, ReportUsageRequest};
 
 use super::running::RunningBroker;
 
@@ -62,6 +62,11 @@ impl RunningBroker {
             disk: usage.map_or(0, |usage| usage.disk as u32),
             bytes: usage.map(|usage| usage.bytes),
         });
+        let high_watermarks = changes.high_watermarks.into_iter().map(|(at, offset)| HighWatermarkReport {
+            topic_id: at.topic_id.0.to_vec(),
+            partition: at.partition.0,
+            offset: offset.0,
+        });
         ReportUsageRequest {
             broker_id: self.config.node_id.0,
             broker_epoch: self.epoch.0,
@@ -69,6 +74,7 @@ impl RunningBroker {
             disks: disks.collect(),
             replicas: replicas.collect(),
             has_more: changes.has_more || is_opening,
+            high_watermarks: high_watermarks.collect(),
         }
     }
 }

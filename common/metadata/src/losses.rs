@@ -37,7 +37,7 @@ pub struct Loss {
     pub count: u32,
     pub copies: Vec<LossCopy>,
     pub is_acknowledged: bool,
-    /// The replicas that had every committed record at an unclean election, and have lost no file since.
+    /// The replicas that had every committed record at an unclean election or on disk at a reboot, and have lost no file since.
     pub witnesses: Vec<BrokerId>,
 }
 

@@ -35,6 +35,8 @@ pub struct RegisterBroker {
     pub refused_files_id: Option<u64>,
     /// The files were put back from a copy, or their page cache may not have survived.
     pub may_lack_writes: bool,
+    /// No file shows that it was put back from a copy.
+    pub has_synced_writes: bool,
     /// The offset of the metadata that the log directories had at the start.
     pub stored_offset: i64,
     /// A process accepts connections at the address of the present registration, which is none of `endpoints`.
@@ -102,7 +104,12 @@ impl Decider {
                 draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
                 draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });
                 draft.note_start_for_registry(&wanted, request.stored_offset, context.now.wall);
+                let has_synced_files = matches!(departure, IsrDeparture::Unclean(_))
+                    && request.stored_offset >= self.flush_changed_offset
+                    && existing.as_ref().is_some_and(|existing| request.has_disks_of(existing));
+                draft.rebooted = has_synced_files.then_some(id);
                 draft.leave(departure, &self.settings);
+                draft.rebooted = None;
                 let had: &[DirectoryId] = existing.as_ref().map_or(&[], |existing| &existing.log_dirs);
                 draft.replace_lost_directory(&wanted, had, &self.settings);
                 self.liveness.register(id, wanted.epoch, context.now.instant);

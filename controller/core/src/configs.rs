@@ -15,7 +15,7 @@ use odradek_metadata::registry::REGISTRY_GENERATION;
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
-use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
+use crate::effective::{BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
 use crate::registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
 use crate::tiering::LOG_CLEANUP_POLICY;
@@ -230,6 +230,17 @@ impl Decider {
 }
 
 impl Draft {
+    /// A topic that this draft creates has had no other policy.
+    pub(crate) fn changes_flush_policy(&self, before: &Image) -> bool {
+        self.records.iter().any(|record| match &record.kind {
+            Some(Kind::Config(config)) if config.name == FLUSH_MESSAGES => {
+                before.topic_id(&config.resource_name).is_some()
+            }
+            Some(Kind::Config(config)) => config.name == BROKER_FLUSH_MESSAGES,
+            _ => false,
+        })
+    }
+
     /// Applies the configs of this draft that elections depend on.
     pub(crate) fn elect_by_changed_configs(&mut self, settings: &Settings) {
         let changes = |name: &str| {

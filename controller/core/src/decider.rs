@@ -29,7 +29,7 @@ use crate::balance::BalanceState;
 use crate::damage::ReportedMarks;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::liveness::{FenceReason, Liveness};
-use crate::losses::{IntactReplicas, LogEnds};
+use crate::losses::{HighWatermarks, IntactReplicas, LogEnds};
 use crate::mutations::MutationQuotas;
 use crate::replica_index::{ImagePartition, ReplicaIndex};
 use crate::request_outcomes::RequestOutcomes;
@@ -273,6 +273,8 @@ pub struct Decider {
     pub(crate) balancer: BalanceState,
     /// The offset of the first entry that waits for a handover.
     pub(crate) first_held: Option<i64>,
+    /// The offset of this term's last change of a flush policy. A broker that had stopped by then has not followed it.
+    pub(crate) flush_changed_offset: i64,
 }
 
 impl Decider {
@@ -296,6 +298,7 @@ impl Decider {
             liveness,
             balance_due,
             balance_from: None,
+            flush_changed_offset: 0,
             unclean_due,
             log_ends: LogEnds::default(),
             intact: IntactReplicas::new(),
@@ -370,9 +373,11 @@ impl Decider {
             time: context.now.wall,
             intact: self.intact.clone(),
             confirms_loss: false,
+            rebooted: None,
             full: self.full.clone(),
             marks: self.marks.clone(),
             usage: self.balancer.reports.usage.clone(),
+            high_watermarks: self.balancer.reports.high_watermarks.clone(),
             balance: self.settings.balance.clone(),
             takers: OnceCell::new(),
         }
@@ -382,6 +387,9 @@ impl Decider {
     pub(crate) fn decide<R>(&mut self, mut draft: Draft, response: R) -> Decision<R> {
         if draft.end_outdated_reliefs(&self.overlay) {
             self.balancer.departures.clear();
+        }
+        if draft.changes_flush_policy(&self.overlay) {
+            self.flush_changed_offset = draft.offset;
         }
         self.intact = draft.intact;
         if !draft.records.is_empty() {
@@ -427,6 +435,9 @@ pub(crate) struct Draft {
     pub(crate) intact: IntactReplicas,
     /// The caller has confirmed the losses of unclean elections in a preview.
     pub(crate) confirms_loss: bool,
+    /// This broker registers with all that it had synced, and maybe with nothing else.
+    pub(crate) rebooted: Option<BrokerId>,
+    pub(crate) high_watermarks: HighWatermarks,
     /// The directories without room.
     pub(crate) full: FullDirectories,
     pub(crate) marks: ReportedMarks,

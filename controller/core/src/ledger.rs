@@ -5,7 +5,8 @@
 //! records that groups have missed. They repeat their reports, so a known one changes nothing.
 //!
 //! An unclean election is only a doubt. Its *witnesses* are the replicas that had every committed record. The first one that is in
-//! sync again without a cut resolves the entry, and a tail that any replica reports later opens it again.
+//! sync again without a cut resolves the entry, and a tail that any replica reports later opens it again. The same holds for the
+//! reboot of the last complete replica of a topic that syncs each record.
 
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::RemoteHeadKind;
@@ -14,6 +15,7 @@ use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy, READER_BYT
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
+use crate::effective::is_durable;
 use crate::losses::LogEnd;
 
 /// Of one entry. The tails of further ones stay on their brokers, and `odradek broker strays` lists them.
@@ -136,10 +138,17 @@ impl Draft {
         }
     }
 
+    /// Whether the broker is registering after a reboot that has cost this log no committed record, as far as its directories show.
+    pub(crate) fn has_synced_log(&self, at: TopicIdPartition, broker: BrokerId) -> bool {
+        self.rebooted == Some(broker) && is_durable(at.topic_id, broker, &self.image)
+    }
+
     /// The broker's log of this partition, or all its logs, may no longer have what they had at an election.
     pub(crate) fn dismiss_witness(&mut self, broker: BrokerId, only: Option<TopicIdPartition>) {
         let ledger = self.image.losses();
-        let is_named = |loss: &&Loss| loss.witnesses.contains(&broker);
+        let is_spared =
+            |loss: &Loss| loss.cause == LossCause::LostReplicas && self.has_synced_log(loss.partition, broker);
+        let is_named = |loss: &&Loss| loss.witnesses.contains(&broker) && !is_spared(loss);
         let named: Vec<Loss> = match only {
             Some(at) => ledger.of_partition(at).filter(is_named).cloned().collect(),
             None => ledger.all().filter(is_named).cloned().collect(),
@@ -237,7 +246,7 @@ impl Draft {
     }
 
     /// The last election whose first lost offset is unknown.
-    fn unlocated_loss(&self, at: TopicIdPartition) -> Option<&Loss> {
+    pub(crate) fn unlocated_loss(&self, at: TopicIdPartition) -> Option<&Loss> {
         self.image.losses().of_partition(at).rfind(|known| known.is_of_election() && known.from.is_none())
     }
 
@@ -248,13 +257,18 @@ impl Draft {
             last_epoch => self.image.losses().first_lost(at, last_epoch, end.log_end),
         };
         if let Some(known) = self.unlocated_loss(at).cloned() {
-            self.write_loss(Loss { from: Some(from), ..known });
+            let located = Loss { from: Some(from), ..Loss::new(known.cause, at) };
+            self.write_loss(completed(known, &located));
         }
     }
 }
 
 /// `known`, with the offsets and the copies of `news`.
 fn completed(mut known: Loss, news: &Loss) -> Loss {
+    // An end without a start is a reported high watermark. A log that reaches it gives no evidence of a loss.
+    if known.from.is_none() && known.to <= news.from {
+        known.to = None;
+    }
     known.from = known.from.into_iter().chain(news.from).min();
     known.to = known.to.max(news.to);
     for copy in &news.copies {

@@ -11,8 +11,9 @@
 //! The longest log may still lack committed records. It has them if any replica was complete and has kept its files and its page
 //! cache: such a replica is *intact*. When the last complete replica turns out not to be, the ledger gets an entry.
 //!
-//! A topic with `flush.messages=1` is no exception. A reboot costs it nothing, but nothing shows whether a volume was rolled back to a
-//! snapshot while the machine was down.
+//! A reboot costs a topic with `flush.messages=1` nothing, but the volume may have been rolled back while the machine was down. Such a
+//! replica is therefore not intact. If its directories show no sign of that, it is a witness of the entry (see `ledger`). The entry
+//! starts with the last reported high watermark as its end, and cannot be resolved if the new leader's log ends before that.
 //!
 //! A partition with an intact replica need not wait for a broker that stays away: the longest of the reported logs is complete, and leads.
 //! Two logs must have been reported, so that one volume that was rolled back in place does not decide alone. The others get a few seconds,
@@ -70,6 +71,9 @@ pub struct LogEnd {
 
 /// Replicas outside ISR and ELR that have every committed record. See the module.
 pub(crate) type IntactReplicas = imbl::OrdSet<(TopicIdPartition, BrokerId)>;
+
+/// The last reported high watermarks of the partitions with `flush.messages=1`.
+pub(crate) type HighWatermarks = imbl::OrdMap<TopicIdPartition, Offset>;
 
 /// The reported log ends of partitions without a leader. Bounded by the number of replicas.
 #[derive(Clone, Debug, Default)]
@@ -188,9 +192,20 @@ impl Draft {
     pub(crate) fn note_doubtful(&mut self, at: TopicIdPartition, before: &PartitionRegistration, broker: BrokerId) {
         self.intact.remove(&(at, broker));
         let has_complete = before.isr.iter().chain(&before.elr).any(|id| *id != broker);
-        if !has_complete && self.first_intact(at).is_none() {
-            self.note_loss(ledger::of_election(LossCause::LostReplicas, at, before));
+        if has_complete || self.first_intact(at).is_some() {
+            return;
         }
+        let mut loss = ledger::of_election(LossCause::LostReplicas, at, before);
+        if self.has_synced_log(at, broker) {
+            if before.isr.contains(&broker) || before.elr.contains(&broker) {
+                loss.witnesses.push(broker);
+                loss.to = self.high_watermarks.get(&at).copied();
+            } else if self.unlocated_loss(at).is_some() {
+                // The doubt is about another replica, and this one adds nothing to it.
+                return;
+            }
+        }
+        self.note_loss(loss);
     }
 
     pub(crate) fn note_unclean_election(

@@ -46,6 +46,14 @@ impl RegisterBroker {
         is_same && !self.may_lack_writes && !self.predates_stop_of(existing)
     }
 
+    /// Whether the process has the directories that the registered one has used, without a trace of a copy or of an older state.
+    pub(crate) fn has_disks_of(&self, existing: &BrokerRegistration) -> bool {
+        existing.log_dirs.iter().all(|dir| self.log_dirs.contains(dir))
+            && self.stored_offset >= existing.epoch.0
+            && self.has_synced_writes
+            && !self.predates_stop_of(existing)
+    }
+
     /// Whether the directories are older than the planned stop of the registered process.
     fn predates_stop_of(&self, existing: &BrokerRegistration) -> bool {
         existing.in_controlled_shutdown && existing.fenced && self.stored_offset < existing.past.fenced_offset

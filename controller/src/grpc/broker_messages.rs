@@ -66,6 +66,7 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
         files_id: request.files_id,
         refused_files_id: Some(request.refused_files_id).filter(|id| *id != 0),
         may_lack_writes: request.has_copied_files,
+        has_synced_writes: request.has_synced_writes,
         stored_offset: request.stored_offset,
         is_old_address_served: false,
     })
@@ -206,6 +207,10 @@ pub(super) fn usage_report(request: proto::ReportUsageRequest) -> Result<UsageRe
         let usage = replica.bytes.map(|bytes| ReplicaUsage { disk: replica.disk as usize, bytes });
         Ok((TopicIdPartition { topic_id, partition: PartitionIndex(replica.partition) }, usage))
     };
+    let high_watermark = |report: &proto::HighWatermarkReport| {
+        let topic_id = uuid(&report.topic_id, "topic_id")?;
+        Ok((TopicIdPartition { topic_id, partition: PartitionIndex(report.partition) }, Offset(report.offset)))
+    };
     Ok(UsageReport {
         broker_id: BrokerId(request.broker_id),
         broker_epoch: BrokerEpoch(request.broker_epoch),
@@ -213,6 +218,7 @@ pub(super) fn usage_report(request: proto::ReportUsageRequest) -> Result<UsageRe
         disks: disks.collect(),
         replicas: request.replicas.iter().map(replica).collect::<Result<_, Status>>()?,
         has_more: request.has_more,
+        high_watermarks: request.high_watermarks.iter().map(high_watermark).collect::<Result<_, Status>>()?,
     })
 }
 

@@ -1,13 +1,16 @@
 //! Restarts that may have lost records, and the evidence by which the ledger knows whether they have.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
+use crate::commands::undo::{commit, consumer};
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -56,7 +59,7 @@ fn an_unclean_election_resolves_itself_unless_a_replica_truncates_or_has_lost_it
 }
 
 #[test]
-fn a_reboot_raises_a_doubt_even_about_a_topic_that_syncs_each_record() {
+fn a_reboot_leaves_no_doubt_about_a_topic_that_syncs_each_record() {
     Spec::new(1, 1).run(|cluster| {
         let mut client = cluster.client();
         for (topic, messages) in [("cached", i64::MAX), ("synced", 1)] {
@@ -65,9 +68,63 @@ fn a_reboot_raises_a_doubt_even_about_a_topic_that_syncs_each_record() {
         }
         let broker = cluster.broker(1);
         broker.kill()?;
-        // Like a reboot from a snapshot, this changes the id by which the controller knows the files and their page cache.
+        // Like a reboot, this changes the id by which the controller knows the files and their page cache.
         std::fs::set_permissions(broker.data().join("meta.properties"), std::fs::Permissions::from_mode(0o640))?;
         broker.start()?;
-        await_ledger(cluster, &json!([["cached", 10, null, false], ["synced", 10, null, false]]))
+        await_ledger(cluster, &json!([["cached", 10, null, false], ["synced", 10, 10, true]]))
+    });
+}
+
+/// The copies get new times, so that they show as little of their origin as the files of a volume snapshot.
+fn copy_volume(from: &Path, to: &Path) -> Result<()> {
+    // A running broker may rename a file meanwhile.
+    wait_for("the volume is copied", LIMIT, || {
+        if to.exists() {
+            std::fs::remove_dir_all(to)?;
+        }
+        ensure!(Command::new("cp").arg("-r").args([from, to]).status()?.success());
+        Ok(Some(()))
+    })
+}
+
+/// Broker 1 starts from a snapshot that was taken while it ran, and lacks five records. `crash` ends its process.
+fn check_snapshot_is_reported(spec: Spec, crash: impl FnOnce(&Cluster) -> Result<()>) {
+    spec.run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("synced", &[&[1]]).config("flush.messages", 1))?;
+        client.produce("synced", 0, &values("early", 10, 20))?;
+        let broker = cluster.broker(1);
+        let snapshot = cluster.scratch("snapshot")?;
+        copy_volume(&broker.data(), &snapshot)?;
+        client.produce("synced", 0, &values("late", 5, 20))?;
+        crash(cluster)?;
+        copy_volume(&snapshot, &broker.data())?;
+        broker.start()?;
+        await_ledger(cluster, &json!([["synced", 10, 15, false]]))
+    });
+}
+
+#[test]
+fn the_reported_high_watermark_reveals_a_snapshot() {
+    check_snapshot_is_reported(Spec::new(1, 1), |cluster| {
+        // A broker reports every two seconds.
+        std::thread::sleep(Duration::from_secs(5));
+        cluster.broker(1).kill()
+    });
+}
+
+#[test]
+fn a_committed_offset_reveals_a_snapshot_to_a_new_controller() {
+    let spec = Spec::new(1, 2)
+        .set("odradek.group.lag.interval.ms", 200)
+        .set("min.insync.replicas", 1)
+        .set("offsets.topic.num.partitions", 1)
+        .set("offsets.topic.replication.factor", 2);
+    check_snapshot_is_reported(spec, |cluster| {
+        commit(&consumer(cluster.bootstrap(), "billing", "billing")?, "synced", &[15])?;
+        cluster.broker(1).kill()?;
+        let controller = cluster.active_controller()?;
+        controller.kill()?;
+        controller.start()
     });
 }

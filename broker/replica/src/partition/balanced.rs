@@ -27,11 +27,13 @@ impl Partition {
     pub fn sample_log(&self, local: BrokerId) -> Option<LogSample> {
         let inner = self.inner.lock();
         let log = inner.log.as_ref()?;
+        let leads_durable = matches!(inner.role, Role::Leader(_)) && inner.config.is_durable();
         Some(LogSample {
             at: self.id,
             directory: log.log_dir().id,
             bytes: log.size_bytes(),
             is_in_sync: inner.registration.isr.contains(&local),
+            durable_high_watermark: leads_durable.then(|| log.high_watermark()),
             delete_delay: Duration::from_millis(u64::from(
                 u32::try_from(log.config().file_delete_delay_ms).unwrap_or(u32::MAX),
             )),

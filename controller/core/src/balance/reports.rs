@@ -1,5 +1,7 @@
 //! The brokers' reports of their disks and of the sizes of their replicas: soft state of the active controller.
 //!
+//! The same reports carry the high watermarks by which `losses` recognises a volume that was rolled back.
+//!
 //! A report names only the replicas that have changed since the one before. A controller that lacks that one asks for all.
 
 use std::collections::BTreeMap;
@@ -9,11 +11,12 @@ use std::time::Duration;
 use imbl::OrdMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::time::Instant;
-use odradek_common::{BrokerEpoch, BrokerId, TopicIdPartition};
+use odradek_common::{BrokerEpoch, BrokerId, Offset, TopicIdPartition};
 use odradek_metadata::PartitionRegistration;
 use odradek_metadata::plan::{DiskUsage, ReplicaUsage, Usage};
 
 use crate::decider::{Decider, Decision};
+use crate::losses::HighWatermarks;
 
 /// A broker's replicas beyond this number stay unknown.
 const REPLICAS_MAX: usize = 1_000_000;
@@ -30,6 +33,8 @@ pub struct UsageReport {
     /// `None`: the broker no longer has the replica.
     pub replicas: Vec<(TopicIdPartition, Option<ReplicaUsage>)>,
     pub has_more: bool,
+    /// Of the partitions with `flush.messages=1` that the broker leads.
+    pub high_watermarks: Vec<(TopicIdPartition, Offset)>,
 }
 
 /// Cheap to clone.
@@ -37,6 +42,7 @@ pub struct UsageReport {
 pub(crate) struct UsageReports {
     pub usage: Usage,
     pub version: u64,
+    pub high_watermarks: HighWatermarks,
     last: BTreeMap<BrokerId, (BrokerEpoch, u64)>,
     /// What each broker has really reported of the replicas whose sizes are estimated until its next report.
     replaced: OrdMap<BrokerId, Vec<(TopicIdPartition, Option<ReplicaUsage>)>>,
@@ -84,7 +90,7 @@ impl Decider {
     /// # Errors
     /// STALE_BROKER_EPOCH.
     pub fn report_usage(&mut self, report: UsageReport) -> Decision<Result<bool, ApiError>> {
-        let UsageReport { broker_id, broker_epoch, sequence, disks, replicas, has_more } = report;
+        let UsageReport { broker_id, broker_epoch, sequence, disks, replicas, has_more, high_watermarks } = report;
         if let Err(error) = self.check_broker_epoch(broker_id, broker_epoch) {
             return self.answer(Err(error));
         }
@@ -96,6 +102,13 @@ impl Decider {
             return self.answer(Ok(true));
         }
         reports.last.insert(broker_id, (broker_epoch, sequence));
+        let leader_of = |at: &TopicIdPartition| Some(self.overlay.partition(at.topic_id, at.partition)?.leader);
+        for (at, _) in replicas.iter().filter(|(at, replica)| replica.is_none() && leader_of(at).is_none()) {
+            reports.high_watermarks.remove(at);
+        }
+        for (at, offset) in high_watermarks.into_iter().filter(|(at, _)| leader_of(at) == Some(broker_id)) {
+            reports.high_watermarks.insert(at, offset);
+        }
         let is_known = reports.usage.get(&broker_id).is_some_and(|known| {
             let are_alike = known.disks.len() == disks.len() && known.disks.iter().zip(&disks).all(is_alike);
             are_alike && (known.is_complete || has_more)
