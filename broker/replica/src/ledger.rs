@@ -117,7 +117,7 @@ impl LedgerReporter {
         located.collect()
     }
 
-    /// The unclean elections and reboots that have lost nothing: this replica had every committed record, and is in sync again without a cut.
+    /// The elections and reboots that have lost nothing: this replica had every committed record, and is in sync again without a cut.
     async fn of_witnessed(&self, image: &Image) -> Vec<Loss> {
         let local = self.registry.local();
         let doubts = image.losses().all().filter(|loss| !loss.is_acknowledged && loss.witnesses.contains(&local));

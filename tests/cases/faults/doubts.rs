@@ -1,6 +1,5 @@
 //! Restarts that may have lost records, and the evidence by which the ledger knows whether they have.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
+use super::identities::reboot;
 use crate::commands::undo::{commit, consumer};
 use crate::values;
 
@@ -68,10 +68,22 @@ fn a_reboot_leaves_no_doubt_about_a_topic_that_syncs_each_record() {
         }
         let broker = cluster.broker(1);
         broker.kill()?;
-        // Like a reboot, this changes the id by which the controller knows the files and their page cache.
-        std::fs::set_permissions(broker.data().join("meta.properties"), std::fs::Permissions::from_mode(0o640))?;
+        reboot(&broker.data())?;
         broker.start()?;
         await_ledger(cluster, &json!([["cached", 10, null, false], ["synced", 10, 10, true]]))
+    });
+}
+
+#[test]
+fn a_power_failure_of_all_nodes_leaves_no_doubt_about_a_replicated_topic_that_syncs_each_record() {
+    Spec::new(1, 3).set("min.insync.replicas", 2).run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::new("synced", 1, 3).config("flush.messages", 1))?;
+        client.produce("synced", 0, &values("record", 10, 20))?;
+        cluster.kill_all()?;
+        cluster.brokers().try_for_each(|broker| reboot(&broker.data()))?;
+        cluster.start_all()?;
+        await_ledger(cluster, &json!([["synced", 10, 10, true]]))
     });
 }
 

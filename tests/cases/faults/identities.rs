@@ -20,7 +20,7 @@ use crate::operations::undelete::read_values;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Changes the id of a directory's files, as a reboot does.
-fn reboot(data: &Path) -> anyhow::Result<()> {
+pub(super) fn reboot(data: &Path) -> anyhow::Result<()> {
     let file = data.join("meta.properties");
     Ok(fs::set_permissions(&file, fs::metadata(&file)?.permissions())?)
 }

@@ -162,6 +162,15 @@ fn brokers_that_stay_below_their_share() {
         it
     };
     check(FindingKind::Emptied, emptied, &[("odradek broker recommission 2", |it| it.recommission(2))]);
+    let half_emptied = || {
+        let mut it = scene("full", &[""; 2], &[&[2], &[2]], 0);
+        let mut plan = it.plan_for(&[1]);
+        plan.moves.truncate(1);
+        assert_eq!(it.run_plan(&plan), []);
+        it.hold(HoldSubject::Cluster, None).expect("paused");
+        it
+    };
+    check(FindingKind::Emptied, half_emptied, &[("release the broker", |it| it.recommission(2))]);
     let oversized = || {
         let mut it = scene("full", &[""; 3], &[&[1]], 0);
         it.create("u", &[&[2], &[3], &[2], &[3]], &[]);
