@@ -72,6 +72,19 @@ async fn read_all(connection: &mut Connection, topic: Uuid) {
     }
 }
 
+/// Reads all records, and returns the offset of the fetch for each job that the disk pool has run.
+async fn offsets_with_disk_jobs(cache: &PageCache, connection: &mut Connection, topic: Uuid) -> Vec<i64> {
+    let mut offsets = Vec::new();
+    let mut offset = 0;
+    while offset < BATCHES {
+        let before = cache.request_jobs();
+        let next = read_on(connection, topic, offset).await;
+        offsets.extend((before..cache.request_jobs()).map(|_| offset));
+        offset = next;
+    }
+    offsets
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_reader_passes_through_the_page_cache_and_nobody_waits_for_its_disk() {
     let Filled { cache, world, solo, node, topic } = filled().await;
@@ -99,11 +112,12 @@ async fn a_second_replay_needs_neither_the_disk_nor_its_pool_while_memory_is_not
     cache.have_room();
     let mut connection = node.connect().await;
     read_all(&mut connection, topic).await;
-    let after_first = (cache.fetched_bytes(), cache.request_jobs());
-    read_all(&mut connection, topic).await;
-    assert_eq!(cache.fetched_bytes(), after_first.0);
-    // A missing page during the first replay ends the trust in its neighbours, which are checked once more.
-    assert!(cache.request_jobs() <= after_first.1 + 1, "{} jobs after {}", cache.request_jobs(), after_first.1);
+    let fetched = cache.fetched_bytes();
+    // The log has vouched for the first range of its active segment, which it wrote and locates without a read. Only the connection
+    // found those pages missing. It checked their CRCs, but not their offsets and epochs, so the log still owes its own check.
+    assert_eq!(offsets_with_disk_jobs(&cache, &mut connection, topic).await, [BATCHES * 3 / 4]);
+    assert_eq!(offsets_with_disk_jobs(&cache, &mut connection, topic).await, [0; 0]);
+    assert_eq!(cache.fetched_bytes(), fetched);
     assert_eq!(cache.dropped_bytes(), 0);
 }
 

@@ -42,12 +42,14 @@ pub(crate) struct Scan<'a> {
     /// Position of the buffer in the file.
     buffered_from: u64,
     buffered: usize,
+    /// The caller expects to need no bytes after this position, so a read goes only a little further.
+    pub needed_to: u64,
 }
 
 impl<'a> Scan<'a> {
     pub fn new(file: &'a dyn File, position: u64, end: u64, buffer_bytes: usize) -> Self {
         let buffer = vec![0; buffer_bytes.min(end.saturating_sub(position) as usize).max(HEADER_BYTES)];
-        Self { file, position, end, buffer, buffered_from: 0, buffered: 0 }
+        Self { file, position, end, buffer, buffered_from: 0, buffered: 0, needed_to: end }
     }
 
     /// Returns at least `least` bytes from `position` on, or the remaining ones.
@@ -56,7 +58,8 @@ impl<'a> Scan<'a> {
             position.checked_sub(self.buffered_from).map(|skip| skip as usize).filter(|skip| *skip <= self.buffered);
         let held = inside.map_or(0, |skip| self.buffered - skip);
         if held < least {
-            let want = (self.buffer.len() as u64).min(self.end.saturating_sub(position)) as usize;
+            let end = self.end.min(self.needed_to.max(position).saturating_add(LOOKUP_BUFFER_BYTES as u64));
+            let want = (self.buffer.len() as u64).min(end.saturating_sub(position)) as usize;
             let (target, _) = self.buffer.split_at_mut(want);
             // The file may have become shorter since the scan began. Missing bytes are not a valid batch.
             let mut filled = 0;
@@ -121,6 +124,7 @@ impl<'a> Scan<'a> {
         mut positions: Range<u64>,
         is_wanted: impl Fn(&BatchHeader) -> bool,
     ) -> io::Result<Option<u64>> {
+        self.needed_to = self.needed_to.max(positions.end);
         while !positions.is_empty() {
             let window = self.window(positions.start, HEADER_BYTES)?;
             let is_header = |bytes: &[u8]| {
@@ -141,6 +145,7 @@ impl<'a> Scan<'a> {
         let mut crc = 0;
         let mut at = position + CRC_START as u64;
         let end = position + header.size as u64;
+        self.needed_to = self.needed_to.max(end);
         while at < end {
             let window = self.window(at, 1)?;
             let take = (window.len() as u64).min(end - at) as usize;

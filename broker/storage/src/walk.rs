@@ -120,6 +120,7 @@ impl BatchWalk {
         let file = self.file.clone();
         let buffer_bytes = (bytes as usize).clamp(BUFFER_BYTES_MIN, RECOVERY_BUFFER_BYTES);
         let mut scan = Scan::new(&*file, self.position, self.bounds.size, buffer_bytes);
+        scan.needed_to = until;
         let mut pieces = Vec::new();
         while self.position < until {
             let piece = self.next_piece(&mut scan);

@@ -146,6 +146,21 @@ fn a_new_replica_copies_no_damage_and_catches_up() {
 }
 
 #[test]
+fn a_follower_with_unknown_damage_is_repaired_before_it_becomes_the_only_replica() {
+    without_scrub(2).run(|cluster| {
+        for damage in Damage::ALL {
+            let topic = damage.name();
+            fill(cluster, topic, &[1, 2])?;
+            damage.apply(&segments(cluster, 2, topic, 0)?[3])?;
+            cluster.cli().ok(&format!("reassign run {topic}:0=2"))?;
+            cluster.client().wait_isr(topic, 0, &[2])?;
+            check_records(&read_replica(cluster, 2, topic, 0)?)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn the_scrub_repairs_replicas_that_are_all_damaged_in_different_places() {
     with_scrub(3).run(|cluster| {
         fill(cluster, "orders", &[1, 2, 3])?;

@@ -3,12 +3,16 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
+use odradek_common::time::Timestamp;
+use odradek_records::RecordBatchBuilder;
+use odradek_tests::client::NewTopic;
 use odradek_tests::console::Console;
+use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::batches;
-use odradek_tests::{ensure_eq, wait_for};
+use odradek_tests::{Cli, Spec, ensure_eq, wait_for};
 
 use super::damage::{Damage, overwrite, segments};
-use super::{LIMIT, fill, wait_whole, with_scrub, without_scrub};
+use super::{LIMIT, fill, offer_leadership, wait_whole, with_scrub, without_scrub};
 use crate::operations::metrics::wait_value;
 
 #[test]
@@ -122,5 +126,65 @@ fn a_later_log_start_is_a_difference_unless_retention_explains_it() {
         })?;
         cli.ok("config set topic/orders retention.bytes=50000")?;
         wait_for("retention explains it", LIMIT, || cli.says("topic verify orders", 0, "intact and equal").map(Some))
+    });
+}
+
+#[test]
+fn compacted_replicas_that_are_cleaned_to_different_points_are_equal() {
+    let spec = without_scrub(3).set("log.cleaner.backoff.ms", 100).set_broker(2, "log.cleaner.enable", false);
+    spec.run(|cluster| {
+        let topic = NewTopic::assigned("prices", &[&[1, 2, 3]])
+            .config("cleanup.policy", "compact")
+            .config("internal.segment.bytes", 1_024)
+            .config("min.cleanable.dirty.ratio", 0)
+            .config("delete.retention.ms", 0);
+        let mut client = cluster.client();
+        client.create_topic(&topic)?;
+        client.wait_isr("prices", 0, &[1, 2, 3])?;
+        let mut put = |key: &str, value: Option<&str>| {
+            let mut builder = RecordBatchBuilder::new();
+            builder.append(Timestamp(1_700_000_000_000), Some(key.as_bytes()), value.map(str::as_bytes));
+            builder.append(Timestamp(1_700_000_000_000), Some(b"filler"), Some(&[b'x'; 200]));
+            client.produce_batch("prices", 0, &builder.build()?).map(drop)
+        };
+        let has = |broker, text: &str| -> anyhow::Result<bool> {
+            let stored = segments(cluster, broker, "prices", 0)?.into_iter().map(fs::read);
+            let stored = stored.collect::<Result<Vec<_>, _>>()?.concat();
+            Ok(stored.windows(text.len()).any(|bytes| bytes == text.as_bytes()))
+        };
+        put("withdrawn", Some("price=1"))?;
+        put("kept", Some("price=2"))?;
+        put("withdrawn", None)?;
+        wait_for("brokers 1 and 3 have dropped the tombstone", LIMIT, || {
+            put("changing", Some("price=3"))?;
+            Ok((!has(1, "withdrawn")? && !has(3, "withdrawn")?).then_some(()))
+        })?;
+        ensure!(has(2, "withdrawn")?, "broker 2 does not compact");
+        // The others are compared with the leader.
+        for replicas in ["1,2,3", "2,1,3"] {
+            offer_leadership(cluster, "prices", replicas)?;
+            cluster.cli().says("topic verify prices", 0, "all replicas are intact and equal; 3 replicas")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn verify_needs_only_the_permission_to_read_the_topic() {
+    Spec::new(1, 2).secured(Security::closed()).run(|cluster| {
+        let cli_of = |user| cluster.secured().client_properties(&Login::certificate(user)).map(Cli::logged_in);
+        let admin = cli_of("admin")?;
+        let auditor = cli_of("auditor")?;
+        admin.ok("topic create orders --assignment 1:2")?;
+        admin.ok("perf produce orders --records 3 --record-bytes 10")?;
+        let advice = "--operation read --topic orders";
+        auditor.says("topic verify orders", 1, advice)?;
+        admin.ok("acl grant auditor --operation describe --topic orders")?;
+        wait_for("the topic is visible", LIMIT, || auditor.ok("topic offsets orders").map(Some))?;
+        auditor.says("topic verify orders", 1, advice)?;
+        admin.ok(&format!("acl grant auditor {advice}"))?;
+        wait_for("the grant applies", LIMIT, || {
+            auditor.says("topic verify orders", 0, "all replicas are intact and equal; 2 replicas").map(Some)
+        })
     });
 }

@@ -151,6 +151,11 @@ impl TopicVerifier<'_> {
                 Ok(None) => {
                     replica.judge(ReplicaVerdict::Unverified, "the broker cannot check replicas; upgrade it".into())
                 }
+                Err(AttemptFailure::Refused(ErrorCode::TopicAuthorizationFailed)) => {
+                    let grant = format!("odradek acl grant USER --operation read --topic {topic}");
+                    let reason = format!("you may not read the topic; an administrator can allow it with `{grant}`");
+                    replica.judge(ReplicaVerdict::Unverified, reason);
+                }
                 Err(failure) => replica.judge(ReplicaVerdict::Unverified, self.describe(broker, failure)),
             }
         }
