@@ -15,6 +15,7 @@ use crate::error::{LogError, SYNCING};
 use crate::log::damage::first_marked;
 use crate::log::{Log, LogView, retention};
 use crate::partition_dir::PartitionDir;
+use crate::read_mode::ReadMode;
 use crate::recovery::{TEMPORARY_SUFFIX, aborted_in};
 use crate::segment::Segment;
 use crate::txn_index::TxnIndex;
@@ -38,7 +39,8 @@ impl LogView {
         damaged.filter(|(_, segment)| !is_marked(segment)).map(|(number, _)| number).collect()
     }
 
-    /// Rebuilds all indexes of segment `number`. Returns `None` if there is no such segment, or its file cannot be opened.
+    /// Rebuilds all indexes of segment `number`. Returns `None` if there is no such segment, its file cannot be opened, or it
+    /// ends too early.
     pub fn reindex(&self, number: usize) -> Result<Option<RebuiltIndexes>, LogError> {
         let dir = &self.dir;
         dir.check()?;
@@ -47,6 +49,13 @@ impl LogView {
         if self.walk(number)?.is_err() {
             // Its repair writes the indexes too.
             dir.suspect(Offset(current.base));
+            return Ok(None);
+        }
+        if let Some(next) = self.segments.get(number + 1)
+            && let Ok(end) = current.end_offset(dir, ReadMode::Blocking)
+            && dir.check_hole(Offset(end)..Offset(next.base)).is_err()
+        {
+            // The old indexes show its check whether the file was cut.
             return Ok(None);
         }
         let mut segment = current.without_indexes();
