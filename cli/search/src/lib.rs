@@ -2,7 +2,7 @@
 //!
 //! - [`Search`] chooses the offsets to read next, merges the matches of all partitions by time, and knows where to continue.
 //! - [`RecordMatcher`] tests one record with the filters of `odradek-filter` and the condition of a [`sql::Query`].
-//! - [`export`] writes rows as CSV and JSON Lines.
+//! - [`export`] writes rows as JSON Lines.
 //!
 //! The caller fetches batches and schemas. All functions accept arbitrary bytes, and their memory stays within stated limits.
 
@@ -13,7 +13,7 @@ mod record;
 mod search;
 
 pub use matcher::RecordMatcher;
-pub use odradek_filter::{FieldCondition, FilterTerms, PatternError, RecordFilter, sql};
+pub use odradek_filter::{FieldCondition, FilterTerms, PatternError, RecordFilter, number, sql};
 pub use record::{DecodedRecord, RecordHeaders, RecordView};
 pub use search::{
     BATCH_BYTES_MAX, OffsetRanges, RowWriter, ScanOutcome, Search, SearchCounts, SearchOrder, SearchRound, SkippedBatch,

@@ -1,6 +1,7 @@
 //! What the operators' programs share towards a terminal: the flags that every command takes, its [`Context`], the [`output`] for
-//! people and for programs, the remedies of [`denials`], and the exit codes.
+//! people and for programs, [`csv`] files, the remedies of [`denials`], and the exit codes.
 
+pub mod csv;
 pub mod denials;
 pub mod output;
 

@@ -1,10 +1,14 @@
 //! Offsets in the format of Kafka's `kafka-consumer-groups`: `topic,partition,offset`, or `group,topic,partition,offset` for several
 //! groups. Names that contain a comma or a quote are quoted.
 //!
-//! Files from spreadsheets are accepted as well: with semicolons or tabs instead of commas, with a line of titles, and with
-//! empty rows and empty cells at the ends of rows.
+//! Files from spreadsheets are accepted as well: with semicolons or tabs instead of commas, with a line `sep=`, with a line
+//! of titles, and with empty rows and empty cells at the ends of rows.
 
-use std::fmt::Write as _;
+use std::ops::RangeInclusive;
+
+use odradek_terminal::csv::{CsvCell, CsvReader, SeparatorSearch, write_row};
+
+const COLUMNS: RangeInclusive<usize> = 3..=4;
 
 /// One line of such a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,102 +23,65 @@ pub struct OffsetRow {
 /// # Errors
 /// The first wrong line, with its number.
 pub fn read(text: &str, group: &str, is_only: bool) -> Result<Vec<OffsetRow>, String> {
+    let mut search = SeparatorSearch::new(COLUMNS, |cells| is_title(cells) || parse(cells).is_some());
+    let found = text.lines().find_map(|line| search.push(line.as_bytes()).transpose());
+    let separator = found.unwrap_or_else(|| search.finish()).map_err(|error| error.to_string())?;
+    let mut reader = CsvReader::new(separator, COLUMNS);
     let mut rows = Vec::new();
-    let has_content = |line: &str| line.contains(|letter: char| !letter.is_whitespace() && !",;\"".contains(letter));
-    let mut lines = (1..).zip(text.lines()).filter(|(_, line)| has_content(line)).peekable();
-    let separator = lines.peek().map_or(',', |(_, line)| separator(line));
-    let is_title = |line: &str| fields(line, separator).is_some_and(|fields| is_title(&fields));
-    lines.next_if(|(_, line)| is_title(line));
-    for (number, line) in lines {
-        let wrong = || {
-            if is_only {
-                format!("line {number} is not TOPIC,PARTITION,OFFSET or GROUP,TOPIC,PARTITION,OFFSET: {line}")
-            } else {
-                format!("line {number} is not GROUP,TOPIC,PARTITION,OFFSET, which several groups require: {line}")
-            }
-        };
-        let fields = fields(line, separator).ok_or_else(wrong)?;
-        let (of_group, topic, partition, offset) = match fields.as_slice() {
-            [topic, partition, offset] if is_only => (group, topic, partition, offset),
-            [group, topic, partition, offset] => (group.as_str(), topic, partition, offset),
-            _ => return Err(wrong()),
-        };
-        let partition = partition.trim().parse().ok().filter(|index| *index >= 0).ok_or_else(wrong)?;
-        let offset = offset.trim().parse().ok().filter(|offset| *offset >= 0).ok_or_else(wrong)?;
-        let topic = topic.trim();
-        if topic.is_empty() {
-            return Err(wrong());
+    let mut is_first = true;
+    // The first line of the current row, with its number.
+    let mut start = (1_usize, "");
+    for (number, line) in (1..).zip(text.lines()) {
+        if !reader.is_open() {
+            start = (number, line);
         }
-        if of_group == group {
-            rows.push(OffsetRow { topic: topic.to_owned(), partition, offset });
+        let Some(cells) = reader.push(line.as_bytes()).map_err(|_| wrong(start, is_only))? else { continue };
+        if std::mem::take(&mut is_first) && is_title(&cells) {
+            continue;
+        }
+        match parse(&cells) {
+            Some((None, row)) if is_only => rows.push(row),
+            Some((Some(of_group), row)) if of_group == group.as_bytes() => rows.push(row),
+            Some((Some(_), _)) => {}
+            _ => return Err(wrong(start, is_only)),
         }
     }
-    Ok(rows)
+    if reader.is_open() { Err(wrong(start, is_only)) } else { Ok(rows) }
 }
 
-/// The separator that divides a file's first line into enough fields.
-fn separator(line: &str) -> char {
-    let splits = |separator: &char| fields(line, *separator).is_some_and(|fields| fields.len() >= 3);
-    [',', ';', '\t'].into_iter().find(splits).unwrap_or(',')
-}
-
-/// Whether a line names the columns.
-fn is_title(fields: &[String]) -> bool {
-    let names = fields.iter().rev().zip(["offset", "partition", "topic"]);
-    fields.len() >= 3 && names.into_iter().all(|(field, name)| field.trim().eq_ignore_ascii_case(name))
-}
-
-/// Splits a line, without the empty cells at its end. `None` if a quote is not closed, or is followed by text.
-fn fields(line: &str, separator: char) -> Option<Vec<String>> {
-    let mut fields = Vec::new();
-    let mut rest = line;
-    loop {
-        let (field, after) = match rest.strip_prefix('"') {
-            Some(quoted) => unquote(quoted)?,
-            None => {
-                let end = rest.find(separator).unwrap_or(rest.len());
-                (rest.get(..end)?.to_owned(), rest.get(end..)?)
-            }
-        };
-        fields.push(field);
-        match after.strip_prefix(separator) {
-            Some(more) => rest = more,
-            None if after.is_empty() => break,
-            None => return None,
-        }
-    }
-    while fields.pop_if(|last| last.trim().is_empty()).is_some() {}
-    Some(fields)
-}
-
-/// Returns the text before the closing quote, and the rest of the line. Two quotes in the text stand for one.
-fn unquote(text: &str) -> Option<(String, &str)> {
-    let mut field = String::new();
-    let mut rest = text;
-    loop {
-        let (before, after) = rest.split_once('"')?;
-        field.push_str(before);
-        match after.strip_prefix('"') {
-            Some(more) => {
-                field.push('"');
-                rest = more;
-            }
-            None => return Some((field, after)),
-        }
+fn wrong((number, line): (usize, &str), is_only: bool) -> String {
+    if is_only {
+        format!("line {number} is not TOPIC,PARTITION,OFFSET or GROUP,TOPIC,PARTITION,OFFSET: {line}")
+    } else {
+        format!("line {number} is not GROUP,TOPIC,PARTITION,OFFSET, which several groups require: {line}")
     }
 }
 
-/// Writes the format of [`read`], with `group` on each line if it is given. Topic names never need quotes.
+/// The row, and its group if it names one.
+fn parse(cells: &[Vec<u8>]) -> Option<(Option<&[u8]>, OffsetRow)> {
+    let [group @ .., topic, partition, offset] = cells else { return None };
+    let row = OffsetRow {
+        topic: String::from_utf8_lossy(topic).trim().to_owned(),
+        partition: String::from_utf8_lossy(partition).trim().parse().ok()?,
+        offset: String::from_utf8_lossy(offset).trim().parse().ok()?,
+    };
+    let is_valid = !row.topic.is_empty() && row.partition >= 0 && row.offset >= 0;
+    is_valid.then_some((group.first().map(Vec::as_slice), row))
+}
+
+/// Whether a row names the columns.
+fn is_title(cells: &[Vec<u8>]) -> bool {
+    let mut names = cells.iter().rev().zip(["offset", "partition", "topic"]);
+    names.all(|(cell, name)| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// Writes the format of [`read`], with `group` on each line if it is given.
 pub fn write<'a>(group: Option<&str>, rows: impl Iterator<Item = (&'a str, i32, i64)>) -> String {
-    let is_plain = |group: &str| !group.contains([',', '"']);
-    let group =
-        group.map(
-            |group| if is_plain(group) { format!("{group},") } else { format!("\"{}\",", group.replace('"', "\"\"")) },
-        );
     let mut text = String::new();
     for (topic, partition, offset) in rows {
-        text.push_str(group.as_deref().unwrap_or_default());
-        let _ = writeln!(text, "{topic},{partition},{offset}");
+        let cells =
+            group.map(str::to_owned).into_iter().chain([topic.to_owned(), partition.to_string(), offset.to_string()]);
+        text.push_str(&write_row(cells.map(CsvCell::Exact), "\n"));
     }
     text
 }
@@ -137,7 +104,7 @@ mod tests {
         assert_eq!(written, "orders,0,5\na-topic-with-quite-a-long-name,1,70\n");
         assert_eq!(read(&written, "g", true).as_ref(), Ok(&rows));
         assert!(read(&written, "g", false).is_err_and(|error| error.contains("line 1")));
-        for group in ["g", "the \"g\", or so"] {
+        for group in ["g", "the \"g\", or so", "a;b;c", "=g", "two\nlines"] {
             let written = write(Some(group), fields());
             assert_eq!((read(&written, group, false).as_ref(), read(&written, "x", false)), (Ok(&rows), Ok(vec![])));
         }
@@ -151,6 +118,7 @@ mod tests {
         let expected = Ok(vec![row("orders", 0, 5), row("orders", 1, 6)]);
         for text in [
             "orders;0;5\r\norders;1;6\r\n",
+            "sep=;\r\norders;0;5\r\norders;1;6\r\n",
             "orders\t0\t5\norders\t1\t6\n",
             "Topic,Partition,Offset\norders,0,5\norders,1,6\n",
             "orders,0,5\norders,1,6\n,,\n\n",

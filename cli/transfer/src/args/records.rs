@@ -94,7 +94,7 @@ pub enum ProduceFormat {
     Lines,
     /// A JSON object.
     Json,
-    /// A CSV row with two columns, the key and the value. --key-separator replaces the comma.
+    /// A CSV row with two columns, the key and the value. Comma, semicolon or tab is detected, or named by --key-separator.
     Csv,
 }
 

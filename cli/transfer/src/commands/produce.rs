@@ -123,6 +123,9 @@ async fn write_all(
     // Records without a key go to one partition for each round, in turn.
     let mut turns = StickyPartitioner::new(partitions.clone(), context.world.entropy.next_u64());
     let mut rounds = lines::read_stdin(&context.world, input.command.raw);
+    if let Some(rows) = &mut input.csv {
+        rows.find_separator(&mut rounds).await?;
+    }
     let mut line_number = 0;
     loop {
         note(summary, producer.take_written());

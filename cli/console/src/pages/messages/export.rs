@@ -6,9 +6,11 @@ use bytes::Bytes;
 use odradek_common::Offset;
 use odradek_common::time::Timestamp;
 use odradek_records::{Record, RecordHeader};
-use odradek_search::export::{csv_head, csv_line, json_line};
-use odradek_search::sql::Query;
+use odradek_search::export::json_line;
+use odradek_search::number::is_number;
+use odradek_search::sql::{Query, SqlValue};
 use odradek_search::{RecordView, RowWriter, SearchOrder};
+use odradek_terminal::csv::{CsvCell, write_row};
 
 use super::list::send_in_time;
 use super::request::{SearchRequest, choice};
@@ -81,4 +83,23 @@ fn stored_line(topic: &str, view: &RecordView<'_>) -> Vec<u8> {
     let mut line = Vec::new();
     odradek_client::text::json::write(&mut line, topic, view.partition, &record).expect("memory accepts every write");
     line
+}
+
+/// The names of the columns, after the byte order mark without which Excel does not read UTF-8.
+fn csv_head(names: &[String]) -> Vec<u8> {
+    let cells: Vec<_> = names.iter().map(|name| SqlValue::Text(name.into())).collect();
+    ["\u{feff}".as_bytes(), &csv_line(&cells)].concat()
+}
+
+fn csv_line(values: &[SqlValue<'_>]) -> Vec<u8> {
+    write_row(values.iter().map(csv_cell), "\r\n").into_bytes()
+}
+
+fn csv_cell(value: &SqlValue<'_>) -> CsvCell {
+    let text = value.text().into_owned();
+    match value {
+        SqlValue::Null => CsvCell::Null,
+        _ if is_number(&text) && !text.starts_with('+') => CsvCell::Exact(text),
+        _ => CsvCell::Text(text),
+    }
 }

@@ -4,6 +4,7 @@
 //! The first line shows whether the input is a text file from Windows. Its byte order mark and carriage returns belong to no
 //! record, and UTF-16 is converted to UTF-8. All other input keeps its bytes.
 
+use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
@@ -14,11 +15,34 @@ use tokio::sync::mpsc;
 use super::BATCH_BYTES_MAX;
 
 /// No batch could hold a longer line.
-pub const LINE_BYTES_MAX: usize = 64 << 20;
+const LINE_BYTES_MAX: usize = 64 << 20;
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
+pub struct LineRounds {
+    receiver: mpsc::Receiver<io::Result<Vec<Bytes>>>,
+    /// Rounds that were only looked at.
+    ahead: VecDeque<io::Result<Vec<Bytes>>>,
+}
+
+impl LineRounds {
+    /// The next round, or `None` at the end of the input. It is safe to cancel.
+    pub async fn recv(&mut self) -> Option<io::Result<Vec<Bytes>>> {
+        match self.ahead.pop_front() {
+            Some(round) => Some(round),
+            None => self.receiver.recv().await,
+        }
+    }
+
+    /// A further round, which [`Self::recv`] will return again. `None` at the end of the input, and at an error.
+    pub async fn look_ahead(&mut self) -> Option<&[Bytes]> {
+        let round = self.receiver.recv().await?;
+        self.ahead.push_back(round);
+        self.ahead.back()?.as_deref().ok()
+    }
+}
+
 /// Reads on the disk pool. `is_raw` keeps the bytes of any input.
-pub fn read_stdin(world: &World, is_raw: bool) -> mpsc::Receiver<io::Result<Vec<Bytes>>> {
+pub fn read_stdin(world: &World, is_raw: bool) -> LineRounds {
     let (sender, receiver) = mpsc::channel(2);
     let read = move || {
         let mut reader = LineReader::new(io::stdin(), is_raw);
@@ -34,7 +58,7 @@ pub fn read_stdin(world: &World, is_raw: bool) -> mpsc::Receiver<io::Result<Vec<
         }
     };
     world.disk.execute(DiskWork::Request.into(), Box::new(read));
-    receiver
+    LineRounds { receiver, ahead: VecDeque::new() }
 }
 
 /// Decodes a code unit of UTF-16 in one byte order.
