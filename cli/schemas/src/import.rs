@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use self::contents::read_config;
 pub use self::contents::{RegistryContents, SubjectContents};
+pub use self::unlisted::UnlistedIds;
 use crate::SchemaLanguage;
 use crate::registry::RegistrySetting::{Level, Mode};
 use crate::registry::{

@@ -42,9 +42,8 @@ pub struct SubjectContents {
 impl RegistryContents {
     /// Also reads the subjects `further`, which may have a level or a mode without any version.
     pub async fn read<'a>(registry: &RegistryClient, further: impl Iterator<Item = &'a String>) -> Outcome<Self> {
-        // A context has ids of its own, which would clash with the others.
-        let has_context = |name: &String| name.starts_with(":.") && !name.starts_with(":.:");
-        let (in_contexts, listed): (Vec<_>, Vec<_>) = registry.subjects(true).await?.into_iter().partition(has_context);
+        let (in_contexts, listed): (Vec<_>, Vec<_>) =
+            registry.subjects(true).await?.into_iter().partition(|name| has_context(name));
         let names = BTreeSet::from_iter(listed.iter().cloned().chain(further.cloned()));
         let each = stream::iter(names).map(|name| async move {
             let contents = SubjectContents::read(registry, &name).await?;
@@ -131,6 +130,11 @@ impl SubjectContents {
             other_configs,
         })
     }
+}
+
+/// A context has ids of its own, which would clash with the others.
+pub(super) fn has_context(subject: &str) -> bool {
+    subject.starts_with(":.") && !subject.starts_with(":.:")
 }
 
 /// Also returns the names of the other configs that are set.

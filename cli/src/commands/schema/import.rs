@@ -38,6 +38,8 @@ struct ImportReport {
     conflicts: Vec<String>,
     /// What still differs after the import.
     differences: Vec<String>,
+    /// Why the source may have more than it has shown.
+    unchecked: Vec<String>,
     /// The versions that are copied, and with which producers would fail.
     unusable: Vec<String>,
     /// The versions that break a rule of their language. Their successors may keep the flaw.
@@ -81,6 +83,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
         verified: false,
         conflicts: plan.conflicts.clone(),
         differences: Vec::new(),
+        unchecked: Vec::new(),
         unusable: Vec::new(),
         flawed: missing(&plan)
             .filter_map(|one| Some(format!("{}: {}", place(one), wanted.parse(&one.text)?.flaw()?)))
@@ -118,21 +121,22 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
     report.differences.extend(wanted.hollow_subjects.iter().map(|subject| {
         format!("{source} lists the subject {subject}, and shows none of its versions; delete it permanently there")
     }));
-    match wanted.unlisted_ids(&source, copy.as_ref().unwrap_or(&present)).await {
-        Ok(ids) => report.differences.extend(ids.iter().map(|id| {
-            format!("{source} serves id {id}, and lists no version with it; copy it as docs/guide/registry.md shows")
-        })),
-        Err(failure) if failure.is_general() => return Err(failure.into()),
-        Err(failure) => report.omissions.push(format!("the ids without a listed version that it may have ({failure})")),
-    }
+    let unlisted = wanted.unlisted_ids(&source, copy.as_ref().unwrap_or(&present)).await?;
+    report.differences.extend(unlisted.missing.iter().map(|id| {
+        format!("{source} serves id {id}, and lists no version with it; copy it as docs/guide/registry.md shows")
+    }));
+    report.unchecked.extend(unlisted.unknown.first().map(|(id, failure)| {
+        let ids = counted(unlisted.unknown.len(), "unlisted id");
+        format!("{source} lists no soft-deleted version, and gives no clear answer for {ids}, such as {id}: {failure}")
+    }));
     if report.conflicts.is_empty() && (plan.is_empty() || copy.is_some()) {
         progress(&format!("verifying {target}"));
         let problems = wanted.rehearse(target, copy.as_ref().unwrap_or(&present)).await?;
         report.unusable = problems.iter().map(|(one, problem)| format!("{}: {problem}", place(one))).collect();
-        report.verified = report.differences.is_empty() && report.unusable.is_empty();
+        report.verified = report.differences.is_empty() && report.unchecked.is_empty() && report.unusable.is_empty();
     }
     output::print_verdict(context.output, &report, page)?;
-    if [&report.conflicts, &report.differences, &report.unusable].iter().all(|it| it.is_empty()) {
+    if [&report.conflicts, &report.differences, &report.unchecked, &report.unusable].iter().all(|it| it.is_empty()) {
         Ok(())
     } else {
         Err(output::reported())
@@ -240,13 +244,20 @@ fn page(report: &ImportReport) -> Page {
         .lines((!report.flawed.is_empty()).then(|| "These versions have a flaw, which their successors may keep:".to_owned()))
         .lines(first_of(&report.flawed))
         .lines((!report.unusable.is_empty()).then(|| "Consumers can read these versions, but their producers may fail:".to_owned()))
-        .lines(first_of(&report.unusable));
+        .lines(first_of(&report.unusable))
+        .lines((!report.unchecked.is_empty()).then(|| "Soft-deleted schemas may be missing, and records may still use their ids:".to_owned()))
+        .lines(first_of(&report.unchecked));
     if report.verified {
         page.line("Verified: this registry has all of them, with the same ids, and finds each by its text.")
     } else if !report.unusable.is_empty() && differences.is_empty() {
         page.line("Not verified. Soft-delete those that no producer uses in both registries, and repeat the command.")
     } else if report.dry_run {
         page.lines(first_of(differences)).line(question::NOT_DONE)
+    } else if differences.is_empty() {
+        page.line(
+            "Not verified. Repeat the command with the registry's own address instead of a proxy's, and with a user who may read \
+             all schemas. If that is not possible, keep the old registry until consumers have read the oldest records.",
+        )
     } else {
         page.line(format!("The copy is incomplete, with {}:", counted(differences.len(), "difference")))
             .lines(first_of(differences))

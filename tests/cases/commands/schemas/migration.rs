@@ -95,6 +95,34 @@ fn an_import_names_the_ids_that_the_source_serves_and_does_not_list() {
 }
 
 #[test]
+fn an_import_is_not_verified_while_the_source_may_hide_ids() {
+    Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
+        let import = |more: &[(&str, Value)]| {
+            let old = old_registry(&[("users-value", json!({"id": 1, "schema": USER}))], more)?;
+            cluster.cli().run(&format!("schema import {}", old.url()))
+        };
+        let paths = Vec::from_iter((2..=101).map(|id| format!("/schemas/ids/{id}")));
+        let no_route = json!({"error_code": 404, "message": "Not Found"});
+        let mut generic = Vec::from_iter(paths.iter().map(|path| (path.as_str(), no_route.clone())));
+        let said = import(&generic)?;
+        for words in ["no clear answer for 100 unlisted ids, such as 2", "Not verified. Repeat the command with"] {
+            said.expect(1, words)?;
+        }
+        ensure_eq!(cluster.registry(1).get("/subjects/users-value/versions/1")?["id"], json!(1));
+        generic[5].1 = json!({"schema": PLACE});
+        import(&generic)?.expect(1, "serves id 7, and lists no version")?;
+
+        let with_context = |versions: Value| {
+            let served = ("/schemas/ids/7", json!({"schema": PLACE}));
+            import(&[("/contexts", json!([".", ".dev"])), served, ("/schemas/ids/7/versions", versions)])
+        };
+        with_context(json!([]))?.expect(1, "serves id 7, and lists no version")?;
+        with_context(json!([{"subject": ":.dev:place", "version": 1}]))?.expect(0, "Verified")?;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_missing_route_is_no_missing_schema() {
     Spec::new(1, 1).small_internal_topics().with_registry().run(|cluster| {
         let operator = with_files(cluster.bootstrap())?;
