@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::records::{OWN_HEADER, RecordKey, RegistryRecord, to_json};
 use crate::request::Route;
 use crate::subject::topic_of;
-use crate::{Permission, Problem, RegistryError, RegistryRequest, RegistryState};
+use crate::{ParsingMemory, Permission, Problem, RegistryError, RegistryRequest, RegistryState};
 
 /// More than the lengths, deltas and header of a record in a batch.
 const RECORD_OVERHEAD_BYTES: usize = 80;
@@ -29,6 +29,7 @@ pub struct DecisionContext<'a> {
     /// The names of the events after which the topic may lack ids.
     pub losses: &'a [String],
     pub random: u64,
+    pub memory: &'a ParsingMemory,
 }
 
 /// Whether `_schemas` takes records.
@@ -158,7 +159,7 @@ impl RegistryState {
             Route::Versions(subject) => self.list_versions(subject, query)?,
             Route::Version(subject, choice, part) => self.read_version(subject, *choice, *part, request, context)?,
             Route::Lookup(subject) => {
-                self.show_version(subject, self.find_submitted(subject, request, context)?, false, request)?
+                self.show_version(subject, self.find_submitted(subject, request, context)?, false, request, context)?
             }
             Route::Check(subject, choice) => self.check(subject, *choice, request, context)?,
             Route::Register(subject) => self.register(subject, request, context)?,

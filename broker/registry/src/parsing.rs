@@ -6,13 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use odradek_formats::{ParsedSchema, REFERENCES_MAX, SchemaError, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX};
+use odradek_formats::{
+    ParsedSchema, REFERENCES_MAX, SOURCE_BYTES_MAX, SchemaError, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX,
+};
 use uuid::Uuid;
 
+use crate::memory::SchemaRole;
 use crate::records::{SchemaReference, TextForm, guid_of};
 use crate::state::{StoredSchema, short_guid};
 use crate::subject::{self, SchemaKey};
-use crate::{Problem, RegistryError, RegistryState};
+use crate::{ParsingMemory, Problem, RegistryError, RegistryState};
 
 /// The text that one decision may parse. It bounds the time of a transitive check.
 const PARSED_BYTES_MAX: usize = 64 * TEXT_BYTES_MAX;
@@ -22,6 +25,7 @@ const INDEX_STEP_BYTES: usize = 128 << 10;
 /// Parses for one decision.
 pub(crate) struct SchemaParser<'a> {
     state: &'a RegistryState,
+    pub memory: &'a ParsingMemory,
     parsed_bytes: usize,
 }
 
@@ -46,8 +50,8 @@ pub(crate) struct WantedSchema {
 }
 
 impl<'a> SchemaParser<'a> {
-    pub fn new(state: &'a RegistryState) -> Self {
-        Self { state, parsed_bytes: 0 }
+    pub fn new(state: &'a RegistryState, memory: &'a ParsingMemory) -> Self {
+        Self { state, memory, parsed_bytes: 0 }
     }
 
     pub fn charge(&mut self, bytes: usize) {
@@ -60,12 +64,13 @@ impl<'a> SchemaParser<'a> {
 
     pub fn stored(&mut self, schema: &StoredSchema) -> Result<ParsedSchema, RegistryError> {
         let subject = schema.uses.first().map_or("", |(subject, _)| subject);
-        Ok(self.parse(subject, schema.language, &schema.text, schema.references())?.parsed)
+        Ok(self.parse(SchemaRole::Stored, subject, schema.language, &schema.text, schema.references())?.parsed)
     }
 
     /// `subject` gives the references their context. They may be soft-deleted.
     pub fn parse(
         &mut self,
+        role: SchemaRole,
         subject: &str,
         language: SchemaLanguage,
         text: &str,
@@ -102,15 +107,21 @@ impl<'a> SchemaParser<'a> {
                 level.extend(schema.references().iter().map(|it| (subject::referenced(&subject, &it.subject), it)));
             }
         }
-        self.parsed_bytes += text.len() + texts.values().map(|(text, ..)| text.len()).sum::<usize>();
+        let source_bytes = text.len() + texts.values().map(|(text, ..)| text.len()).sum::<usize>();
+        self.parsed_bytes += source_bytes;
         if self.is_exhausted() {
             let mebibytes = PARSED_BYTES_MAX >> 20;
             return Err(too_large(format!(
                 "its check would parse more than {mebibytes} MiB; delete old versions, or use a level that is not transitive"
             )));
         }
+        if source_bytes > SOURCE_BYTES_MAX {
+            return Err(SchemaError::TooLarge.into());
+        }
         let references = texts.into_iter().map(|(name, (text, ..))| (name.to_owned(), text.to_owned())).collect();
-        let parsed = ParsedSchema::parse(&SchemaSource { language, text: text.to_owned(), references })?;
+        let source = SchemaSource { language, text: text.to_owned(), references };
+        let parsed = ParsedSchema::parse_within(&source, |bytes| self.memory.admits(role, bytes))?;
+        let parsed = parsed.ok_or_else(|| Problem::Unavailable.because("The schema needs more memory; try again."))?;
         Ok(ResolvedSchema { parsed, ambiguity })
     }
 
@@ -137,9 +148,9 @@ impl<'a> SchemaParser<'a> {
         }
         let Ok(mut parsed) = self.stored(schema) else { return false };
         if let Some(resolved) = parsed.resolved() {
-            let Some(whole) = resolved.ok().and_then(|text| self.parse("", language, &text, &[]).ok()) else {
-                return false;
-            };
+            drop(parsed);
+            let whole = resolved.ok().and_then(|text| self.parse(SchemaRole::Stored, "", language, &text, &[]).ok());
+            let Some(whole) = whole else { return false };
             parsed = whole.parsed;
         }
         lacks_references && wanted.parsed.finds(&parsed, wanted.normalizes)
@@ -189,14 +200,14 @@ impl RegistryState {
         !self.unindexed.is_empty()
     }
 
-    /// Parses the next few schemas that are not indexed yet.
-    pub fn index_some(&mut self) {
+    /// Parses the next few schemas that are not indexed yet. The state must be discarded if `memory` has a shortage then.
+    pub fn index_some(&mut self, memory: &ParsingMemory) {
         let mut bytes = 0;
         while bytes < INDEX_STEP_BYTES
             && let Some(id) = self.unindexed.remove_min()
             && let Some(schema) = self.schemas.get(&SchemaKey::new(id)).cloned()
         {
-            let mut parser = SchemaParser::new(self);
+            let mut parser = SchemaParser::new(self, memory);
             let canonical = parser.stored(&schema).map(|it| sorted_text(&it).unwrap_or_else(|| it.stored_text(false)));
             bytes += parser.parsed_bytes.max(1);
             let text = canonical.as_deref().unwrap_or(&schema.text);

@@ -12,8 +12,8 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::parsing::SchemaParser;
-use crate::records::{SchemaReference, SchemaValue};
-use crate::request::{Query, SchemaChoice, SchemaPart, TextFormat, VersionChoice, VersionPart};
+use crate::records::{SchemaReference, SchemaValue, guid_of};
+use crate::request::{Query, Route, SchemaChoice, SchemaPart, TextFormat, VersionChoice, VersionPart};
 use crate::state::{StoredSchema, SubjectVersion};
 use crate::subject::{SchemaKey, context_of};
 use crate::{Decision, DecisionContext, Permission, Problem, RegistryError, RegistryRequest, RegistryState};
@@ -131,7 +131,7 @@ impl RegistryState {
         let query = &request.query;
         let version = self.choose(subject, choice, query.deleted || part == VersionPart::Referrers)?;
         if part != VersionPart::Referrers {
-            return self.show_version(subject, version, part == VersionPart::Text, request);
+            return self.show_version(subject, version, part == VersionPart::Text, request, context);
         }
         let counts = |used: &(Arc<str>, i32)| (query.deleted || self.is_live(used)) && context.may_read(&used.0);
         let referrers = self.referrers_of(subject, version.version).filter(|(_, it)| it.uses.iter().any(counts));
@@ -148,7 +148,7 @@ impl RegistryState {
         let query = &request.query;
         let (id, schema) = self.find_readable(choice, query, context)?;
         if matches!(part, SchemaPart::Whole | SchemaPart::Text) {
-            return self.show_id(id, schema, part, request);
+            return self.show_id(id, schema, part, request, context);
         }
         let uses = schema.uses.iter().filter(|used| (query.deleted || self.is_live(used)) && context.may_read(&used.0));
         let mut uses = Vec::from_iter(uses.map(|(subject, version)| (&**subject, *version)));
@@ -199,8 +199,9 @@ impl RegistryState {
         schema: &StoredSchema,
         part: SchemaPart,
         request: &RegistryRequest,
+        context: DecisionContext<'_>,
     ) -> Result<Decision, RegistryError> {
-        let value = self.formatted(schema, schema.shown(id), request)?;
+        let value = self.formatted(schema, schema.shown(id), request, context)?;
         if part == SchemaPart::Text {
             return Ok(only_text(value));
         }
@@ -216,9 +217,10 @@ impl RegistryState {
         version: SubjectVersion,
         is_text_only: bool,
         request: &RegistryRequest,
+        context: DecisionContext<'_>,
     ) -> Result<Decision, RegistryError> {
         let schema = self.schema_of(subject, version);
-        let value = self.formatted(schema, schema.shown_as(subject, version), request)?;
+        let value = self.formatted(schema, schema.shown_as(subject, version), request, context)?;
         Ok(if is_text_only { only_text(value) } else { Decision::answer(&value) })
     }
 
@@ -227,8 +229,9 @@ impl RegistryState {
         schema: &StoredSchema,
         value: SchemaValue<'a>,
         request: &RegistryRequest,
+        context: DecisionContext<'_>,
     ) -> Result<SchemaValue<'a>, RegistryError> {
-        let parsed = || SchemaParser::new(self).stored(schema);
+        let parsed = || SchemaParser::new(self, context.memory).stored(schema);
         let text = match (request.query.format, schema.language) {
             (TextFormat::Serialized, SchemaLanguage::Protobuf) => parsed()?.serialized(),
             (TextFormat::Resolved, SchemaLanguage::Avro) if !schema.references().is_empty() => {
@@ -241,9 +244,19 @@ impl RegistryState {
     }
 }
 
+/// Some clients of version 8 read a version exactly as the old ones do. If the response has no GUID, they compute it from the schema, so
+/// it is left out only where that does no harm.
 fn for_client<'a>(value: SchemaValue<'a>, request: &RegistryRequest) -> SchemaValue<'a> {
-    if !request.is_of_old_client() {
+    // Old clients fail on metadata and rules anyway, and new ones would add them to the hash.
+    if !request.is_of_old_client() || value.metadata.is_some() || value.rule_set.is_some() {
         return value;
+    }
+    // An import may have brought another GUID. Serializers write only that of the latest version into records.
+    if matches!(request.route, Route::Version(_, VersionChoice::Latest, VersionPart::Whole)) {
+        let computed = guid_of(&value.schema, value.references.as_deref().unwrap_or_default()).to_string();
+        if value.guid.as_deref() != Some(computed.as_str()) {
+            return value;
+        }
     }
     let schema_type = value.schema_type.filter(|name| name != SchemaLanguage::Avro.name());
     SchemaValue { guid: None, deleted: None, schema_type, ..value }

@@ -20,7 +20,7 @@ impl RegistryState {
             Route::Schema(choice, part @ (SchemaPart::Whole | SchemaPart::Text)) => {
                 let mut found = self.schemas_named(*choice, &request.query).into_iter();
                 let (id, schema) = found.find(|(_, schema)| self.may_read_any(schema.uses.iter().cloned(), context))?;
-                return self.show_id(id, schema, *part, request).ok();
+                return self.show_id(id, schema, *part, request, context).ok();
             }
             Route::Version(subject, choice, part @ (VersionPart::Whole | VersionPart::Text)) => {
                 (subject, self.choose(subject, *choice, request.query.deleted).ok()?, *part == VersionPart::Text)
@@ -38,7 +38,7 @@ impl RegistryState {
         if !self.may_read_any([(subject.clone(), version.version)], context) {
             return None;
         }
-        self.show_version(subject, version, is_text_only, request).ok()
+        self.show_version(subject, version, is_text_only, request, context).ok()
     }
 
     /// Whether the caller may read one of these versions, by its subject or by a schema that refers to it.

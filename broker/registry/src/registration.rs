@@ -34,7 +34,7 @@ impl RegistryState {
         if let Some(version) = self.find_text(subject, &submitted, with_deleted) {
             return Ok(version);
         }
-        let parser = &mut SchemaParser::new(self);
+        let parser = &mut SchemaParser::new(self, context.memory);
         let wanted = submitted.parse(subject, parser)?;
         let found = self.find_equal(subject, &submitted, &wanted, with_deleted, parser);
         found.ok_or_else(|| Problem::NoSchema.because(format!("Schema not found under subject {subject}")))
@@ -49,7 +49,7 @@ impl RegistryState {
         context: DecisionContext<'_>,
     ) -> Result<Decision, RegistryError> {
         let submitted = self.submitted(subject, request, context)?;
-        let parser = &mut SchemaParser::new(self);
+        let parser = &mut SchemaParser::new(self, context.memory);
         let wanted = submitted.parse(subject, parser)?;
         let is_registered = self.find_equal(subject, &submitted, &wanted, false, parser).is_some();
         if !is_registered {
@@ -90,7 +90,7 @@ impl RegistryState {
         if let Some(version) = self.find_text(subject, &submitted, false).filter(is_meant) {
             return known(version);
         }
-        let parser = &mut SchemaParser::new(self);
+        let parser = &mut SchemaParser::new(self, context.memory);
         let wanted = submitted.parse(subject, parser)?;
         if let Some(version) = self.find_equal(subject, &submitted, &wanted, false, parser).filter(is_meant) {
             return known(version);
@@ -173,8 +173,8 @@ impl RegistryState {
         let references = &extras.references;
         let is_missing = |it: &&SchemaReference| self.version(subject::unqualified(&it.subject), it.version).is_none();
         references.iter().find(is_missing).map_or(Ok(()), |missing| Err(missing_reference(missing)))?;
-        let parser = &mut SchemaParser::new(self);
-        let wanted = match submitted.parse(subject, parser) {
+        let parser = &mut SchemaParser::new(self, context.memory);
+        let wanted = match submitted.parse_imported(subject, parser) {
             Err(error) if error.problem == Problem::TooLarge => return Err(error),
             parsed => parsed.ok(),
         };
@@ -253,7 +253,7 @@ impl RegistryState {
             indexed.contains_key(&version.id) || is_unknown && parser.is_equal(wanted, schema)
         });
         // This search has a budget of its own, so that it takes nothing from the check of compatibility.
-        let mut parser = SchemaParser::new(self);
+        let mut parser = SchemaParser::new(self, parser.memory);
         let found = equal.or_else(|| candidates().rfind(|(_, schema)| parser.is_found_anyway(wanted, schema)));
         found.map(|(version, _)| version)
     }

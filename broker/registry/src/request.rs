@@ -11,6 +11,9 @@ use uuid::Uuid;
 use crate::subject::{self, topic_of};
 use crate::{Problem, RegistryError};
 
+/// Confluent's clients for Java before 6.2 send none of these. Newer ones send an empty `subject` when they read an id without one.
+const NEWER_PARAMETERS: [&str; 4] = ["normalize", "subject", "format", "findTags"];
+
 #[derive(Clone, Debug)]
 pub struct RegistryRequest {
     pub(crate) route: Route,
@@ -108,8 +111,7 @@ pub(crate) struct Query {
     pub deleted: bool,
     pub deleted_only: bool,
     pub permanent: bool,
-    /// Confluent's clients for Java always send it from version 7 on.
-    pub normalize: Option<bool>,
+    pub normalize: bool,
     pub verbose: bool,
     pub default_to_global: bool,
     pub force: bool,
@@ -121,6 +123,8 @@ pub(crate) struct Query {
     pub subject: String,
     pub offset: usize,
     pub limit: Option<usize>,
+    /// It has one of [`NEWER_PARAMETERS`], with or without a value.
+    pub has_newer_parameter: bool,
 }
 
 /// An operation on a topic, or else on the cluster.
@@ -194,9 +198,8 @@ impl RegistryRequest {
 
     /// Whether the response has only the fields of Confluent's registry 7.9.
     pub(crate) fn is_of_old_client(&self) -> bool {
-        // Clients 8.0 and 8.1 ask for the latest version exactly as the old ones do, and their serializers need its GUID.
-        let needs_guid = matches!(self.route, Route::Version(_, VersionChoice::Latest, _));
-        self.setting.may_be_old_client && self.query.normalize.is_none() && self.query.subject.is_empty() && !needs_guid
+        let names_guid = matches!(self.route, Route::Schema(SchemaChoice::Guid(_), _));
+        self.setting.may_be_old_client && !self.query.has_newer_parameter && !names_guid
     }
 
     /// The response to a registration comes from the leader, which does not know the client.
@@ -344,7 +347,11 @@ impl Query {
     /// Ignores the parameters that it does not know, as newer clients send more.
     fn parse(text: &str) -> Result<Self, RegistryError> {
         let mut query = Self::default();
-        for (name, value) in form_urlencoded::parse(text.as_bytes()).filter(|(_, value)| !value.is_empty()) {
+        for (name, value) in form_urlencoded::parse(text.as_bytes()) {
+            query.has_newer_parameter |= NEWER_PARAMETERS.contains(&&*name);
+            if value.is_empty() {
+                continue;
+            }
             let wrong = |form: &str| Problem::BadRequest.because(format!("The parameter {name} takes {form}."));
             let flag = || value.to_ascii_lowercase().parse::<bool>().map_err(|_| wrong("true or false"));
             let number = || value.parse::<i64>().map(|it| usize::try_from(it).ok()).map_err(|_| wrong("a number"));
@@ -353,7 +360,7 @@ impl Query {
                 // Confluent's client for Python has the second spelling.
                 "deletedOnly" | "deleted_only" => query.deleted_only = flag()?,
                 "permanent" => query.permanent = flag()?,
-                "normalize" => query.normalize = Some(flag()?),
+                "normalize" => query.normalize = flag()?,
                 "verbose" => query.verbose = flag()?,
                 "defaultToGlobal" => query.default_to_global = flag()?,
                 "force" => query.force = flag()?,

@@ -9,6 +9,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use crate::body::{SCHEMA_FIELD, malformed};
+use crate::memory::SchemaRole;
 use crate::parsing::{SchemaParser, WantedSchema, missing_reference};
 use crate::records::{SchemaReference, is_blank};
 use crate::state::{SchemaExtras, StoredSchema};
@@ -52,8 +53,14 @@ pub(crate) struct SubmittedSchema {
 
 impl SubmittedSchema {
     pub fn parse(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Result<WantedSchema, RegistryError> {
+        self.language.check_limits(&self.text)?;
+        self.parse_imported(subject, parser)
+    }
+
+    /// An imported schema is in use already, so it may have any number of tokens.
+    pub fn parse_imported(&self, subject: &str, parser: &mut SchemaParser<'_>) -> Result<WantedSchema, RegistryError> {
         let references = &self.extras.references;
-        let resolved = parser.parse(subject, self.language, &self.text, references)?;
+        let resolved = parser.parse(SchemaRole::Submitted, subject, self.language, &self.text, references)?;
         Ok(WantedSchema::new(resolved, &self.text, references.clone(), self.normalizes))
     }
 
@@ -119,7 +126,7 @@ impl RegistryState {
             guid: guid.map_err(|_| RegistryError::invalid_schema("the field `guid` is no UUID"))?,
             is_deleted: body.deleted == Some(true),
             ends_gap: body.ends_gap == Some(true),
-            normalizes: request.query.normalize == Some(true) || self.normalizes(subject),
+            normalizes: request.query.normalize || self.normalizes(subject),
         })
     }
 

@@ -1,5 +1,6 @@
 //! A registry on a log in memory, driven by HTTP's words.
 
+mod memory;
 mod migration;
 mod model;
 mod records;
@@ -14,7 +15,10 @@ use odradek_common::time::Timestamp;
 use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX, Record, RecordBatchBuilder};
 use serde_json::{Value, json};
 
-use crate::{Decision, DecisionContext, RegistryError, RegistryRequest, RegistryState, RequestSetting, TopicCondition};
+use crate::{
+    Decision, DecisionContext, ParsingMemory, RegistryError, RegistryRequest, RegistryState, RequestSetting,
+    TopicCondition,
+};
 
 #[derive(Clone, Default)]
 struct TestRegistry {
@@ -51,6 +55,7 @@ impl TestRegistry {
             origin: self.origin,
             losses: &self.losses,
             random: self.random,
+            memory: &ParsingMemory::new(usize::MAX),
         };
         let decision = decide(&self.state, context)?;
         for (batch, _) in decision.batches(Timestamp(1), 4 << 20)? {
@@ -115,7 +120,7 @@ impl TestRegistry {
 
     fn index(&mut self) {
         while self.state.has_unindexed() {
-            self.state.index_some();
+            self.state.index_some(&ParsingMemory::new(usize::MAX));
         }
     }
 }

@@ -8,10 +8,10 @@ use odradek_common::config::{SubjectStrategy, TopicConfig};
 use odradek_formats::{RecordPart, SchemaFrame, SchemaId};
 use odradek_records::{BatchHeader, DECOMPRESSED_BYTES_MAX, RawRecord, payload, raw_records};
 
-use crate::RegistryState;
 use crate::parsing::SchemaParser;
 use crate::state::StoredSchema;
 use crate::subject::SchemaKey;
+use crate::{ParsingMemory, RegistryState};
 
 /// A batch that unpacks to more is not checked on a serving thread.
 const QUICK_BYTES_MAX: usize = 2 << 20;
@@ -94,7 +94,7 @@ impl RegistryState {
             let mut accepted = None;
             raw_records(&header, &payload).all(|record| match record.map(|record| part.named_by(&record)) {
                 Ok(NamedSchema::Null) => true,
-                Ok(NamedSchema::Id(id)) => accepted.replace(id) == Some(id) || self.belongs(part, id, false),
+                Ok(NamedSchema::Id(id)) => accepted.replace(id) == Some(id) || self.belongs(part, id, None),
                 Ok(NamedSchema::None) | Err(_) => false,
             })
         })
@@ -102,7 +102,7 @@ impl RegistryState {
 
     /// The records that the rule refuses. This may parse schemas. A batch with a wrong header or checksum has none, because the
     /// append refuses it with the error for that.
-    pub fn faults(&self, rule: &ValidationRule, batch: &[u8]) -> Vec<RecordFault> {
+    pub fn faults(&self, rule: &ValidationRule, batch: &[u8], memory: &ParsingMemory) -> Vec<RecordFault> {
         let header = BatchHeader::parse(batch).ok().filter(|header| header.check_crc(batch).is_ok());
         let Some(header) = header else { return Vec::new() };
         let unreadable = |index, error| RecordFault { index, message: format!("{error}"), is_final: true };
@@ -111,17 +111,23 @@ impl RegistryState {
             Err(error) => return vec![unreadable(0, error)],
         };
         let faults = (0..).zip(raw_records(&header, &payload)).filter_map(|(index, record)| match record {
-            Ok(record) => rule.parts.iter().find_map(|part| self.fault(part, index, &record)),
+            Ok(record) => rule.parts.iter().find_map(|part| self.fault(part, index, &record, memory)),
             Err(error) => Some(unreadable(index, error)),
         });
         faults.take(FAULTS_MAX).collect()
     }
 
-    fn fault(&self, rule: &PartRule, index: i32, record: &RawRecord<'_>) -> Option<RecordFault> {
+    fn fault(
+        &self,
+        rule: &PartRule,
+        index: i32,
+        record: &RawRecord<'_>,
+        memory: &ParsingMemory,
+    ) -> Option<RecordFault> {
         let part = rule.part.name();
         let (message, is_final) = match rule.named_by(record) {
             NamedSchema::Null => return None,
-            NamedSchema::Id(id) if self.belongs(rule, id, true) => return None,
+            NamedSchema::Id(id) if self.belongs(rule, id, Some(memory)) => return None,
             NamedSchema::Id(id) => {
                 let subject = rule.subject_in_words();
                 (
@@ -137,13 +143,14 @@ impl RegistryState {
         Some(RecordFault { index, message, is_final })
     }
 
-    fn belongs(&self, rule: &PartRule, id: SchemaId, may_parse: bool) -> bool {
+    /// Without `memory`, no schema is parsed.
+    fn belongs(&self, rule: &PartRule, id: SchemaId, memory: Option<&ParsingMemory>) -> bool {
         let is_under = |subject: &str, id: i32| self.versions(subject).iter().rev().any(|version| version.id == id);
         let fits = |id: i32| {
             if rule.strategy == SubjectStrategy::Topic {
                 return is_under(&rule.subject, id);
             }
-            let names = self.schemas.get(&SchemaKey::new(id)).and_then(|schema| self.record_names(schema, may_parse));
+            let names = self.schemas.get(&SchemaKey::new(id)).and_then(|schema| self.record_names(schema, memory));
             names.is_some_and(|names| names.iter().any(|name| is_under(&format!("{}{name}", rule.subject), id)))
         };
         match id {
@@ -152,9 +159,19 @@ impl RegistryState {
         }
     }
 
-    fn record_names<'a>(&self, schema: &'a StoredSchema, may_parse: bool) -> Option<&'a Arc<Vec<String>>> {
-        if may_parse && schema.record_names.get().is_none() {
-            let parsed = SchemaParser::new(self).stored(schema);
+    fn record_names<'a>(
+        &self,
+        schema: &'a StoredSchema,
+        memory: Option<&ParsingMemory>,
+    ) -> Option<&'a Arc<Vec<String>>> {
+        if let Some(memory) = memory
+            && schema.record_names.get().is_none()
+        {
+            let parsed = SchemaParser::new(self, memory).stored(schema);
+            // All states share these names, so a void result must not be kept.
+            if memory.shortage().is_some() {
+                return None;
+            }
             let _ = schema.record_names.set(Arc::new(parsed.map(|parsed| parsed.record_names()).unwrap_or_default()));
         }
         schema.record_names.get()

@@ -311,7 +311,7 @@ impl AvroParser {
 
     fn union(&mut self, branches: &[JsonValue], namespace: &Rc<str>) -> Parsed {
         let mut names = BTreeSet::new();
-        let mut parsed = Vec::new();
+        let mut parsed = Vec::with_capacity(branches.len());
         for json in branches {
             let branch = self.parse(json, namespace)?;
             let name = match &branch {
@@ -359,8 +359,9 @@ impl AvroParser {
             "fixed" => AvroType::Bytes(BytesLayout::Fixed(count(&json["size"]).ok_or_else(|| lacks(json, "size"))?)),
             _ => {
                 let namespace = Rc::from(namespace);
-                let mut fields = Vec::new();
-                for field in json["fields"].as_array().ok_or_else(|| lacks(json, "fields"))? {
+                let listed = json["fields"].as_array().ok_or_else(|| lacks(json, "fields"))?;
+                let mut fields = Vec::with_capacity(listed.len());
+                for field in listed {
                     fields.push(self.field(field, &namespace)?);
                 }
                 self.check_names(name, "field", fields.iter().map(|field| field.name.as_str()));

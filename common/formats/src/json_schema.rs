@@ -16,6 +16,8 @@ use crate::JsonValue;
 use crate::decimal::Decimal;
 use crate::schema::SchemaFlaws;
 
+pub(crate) const RULES_MAX: usize = 100_000;
+
 type RuleId = usize;
 /// The schemas `true`, `false` and `{"type": "string"}`.
 const ANY: RuleId = 0;
@@ -177,6 +179,7 @@ impl Rule {
 
     fn sorted(mut self) -> Self {
         self.links.sort_by(|a, b| (a.keyword, &a.name).cmp(&(b.keyword, &b.name)));
+        self.links.shrink_to_fit();
         self
     }
 }

@@ -5,7 +5,7 @@
 //! - A [`SchemaFrame`] is the id with which a key or value names its schema.
 //!
 //! Nothing here does I/O or reads a clock. Every function accepts arbitrary input: sizes, nesting and the steps of a comparison
-//! are limited, and a thread's stack of [`STACK_BYTES`] suffices.
+//! are limited, and a thread's stack of [`STACK_BYTES`] suffices. `memory` tells what a schema takes before it is parsed.
 
 pub mod avro;
 mod compatibility;
@@ -14,6 +14,7 @@ mod framing;
 pub mod input;
 mod json;
 mod json_schema;
+mod memory;
 mod protobuf;
 mod schema;
 #[cfg(test)]
@@ -27,6 +28,8 @@ pub use self::schema::{ParsedSchema, SchemaError, SchemaLanguage, SchemaSource};
 
 /// The longest text of one schema.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The texts of a schema and of its references together.
+pub const SOURCE_BYTES_MAX: usize = 4 * TEXT_BYTES_MAX;
 /// The schemas that one schema may refer to, also through others.
 pub const REFERENCES_MAX: usize = 64;
 /// The deepest nesting of objects and lists in data.

@@ -75,6 +75,8 @@ impl ProtobufFile {
         let root = parse_file(ROOT_FILE, &source.text)?;
         let is_descriptor = root.source().is_none();
         let is_spelled = is_descriptor || limits::spells_entries(&root.file_descriptor_proto().message_type);
+        // The positions take more memory than the definitions.
+        let root = if source.text.len() <= LOCATED_BYTES_MAX { root } else { without_positions(root) };
         let imported = imported_files(&root, source)?;
         let strict = imported.missing.is_empty().then(|| compile(without_positions(root.clone()), &imported.files));
         let (descriptor, set_aside) = match strict {
@@ -242,9 +244,19 @@ fn imported_files(root: &File, source: &SchemaSource) -> Result<ImportedFiles, S
     Ok(ImportedFiles { files, missing })
 }
 
+/// Python's and .NET's serializers register a descriptor in Base64, and some registries return it so. Empty for any other text.
+fn descriptor_bytes(text: &str) -> Vec<u8> {
+    STANDARD.decode(text.trim_start_matches('\u{feff}').trim()).unwrap_or_default()
+}
+
+/// The fields of a descriptor at all depths, without decoding it. 0 for any other text.
+pub(crate) fn descriptor_fields(text: &str) -> usize {
+    // The parser refuses one that is nested too deeply before it decodes anything.
+    limits::check_bytes(&descriptor_bytes(text), 0).unwrap_or_default()
+}
+
 fn parse_file(name: &str, text: &str) -> Result<File, SchemaError> {
-    // Python's and .NET's serializers register a descriptor in Base64, and some registries return it so.
-    let bytes = STANDARD.decode(text.trim_start_matches('\u{feff}').trim()).unwrap_or_default();
+    let bytes = descriptor_bytes(text);
     limits::check_bytes(&bytes, 0)?;
     let file = match decode_descriptor(name, bytes) {
         Some(file) => file,

@@ -8,11 +8,9 @@ use std::fmt;
 
 use crate::avro::AvroSchema;
 use crate::json::{JsonStyle, JsonValue};
-use crate::json_schema::JsonSchema;
-use crate::{NAME_BYTES_MAX, ProtobufFile, REFERENCES_MAX, SchemaFrame, TEXT_BYTES_MAX};
+use crate::json_schema::{JsonSchema, RULES_MAX};
+use crate::{NAME_BYTES_MAX, ProtobufFile, REFERENCES_MAX, SOURCE_BYTES_MAX, SchemaFrame, TEXT_BYTES_MAX};
 
-/// The texts of a schema and of its references together.
-const SOURCE_BYTES_MAX: usize = 4 * TEXT_BYTES_MAX;
 /// A schema with more flaws inherits none.
 const FLAWS_MAX: usize = 1_000;
 
@@ -192,7 +190,7 @@ impl ParsedSchema {
         Ok(Self(match source.language {
             SchemaLanguage::Avro => SchemaModel::Avro(Box::new(AvroSchema::parse(source)?)),
             SchemaLanguage::Protobuf => SchemaModel::Protobuf(ProtobufFile::parse(source)?),
-            SchemaLanguage::Json => SchemaModel::Json(JsonSchema::parse(source)?),
+            SchemaLanguage::Json => SchemaModel::Json(JsonSchema::parse(source, RULES_MAX)?),
         }))
     }
 

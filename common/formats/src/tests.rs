@@ -3,6 +3,7 @@
 mod avro;
 mod json_schema;
 mod limits;
+mod memory;
 mod protobuf;
 
 use crate::{CompatibilityLevel, Direction, ParsedSchema, SchemaError, SchemaLanguage, SchemaSource};

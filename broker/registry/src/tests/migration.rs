@@ -120,6 +120,31 @@ fn a_new_version_inherits_rules_and_metadata() {
 }
 
 #[test]
+fn a_new_client_without_the_header_gets_each_guid_or_can_compute_it() {
+    let it = &mut TestRegistry::default();
+    it.setting.may_be_old_client = true;
+    it.register("plain", &order(&["x"]));
+    let computed = crate::records::guid_of(&order_text(&["x"]), &[]).to_string();
+    for path in [
+        "/schemas/ids/1?fetchMaxId=false&subject=plain",
+        "/schemas/ids/1?fetchMaxId=false&subject=",
+        "/subjects/plain/versions/1?deleted=false&format=resolved",
+        format!("/schemas/guids/{computed}").as_str(),
+    ] {
+        assert_eq!(it.ask(&format!("GET {path}"))["guid"], computed, "{path}");
+    }
+    it.register("owned", &json!({ "schema": "\"int\"", "metadata": { "properties": { "owner": "sales" } } }));
+    for path in ["/subjects/owned/versions/1?deleted=false", "/subjects/owned/versions/latest"] {
+        assert!(it.ask(&format!("GET {path}"))["guid"].is_string(), "{path}");
+    }
+    let foreign = "00000000-0000-0000-0000-000000000007";
+    import(it, "moved", 7, &json!({ "schema": "\"long\"", "guid": foreign }));
+    assert_eq!(it.ask("GET /subjects/moved/versions/latest")["guid"], foreign);
+    // An old deserializer reads a reference so, and no serializer takes a GUID from it.
+    assert_eq!(it.ask("GET /subjects/moved/versions/1?deleted=true").get("guid"), None);
+}
+
+#[test]
 fn an_old_client_gets_only_the_fields_that_it_knows() {
     let it = &mut TestRegistry::default();
     it.setting.may_be_old_client = true;
@@ -130,9 +155,7 @@ fn an_old_client_gets_only_the_fields_that_it_knows() {
     }
     assert_eq!(it.call("POST /subjects/a?deleted=false", &order(&["x"])), version);
     assert!(it.call("POST /subjects/a/versions?normalize=false", &order(&["x"]))["guid"].is_string());
-    for request in ["GET /subjects/a/versions/latest", "GET /schemas/ids/1?fetchMaxId=false&subject=a"] {
-        assert!(it.ask(request)["guid"].is_string(), "{request}");
-    }
+    assert_eq!(it.ask("GET /subjects/a/versions/latest"), version);
     it.register("b", &proto("message M {}"));
     assert_eq!(it.ask("GET /schemas/ids/2")["schemaType"], "PROTOBUF");
     it.ask("DELETE /subjects/a");

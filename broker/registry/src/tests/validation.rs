@@ -21,7 +21,9 @@ fn faults(it: &TestRegistry, strategy: SubjectStrategy, records: &[TestRecord<'_
             batch.append_with_headers(Timestamp(1), Some(b"key"), *value, &headers);
         }
         let batch = batch.build().expect("a batch");
-        let faults = it.state.faults(&rule, &batch);
+        // A run without memory must leave no trace.
+        it.state.faults(&rule, &batch, &crate::ParsingMemory::new(0));
+        let faults = it.state.faults(&rule, &batch, &crate::ParsingMemory::new(usize::MAX));
         assert_eq!(it.state.accepts_at_once(&rule, &batch), faults.is_empty(), "{faults:?}");
         Vec::from_iter(faults.iter().map(|fault| (fault.index, fault.is_final)))
     });

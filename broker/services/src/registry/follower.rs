@@ -17,16 +17,20 @@ use odradek_node::log::{self, LogWatch};
 use odradek_node::thread_copies::ThreadCopies;
 use odradek_node::world::{DiskWork, TaskHandle};
 use odradek_registry::{
-    Decision, DecisionContext, LogProgress, RegistryError, RegistryRequest, RegistryState, TopicCondition,
+    Decision, DecisionContext, LogProgress, ParsingMemory, RegistryError, RegistryRequest, RegistryState,
+    TopicCondition,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::budget::ParsingGrant;
 use super::calls::LogExtent;
 use super::{RegistryLeader, SchemaRegistry, unavailable};
 
 /// The longest time for which a missed announcement goes unnoticed.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The indexing waits for memory no longer than this, because the replay waits meanwhile.
+const INDEX_MEMORY_TIMEOUT: Duration = Duration::from_millis(500);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -69,16 +73,18 @@ impl FollowedState {
         request: &RegistryRequest,
         allows: &dyn Fn(Operation, Resource<'_>) -> bool,
         random: u64,
+        memory: &ParsingMemory,
     ) -> Result<Decision, RegistryError> {
-        self.state.decide(request, self.context(allows, random))
+        self.state.decide(request, self.context(allows, random, memory))
     }
 
     pub fn context<'a>(
         &'a self,
         allows: &'a dyn Fn(Operation, Resource<'_>) -> bool,
         random: u64,
+        memory: &'a ParsingMemory,
     ) -> DecisionContext<'a> {
-        DecisionContext { allows, topic: self.condition, origin: &self.origin, losses: &self.losses, random }
+        DecisionContext { allows, topic: self.condition, origin: &self.origin, losses: &self.losses, random, memory }
     }
 }
 
@@ -286,10 +292,22 @@ impl SchemaRegistry {
 
     async fn index_some(&self) {
         let current = self.follower.current();
-        if current.state.has_unindexed() {
+        if !current.state.has_unindexed() {
+            return;
+        }
+        let world = &self.parts.world;
+        let mut granted = Some(ParsingGrant::small());
+        while let Some(grant) = granted {
             let mut next = FollowedState::clone(&current);
-            let indexed = self.parts.world.on_lane(DiskWork::Upkeep, move || (next.state.index_some(), next).1).await;
-            self.follower.current.replace(indexed);
+            let job = move || grant.run(|memory| next.state.index_some(memory)).map(|()| next);
+            let shortage = match world.on_lane(DiskWork::Upkeep, job).await {
+                Ok(indexed) => {
+                    self.follower.current.replace(indexed);
+                    return;
+                }
+                Err(shortage) => shortage,
+            };
+            granted = world.timeout(INDEX_MEMORY_TIMEOUT, self.budget.grant(shortage)).await.ok();
         }
     }
 

@@ -13,8 +13,9 @@ use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::registry::{REGISTRY_FEATURE, SCHEMAS_TOPIC};
 use odradek_records::slices;
-use odradek_registry::{Decision, LogProgress, Problem, RegistryError, RegistryRequest, TopicCondition};
+use odradek_registry::{Decision, LogProgress, ParsingMemory, Problem, RegistryError, RegistryRequest, TopicCondition};
 
+use super::budget::ParsingGrant;
 use super::calls::{CallError, LogExtent};
 use super::follower::FollowedState;
 use super::{RegistryLeader, SchemaRegistry, outcome_unknown, unavailable};
@@ -32,11 +33,11 @@ impl SchemaRegistry {
         request: RegistryRequest,
         deadline: Instant,
     ) -> Result<String, RegistryError> {
-        let decide = move |followed: &FollowedState, random| {
+        let decide = move |followed: &FollowedState, random, memory: &ParsingMemory| {
             if request.is_registration() && followed.state.has_unindexed() {
                 return Err(unavailable("it still reads the schemas that another registry has written"));
             }
-            followed.decide(&request, &|_, _| true, random)
+            followed.decide(&request, &|_, _| true, random, memory)
         };
         self.lead(leader, deadline, decide).await
     }
@@ -52,8 +53,9 @@ impl SchemaRegistry {
         {
             let own = self.clone();
             self.parts.world.spawn("registry repair", async move {
-                let decide =
-                    |followed: &FollowedState, random| followed.state.repair(followed.context(&|_, _| true, random));
+                let decide = |followed: &FollowedState, random, memory: &ParsingMemory| {
+                    followed.state.repair(followed.context(&|_, _| true, random, memory))
+                };
                 let is_done = own.lead(leader, own.deadline(), decide).await.is_ok();
                 own.parts.world.sleep(REPAIR_INTERVAL).await;
                 drop(repairing);
@@ -64,15 +66,15 @@ impl SchemaRegistry {
         }
     }
 
-    /// `decide` gets a random number.
+    /// `decide` gets a random number. It is repeated until it has had enough memory.
     async fn lead(
         self: &Arc<Self>,
         leader: RegistryLeader,
         deadline: Instant,
-        decide: impl FnOnce(&FollowedState, u64) -> Result<Decision, RegistryError> + Send + 'static,
+        decide: impl Fn(&FollowedState, u64, &ParsingMemory) -> Result<Decision, RegistryError> + Send + Sync + 'static,
     ) -> Result<String, RegistryError> {
         let turn = self.until(deadline, self.turn.clone().lock_owned()).await;
-        let turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
+        let mut turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
         if !self.is_committed(leader, self.log_end(leader)?, deadline).await {
             return Err(unavailable(format_args!(
                 "the replicas of {SCHEMAS_TOPIC} have not confirmed its last records"
@@ -80,11 +82,26 @@ impl SchemaRegistry {
         }
         self.catch_up(deadline).await?;
         let followed = self.follower.current();
-        // The job holds the turn, because it continues if the caller leaves.
-        let own = self.clone();
-        let job = move || (own.decide_and_append(leader, &followed, decide), turn);
-        let (appended, turn) = self.parts.world.on_disk(job).await;
-        let (decision, end) = appended?;
+        let decide = Arc::new(decide);
+        let mut grant = ParsingGrant::small();
+        let (decision, end) = loop {
+            let own = self.clone();
+            let followed = followed.clone();
+            let decide = decide.clone();
+            // The job holds the turn, because it continues if the caller leaves.
+            let job = move || {
+                let decided = grant.run(|memory| (*decide)(&followed, own.parts.world.entropy.next_u64(), memory));
+                (decided.map(|it| it.and_then(|decision| own.append(leader, &followed, decision))), turn)
+            };
+            let (appended, returned) = self.parts.world.on_disk(job).await;
+            turn = returned;
+            let shortage = match appended {
+                Ok(appended) => break appended?,
+                Err(shortage) => shortage,
+            };
+            let granted = self.until(deadline, self.budget.grant(shortage)).await;
+            grant = granted.ok_or_else(|| unavailable("other large schemas are being parsed"))?;
+        };
         if !self.is_committed(leader, end, self.deadline()).await {
             return Err(outcome_unknown(format_args!("the replicas of {SCHEMAS_TOPIC} have not confirmed it")));
         }
@@ -104,15 +121,14 @@ impl SchemaRegistry {
     }
 
     /// Also returns the offset that the high watermark has to reach.
-    fn decide_and_append(
+    fn append(
         &self,
         leader: RegistryLeader,
         followed: &FollowedState,
-        decide: impl FnOnce(&FollowedState, u64) -> Result<Decision, RegistryError>,
+        decision: Decision,
     ) -> Result<(Decision, Offset), RegistryError> {
         let world = &self.parts.world;
         let replicas = &self.parts.replicas;
-        let decision = decide(followed, world.entropy.next_u64())?;
         let start = followed.state.progress.next;
         let batches =
             decision.batches(world.timestamp(), replicas.batch_bytes_max(leader.partition).unwrap_or(usize::MAX))?;

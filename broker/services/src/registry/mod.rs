@@ -2,10 +2,12 @@
 //!
 //! The leader of `_schemas` decides every change, and answers after its commit (`leader`). Each broker replays the committed records
 //! (`follower`), and catches up with a confirmed leader before it answers. Only an id that it has already is answered at once. `calls`
-//! has the requests between brokers, `validation` the check of produced records, and `health` the metrics and alarms.
+//! has the requests between brokers, `validation` the check of produced records, `budget` the memory for parsing, and `health` the metrics
+//! and alarms.
 //!
 //! A broker without the listener does nothing here, until it has to validate records or to lead.
 
+mod budget;
 mod calls;
 mod follower;
 mod health;
@@ -28,10 +30,11 @@ use odradek_metadata::{ConfigResource, Delta, Image};
 use odradek_node::log::audit::AuditedChange;
 use odradek_node::security::authorizer::{Authorizer, Caller};
 use odradek_node::{Backoff, World};
-use odradek_registry::{Decision, Problem, RegistryError, RegistryRequest, RequestSetting};
+use odradek_registry::{Decision, ParsingMemory, Problem, RegistryError, RegistryRequest, RequestSetting};
 use odradek_wire::create_topics_request::CreatableTopic;
 use tokio::sync::Semaphore;
 
+use self::budget::{ParsingBudget, ParsingGrant};
 use self::calls::RegistryPeers;
 use self::follower::FollowerState;
 use self::health::RegistryHealth;
@@ -69,6 +72,7 @@ pub struct SchemaRegistry {
     /// Held while overwritten versions are written again.
     repairing: Arc<tokio::sync::Mutex<()>>,
     costly_jobs: Arc<Semaphore>,
+    budget: ParsingBudget,
     validated: ValidatedTopics,
     health: RegistryHealth,
     /// A health check has seen this broker caught up.
@@ -123,6 +127,8 @@ impl RegistryCaller {
 
 impl SchemaRegistry {
     pub fn new(parts: RegistryParts) -> Arc<Self> {
+        let network = &parts.live.file().network;
+        let budget = ParsingBudget::new(network.queued_request_bytes_max.unwrap_or(network.request_memory()));
         Arc::new(Self {
             local: parts.live.file().node_id,
             peers: RegistryPeers::new(&parts),
@@ -131,6 +137,7 @@ impl SchemaRegistry {
             turn: Arc::default(),
             repairing: Arc::default(),
             costly_jobs: Arc::new(Semaphore::new(COSTLY_JOBS_MAX)),
+            budget,
             validated: ValidatedTopics::default(),
             health: RegistryHealth::default(),
             has_loaded: AtomicBool::new(false),
@@ -223,23 +230,38 @@ impl SchemaRegistry {
         let image = self.parts.cache.image();
         if !request.is_costly() {
             let allows = |operation: Operation, resource: Resource<'_>| caller.allows(&image, operation, resource);
-            match followed.state.decide_without_referrals(request, followed.context(&allows, 0)) {
+            let memory = ParsingMemory::new(0);
+            match followed.state.decide_without_referrals(request, followed.context(&allows, 0, &memory)) {
                 Err(error) if error.lacks.is_some() && request.may_follow_referral() => {}
                 result => return result,
             }
         }
         let request = request.clone();
         let caller = caller.clone();
-        self.on_costly_thread(move || {
-            followed.decide(&request, &|operation, resource| caller.allows(&image, operation, resource), 0)
+        self.on_costly_thread(move |memory| {
+            followed.decide(&request, &|operation, resource| caller.allows(&image, operation, resource), 0, memory)
         })
         .await
     }
 
-    async fn on_costly_thread<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        // The job holds the permit, because it continues if the caller leaves.
-        let permit = self.costly_jobs.clone().acquire_owned().await;
-        self.parts.world.on_disk(move || (work(), drop(permit)).0).await
+    /// Repeats `work` until it has had enough memory.
+    async fn on_costly_thread<T: Send + 'static>(
+        &self,
+        work: impl Fn(&ParsingMemory) -> T + Send + Sync + 'static,
+    ) -> T {
+        let work = Arc::new(work);
+        let mut grant = ParsingGrant::small();
+        loop {
+            // The job holds the permit and the grant, because it continues if the caller leaves.
+            let permit = self.costly_jobs.clone().acquire_owned().await;
+            let work = work.clone();
+            let job = move || (grant.run(&*work), drop(permit)).0;
+            let shortage = match self.parts.world.on_disk(job).await {
+                Ok(result) => return result,
+                Err(shortage) => shortage,
+            };
+            grant = self.budget.grant(shortage).await;
+        }
     }
 
     /// Has the leader decide and commit a change. It follows the leadership until the deadline.

@@ -145,6 +145,6 @@ impl SchemaRegistry {
     async fn faults(&self, batch: &DoubtfulBatch) -> Vec<RecordFault> {
         let followed = self.follower.current();
         let batch = batch.clone();
-        self.on_costly_thread(move || followed.state.faults(&batch.rule, &batch.records)).await
+        self.on_costly_thread(move |memory| followed.state.faults(&batch.rule, &batch.records, memory)).await
     }
 }

@@ -13,12 +13,12 @@ use crate::json::{JsonStyle, JsonValue};
 use crate::schema::SchemaFlaws;
 use crate::{SchemaError, SchemaSource};
 
-const RULES_MAX: usize = 100_000;
 /// Equal values have equal texts.
 const VALUE_STYLE: JsonStyle = JsonStyle { is_sorted: true, is_key: true };
 
 impl JsonSchema {
-    pub fn parse(source: &SchemaSource) -> Result<Self, SchemaError> {
+    /// The work ends as soon as the schema has more than `size_max` rules.
+    pub fn parse(source: &SchemaSource, size_max: usize) -> Result<Self, SchemaError> {
         source.check_size()?;
         let json = JsonValue::parse(&source.text)?;
         let mut referenced = Vec::new();
@@ -31,6 +31,7 @@ impl JsonSchema {
             ids: BTreeMap::new(),
             open: Vec::new(),
             size: 0,
+            size_max,
             flaws: SchemaFlaws::default(),
             dangling: Vec::new(),
             rule: ANY,
@@ -38,17 +39,20 @@ impl JsonSchema {
             place: "#".to_owned(),
         };
         let root = compiler.schema(&json, "");
-        while let Some((id, located, place)) = compiler.open.pop() {
+        while compiler.size <= size_max
+            && let Some((id, located, place)) = compiler.open.pop()
+        {
             compiler.document = located.document;
             compiler.place = place;
             compiler.rule = id;
             compiler.rules[id] = compiler.rule(located.json).sorted();
         }
         (0..compiler.rules.len()).for_each(|id| compiler.close(id));
-        if compiler.size > RULES_MAX {
-            return Err(SchemaError::TooMany { what: "subschemas and values", limit: RULES_MAX });
+        if compiler.size > size_max {
+            return Err(SchemaError::TooMany { what: "subschemas and values", limit: size_max });
         }
-        let RuleCompiler { rules, mut flaws, dangling, .. } = compiler;
+        let RuleCompiler { mut rules, mut flaws, dangling, .. } = compiler;
+        rules.shrink_to_fit();
         let is_used = reachable(&rules, [root]);
         for (id, place, uri) in dangling {
             let remedy = "correct it, or register that schema and list it among the references under this name";
@@ -67,6 +71,7 @@ struct RuleCompiler<'a> {
     open: Vec<(RuleId, Located<'a>, String)>,
     /// The rules so far, and other work in the same unit. Beyond the limit nothing is added.
     size: usize,
+    size_max: usize,
     flaws: SchemaFlaws,
     /// The rules with a reference that leads nowhere, with their places and its URI.
     dangling: Vec<(RuleId, String, String)>,
@@ -79,7 +84,7 @@ struct RuleCompiler<'a> {
 impl<'a> RuleCompiler<'a> {
     fn add(&mut self, rule: Rule) -> RuleId {
         self.size += 1;
-        if self.size > RULES_MAX {
+        if self.size > self.size_max {
             return ANY;
         }
         self.rules.push(rule.sorted());
@@ -241,7 +246,7 @@ impl<'a> RuleCompiler<'a> {
     }
 
     fn literal(&mut self, value: &JsonValue) -> RuleId {
-        if self.size > RULES_MAX {
+        if self.size > self.size_max {
             return ANY;
         }
         let mut rule = Rule::of(0);
@@ -344,7 +349,7 @@ impl<'a> RuleCompiler<'a> {
             let rule = &self.rules[part];
             self.size += 1 + rule.links.iter().map(|link| 64 + link.name.len()).sum::<usize>() / 256;
             let is_conditional = [AnyOf, OneOf, If, Dependencies, DynamicRef].iter().any(|it| rule.one(*it).is_some());
-            if is_conditional || rule.facts.unresolved.is_some() || self.size > RULES_MAX {
+            if is_conditional || rule.facts.unresolved.is_some() || self.size > self.size_max {
                 return;
             }
             is_rest_evaluated |= rule.one(AdditionalProperties).is_some();

@@ -56,8 +56,10 @@ pub fn check(file: &FileDescriptorProto, is_descriptor: bool) -> Checked {
 }
 
 /// Measures the nesting of a descriptor's bytes before a decoder recurses into them. The type of a custom option is not known
-/// yet, so all that reads as a message counts as one.
-pub fn check_bytes(bytes: &[u8], outer_depth: usize) -> Checked {
+/// yet, so all that reads as a message counts as one. Returns the number of fields, where a string or an empty
+/// message counts twice.
+pub fn check_bytes(bytes: &[u8], outer_depth: usize) -> Result<usize, SchemaError> {
+    let mut count = 0;
     let mut depth = outer_depth;
     let mut input = ByteInput(bytes);
     while let Ok(tag) = input.varint() {
@@ -71,15 +73,16 @@ pub fn check_bytes(bytes: &[u8], outer_depth: usize) -> Checked {
             3 | 4 => Ok(None),
             _ => break,
         };
+        count += 1;
         match field {
-            Ok(Some(inner)) => check_bytes(inner, depth + 1)?,
+            Ok(Some(inner)) => count += check_bytes(inner, depth + 1)?.max(1),
             Ok(None) if tag & 7 == 3 => depth += 1,
             Ok(None) if tag & 7 == 4 => depth = outer_depth.max(depth.saturating_sub(1)),
             Ok(None) => {}
             Err(_) => break,
         }
     }
-    Ok(())
+    Ok(count)
 }
 
 /// Whether a text declares the message of a map itself, as Java's serializer does.

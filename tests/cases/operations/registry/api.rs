@@ -195,6 +195,38 @@ fn large_requests_take_little_memory(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn large_schemas_wait_for_memory_and_dense_ones_are_refused() {
+    one_broker().set_broker(1, "odradek.memory.request.bytes", 16 << 20).run(|cluster| {
+        let registry = cluster.registry(1);
+        registry.register("first", r#""int""#)?;
+        let listed = |item: &str| String::from_iter((20_000..24_000).map(|it| item.replace('@', &it.to_string())));
+        let avro = format!(r#"{{"type":"enum","name":"E","symbols":[{}"Z"]}}"#, listed(r#""S@","#));
+        let json_schema = format!(r#"{{"properties":{{{}"z":{{}}}}}}"#, listed(r#""p@":{"type":"string"},"#));
+        let protobuf = format!("syntax = 'proto3'; message M {{ {} }}", listed("int32 f@ = @;"));
+        let numbers = format!(r#"{{"type":"string","x":[{}0]}}"#, "0,".repeat(500_000));
+        let register = |language: &str, text: &str| {
+            let body = json!({"schemaType": language, "schema": text});
+            registry.call("POST", &format!("/subjects/{language}/versions"), body)
+        };
+        // Each of them needs the whole budget.
+        std::thread::scope(|scope| {
+            let calls = [("AVRO", &avro), ("JSON", &json_schema), ("PROTOBUF", &protobuf)]
+                .map(|(language, text)| scope.spawn(move || register(language, text)));
+            for call in calls {
+                let (status, answer) = call.join().expect("no panic")?;
+                ensure!(status == 200, "{status} {answer}");
+            }
+            anyhow::Ok(())
+        })?;
+        for (language, text) in [("AVRO", &numbers), ("JSON", &numbers), ("PROTOBUF", &"enum A{}".repeat(120_000))] {
+            let (_, answer) = register(language, text)?;
+            ensure_eq!(answer["error_code"], json!(42209), "{language}");
+        }
+        Ok(())
+    });
+}
+
 fn bad_input(registry: &RegistryClient) -> Result<()> {
     let path = "/subjects/bad/versions";
     let began = Instant::now();
