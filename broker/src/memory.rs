@@ -21,9 +21,6 @@ use odradek_node::world::BoxFuture;
 use thread_local::ThreadLocal;
 use tokio::sync::{Semaphore, watch};
 
-/// The budget of requests without records: eight of the largest.
-const CONTROL_BYTES: usize = 8 * CONTROL_FRAME_BYTES_MAX;
-
 /// A larger request without records uses the budget of records.
 const CONTROL_FRAME_BYTES_MAX: usize = 1024 * 1024;
 
@@ -122,10 +119,12 @@ impl MemoryShard {
 }
 
 impl RequestMemory {
-    /// `bytes`: `odradek.memory.request.bytes`, or `queued.max.request.bytes` when it is set.
-    pub fn new(bytes: u64) -> Self {
+    /// `bytes`: `odradek.memory.request.bytes`, or `queued.max.request.bytes` when it is set. `control_bytes`: the budget of requests
+    /// without records.
+    pub fn new(bytes: u64, control_bytes: u64) -> Self {
         let quarter = usize::try_from(bytes / 4).unwrap_or(usize::MAX / 2);
-        Self(Arc::new([quarter, 2 * quarter, quarter, CONTROL_BYTES].map(MemoryBudget::new)))
+        let control = usize::try_from(control_bytes).unwrap_or(usize::MAX);
+        Self(Arc::new([quarter, 2 * quarter, quarter, control].map(MemoryBudget::new)))
     }
 
     /// Takes memory if it is free.
@@ -284,7 +283,7 @@ mod tests {
     #[test]
     fn threads_keep_to_the_budget_and_none_waits_for_parked_memory() {
         const BUDGET: usize = 64 * 1024;
-        let memory = RequestMemory::new(4 * BUDGET as u64);
+        let memory = RequestMemory::new(4 * BUDGET as u64, 8 << 20);
         let held = AtomicUsize::new(0);
         let work = async || {
             for bytes in [1024, BUDGET / 2, 4096, BUDGET].into_iter().cycle().take(2_000) {
@@ -311,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_budget_makes_the_next_frame_wait_and_others_pass() {
-        let memory = RequestMemory::new(4 * 1024);
+        let memory = RequestMemory::new(4 * 1024, 8 << 20);
         let first = memory.try_take(MemoryClass::Reserved, 1000).expect("free");
         assert!(memory.try_take(MemoryClass::Reserved, 100).is_none());
         assert!(memory.try_take(MemoryClass::Control, 100_000).is_some());

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odradek_common::config::{ConfigErrors, ControllerConfig, Properties};
+use odradek_common::control_groups::memory_of_process;
 use odradek_common::security::NodeKind;
 use odradek_controller_core::Settings;
 use odradek_metadata::Image;
@@ -44,7 +45,8 @@ const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads a controller's config, and describes the controller for its log and for reports.
 pub fn load(properties: &Properties) -> Result<(NodeProgram, ControllerConfig), ConfigErrors> {
-    let (config, warnings) = ControllerConfig::from_properties(properties)?;
+    let (mut config, mut warnings) = ControllerConfig::from_properties(properties)?;
+    warnings.extend(config.follow_memory(properties, memory_of_process()));
     let program = NodeProgram {
         role: NodeKind::Controller,
         node_id: config.node_id.0,

@@ -245,7 +245,7 @@ mod tests {
     fn receive(budget: usize, frames: &[SentFrame]) -> (Vec<Option<Result<u64, u64>>>, usize) {
         let clock = SteppedClock::default();
         let world = World { clock: Arc::new(clock.clone()), ..World::real() };
-        let memory = RequestMemory::new(budget as u64);
+        let memory = RequestMemory::new(budget as u64, 8 << 20);
         let mut running = Vec::from_iter(frames.iter().map(|_| (None, SteppedLink::default())));
         let mut outcomes = vec![None; frames.len()];
         let mut held_max = 0;

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     async fn next(frames: &mut FrameReader, reader: &mut (dyn SocketReader + 'static)) -> Result<Frame, ReadError> {
-        let memory = RequestMemory::new(1 << 20);
+        let memory = RequestMemory::new(1 << 20, 8 << 20);
         let world = World::real();
         std::future::poll_fn(|cx| frames.poll_next(cx, reader, &memory, &world)).await
     }

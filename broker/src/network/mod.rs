@@ -74,7 +74,8 @@ impl Network {
         let names: Vec<Arc<str>> = listeners.iter().map(|listener| listener.name.clone()).collect();
         let connections = Connections::new(world.clone(), api.live.clone(), &names);
         let limits = world.spawn("connection limits", connections.clone().follow());
-        let requests = RequestMemory::new(config.queued_request_bytes_max.unwrap_or(config.request_memory()));
+        let request_bytes = config.queued_request_bytes_max.unwrap_or(config.request_memory());
+        let requests = RequestMemory::new(request_bytes, api.config.memory.control_request_bytes);
         api.counters.memory.get_or_init(|| requests.clone());
         let memory = (requests, ResponseMemory::new(config.request_memory()));
         let rates = Arc::new(AddressRates::new(world.clone(), api.cache.clone(), quota_windows(&api.config)));

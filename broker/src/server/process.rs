@@ -3,6 +3,7 @@
 use odradek_common::config::{BrokerConfig, ConfigErrors, Properties};
 use odradek_common::control_groups::memory_of_process;
 use odradek_common::security::NodeKind;
+use odradek_node::log;
 use odradek_node::program::NodeProgram;
 use odradek_node::runtime::descriptors_for_logs;
 use odradek_node::world::DiskThreads;
@@ -31,6 +32,21 @@ pub fn share_process(brokers: &mut [BrokerConfig]) -> DiskThreads {
         config.log.open_files_max = files_max;
     }
     let memory_bytes = memory_of_process() / brokers.len().max(1) as u64;
-    brokers.iter_mut().for_each(|config| config.network.follow_memory(memory_bytes));
+    for config in brokers.iter_mut() {
+        config.follow_memory(memory_bytes);
+        report_memory(config);
+    }
     DiskThreads::of_brokers(brokers)
+}
+
+/// Warns of budgets that do not fit into the broker's memory.
+pub(super) fn report_memory(config: &BrokerConfig) {
+    match config.memory_excess() {
+        Some(cause) => tracing::warn!(
+            event = "memory.overcommitted", ongoing = %config.node_id, cause,
+            remedy = "raise the memory limit, or remove the configs that set the sizes of buffers",
+            "the kernel may kill this node under load"
+        ),
+        None => log::ended("memory.overcommitted", config.node_id, "the memory budgets fit"),
+    }
 }

@@ -11,6 +11,7 @@ use super::ignored::IgnoredConfig;
 use super::invalid::InvalidConfig;
 use super::listener::{self, HostPort, Listener, Voter};
 use super::logging::LoggingConfig;
+use super::memory::BrokerMemory;
 use super::metrics::{MetricsConfig, OtlpConfig, otlp};
 use super::node::{
     bootstrap_servers, check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters,
@@ -66,6 +67,7 @@ pub struct BrokerConfig {
     pub otlp: OtlpConfig,
     pub logging: LoggingConfig,
     pub network: NetworkConfig,
+    pub memory: BrokerMemory,
     /// Limits set with the prefix `listener.name.<name>.`, by listener name.
     pub listener_limits: BTreeMap<String, ListenerLimits>,
     pub log: LogManagerConfig,
@@ -155,6 +157,7 @@ impl BrokerConfig {
             otlp: otlp(&mut reader),
             logging: LoggingConfig::read(&mut reader),
             network: network(&mut reader),
+            memory: BrokerMemory::default(),
             listener_limits: listener_limits(&reader),
             log: LogManagerConfig::read(&mut reader),
             cleaner: CleanerConfig::read(&mut reader),

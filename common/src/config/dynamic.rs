@@ -286,13 +286,19 @@ impl BrokerConfig {
         properties.login_file.clone_from(&self.login_file);
         self.fill_dynamic(&mut properties, dynamic);
         match Self::read(&properties) {
-            Ok((config, _)) => Ok(Self {
-                written: self.written.clone(),
-                effective: ConfigValues(merged),
-                dynamic: dynamic.clone(),
-                provided: self.provided.clone(),
-                ..config
-            }),
+            Ok((config, _)) => {
+                let mut config = Self {
+                    written: self.written.clone(),
+                    effective: ConfigValues(merged),
+                    dynamic: dynamic.clone(),
+                    provided: self.provided.clone(),
+                    ..config
+                };
+                if let Some(limit_bytes) = self.memory.limit_bytes {
+                    config.follow_memory(limit_bytes);
+                }
+                Ok(config)
+            }
             Err(errors) => {
                 let first = errors.0.into_iter().next().unwrap_or_default();
                 Err(InvalidConfig::OfFile(ConfigError { position: None, ..first }))

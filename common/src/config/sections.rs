@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::definition::{ConfigDefinition, items};
 use super::invalid::ValueProblem;
+use super::memory::REQUEST_BYTES_MIN;
 use super::reader::{ConfigValue, settings};
 
 settings! {
@@ -39,21 +40,9 @@ settings! {
 }
 
 impl NetworkConfig {
-    /// The bounds of a budget that follows the machine.
-    const REQUEST_MEMORY_BYTES_MIN: u64 = 16 << 20;
-    const REQUEST_MEMORY_BYTES_MAX: u64 = 1 << 30;
-
-    /// Sets a budget that is not configured, for a broker that has this much memory.
-    pub fn follow_memory(&mut self, machine_bytes: u64) {
-        if self.request_memory_bytes == 0 {
-            let share = machine_bytes / 16;
-            self.request_memory_bytes = share.clamp(Self::REQUEST_MEMORY_BYTES_MIN, Self::REQUEST_MEMORY_BYTES_MAX);
-        }
-    }
-
-    /// The budget for requests. Before `follow_memory`, one that is not configured has its least size.
+    /// The budget for requests. Before `BrokerConfig::follow_memory`, one that is not configured has its least default.
     pub fn request_memory(&self) -> u64 {
-        if self.request_memory_bytes == 0 { Self::REQUEST_MEMORY_BYTES_MIN } else { self.request_memory_bytes }
+        if self.request_memory_bytes == 0 { REQUEST_BYTES_MIN } else { self.request_memory_bytes }
     }
 }
 

@@ -90,6 +90,7 @@ fn config() -> GroupConfig {
         limits: Default::default(),
         journal_entries_max: 32,
         journal_bytes_max: 16_384,
+        journal_shard_bytes_max: 1 << 20,
     }
 }
 

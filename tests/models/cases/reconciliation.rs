@@ -127,6 +127,7 @@ fn coordinator(image: &Image) -> Runtime<GroupShard> {
         retention_check_interval: Duration::from_secs(1 << 30),
         journal_entries_max: 10,
         journal_bytes_max: 10_000,
+        journal_shard_bytes_max: 1 << 20,
         share_size_max: 4,
         streams_size_max: 4,
         limits: GroupLimits::with(&[

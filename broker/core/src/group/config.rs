@@ -38,6 +38,8 @@ pub struct GroupConfig {
     pub journal_entries_max: usize,
     /// `odradek.group.journal.bytes.max`: the memory that the journal of a group may take.
     pub journal_bytes_max: usize,
+    /// The memory of all journals of a partition of `__consumer_offsets`. Beyond it, those without new entries for longest go.
+    pub journal_shard_bytes_max: usize,
 }
 
 impl GroupConfig {

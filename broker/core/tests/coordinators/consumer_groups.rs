@@ -70,6 +70,7 @@ fn config() -> GroupConfig {
         retention_ms: 1_000_000,
         journal_entries_max: 32,
         journal_bytes_max: 16_384,
+        journal_shard_bytes_max: 1 << 20,
         retention_check_interval: Duration::from_secs(600),
         share_size_max: 4,
         streams_size_max: 4,

@@ -244,6 +244,7 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
         limits: config.group_limits.clone(),
         journal_entries_max: groups.journal_entries_max,
         journal_bytes_max: groups.journal_bytes_max,
+        journal_shard_bytes_max: usize::try_from(config.memory.journal_shard_bytes).unwrap_or(usize::MAX),
     }
 }
 

@@ -36,8 +36,6 @@ const MOVES_MAX: usize = 32;
 const PARTITIONS_MAX: usize = 256;
 /// Characters of a name or reason: clients choose them, and may send kilobytes.
 const TEXT_MAX: usize = 128;
-/// Bytes of all journals of a partition of `__consumer_offsets`. Beyond it the journals without new entries for longest go.
-const SHARD_BYTES_MAX: usize = 1 << 20;
 /// The age at which an entry ends even if the group is not stable; further causes start the next one.
 const ENTRY_MS_MAX: i64 = 5 * 60 * 1_000;
 /// The memory of an entry, a cause or a move beside its texts, allocator overhead included.
@@ -84,6 +82,7 @@ struct Journal {
 pub(super) struct Journals {
     entries_max: usize,
     bytes_max: usize,
+    shard_bytes_max: usize,
     by_group: BTreeMap<Arc<str>, Journal>,
     bytes: usize,
     /// The time of the load; nothing is recorded before it.
@@ -113,10 +112,11 @@ pub(super) struct GroupStanding {
 }
 
 impl Journals {
-    pub fn new(entries_max: usize, bytes_max: usize) -> Self {
+    pub fn new(entries_max: usize, bytes_max: usize, shard_bytes_max: usize) -> Self {
         Self {
             entries_max,
             bytes_max,
+            shard_bytes_max,
             by_group: BTreeMap::new(),
             bytes: 0,
             loaded_ms: None,
@@ -331,7 +331,7 @@ impl Journals {
         let before = journal.bytes;
         journal.push(entry, entries_max, bytes_max);
         self.bytes = self.bytes - before + journal.bytes;
-        while self.bytes > SHARD_BYTES_MAX && self.by_group.len() > 1 {
+        while self.bytes > self.shard_bytes_max && self.by_group.len() > 1 {
             self.forget_oldest(id);
         }
     }

@@ -82,7 +82,11 @@ impl GroupShard {
     /// `now_ms` is the wall clock at the load. It stands in for the age of groups without a record.
     pub fn new(config: Arc<GroupConfig>, now_ms: i64, image: Arc<Image>) -> Self {
         Self {
-            journals: Journals::new(config.journal_entries_max, config.journal_bytes_max),
+            journals: Journals::new(
+                config.journal_entries_max,
+                config.journal_bytes_max,
+                config.journal_shard_bytes_max,
+            ),
             config,
             groups: BTreeMap::new(),
             consumers: BTreeMap::new(),

@@ -1,0 +1,288 @@
+//! All memory budgets of a node, and how they follow the memory of its process.
+//!
+//! The budgets take at most half of that memory. The other half is for the program, the page cache, and the state that no budget
+//! can bound: partitions, groups, producers, schemas and connections. If the defaults need more, all budgets shrink by the same
+//! fraction of the way to their least sizes.
+//!
+//! A size that the operator has set always applies, and changes no other budget. DescribeConfigs shows Kafka's defaults.
+
+use super::broker::BrokerConfig;
+use super::controller::ControllerConfig;
+use super::properties::Properties;
+use super::reader::ConfigWarning;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+const REQUESTS: &str = "odradek.memory.request.bytes";
+const LOG_CACHE: &str = "odradek.quorum.log.cache.bytes";
+/// The default of [`REQUESTS`] is a sixteenth of the memory, within these bounds.
+pub(super) const REQUEST_BYTES_MIN: u64 = 16 * MIB;
+const REQUEST_BYTES_MAX: u64 = 1 << 30;
+/// The leaders that a follower is assumed to receive full responses from at the same time.
+const BUSY_LEADERS: u64 = 2;
+
+/// The budgets that have no config.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerMemory {
+    /// The memory that the budgets follow. `None`: all have their defaults.
+    pub(super) limit_bytes: Option<u64>,
+    /// For small requests without records.
+    pub control_request_bytes: u64,
+    /// For the rebalance histories of one partition of `__consumer_offsets`.
+    pub journal_shard_bytes: u64,
+}
+
+impl Default for BrokerMemory {
+    fn default() -> Self {
+        Self { limit_bytes: None, control_request_bytes: 8 * MIB, journal_shard_bytes: MIB }
+    }
+}
+
+/// One row of the table.
+struct MemoryBudget {
+    /// Its config, or words for a budget that has none.
+    name: &'static str,
+    /// How many of this size can be full at the same time.
+    count: u64,
+    least_bytes: u64,
+    /// The size that the config has now.
+    bytes: u64,
+    set: fn(&mut BrokerConfig, u64),
+}
+
+fn row(name: &'static str, count: u64, least_bytes: u64, bytes: u64, set: fn(&mut BrokerConfig, u64)) -> MemoryBudget {
+    MemoryBudget { name, count, least_bytes, bytes, set }
+}
+
+/// The table of a broker's budgets. The schema registry, mirrors and replica repair work within those of requests and of followers.
+fn budgets(config: &BrokerConfig) -> [MemoryBudget; 12] {
+    let BrokerConfig { network, cleaner, replication, remote, offsets, transactions, share, memory, .. } = config;
+    let cleaners = u64::from(cleaner.enable);
+    let fetchers = BUSY_LEADERS * replication.fetchers as u64;
+    let shards = u64::try_from(offsets.topic_partitions).unwrap_or(1);
+    [
+        // One for requests, and one for responses that wait for their reader.
+        row(REQUESTS, 2, 4 * MIB, network.request_memory(), |it, bytes| it.network.request_memory_bytes = bytes),
+        row("requests without records", 1, 2 * MIB, memory.control_request_bytes, |it, bytes| {
+            it.memory.control_request_bytes = bytes;
+        }),
+        row("fetch.max.bytes", 1, MIB, network.fetch_bytes_max.into(), |it, bytes| {
+            it.network.fetch_bytes_max = bytes as u32;
+        }),
+        row(
+            "replica.fetch.response.max.bytes",
+            fetchers,
+            MIB,
+            replication.fetch_response_bytes_max.into(),
+            |it, bytes| {
+                it.replication.fetch_response_bytes_max = bytes as u32;
+            },
+        ),
+        row("log.cleaner.dedupe.buffer.size", cleaners, 4 * MIB, cleaner.dedupe_buffer_bytes, |it, bytes| {
+            it.cleaner.dedupe_buffer_bytes = bytes;
+        }),
+        row("log.cleaner.io.buffer.size", cleaners, 256 * KIB, cleaner.io_buffer_bytes as u64, |it, bytes| {
+            it.cleaner.io_buffer_bytes = bytes as usize;
+        }),
+        // An upload needs one part.
+        row(
+            "odradek.remote.upload.buffer.bytes",
+            remote.system_enable.into(),
+            8 * MIB,
+            remote.upload_buffer_bytes,
+            |it, bytes| {
+                it.remote.upload_buffer_bytes = bytes;
+            },
+        ),
+        row("offsets.load.buffer.size", 1, 256 * KIB, offsets.load_buffer_bytes as u64, |it, bytes| {
+            it.offsets.load_buffer_bytes = bytes as usize;
+        }),
+        row(
+            "transaction.state.log.load.buffer.size",
+            1,
+            256 * KIB,
+            transactions.load_buffer_bytes as u64,
+            |it, bytes| {
+                it.transactions.load_buffer_bytes = bytes as usize;
+            },
+        ),
+        row("share.coordinator.load.buffer.size", 1, 256 * KIB, share.load_buffer_bytes as u64, |it, bytes| {
+            it.share.load_buffer_bytes = bytes as usize;
+        }),
+        row("rebalance histories", shards, 32 * KIB, memory.journal_shard_bytes, |it, bytes| {
+            it.memory.journal_shard_bytes = bytes;
+        }),
+        // A controller may share the process. It takes this size itself.
+        row(LOG_CACHE, 1, log_cache_bytes(config), log_cache_bytes(config), |_, _| ()),
+    ]
+}
+
+/// The default cache of a controller's Raft log.
+fn default_log_cache_bytes(limit_bytes: u64) -> u64 {
+    (limit_bytes / 64).clamp(MIB, 4 * MIB)
+}
+
+fn log_cache_bytes(config: &BrokerConfig) -> u64 {
+    default_log_cache_bytes(config.memory.limit_bytes.unwrap_or(u64::MAX))
+}
+
+fn sum(budgets: &[MemoryBudget], size: impl Fn(&MemoryBudget) -> u64) -> u64 {
+    budgets.iter().map(|budget| budget.count.saturating_mul(size(budget))).fold(0, u64::saturating_add)
+}
+
+/// Explains that budgets of this sum leave less than a quarter of the memory for everything else, if they do.
+fn excess(sum_bytes: u64, limit_bytes: u64) -> Option<String> {
+    (sum_bytes > limit_bytes / 4 * 3).then(|| {
+        let [sum, limit] = [sum_bytes, limit_bytes].map(|bytes| bytes / MIB);
+        format!("the memory budgets add up to {sum} MiB, and this node has {limit} MiB in all")
+    })
+}
+
+impl BrokerConfig {
+    /// Sizes the budgets that are not configured, for a broker that has this much memory. Call it once.
+    pub fn follow_memory(&mut self, limit_bytes: u64) {
+        self.memory.limit_bytes = Some(limit_bytes);
+        let has_request_bytes = self.network.request_memory_bytes != 0;
+        let request_bytes = (limit_bytes / 16).clamp(REQUEST_BYTES_MIN, REQUEST_BYTES_MAX);
+        let is_set = |name: &str| if name == REQUESTS { has_request_bytes } else { self.effective.contains_key(name) };
+        let mut table = budgets(self);
+        let is_open = table.each_ref().map(|budget| !is_set(budget.name));
+        for (budget, is_open) in table.iter_mut().zip(is_open) {
+            if budget.name == REQUESTS {
+                budget.bytes = request_bytes;
+            } else if !is_open {
+                // The other budgets are sized as if this one had its default.
+                let default = super::broker_definition(budget.name).and_then(|definition| definition.default);
+                let default = default.and_then(|text| text.parse::<u64>().ok()).filter(|_| budget.name != LOG_CACHE);
+                budget.bytes = default.unwrap_or(budget.bytes);
+            }
+        }
+        let least = sum(&table, |budget| budget.least_bytes);
+        let wanted = sum(&table, |budget| budget.bytes).saturating_sub(least).max(1);
+        let granted = (limit_bytes / 2).saturating_sub(least).min(wanted);
+        for (budget, _) in table.iter().zip(is_open).filter(|(_, is_open)| *is_open) {
+            let range = u128::from(budget.bytes.saturating_sub(budget.least_bytes));
+            let part = u64::try_from(range * u128::from(granted) / u128::from(wanted)).unwrap_or(0);
+            (budget.set)(self, budget.least_bytes + part);
+        }
+    }
+
+    /// The memory that this broker and a controller in its process take if all their budgets are full.
+    pub fn memory_budget_bytes(&self) -> u64 {
+        let log_cache = self.effective.get(LOG_CACHE).and_then(|text| text.trim().parse::<u64>().ok());
+        let size = |budget: &MemoryBudget| log_cache.filter(|_| budget.name == LOG_CACHE).unwrap_or(budget.bytes);
+        // This config replaces the budget of requests, and leaves that of responses.
+        let queued = self.network.queued_request_bytes_max.unwrap_or(self.network.request_memory());
+        sum(&budgets(self), size).saturating_sub(self.network.request_memory()).saturating_add(queued)
+    }
+
+    /// Explains that the budgets do not fit into the memory that they follow, if they do not.
+    pub fn memory_excess(&self) -> Option<String> {
+        excess(self.memory_budget_bytes(), self.memory.limit_bytes?)
+    }
+}
+
+impl ControllerConfig {
+    /// Sizes the cache of the Raft log for a process that has this much memory, unless `properties` set it. Returns a warning if
+    /// their size does not fit.
+    pub fn follow_memory(&mut self, properties: &Properties, limit_bytes: u64) -> Option<ConfigWarning> {
+        let Some(entry) = properties.get(LOG_CACHE) else {
+            self.quorum.log_cache_bytes = default_log_cache_bytes(limit_bytes);
+            return None;
+        };
+        let problem = excess(self.quorum.log_cache_bytes, limit_bytes)?;
+        Some(ConfigWarning { is_unsafe: true, ..ConfigWarning::of(entry, problem) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Overrides;
+    use super::*;
+
+    const TIERED: &str = "remote.log.storage.system.enable=true\nodradek.remote.url=file:///store";
+
+    fn load(lines: &str) -> BrokerConfig {
+        let text = format!("node.id=1\ncontroller.quorum.voters=100@a:1\n{lines}");
+        BrokerConfig::load(&text, "f", &[]).expect("valid").0
+    }
+
+    fn within(limit_mib: u64, lines: &str) -> BrokerConfig {
+        let mut config = load(lines);
+        config.follow_memory(limit_mib * MIB);
+        config
+    }
+
+    fn sizes(config: &BrokerConfig) -> Vec<(&'static str, u64)> {
+        budgets(config).iter().map(|budget| (budget.name, budget.bytes)).collect()
+    }
+
+    #[test]
+    fn the_budgets_take_at_most_half_of_any_limit_and_grow_with_it() {
+        for lines in ["", TIERED, "num.replica.fetchers=2", "log.cleaner.enable=false"] {
+            let mut former = sizes(&within(1, lines));
+            for limit_mib in (64..2_048).step_by(13).chain([4_096, 65_536, 1 << 30]) {
+                let config = within(limit_mib, lines);
+                let sum = config.memory_budget_bytes();
+                assert!(sum <= limit_mib * MIB / 2, "{sum} bytes in {limit_mib} MiB with {lines}");
+                assert_eq!(config.memory_excess(), None);
+                let found = sizes(&config);
+                assert!(found.iter().zip(&former).all(|(now, before)| now >= before), "{found:?} after {former:?}");
+                former = found;
+            }
+        }
+    }
+
+    #[test]
+    fn enough_memory_leaves_the_defaults() {
+        for (limit_mib, request_mib) in [(1_024, 64), (8_192, 512), (65_536, 1_024)] {
+            let expected = load(&format!("{TIERED}\n{REQUESTS}={}", request_mib * MIB));
+            assert_eq!(sizes(&within(limit_mib, TIERED)), sizes(&expected), "{limit_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_size_that_is_set_applies_and_changes_no_other() {
+        let unset = sizes(&within(128, TIERED));
+        for (name, _) in unset.iter().filter(|(name, _)| name.contains('.') && *name != LOG_CACHE) {
+            let config = within(128, &format!("{TIERED}\n{name}={}", 100 * MIB));
+            let expected = unset.iter().map(|(other, bytes)| (*other, if other == name { 100 * MIB } else { *bytes }));
+            assert_eq!(sizes(&config), Vec::from_iter(expected));
+            assert!(config.memory_excess().is_some_and(|text| text.ends_with("has 128 MiB in all")), "{name}");
+        }
+        for name in ["queued.max.request.bytes", LOG_CACHE] {
+            assert!(within(128, &format!("{name}={}", 100 * MIB)).memory_excess().is_some(), "{name}");
+        }
+        assert_eq!(sizes(&within(128, &format!("{TIERED}\n{REQUESTS}=0"))), unset);
+        assert!(within(16, "").memory_excess().is_some());
+    }
+
+    #[test]
+    fn dynamic_configs_keep_the_budgets_that_they_do_not_set() {
+        let file = within(128, "");
+        let with = |name: &str, value: &str| {
+            file.with_dynamic(&Overrides::from([(name.to_owned(), value.to_owned())]), &Overrides::new()).0
+        };
+        assert_eq!(sizes(&with("log.retention.ms", "1000")), sizes(&file));
+        let raised = with("log.cleaner.dedupe.buffer.size", "134217728");
+        assert_eq!(raised.cleaner.dedupe_buffer_bytes, 128 * MIB);
+        assert!(raised.memory_excess().is_some());
+    }
+
+    #[test]
+    fn a_controller_takes_what_a_broker_leaves_for_it() {
+        let follow = |limit_mib: u64, line: &str| {
+            let text = format!("node.id=100\ncontroller.quorum.voters=100@a:1\n{line}");
+            let properties = Properties::load(&text, "f", &[]).expect("valid");
+            let (mut config, _) = ControllerConfig::from_properties(&properties).expect("valid");
+            let warning = config.follow_memory(&properties, limit_mib * MIB);
+            (config.quorum.log_cache_bytes, warning.is_some())
+        };
+        for limit_mib in [32, 128, 1_024] {
+            assert_eq!(follow(limit_mib, ""), (log_cache_bytes(&within(limit_mib, "")), false));
+        }
+        assert_eq!(follow(1_024, "").0, super::super::QuorumConfig::default().log_cache_bytes);
+        assert_eq!(follow(128, &format!("{LOG_CACHE}={}", 100 * MIB)), (100 * MIB, true));
+    }
+}
