@@ -108,6 +108,10 @@ impl Api {
         let timeout = api.config.network.request_timeout.max(request.timeout()).min(TIMEOUT_MAX);
         HandlerOutcome::waiting(async move {
             let _permit = permit;
+            if matches!(envelope.api_key, ApiKey::CreateTopics | ApiKey::CreatePartitions) {
+                let allowed = if request.timeout().is_zero() { timeout } else { request.timeout().min(timeout) };
+                api.topic_creator.wait_while_starting(allowed).await;
+            }
             match api.ask_controller(&context, envelope.api_key, envelope.version, body, timeout).await {
                 Ok(answer) => {
                     let errors = request.errors_in(answer.body.clone(), envelope.version);

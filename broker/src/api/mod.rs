@@ -121,7 +121,7 @@ pub struct Api {
     pub telemetry: Arc<ClientTelemetry>,
     fetch_sessions: FetchSessions,
     producer_ids: Arc<ProducerIds>,
-    topic_creator: Arc<TopicCreator>,
+    pub topic_creator: Arc<TopicCreator>,
     shared_responses: SharedResponses,
     quotas: ClientQuotas,
     traffic: traffic::TrafficCounters,

@@ -109,6 +109,8 @@ impl RunningBroker {
             never = self.report_offline_dirs() => match never {},
             never = self.report_full_dirs() => match never {},
             never = self.report_usage() => match never {},
+            never = self.report_memory() => match never {},
+            never = self.api.topic_creator.report_blocked() => match never {},
             first = self.replicas.failed() => Some(format!("no log directory is usable any more; {first}")),
         };
         let is_replaced = status.borrow().replaced.is_some();
@@ -149,6 +151,17 @@ impl RunningBroker {
             let offline = self.dirs.dirs().filter(|dir| dir.failure().is_some()).map(|dir| dir.id).collect();
             self.liveness.set_offline_log_dirs(offline);
             if failures.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Checks the memory budgets after each change of the dynamic configs.
+    async fn report_memory(&self) -> std::convert::Infallible {
+        let mut configs = self.api.live.subscribe();
+        loop {
+            super::process::report_memory(&self.api.live.current());
+            if configs.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }

@@ -11,6 +11,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
@@ -22,7 +23,7 @@ use odradek_common::{
 use odradek_metadata::balance::Goal;
 use odradek_metadata::plan::{Takers, Usage};
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
-use odradek_metadata::{Image, ResourceType};
+use odradek_metadata::{BrokerRegistration, Image, ResourceType};
 
 use crate::access::Access;
 use crate::balance::BalanceState;
@@ -41,6 +42,9 @@ use crate::topics::KeptTopicExpiry;
 /// The limit of records in one request, so that a Raft entry stays within some MiB. A topic of 10,000 partitions fits, with its
 /// configs.
 pub const RECORDS_PER_REQUEST_MAX: usize = 10_240;
+
+/// The time that brokers which start with the controller get to register.
+const BROKERS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a decision depends on beside its input and the metadata.
 pub struct Context<'a> {
@@ -253,6 +257,8 @@ pub struct Decider {
     pub(crate) overlay: Image,
     pub(crate) replicas: ReplicaIndex,
     pub(crate) liveness: Liveness,
+    /// Until this time, brokers that started with this controller may not have registered yet.
+    pub(crate) brokers_due: Instant,
     pub(crate) balance_due: Instant,
     /// The partition at which an unfinished balancing of the leaders continues.
     pub(crate) balance_from: Option<TopicIdPartition>,
@@ -289,6 +295,7 @@ impl Decider {
             voter_levels: BTreeMap::new(),
             token_index: TokenIndex::default(),
             token_check_due: now,
+            brokers_due: now + BROKERS_START_TIMEOUT,
             kept_expiry: KeptTopicExpiry::default(),
             balancer: BalanceState::new(&image, now),
             first_held: None,
@@ -321,6 +328,21 @@ impl Decider {
 
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Whether no broker can take new partitions, and one is expected to soon: it has registered and is not silent, or this
+    /// controller has only just become active.
+    pub fn awaits_broker(&self, now: Instant) -> bool {
+        let is_new = now < self.brokers_due;
+        let is_expected = |broker: &BrokerRegistration| {
+            let is_running = !broker.in_controlled_shutdown && !self.liveness.is_overdue(broker.id, now);
+            !broker.fenced_by_operator && (is_new || is_running)
+        };
+        let image = &self.overlay;
+        if image.brokers().next().is_none() {
+            return is_new;
+        }
+        !image.brokers().any(|broker| broker.is_active()) && image.brokers().any(|broker| is_expected(broker))
     }
 
     /// Notes an entry without records at `offset`: a leader's blank entry, or a change of the Raft membership.

@@ -7,8 +7,11 @@
 //! The controllers choose the numbers of partitions and replicas, unless this broker's own file does (KAFKA-19655).
 //!
 //! A topic is created with its client's rights and quota. The topics of coordinators are created with the broker's.
+//!
+//! A broker that is starting holds creations until it is unfenced, because the controller may have no other broker to choose.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +20,9 @@ use odradek_broker_core::share_state::SHARE_STATE_TOPIC;
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
 use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
 use odradek_common::{ApiError, ErrorCode};
+use odradek_metadata::Image;
 use odradek_metadata::registry::SCHEMAS_TOPIC;
-use odradek_node::World;
+use odradek_node::{World, log};
 use odradek_proto::broker::{ForwardRequest, RequestContext as ForwardedContext};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use odradek_wire::create_topics_response::CreateTopicsResponse;
@@ -36,6 +40,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest wait of a response for its topics.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time after a broker's start in which too few brokers are no problem yet, because others may be starting too.
+const START_GRACE: Duration = Duration::from_secs(10);
+/// The same in a cluster with several controllers, which is meant to have several brokers.
+const START_GRACE_OF_QUORUM: Duration = Duration::from_secs(120);
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 const VERSION: i16 = CreateTopicsRequest::MAX_VERSION;
 
 const SHARE_STATE_REPLICATION_FACTOR: &str = "share.coordinator.state.topic.replication.factor";
@@ -47,6 +57,8 @@ pub struct TopicCreator {
     controller: ControllerClient,
     /// The topics that are created in the background, so that the requests of many clients lead to one creation.
     in_creation: watch::Sender<BTreeSet<String>>,
+    /// The internal topics that clients have needed, and for which too few brokers are registered.
+    blocked: watch::Sender<BTreeSet<String>>,
     /// Whether a response waits for the topics that its request creates automatically. Kafka's does not.
     pub is_awaited: bool,
 }
@@ -59,7 +71,23 @@ impl TopicCreator {
         controller: ControllerClient,
         is_awaited: bool,
     ) -> Arc<Self> {
-        Arc::new(Self { world, config, cache, controller, in_creation: watch::Sender::default(), is_awaited })
+        let (in_creation, blocked) = Default::default();
+        Arc::new(Self { world, config, cache, controller, in_creation, blocked, is_awaited })
+    }
+
+    /// Waits until this broker can take new partitions, within a request's `timeout`. It does not wait for an operator.
+    pub async fn wait_while_starting(&self, timeout: Duration) {
+        let is_starting = |image: &Image| {
+            image
+                .broker(self.config.node_id)
+                .is_some_and(|own| own.fenced && !own.fenced_by_operator && !own.in_controlled_shutdown)
+        };
+        if is_starting(&self.cache.image()) {
+            let mut images = self.cache.subscribe();
+            let serves = async { images.wait_for(|image| !is_starting(image)).await.is_ok() };
+            // The rest of the time lets the controller's refusal reach the client.
+            let _ = self.world.timeout(timeout * 4 / 5, serves).await;
+        }
     }
 
     /// Creates topics with a client's rights, or else with the broker's. Returns a result for each, in order. A topic that exists
@@ -69,6 +97,7 @@ impl TopicCreator {
         client: Option<ForwardedContext>,
         topics: Vec<CreatableTopic>,
     ) -> Vec<Result<(), ApiError>> {
+        self.wait_while_starting(TIMEOUT).await;
         let timeout_ms = i32::try_from(TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let request = CreateTopicsRequest { topics, timeout_ms, ..CreateTopicsRequest::default() };
         let response = match self.ask_controller(client.unwrap_or_else(|| self.own_context()), &request, TIMEOUT).await
@@ -132,8 +161,44 @@ impl TopicCreator {
         let _ = self.world.timeout(RESPONSE_TIMEOUT, ended).await;
     }
 
-    /// Explains that a topic of coordinators needs more brokers than are registered, if it does.
+    /// Explains that an internal topic which a client needs requires more brokers than are registered, if it does. From then on,
+    /// [`Self::report_blocked`] reports the topic.
     pub fn too_few_brokers(&self, topic: &str) -> Option<String> {
+        let explanation = self.shortage(topic)?;
+        self.blocked.send_if_modified(|topics| topics.insert(topic.to_owned()));
+        Some(format!("{explanation}; start more brokers, or lower this config in the brokers' files"))
+    }
+
+    /// Reports each topic that [`Self::too_few_brokers`] has explained to `odradek status`, until it exists or can be created.
+    /// Brokers that are down stay registered, so a rolling restart causes no report.
+    pub async fn report_blocked(&self) -> Infallible {
+        let grace = if self.config.controllers.len() > 1 { START_GRACE_OF_QUORUM } else { START_GRACE };
+        let settled_at = self.world.instant() + grace;
+        let mut blocked = self.blocked.subscribe();
+        loop {
+            // The sender is a part of `self`.
+            let topics =
+                blocked.wait_for(|topics| !topics.is_empty()).await.map(|topics| (*topics).clone()).unwrap_or_default();
+            for topic in topics {
+                let exists = self.cache.image().topic_by_name(&topic).is_some();
+                match self.shortage(&topic) {
+                    Some(_) if !exists && self.world.instant() < settled_at => {}
+                    Some(cause) if !exists => tracing::error!(
+                        event = "topic.too_few_brokers", ongoing = %topic, cause,
+                        remedy = "start more brokers, or lower this config in the brokers' files and restart them",
+                        "clients wait for an internal topic"
+                    ),
+                    _ => {
+                        log::ended("topic.too_few_brokers", &topic, "the internal topic has enough brokers");
+                        self.blocked.send_if_modified(|topics| topics.remove(&topic));
+                    }
+                }
+            }
+            self.world.sleep(BLOCKED_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn shortage(&self, topic: &str) -> Option<String> {
         let (config, factor) = match topic {
             OFFSETS_TOPIC | SCHEMAS_TOPIC => {
                 ("offsets.topic.replication.factor", self.config.offsets.topic_replication_factor)
@@ -146,10 +211,7 @@ impl TopicCreator {
         };
         let brokers = self.cache.image().brokers().filter(|broker| !broker.decommissioning).count();
         (brokers < usize::try_from(factor).ok()?).then(|| {
-            format!(
-                "{topic} cannot be created: {config} is {factor}, and the cluster has {brokers} broker(s); start more \
-                 brokers, or lower this config in the brokers' files"
-            )
+            format!("{topic} cannot be created: {config} is {factor}, and the cluster has {brokers} broker(s)")
         })
     }
 

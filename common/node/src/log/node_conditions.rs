@@ -1,5 +1,5 @@
 //! The lasting conditions in this process that its node reports for `odradek status`: of security, disks, twins, the object store, queues,
-//! mirrors, the schema registry, and refused clients.
+//! mirrors, the schema registry, internal topics, and refused clients.
 //!
 //! Such a condition is an event at WARN or ERROR with `ongoing` or `recurring`, whose name begins with one of [`AREAS`]. It counts whatever the
 //! levels of the loggers are. Its `reason`, `cause` or `error` is shown to all who may describe the cluster.
@@ -33,6 +33,7 @@ const AREAS: &[&str] = &[
     "sasl.",
     "security.",
     "tls.",
+    "topic.too_few_brokers",
 ];
 /// A peer causes these, and any stranger can. They say nothing about the node.
 const PEER_FAILURES: &[&str] =

@@ -34,7 +34,7 @@ pub enum TroubleArea {
     Queue,
     Mirror,
     Registry,
-    /// Partitions of a broker refuse writes, or wait for a disk or for memory.
+    /// Partitions of a broker refuse writes, or wait for a disk or for memory, or an internal topic cannot be created.
     Writes,
     /// A second process wants a broker's id.
     Twin,
@@ -47,7 +47,7 @@ impl TroubleArea {
             Some("queue") => Self::Queue,
             Some("mirror") => Self::Mirror,
             Some("registry") => Self::Registry,
-            Some("disk" | "memory" | "replica") => Self::Writes,
+            Some("disk" | "memory" | "replica" | "topic") => Self::Writes,
             Some("broker") => Self::Twin,
             _ => Self::Security,
         }

@@ -30,6 +30,10 @@ const V1_OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for retries at brokers. The command line waits longer, and so receives the error that names the silent broker.
 pub(super) const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The longest wait for a broker that is starting, and the interval of its checks.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_INTERVAL: Duration = Duration::from_millis(25);
+
 /// One call in progress.
 pub struct Call {
     pub api: AdminApi,
@@ -128,6 +132,23 @@ impl Call {
         match self.version {
             AdminVersion::V1 => self.api.decider.decide(|decider, _| decider.answer(())).await.map_err(not_active),
             AdminVersion::V2 => Ok(()),
+        }
+    }
+
+    /// Waits while no broker can take new partitions and one is starting. It ends early enough for the caller to learn of a refusal.
+    pub async fn await_broker(&self) {
+        let AdminApi { world, node, decider, .. } = &self.api;
+        if node.view.image().brokers().any(|broker| broker.is_active()) {
+            return;
+        }
+        let began = world.instant();
+        let left = self.deadline.map(|deadline| deadline.saturating_since(began));
+        let until = began + left.map_or(START_TIMEOUT, |left| START_TIMEOUT.min(left * 4 / 5));
+        while world.instant() < until
+            && decider.decide(|decider, context| decider.answer(decider.awaits_broker(context.now.instant))).await
+                == Ok(true)
+        {
+            world.sleep(START_INTERVAL).await;
         }
     }
 

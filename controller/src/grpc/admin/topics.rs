@@ -30,6 +30,7 @@ type TopicResults = BTreeMap<String, Result<String, ApiError>>;
 
 pub async fn create(call: Call, request: proto::CreateTopicRequest) -> Result<proto::CreateTopicResponse, Status> {
     let topic = new_topic(&request, call.version)?;
+    call.await_broker().await;
     let decided = call.decide(request, move |decider, context, _| {
         decider.create_topics(context, &[topic], false).map(|outcomes| {
             let created = only(outcomes)?.result.map_err(|error| refusal(&error))?;
@@ -46,6 +47,7 @@ pub async fn create(call: Call, request: proto::CreateTopicRequest) -> Result<pr
 
 pub async fn create_all(call: Call, request: proto::BatchCreateTopicsRequest) -> Result<proto::TopicOutcomes, Status> {
     let topics = request.topics.iter().map(|topic| new_topic(topic, call.version)).collect::<Result<Vec<_>, _>>()?;
+    call.await_broker().await;
     let decided = call.decide(request, move |decider, context, request| {
         decider.create_topics(context, &topics, false).map(|outcomes| {
             let results = outcomes.into_iter().map(|one| (one.name, one.result.map(|created| created.id.to_string())));
@@ -206,6 +208,7 @@ pub async fn create_partitions(
     request: proto::CreatePartitionsRequest,
 ) -> Result<proto::CreatePartitionsResponse, Status> {
     let wanted = new_partitions(request.clone())?;
+    call.await_broker().await;
     let decided = call.decide(request, move |decider, context, request| {
         decider.create_partitions(context, &[wanted], false).map(|outcomes| match only(outcomes)?.result {
             Ok(()) => Ok(Default::default()),
@@ -221,6 +224,7 @@ pub async fn create_partitions_of_all(
     request: proto::BatchCreatePartitionsRequest,
 ) -> Result<proto::TopicOutcomes, Status> {
     let wanted = request.topics.iter().cloned().map(new_partitions).collect::<Result<Vec<_>, _>>()?;
+    call.await_broker().await;
     let decided = call.decide(request, move |decider, context, request| {
         decider.create_partitions(context, &wanted, false).map(|outcomes| {
             let results = outcomes.into_iter().map(|one| (one.name, one.result.map(|()| String::new())));
