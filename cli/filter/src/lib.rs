@@ -5,10 +5,12 @@
 
 mod condition;
 pub mod field;
+mod header;
 pub mod number;
 mod record;
 pub mod sql;
 
 pub use condition::FieldCondition;
 pub use field::{FieldError, FieldPath};
+pub use header::HeaderNumber;
 pub use record::{FilterTerms, PatternError, RecordFilter};

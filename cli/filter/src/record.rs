@@ -2,7 +2,7 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::FieldCondition;
+use crate::{FieldCondition, HeaderNumber};
 
 /// The terms of a filter, which must all match.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +67,9 @@ impl RecordFilter {
     ) -> bool {
         let has_header = |wanted: &String| {
             headers.clone().any(|(name, value)| match wanted.split_once('=') {
-                Some(wanted) => name == wanted.0.as_bytes() && value == Some(wanted.1.as_bytes()),
+                Some(wanted) => {
+                    name == wanted.0.as_bytes() && value.is_some_and(|value| is_value(name, value, wanted.1))
+                }
                 None => name == wanted.as_bytes(),
             })
         };
@@ -80,4 +82,9 @@ impl RecordFilter {
             && self.patterns.iter().all(contains)
             && self.terms.conditions.iter().all(|condition| condition.holds_for(value.unwrap_or_default()))
     }
+}
+
+/// Whether a header has this text, or the binary number that it spells.
+fn is_value(name: &[u8], value: &[u8], wanted: &str) -> bool {
+    value == wanted.as_bytes() || HeaderNumber::of(name, value).is_some_and(|number| number.to_string() == wanted)
 }

@@ -13,7 +13,7 @@ mod record;
 mod search;
 
 pub use matcher::RecordMatcher;
-pub use odradek_filter::{FieldCondition, FilterTerms, PatternError, RecordFilter, number, sql};
+pub use odradek_filter::{FieldCondition, FilterTerms, HeaderNumber, PatternError, RecordFilter, number, sql};
 pub use record::{DecodedRecord, RecordHeaders, RecordView};
 pub use search::{
     BATCH_BYTES_MAX, OffsetRanges, RowWriter, ScanOutcome, Search, SearchCounts, SearchOrder, SearchRound, SkippedBatch,

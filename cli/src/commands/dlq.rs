@@ -10,6 +10,7 @@ use odradek_client::text::time;
 use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG, TransactionOutcome};
 use odradek_operations::dead_letters::{self, LetterOriginal};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
+use odradek_transfer::HeaderNumber;
 use serde::Serialize;
 
 use self::reader::{SelectedLetter, SelectedLetters};
@@ -200,7 +201,7 @@ fn details(context: &Context, report: &LetterReport) -> Page {
         if let Some(record) = &one.record {
             let lost = "unknown, like the headers: the record is deleted";
             fields.push(("timestamp", record.timestamp_ms.map_or(lost.to_owned(), |at| context.output.time(at))));
-            fields.extend(record.headers.iter().map(|one| ("header", format!("{}={}", one.name, content(&one.value)))));
+            fields.extend(record.headers.iter().flat_map(|one| header_fields(context.output, one)));
             fields.extend([("key", content(&record.key)), ("value", content(&record.value))]);
         } else {
             fields.push(("value", "unknown: the record is deleted, and the letter has no copy".to_owned()));
@@ -208,6 +209,20 @@ fn details(context: &Context, report: &LetterReport) -> Page {
         page = page.lines((index > 0).then(String::new)).fields(fields);
     }
     page
+}
+
+/// For people, a binary number is shown as digits, and a stack trace on its lines.
+fn header_fields(format: OutputFormat, header: &JsonHeader) -> Vec<(&'static str, String)> {
+    let name = &header.name;
+    let text = format!("{name}={}", content(&header.value));
+    if format != OutputFormat::Text {
+        return vec![("header", text)];
+    }
+    if let Some(number) = header.value.bytes().and_then(|value| HeaderNumber::of(name.as_bytes(), value)) {
+        return vec![("header", format!("{name}={number}"))];
+    }
+    let labels = std::iter::once("header").chain(std::iter::repeat(""));
+    labels.zip(text.lines().map(|line| line.replace('\t', "    "))).collect()
 }
 
 /// A key or a value in a table.
@@ -222,4 +237,19 @@ pub(super) fn cell(context: &Context, field: &JsonField) -> String {
 fn content(field: &JsonField) -> String {
     let Some(bytes) = field.bytes() else { return "null".to_owned() };
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_of_spring_are_readable() {
+        let shown = |name: &str, value: &'static [u8]| {
+            let header = JsonHeader { name: name.to_owned(), value: JsonField::value(Some(value.into())) };
+            Vec::from_iter(header_fields(OutputFormat::Text, &header).into_iter().map(|(_, line)| line))
+        };
+        assert_eq!(shown("kafka_dlt-original-partition", &[0, 0, 0, 7]), ["kafka_dlt-original-partition=7"]);
+        assert_eq!(shown("trace", b"Oops\n\tat A.b\n"), ["trace=Oops", "    at A.b"]);
+    }
 }

@@ -10,6 +10,7 @@ mod template;
 
 use futures::future::LocalBoxFuture;
 use odradek_client::error::ClientError;
+pub use odradek_filter::HeaderNumber;
 use odradek_terminal::Context;
 
 use crate::args::records::TopicCopyArgs;

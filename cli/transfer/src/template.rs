@@ -5,6 +5,7 @@ use std::io::Write;
 
 use clap::ValueEnum;
 use odradek_client::text::time;
+use odradek_filter::HeaderNumber;
 use odradek_filter::field::FieldPath;
 use odradek_records::{Record, RecordHeader};
 
@@ -81,6 +82,14 @@ pub struct ContentStyle {
 }
 
 impl ContentStyle {
+    /// A terminal shows a binary number as digits.
+    fn write_header(&self, out: &mut impl Write, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        match value.and_then(|value| HeaderNumber::of(name, value)) {
+            Some(number) if self.is_terminal => write!(out, "{number}"),
+            _ => self.write(out, value),
+        }
+    }
+
     fn write(&self, out: &mut impl Write, content: Option<&[u8]>) -> io::Result<()> {
         let Some(content) = content else { return out.write_all(self.null.as_bytes()) };
         if !self.is_terminal {
@@ -212,7 +221,7 @@ impl Template {
                 }
                 TemplatePart::Header(name) => {
                     let header = record.headers.iter().rfind(|header| header.key == *name);
-                    style.write(out, header.and_then(|header| header.value.as_deref()))?;
+                    style.write_header(out, name.as_bytes(), header.and_then(|header| header.value.as_deref()))?;
                 }
                 TemplatePart::Headers { between } => write_headers(out, &record.headers, *between, style)?,
             }
@@ -293,7 +302,7 @@ fn write_headers(out: &mut impl Write, headers: &[RecordHeader], between: u8, st
         }
         style.write(out, Some(&header.key))?;
         out.write_all(&[between])?;
-        style.write(out, header.value.as_deref())?;
+        style.write_header(out, &header.key, header.value.as_deref())?;
     }
     Ok(())
 }
@@ -373,5 +382,16 @@ mod tests {
         );
         assert_eq!(printed(&Template::line(Some(b":")), &full), "k:värde\n");
         assert_eq!(printed(&Template::line(None), &full), "värde\n");
+    }
+
+    #[test]
+    fn only_a_terminal_shows_a_binary_header_as_a_number() {
+        let bytes = 4711_i64.to_be_bytes();
+        for (is_terminal, expected) in [(true, &b"4711"[..]), (false, &bytes[..])] {
+            let mut out: Vec<u8> = Vec::new();
+            let style = ContentStyle { null: String::new(), is_terminal };
+            style.write_header(&mut out, b"kafka_dlt-original-offset", Some(&bytes[..])).expect("written");
+            assert_eq!(out, expected);
+        }
     }
 }

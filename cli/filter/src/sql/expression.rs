@@ -7,7 +7,7 @@ use regex::bytes::Regex;
 
 use super::{QueryRecord, SqlValue};
 use crate::field::unquoted;
-use crate::{FieldPath, number};
+use crate::{FieldPath, HeaderNumber, number};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Column {
@@ -113,7 +113,8 @@ impl Expression {
             Self::Column(Column::Offset) => SqlValue::Integer(record.numbers().offset),
             Self::Column(Column::Size) => SqlValue::Integer(record.stored_bytes() as i64),
             Self::Column(Column::Headers) => SqlValue::Json(headers_json(record).into()),
-            Self::Column(Column::Key | Column::Value) | Self::Header(_) => SqlValue::of_bytes(self.bytes(record)),
+            Self::Column(Column::Key | Column::Value) => SqlValue::of_bytes(self.bytes(record)),
+            Self::Header(name) => header_value(name.as_bytes(), self.bytes(record)),
             Self::Literal(literal) => literal.borrowed(),
             Self::Field { of, path, unquotes } => {
                 fn field<'v>(path: &FieldPath, json: &'v [u8], unquotes: bool) -> SqlValue<'v> {
@@ -174,11 +175,12 @@ impl Expression {
         }
     }
 
-    /// The stored bytes of a key or value that is compared with bytes, so `key = x'0000002a'` finds a key that is decoded.
+    /// The stored bytes of a key, value or header that is compared with bytes, so `key = x'0000002a'` finds a key that is decoded.
     fn stored<'a>(&self, record: &'a impl QueryRecord, other: &SqlValue<'_>) -> Option<SqlValue<'a>> {
         match (self, other) {
             (Self::Column(Column::Key), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(record.stored_key())),
             (Self::Column(Column::Value), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(record.stored_value())),
+            (Self::Header(_), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(self.bytes(record))),
             _ => None,
         }
     }
@@ -220,10 +222,17 @@ fn decided_by(deciding: bool, truths: impl Iterator<Item = Option<bool>>) -> Opt
     result
 }
 
+fn header_value<'a>(name: &[u8], value: Option<&'a [u8]>) -> SqlValue<'a> {
+    match value.and_then(|value| HeaderNumber::of(name, value)) {
+        Some(number) => SqlValue::Integer(number.value()),
+        None => SqlValue::of_bytes(value),
+    }
+}
+
 fn headers_json(record: &impl QueryRecord) -> String {
     let string = |text: Cow<'_, str>| serde_json::Value::from(text).to_string();
     let member = |(name, value): (&[u8], Option<&[u8]>)| {
-        let value = value.map_or_else(|| "null".to_owned(), |value| string(SqlValue::of_bytes(Some(value)).text()));
+        let value = value.map_or_else(|| "null".to_owned(), |value| string(header_value(name, Some(value)).text()));
         format!("{}:{value}", string(String::from_utf8_lossy(name)))
     };
     format!("{{{}}}", record.headers().map(member).collect::<Vec<_>>().join(","))

@@ -33,7 +33,8 @@ pub fn separators_have_escapes_and_are_required(operator: &Operator) -> anyhow::
     operator.ok(&format!("{prices} | odradek produce prices --format csv -K ';'"))?;
     operator.ok(r"(printf 'B;1,5\n'; sleep 0.2; printf 'C;2\n') | odradek produce prices --format csv")?;
     operator.ok(r"printf 'D\t3\r\n' | iconv -t UTF-16 | odradek produce prices --format csv")?;
-    operator.prints("odradek consume prices -e --format '<%k=%v>'", "<A-17=12,50><B=1,5><C=2><D=3>")?;
+    operator.mentions("echo 'E,x;y' | odradek produce prices --format csv", 0, "the comma is used")?;
+    operator.prints("odradek consume prices -e --format '<%k=%v>'", "<A-17=12,50><B=1,5><C=2><D=3><E=x;y>")?;
     operator.mentions(&format!("{rows} | odradek produce rows -K ,"), 0, "--format csv")
 }
 

@@ -102,7 +102,14 @@ impl Action for ResetOffsets {
             };
             unfinished = super::queue::discarded(v, name, Backlog::count(&v.cluster().await?, name, new_offset).await);
         }
-        let preview = with_moves(v, Preview::new(plan.clone(), headline, audit), &plan)
+        let future = (position.kind == ResetKind::Timestamp && position.value > v.now_ms).then(|| {
+            let english = "This time is in the future. Where no record is that late, the group moves to the end.";
+            ActionEffect::warn(
+                v.t("future", "未来"),
+                v.t(english, "该时间在未来。没有这么晚的记录时，该组将移到末端。"),
+            )
+        });
+        let preview = with_moves(v, Preview::new(plan.clone(), headline, audit).effects(future), &plan)
             .effects(unfinished)
             .undo(undo_note(v).await)
             .command(v.console.command_on(&["group", "reset-offsets"], &[name], &[&flags[..], &["--execute"]].concat()))

@@ -3,8 +3,9 @@
 use odradek_client::kafka::Isolation;
 use odradek_client::kafka::consumer::{Consumer, FetchLimits};
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
-use odradek_records::Record;
+use odradek_records::{Record, RecordHeader};
 use odradek_schemas::{Content, RecordPart};
+use odradek_search::HeaderNumber;
 
 use super::produce::SendAgain;
 use super::request::{RecordReading, choice};
@@ -14,6 +15,7 @@ use crate::prelude::*;
 
 const SHOWN_BYTES: usize = 64 << 10;
 const HEADERS_SHOWN: usize = 200;
+const HEADER_LINE_CHARS: usize = 1000;
 
 /// The record that a URL names.
 pub struct StoredRecord {
@@ -151,7 +153,7 @@ fn headers_section(v: &Visit, record: &Record) -> Markup {
                 @for header in record.headers.iter().take(HEADERS_SHOWN) {
                     tr {
                         td.mono { (rows::raw_line(v, Some(&header.key), 120)) }
-                        td.mono.cell { (rows::raw_line(v, header.value.as_deref(), 1000)) }
+                        td.mono.cell.header { (header_value(v, header)) }
                     }
                 }
             }
@@ -159,6 +161,20 @@ fn headers_section(v: &Visit, record: &Record) -> Markup {
     };
     let cut = tr!(v, "the first {HEADERS_SHOWN} of {count}", "共 {count} 个，显示前 {HEADERS_SHOWN} 个");
     ui::section(title, if count > HEADERS_SHOWN { cut } else { String::new() }, ui::scroll(title, table))
+}
+
+/// A stack trace keeps its lines, and a binary number is shown as one.
+fn header_value(v: &Visit, header: &RecordHeader) -> Markup {
+    let Some(value) = header.value.as_deref() else { return rows::raw_line(v, None, 0) };
+    let content = Content::plain(value);
+    let text = content.display().1;
+    match (HeaderNumber::of(&header.key, value), text.as_deref()) {
+        (Some(HeaderNumber::Time(at)), _) if at >= 0 => html! { (at) " " span.soft { (v.time_both(at)) } },
+        (None, Some(text)) if text.contains('\n') || text.len() > HEADER_LINE_CHARS => {
+            ui::block(text.replace("\r\n", "\n"), SHOWN_BYTES)
+        }
+        _ => rows::header_line(v, &header.key, Some(value), HEADER_LINE_CHARS),
+    }
 }
 
 /// The type and the file's name never let a browser render the bytes.

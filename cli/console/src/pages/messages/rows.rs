@@ -3,7 +3,7 @@
 use odradek_schemas::{Content, ContentFormat, DecodeProblem, SchemaId, indented};
 use odradek_search::export::hex;
 use odradek_search::sql::SqlValue;
-use odradek_search::{DecodedRecord, RowWriter};
+use odradek_search::{DecodedRecord, HeaderNumber, RowWriter};
 
 use super::DOWNLOAD_PATH;
 use super::produce::SendAgain;
@@ -103,7 +103,7 @@ fn record_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, may_w
                         p.soft {
                             (v.t("Headers:", "消息头："))
                             @for (name, value) in view.headers.take(HEADERS_SHOWN) {
-                                " " code { (raw_line(v, Some(name), KEY_CHARS)) "=" (raw_line(v, value, KEY_CHARS)) }
+                                " " code { (raw_line(v, Some(name), KEY_CHARS)) "=" (header_line(v, name, value, KEY_CHARS)) }
                             }
                             @if header_count > HEADERS_SHOWN { " …" }
                         }
@@ -144,6 +144,14 @@ pub fn line(v: &Reader, content: Option<&Content<'_>>, chars_max: usize, absent:
 /// The start of bytes that no schema describes.
 pub fn raw_line(v: &Reader, bytes: Option<&[u8]>, chars_max: usize) -> Markup {
     line(v, bytes.map(Content::plain).as_ref(), chars_max, "null")
+}
+
+/// The start of a header's value.
+pub fn header_line(v: &Reader, name: &[u8], value: Option<&[u8]>, chars_max: usize) -> Markup {
+    match value.and_then(|value| HeaderNumber::of(name, value)) {
+        Some(number) => html! { (number.value()) },
+        None => raw_line(v, value, chars_max),
+    }
 }
 
 fn hex_line(bytes: &[u8], chars_max: usize) -> Markup {

@@ -9,6 +9,9 @@ use super::delete::DeleteTopics;
 use crate::prelude::*;
 use crate::watch::{ClusterSnapshot, TopicSummary};
 
+/// The producers and the groups that a row names. The page of the topic has all.
+const NAMES_SHOWN: usize = 2;
+
 pub async fn list(v: &Visit) -> PageResult {
     let snapshot = v.console.watcher.ready().await;
     let search = v.param("q").trim();
@@ -43,10 +46,13 @@ fn is_shown(topic: &TopicSummary, show: &str) -> bool {
     }
 }
 
+/// A compacted topic is never called unused. It keeps the state of a registry, a connector or a stream, which reads it without a group.
 fn is_unused(topic: &TopicSummary) -> bool {
     let TopicSummary { rates, groups, producers, .. } = topic;
     let is_idle = rates.records_in == Some(0.0) && rates.bytes_out.unwrap_or(0.0) == 0.0;
-    !topic.is_internal && is_idle && groups.is_empty() && producers.is_empty()
+    let is_compacted = |(name, value): &(String, String)| name == "cleanup.policy" && value.contains("compact");
+    let keeps_state = topic.is_internal || topic.name == "_schemas" || topic.own_configs.iter().any(is_compacted);
+    !keeps_state && is_idle && groups.is_empty() && producers.is_empty()
 }
 
 fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
@@ -143,7 +149,7 @@ fn table(v: &Visit, rows: &[&TopicSummary]) -> Markup {
     };
     let rate = |rate: Option<f64>| rate.filter(|rate| *rate > 0.0).map(|rate| v.byte_rate(rate)).unwrap_or_default();
     let growth = |bytes: Option<u64>| bytes.filter(|bytes| *bytes > 0).map(|bytes| v.bytes(bytes)).unwrap_or_default();
-    Table::new(v, v.t("Topics", "主题"), rows.iter().copied())
+    let table = Table::new(v, v.t("Topics", "主题"), rows.iter().copied())
         .text(v.t("Topic", "主题"), |topic| name_cell(v, topic))
         .sort("name", |topic| &topic.name)
         .number(v.t("Partitions", "分区"), |topic| v.number(topic.partitions.len()))
@@ -159,11 +165,13 @@ fn table(v: &Visit, rows: &[&TopicSummary]) -> Markup {
         .number(v.t("Read", "读取"), |topic| rate(topic.rates.bytes_out))
         .sort("read", |topic| topic.rates.bytes_out)
         .prose(v.t("Producers", "生产者"), |topic| producers_cell(v, topic))
-        .prose(v.t("Groups", "消费组"), |topic| ui::some_of(v, topic.groups.iter().map(|group| ui::group(group))))
-        .prose(v.t("Own configs", "自定义配置"), |topic| configs_cell(v, topic))
+        .prose(v.t("Groups", "消费组"), |topic| {
+            ui::first_of(v, NAMES_SHOWN, topic.groups.iter().map(|group| ui::group(group)))
+        })
         .sorted("name")
         .empty(v.t("No topic matches.", "没有匹配的主题。"))
-        .render()
+        .render();
+    html! { div.topics { (table) } }
 }
 
 fn name_cell(v: &Visit, topic: &TopicSummary) -> Markup {
@@ -180,17 +188,20 @@ fn name_cell(v: &Visit, topic: &TopicSummary) -> Markup {
         @if let Some((count, tone, text)) = trouble.into_iter().find(|(count, ..)| *count > 0) {
             " " (ui::tag(tone, format!("{} {text}", v.number(count))))
         }
+        @if !topic.own_configs.is_empty() { " " (own_configs(topic)) }
     }
 }
 
 fn producers_cell(v: &Reader, topic: &TopicSummary) -> Markup {
     let clients =
         std::collections::BTreeSet::from_iter(topic.producers.iter().filter_map(|one| one.client_id.as_ref()));
-    ui::some_of(v, clients.into_iter().map(|client| ui::text_up_to(client, 40)))
+    ui::first_of(v, NAMES_SHOWN, clients.into_iter().map(|client| ui::text_up_to(client, 40)))
 }
 
-fn configs_cell(v: &Reader, topic: &TopicSummary) -> Markup {
+/// One line below the name. Its title has the part that does not fit.
+fn own_configs(topic: &TopicSummary) -> Markup {
     let config =
-        |(name, value): &(String, String)| html! { (name) " " (ui::text_up_to(readable_value(name, value), 24)) };
-    html! { span.soft { (ui::some_of(v, topic.own_configs.iter().map(config))) } }
+        |(name, value): &(String, String)| format!("{name} {}", ui::plain_up_to(readable_value(name, value), 24));
+    let text = Vec::from_iter(topic.own_configs.iter().map(config)).join(", ");
+    html! { div.own.soft title=(text) { span { (text) } } }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_terminal::csv::{CsvError, CsvReader, SeparatorSearch, declared_separator};
+use odradek_terminal::output;
 
 use super::lines::LineRounds;
 
@@ -25,15 +26,25 @@ impl CsvRows {
             return Ok(());
         }
         let mut search = SeparatorSearch::new(2..=2, |_| true);
+        let mut are_commas_likely = true;
         let found = loop {
             let Some(lines) = rounds.look_ahead().await else { break search.finish() };
+            are_commas_likely &= lines.iter().all(|line| begins_as_comma_row(line));
             if let Some(found) = lines.iter().find_map(|line| search.push(line).transpose()) {
                 break found;
             }
         };
-        let separator = found.map_err(|error| {
-            ClientError::failed(format!("standard input: {error}; name one with --key-separator. Nothing was written"))
-        })?;
+        let separator = match found {
+            Ok(separator) => separator,
+            Err(error @ CsvError::Ambiguous { one: b',', .. }) if are_commas_likely => {
+                output::note(&format!("warning: {error}; the comma is used, and --key-separator names another one"));
+                b','
+            }
+            Err(error) => {
+                let message = format!("standard input: {error}; name one with --key-separator. Nothing was written");
+                return Err(ClientError::failed(message));
+            }
+        };
         self.reader = CsvReader::new(separator, 2..=2);
         Ok(())
     }
@@ -56,6 +67,15 @@ impl CsvRows {
             return Err(ClientError::failed("standard input ends in a quoted cell; its row was not written"));
         }
         Ok(())
+    }
+}
+
+/// Whether the first separator of a line, if it has any, is a comma that is neither that of `12,50` nor that of `Doe, J`.
+fn begins_as_comma_row(line: &[u8]) -> bool {
+    let Some(at) = line.iter().position(|byte| b",;\t".contains(byte)) else { return true };
+    match line.split_at(at) {
+        ([.., b'0'..=b'9'], [b',', b'0'..=b'9', ..]) | (_, [b',', b' ', ..]) => false,
+        (_, rest) => rest.starts_with(b","),
     }
 }
 

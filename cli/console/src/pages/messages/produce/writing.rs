@@ -163,7 +163,7 @@ impl RecordWrite {
         let value = schemas::decode(v, &self.topic, stored, RecordPart::Value, ContentFormat::Automatic).await;
         let headers = html! {
             @for (name, value) in self.record.headers.iter().take(20) {
-                code { (rows::raw_line(v, Some(name), 48)) "=" (rows::raw_line(v, value.as_deref(), 48)) } " "
+                code { (rows::raw_line(v, Some(name), 48)) "=" (rows::header_line(v, name, value.as_deref(), 48)) } " "
             }
             @if self.record.headers.is_empty() { (v.t("none", "无")) } @else if self.record.headers.len() > 20 { "…" }
         };
