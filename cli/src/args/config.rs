@@ -1,7 +1,7 @@
 //! Arguments of `odradek config`.
 
 use clap::Subcommand;
-use odradek_client::text::units::config_value;
+use odradek_client::text::units::{bracketed_items, config_value};
 pub use odradek_operations::cluster::configs::ConfigOwnerKind;
 
 use super::ArgError::{self, Expected};
@@ -118,9 +118,10 @@ fn configured(text: &str) -> Result<ConfigOwner, ArgError> {
 fn config_edit(text: &str) -> Result<ConfigEdit, ArgError> {
     let (name, value) = pair(text).map_err(|_| Expected("NAME=VALUE, NAME+=ITEMS or NAME-=ITEMS"))?;
     let stripped = |end| name.strip_suffix(end).filter(|name: &&str| !name.is_empty()).map(str::to_owned);
+    let items = |name: &str| bracketed_items(name, &value).unwrap_or(&value).to_owned();
     Ok(match (stripped('+'), stripped('-')) {
-        (Some(name), _) => ConfigEdit::Append(name, value),
-        (None, Some(name)) => ConfigEdit::Subtract(name, value),
+        (Some(name), _) => ConfigEdit::Append(name.clone(), items(&name)),
+        (None, Some(name)) => ConfigEdit::Subtract(name.clone(), items(&name)),
         (None, None) => ConfigEdit::Set(name.clone(), config_value(&name, &value)?),
     })
 }

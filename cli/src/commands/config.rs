@@ -9,6 +9,7 @@ use odradek_client::error::ClientError;
 use odradek_client::text::units::config_text;
 use odradek_common::ErrorCode;
 use odradek_operations::cluster::configs::changes::with_near_config;
+use odradek_operations::cluster::configs::effect::ineffective;
 use odradek_operations::cluster::configs::owner_of;
 use odradek_operations::cluster::selection;
 use odradek_operations::cluster::{ClusterAdmin, configs};
@@ -104,6 +105,13 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
         let resource = found.resource?;
         let kind = kinds.into_iter().find(|kind| i32::from(kind.code()) == resource.r#type)?;
         let resource = owner_text(&ConfigOwner { kind, name: resource.name.unwrap_or_default() });
+        if kind == ConfigOwnerKind::Broker {
+            let set =
+                found.configs.iter().map(|(name, value)| change(name.clone(), ConfigOperation::Set, value.clone()));
+            for config in ineffective(kind, &Vec::from_iter(set)) {
+                output::note(&format!("warning: {resource}: {config}"));
+            }
+        }
         Some(OwnerEntry { resource, configs: found.configs.into_iter().collect() })
     });
     let listing = ConfigsReport { resources: resources.collect() };

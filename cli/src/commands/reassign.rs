@@ -1,6 +1,7 @@
 //! `odradek reassign`.
 
 mod disks;
+mod factors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,6 +19,7 @@ use odradek_proto::admin::{
 use odradek_terminal::output::{self, OutputFormat, Page, Table, ids};
 use serde::{Deserialize, Serialize};
 
+use self::factors::LoweredFactors;
 use super::Context;
 use super::disk_outlook::{self, DiskOutlookEntry};
 use super::elect::{OutcomeEntry, failure, outcome_table, partitions};
@@ -227,7 +229,9 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
     if command.dry_run {
         return preview(context, &reassignments, options).await;
     }
+    let lowered = LoweredFactors::find(context, &reassignments).await?;
     let mut outcomes = moves::start(context, &reassignments, options).await?;
+    lowered.warn(&outcomes);
     disk_moves::start_after(context, &to_disks, &mut outcomes).await?;
     report(context, outcomes, "begun", command.watch)?;
     if command.watch {
@@ -251,6 +255,7 @@ struct PreviewReport {
 
 async fn preview(context: &Context, wanted: &[Reassignment], options: MoveOptions<'_>) -> Result<(), ClientError> {
     let response = moves::preview(context, wanted, options).await?;
+    LoweredFactors::find(context, wanted).await?.warn(&response.partitions);
     let partitions = response.partitions.into_iter().map(OutcomeEntry::from).collect();
     let preview = PreviewReport { partitions, disks: disk_outlook::entries(&response.disks) };
     output::print(context.output, &preview, |preview| {

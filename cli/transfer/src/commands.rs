@@ -4,6 +4,7 @@ pub mod consume;
 pub mod copy;
 pub(crate) mod perf;
 pub(crate) mod produce;
+mod routing;
 pub mod unasked;
 
 use odradek_terminal::{Context, denials};

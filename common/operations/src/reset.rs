@@ -9,6 +9,7 @@ use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::admin::error_of;
 use odradek_client::error::ClientError;
 use odradek_client::relay::{Relay, records, status::status};
+use odradek_client::text::time::EPOCH_SECONDS;
 use odradek_common::TopicId;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin::{
@@ -154,9 +155,15 @@ pub async fn reset_offsets(
     admin: &mut ClusterAdmin,
     group: &str,
     is_share: bool,
-    resets: Vec<OffsetReset>,
+    mut resets: Vec<OffsetReset>,
     validate_only: bool,
 ) -> Result<ResetOffsetsResponse, ClientError> {
+    // The API takes ten digits for seconds. For such a time in early 1970, an earlier one skips no record.
+    for reset in &mut resets {
+        if reset.kind() == ResetKind::Timestamp && EPOCH_SECONDS.contains(&reset.value()) {
+            reset.value = Some(EPOCH_SECONDS.start - 1);
+        }
+    }
     let subject = format!("group {group}");
     let request = |resets, validate_only| ResetOffsetsRequest {
         group: Some(group.to_owned()),

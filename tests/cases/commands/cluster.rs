@@ -7,6 +7,7 @@ mod health;
 mod lag;
 mod losses;
 mod screens;
+mod surprises;
 
 use anyhow::Context;
 use odradek_tests::cluster::Permit;

@@ -8,6 +8,7 @@ mod deleting;
 mod finding;
 mod following;
 pub mod operator;
+mod placing;
 mod producing;
 mod rates;
 
@@ -52,6 +53,8 @@ stories! {
     producing::habits_of_other_producers_work,
     producing::files_of_other_tools_are_read,
     producing::unasked_effects_are_named,
+    placing::writers_follow_the_partitioner_of_a_topic,
+    placing::an_import_says_when_its_partitions_do_not_fit,
     deleting::a_deletion_has_a_preview_and_refuses_the_future,
     finding::a_key_is_found_in_a_topic_that_has_grown,
     finding::only_committed_transactions_are_read,

@@ -2,6 +2,7 @@
 
 use odradek_client::error::ClientError;
 use odradek_operations::cluster::configs::changes::ConfigAlteration;
+use odradek_operations::cluster::configs::effect::ineffective;
 use odradek_operations::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_proto::admin::ConfigChange;
 use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
@@ -18,6 +19,9 @@ struct ConfigChangeReport {
     matched: Vec<String>,
     configs: Vec<String>,
     changed: bool,
+    /// Those of `configs` that are stored, but that nothing reads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    without_effect: Vec<String>,
     /// Only in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<ConfigLoss>,
@@ -50,10 +54,22 @@ pub async fn alter(
         }
         alteration(false).send(&mut admin).await?;
     }
+    let mut without_effect = Vec::new();
+    for config in ineffective(of.kind, &changes) {
+        output::note(&format!("warning: {config}"));
+        without_effect.push(config.name);
+    }
     let configs: Vec<String> = changes.into_iter().map(|change| change.name).collect();
     let cluster = context.target()?.label();
     let verb = if validate_only { "could change" } else { "changed" };
-    let done = ConfigChangeReport { resource: owner_text(of), matched, configs, changed: !validate_only, loss };
+    let done = ConfigChangeReport {
+        resource: owner_text(of),
+        matched,
+        configs,
+        changed: !validate_only,
+        without_effect,
+        loss,
+    };
     output::print(context.output, &done, |done| {
         let line = format!("{}: {verb} {}", done.resource, done.configs.join(", "));
         let owners = counted(done.matched.len(), if of.kind == ConfigOwnerKind::Group { "group" } else { "topic" });

@@ -199,7 +199,15 @@ fn plan(context: &Context, command: &ResetOffsetsArgs) -> Result<ResetPlan, Clie
     if let Some(path) = &to.from_file {
         return read_text_or_stdin(&*context.world.fs, path, FILE_BYTES_MAX).map(ResetPlan::File);
     }
-    let (kind, value) = kind_and_value(to, context.world.timestamp().0);
+    let now_ms = context.world.timestamp().0;
+    let (kind, value) = kind_and_value(to, now_ms);
+    if kind == ResetKind::Timestamp && value > now_ms {
+        output::note(&format!(
+            "warning: {} is in the future; a partition without such records is reset to its present end, and the group \
+             does not wait for that time",
+            odradek_client::text::time::both(value)
+        ));
+    }
     let reset = |selection: &PartitionSelection| OffsetReset {
         topic: Some(selection.topic.clone()),
         partitions: selection.partitions.clone(),

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
+use odradek_client::kafka::partitioner::KeyPartitioner;
 use odradek_client::text::time;
 
 pub use self::dlq::{DlqCommand, DlqReplayArgs, LetterSelection};
@@ -35,7 +36,8 @@ With --format json each line is an object: value (required; null is a tombstone)
 {\"name\", \"value\"}), partition, timestamp (seconds, milliseconds or 2026-01-31T12:00:00Z). key_hex and value_hex take hexadecimal
 digits for bytes that are not text. An object or number as value is stored as it was typed. The lines of kcat -J are read too.
 
-A key determines its partition as in Kafka's clients. With --acks all, records are written once and in order, even if brokers fail.")]
+A key goes to the partition that the topic's producers use for it. With --acks all, records are written once and in order, even if
+brokers fail.")]
 pub struct ProduceArgs {
     /// The topic to write.
     #[arg(required_unless_present = "topic_flag")]
@@ -64,6 +66,12 @@ pub struct ProduceArgs {
     /// Write to this partition only.
     #[arg(long, short, value_name = "N", value_parser = one_partition)]
     pub partition: Option<i32>,
+    /// The hash that places keys. Default: the one that the topic's records follow, or murmur2.
+    #[arg(long, value_enum, value_name = "HASH", conflicts_with = "partition")]
+    pub partitioner: Option<KeyPartitioner>,
+    /// Ignore the partitions that lines of JSON name, as for a topic with another number of partitions.
+    #[arg(long, conflicts_with = "partition")]
+    pub repartition: bool,
     /// A header for every record, such as source=import. Can be repeated.
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = pair)]
     pub header: Vec<(String, String)>,

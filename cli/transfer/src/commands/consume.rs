@@ -7,7 +7,6 @@
 pub mod decoding;
 pub mod filter;
 pub mod interrupt;
-mod key_sample;
 mod membership;
 mod printer;
 mod progress;

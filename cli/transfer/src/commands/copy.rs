@@ -7,7 +7,7 @@ use std::time::Duration;
 use odradek_client::ClusterOptions;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::TopicClient;
-use odradek_client::kafka::partitioner::partition_of;
+use odradek_client::kafka::placement::{KeyPlacement, PlacementEvidence};
 use odradek_client::kafka::producer::{Producer, ProducerRecord};
 use odradek_client::kafka::watcher::TopicWatcher;
 use odradek_client::text::units;
@@ -23,6 +23,7 @@ use serde::Serialize;
 use super::consume::interrupt::Interrupt;
 use super::consume::reader::TopicReader;
 use super::consume::window::ReadWindow;
+use super::routing::KeyRouter;
 use super::unasked::RetentionWarning;
 use super::{Context, denials, produce};
 use crate::args::records::{CopyRate, TopicCopyArgs};
@@ -89,7 +90,9 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
                 })?
             }
         };
-        let mut writer = CopyWriter::new(context, &command, target, &mut summary).await.map_err(of_target)?;
+        let placement = placement(&command, &reader.consumer.cluster, &target).await;
+        let mut writer =
+            CopyWriter::new(context, &command, target, placement, &mut summary).await.map_err(of_target)?;
         interrupt = Interrupt::catch()?;
         let copied = interrupt.or(writer.copy(&mut reader)).await;
         reader.progress.clear();
@@ -126,6 +129,16 @@ async fn find_target(context: &Context, name: &str, source: &TopicClient) -> Res
         Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
         target => target.map(Some),
     }
+}
+
+/// A target without keys of its own gets the partitioner of the source, whose producers are likely to follow.
+async fn placement(command: &TopicCopyArgs, source: &TopicClient, target: &TopicClient) -> KeyPlacement {
+    let mut placement = KeyPlacement::chosen_or_detected(command.partitioner, target).await;
+    let is_open = command.partitioner.is_none() && placement.evidence == PlacementEvidence::NoKeys;
+    if is_open && source.partitions.len() != target.partitions.len() {
+        placement.partitioner = KeyPlacement::detect(source).await.partitioner;
+    }
+    placement
 }
 
 async fn count(reader: &mut TopicReader, summary: &mut CopySummary) -> Result<(), ClientError> {
@@ -167,6 +180,9 @@ struct CopyWriter<'a> {
     watcher: TopicWatcher,
     pacer: Option<CopyPacer>,
     keeps_codec: bool,
+    router: KeyRouter,
+    /// Places keys anew, even if the topics have the same number of partitions.
+    repartitions: bool,
     expiry: RetentionWarning,
     summary: &'a mut CopySummary,
 }
@@ -176,6 +192,7 @@ impl<'a> CopyWriter<'a> {
         context: &Context,
         command: &TopicCopyArgs,
         mut target: TopicClient,
+        placement: KeyPlacement,
         summary: &'a mut CopySummary,
     ) -> Result<Self, ClientError> {
         if target.topic_config("message.timestamp.type").await.is_some_and(|kind| kind == "LogAppendTime") {
@@ -186,24 +203,39 @@ impl<'a> CopyWriter<'a> {
         let keeps_codec = command.compression.is_none();
         let settings = produce::settings(&mut target, Acks::All, codec, context.options.timeout).await;
         let watcher = TopicWatcher::start(&target);
+        let router = KeyRouter::new(&target.topic, placement);
+        let repartitions = command.partitioner.is_some();
         let producer = Producer::new(target, settings).await?;
         let pacer = command.rate.map(|rate| CopyPacer::new(rate, context.world.instant()));
-        Ok(Self { world: context.world.clone(), producer, watcher, pacer, keeps_codec, expiry, summary })
+        Ok(Self {
+            world: context.world.clone(),
+            producer,
+            watcher,
+            pacer,
+            keeps_codec,
+            router,
+            repartitions,
+            expiry,
+            summary,
+        })
     }
 
     async fn copy(&mut self, reader: &mut TopicReader) -> Result<(), CopyFailure> {
         while let Some(found) = reader.next().await.map_err(CopyFailure::Source)? {
             let partition_count = self.watcher.partition_count();
             self.producer.grow_to(partition_count);
-            let is_alike = partition_count == reader.consumer.cluster.partitions.len();
+            let is_alike = !self.repartitions && partition_count == reader.consumer.cluster.partitions.len();
             for fetched in found {
                 if self.keeps_codec {
                     self.producer.compress_with(reader.consumer.codec(fetched.partition));
                 }
                 for record in fetched.records.into_iter().map(copy_of) {
-                    let partition = match &record.key {
-                        Some(key) if !is_alike => partition_of(key, partition_count) as i32,
-                        _ => fetched.partition % partition_count as i32,
+                    let own = fetched.partition % partition_count as i32;
+                    let partition = if is_alike {
+                        self.router.keep(&record, own, partition_count);
+                        own
+                    } else {
+                        self.router.place(&record, partition_count).unwrap_or(own)
                     };
                     self.wait_for_turn(reader, record.size()).await.map_err(CopyFailure::Target)?;
                     self.producer.append(partition, &record).map_err(CopyFailure::Target)?;
@@ -244,6 +276,7 @@ impl<'a> CopyWriter<'a> {
             outcome = self.producer.flush().await.map_err(CopyFailure::Target);
         }
         self.count_written();
+        self.router.warn_of_strays("--partitioner places records anew");
         if outcome.is_err() && self.summary.records > 0 {
             output::note(&format!("{} before the failure; another run appends them again", text(self.summary)));
         }

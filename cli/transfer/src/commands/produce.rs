@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_client::error::ClientError;
-use odradek_client::kafka::partitioner::{StickyPartitioner, partition_of};
+use odradek_client::kafka::partitioner::{KeyPartitioner, StickyPartitioner};
+use odradek_client::kafka::placement::KeyPlacement;
 use odradek_client::kafka::producer::{
     IDEMPOTENT_IN_FLIGHT_MAX, Producer, ProducerRecord, ProducerSettings, WrittenBatch,
 };
@@ -23,12 +24,14 @@ use serde::Serialize;
 
 use self::csv::CsvRows;
 use self::encoding::RecordEncoder;
+use super::routing::KeyRouter;
 use super::unasked::RetentionWarning;
 use super::{Context, unasked};
 use crate::args::{Acks, CodecName, ProduceArgs, ProduceFormat};
 
 /// The largest batch for a topic whose limit is unknown or higher. Kafka's default limit is twice as much.
 const BATCH_BYTES_MAX: usize = 512 << 10;
+const REPARTITION: &str = "--repartition places records by their keys";
 
 #[derive(Serialize)]
 struct ProduceSummary {
@@ -68,12 +71,15 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
     let settings = settings(&mut cluster, command.acks, command.compression, timeout).await;
     let watcher = TopicWatcher::start(&cluster);
     let expiry = RetentionWarning::new(&mut cluster, "--new-timestamps gives records the current time").await;
+    let mut router = KeyRouter::new(&topic, placement(&command, &cluster).await);
     let mut producer = Producer::new(cluster, settings).await?;
     if io::stdin().is_terminal() && io::stderr().is_terminal() {
         eprintln!("Each line becomes a record of {topic}. Ctrl-D ends the input.");
     }
     let mut summary = BTreeMap::new();
-    let outcome = write_all(context, input, &encoder, &watcher, expiry, &mut producer, &mut summary).await;
+    let writer = LineWriter { input, encoder: &encoder, router: &mut router };
+    let outcome = write_all(context, writer, &watcher, expiry, &mut producer, &mut summary).await;
+    router.warn_of_kept(producer.partitions().len(), REPARTITION);
     note(&mut summary, producer.take_written());
     let partitions: Vec<WrittenPartition> = summary.into_values().collect();
     let records = partitions.iter().map(|partition| partition.records).sum();
@@ -88,6 +94,13 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
             Err(error)
         }
     }
+}
+
+/// Reads the topic only if keys can decide the partitions.
+async fn placement(command: &ProduceArgs, topic: &TopicClient) -> KeyPlacement {
+    let has_keys = command.key.is_some() || command.key_separator.is_some() || command.format != ProduceFormat::Lines;
+    let unused = (!has_keys || command.partition.is_some()).then_some(KeyPartitioner::Murmur2);
+    KeyPlacement::chosen_or_detected(command.partitioner.or(unused), topic).await
 }
 
 /// The settings of a producer that sends at once, in batches that the topic accepts.
@@ -112,8 +125,7 @@ pub(super) async fn settings(
 /// Reads and writes until the end of standard input. Records before an invalid line are written.
 async fn write_all(
     context: &Context,
-    mut input: InputParser<'_>,
-    encoder: &RecordEncoder,
+    mut writer: LineWriter<'_>,
     watcher: &TopicWatcher,
     mut expiry: RetentionWarning,
     producer: &mut Producer,
@@ -122,8 +134,8 @@ async fn write_all(
     let mut partitions = producer.partitions();
     // Records without a key go to one partition for each round, in turn.
     let mut turns = StickyPartitioner::new(partitions.clone(), context.world.entropy.next_u64());
-    let mut rounds = lines::read_stdin(&context.world, input.command.raw);
-    if let Some(rows) = &mut input.csv {
+    let mut rounds = lines::read_stdin(&context.world, writer.input.command.raw);
+    if let Some(rows) = &mut writer.input.csv {
         rows.find_separator(&mut rounds).await?;
     }
     let mut line_number = 0;
@@ -149,7 +161,7 @@ async fn write_all(
         let lines = match lines {
             None => {
                 producer.flush().await?;
-                return input.csv.as_ref().map_or(Ok(()), CsvRows::finish);
+                return writer.input.csv.as_ref().map_or(Ok(()), CsvRows::finish);
             }
             Some(Ok(lines)) => lines,
             Some(Err(error)) => {
@@ -165,7 +177,7 @@ async fn write_all(
         turns.next();
         for line in lines {
             line_number += 1;
-            if let Err(problem) = append(producer, &mut input, encoder, line, partitions.len(), turns.current()) {
+            if let Err(problem) = writer.append(producer, line, partitions.len(), turns.current()) {
                 producer.flush().await?;
                 return Err(problem
                     .into_failure()
@@ -176,23 +188,41 @@ async fn write_all(
     }
 }
 
-fn append(
-    producer: &mut Producer,
-    input: &mut InputParser<'_>,
-    encoder: &RecordEncoder,
-    line: Bytes,
-    partition_count: usize,
-    keyless_partition: i32,
-) -> Result<(), ClientError> {
-    let command = input.command;
-    if input.csv.is_none() && (is_filler(&line, command) || encoder.skips(&line)) {
-        return Ok(());
+/// Takes a line to its partition.
+struct LineWriter<'a> {
+    input: InputParser<'a>,
+    encoder: &'a RecordEncoder,
+    router: &'a mut KeyRouter,
+}
+
+impl LineWriter<'_> {
+    fn append(
+        &mut self,
+        producer: &mut Producer,
+        line: Bytes,
+        partition_count: usize,
+        keyless_partition: i32,
+    ) -> Result<(), ClientError> {
+        let Self { input, encoder, router } = self;
+        let command = input.command;
+        if input.csv.is_none() && (is_filler(&line, command) || encoder.skips(&line)) {
+            return Ok(());
+        }
+        let Some((mut record, named)) = input.record(line)? else { return Ok(()) };
+        encoder.encode(&mut record)?;
+        match (command.partition, named) {
+            (Some(partition), _) => producer.append(partition, &record),
+            (None, Some(partition)) if !command.repartition => {
+                if usize::try_from(partition).is_ok_and(|index| index >= partition_count) {
+                    return producer.append(partition, &record).map_err(|error| error.with_remedy(REPARTITION));
+                }
+                producer.append(partition, &record)?;
+                router.keep(&record, partition, partition_count);
+                Ok(())
+            }
+            _ => producer.append(router.place(&record, partition_count).unwrap_or(keyless_partition), &record),
+        }
     }
-    let Some((mut record, named)) = input.record(line)? else { return Ok(()) };
-    encoder.encode(&mut record)?;
-    let of_key = || record.key.as_ref().map(|key| partition_of(key, partition_count) as i32);
-    let partition = command.partition.or(named).or_else(of_key).unwrap_or(keyless_partition);
-    producer.append(partition, &record)
 }
 
 fn note(summary: &mut BTreeMap<i32, WrittenPartition>, written: Vec<WrittenBatch>) {

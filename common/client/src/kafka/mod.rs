@@ -21,6 +21,7 @@ pub mod member;
 pub mod offsets;
 pub(crate) mod opener;
 pub mod partitioner;
+pub mod placement;
 mod probe;
 pub mod producer;
 mod recent;

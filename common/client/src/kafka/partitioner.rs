@@ -1,5 +1,55 @@
 //! Chooses the partition of a record in the same way as Kafka's own clients, so that all producers of a topic agree.
 
+use std::fmt;
+
+use flate2::Crc;
+
+/// The hashes by which the common clients place keys at their defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum KeyPartitioner {
+    /// As Kafka's Java client, franz-go, kafka-python and KafkaJS.
+    #[value(alias = "murmur2_random")]
+    Murmur2,
+    /// As librdkafka and the clients that are built on it.
+    #[value(aliases = ["consistent", "consistent_random"])]
+    Crc32,
+    /// As sarama.
+    #[value(alias = "fnv1a_random")]
+    Fnv1a,
+}
+
+impl KeyPartitioner {
+    pub const ALL: [Self; 3] = [Self::Murmur2, Self::Crc32, Self::Fnv1a];
+
+    /// The partition of a key among `count`.
+    pub fn partition_of(self, key: &[u8], count: usize) -> i32 {
+        let hash = match self {
+            Self::Murmur2 => return partition_of(key, count) as i32,
+            Self::Crc32 => {
+                let mut crc = Crc::new();
+                crc.update(key);
+                crc.sum()
+            }
+            Self::Fnv1a => (fnv1a(key) as i32).unsigned_abs(),
+        };
+        (hash as usize % count.max(1)) as i32
+    }
+}
+
+impl fmt::Display for KeyPartitioner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Murmur2 => "murmur2",
+            Self::Crc32 => "crc32",
+            Self::Fnv1a => "fnv1a",
+        })
+    }
+}
+
+fn fnv1a(bytes: &[u8]) -> u32 {
+    bytes.iter().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+}
+
 /// The 32-bit MurmurHash2 with the seed of Kafka's clients (`Utils.murmur2`).
 fn murmur2(bytes: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
@@ -21,7 +71,7 @@ fn murmur2(bytes: &[u8]) -> u32 {
     hash ^ hash >> 15
 }
 
-/// The partition of a key among `count`.
+/// The partition of a key among `count`, as in Kafka's Java client.
 pub fn partition_of(key: &[u8], count: usize) -> usize {
     (murmur2(key) & 0x7fff_ffff) as usize % count.max(1)
 }
@@ -75,6 +125,14 @@ mod tests {
             assert_eq!(murmur2(text.as_bytes()) as i32, expected, "{text}");
         }
         assert_eq!(partition_of(b"anything", 1), 0);
+    }
+
+    #[test]
+    fn other_hashes_have_their_check_values() {
+        assert_eq!(KeyPartitioner::Crc32.partition_of(b"123456789", 1000), (0xcbf4_3926_u32 % 1000) as i32);
+        assert_eq!(fnv1a(b"foobar"), 0xbf9c_f968);
+        // sarama takes the hash as a signed number, and drops the sign.
+        assert_eq!(KeyPartitioner::Fnv1a.partition_of(b"foobar", 1000), 0x4063_0698 % 1000);
     }
 
     #[test]

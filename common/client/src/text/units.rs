@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use odradek_common::config::{ConfigType, client_metrics_definitions, dynamic_definition, topic_definition};
+
 use super::ValueError::{self, Expected};
 
 const SECOND_MS: u64 = 1000;
@@ -135,8 +137,12 @@ impl ConfigUnit {
     }
 }
 
-/// Converts a config's value with a unit to the number that the cluster takes. Other values are left to the cluster's check.
+/// Converts a config's value with a unit to the number that the cluster takes. A list loses its brackets. Other values are left
+/// to the cluster's check.
 pub fn config_value(name: &str, value: &str) -> Result<String, ValueError> {
+    if let Some(items) = bracketed_items(name, value) {
+        return Ok(items.to_owned());
+    }
     let (number, suffix) = split_number(value.trim());
     let has_unit = !number.is_empty() && value.trim().parse::<f64>().is_err() || duration(value).is_ok();
     let converted = match ConfigUnit::of(name).filter(|_| has_unit) {
@@ -149,6 +155,14 @@ pub fn config_value(name: &str, value: &str) -> Result<String, ValueError> {
     };
     let named = |problem| ValueError::OfConfig { name: name.to_owned(), problem: Box::new(problem) };
     converted.map(|number| number.to_string()).map_err(named)
+}
+
+/// The items of a list that is written as for `kafka-configs`: `[compact,delete]`.
+pub fn bracketed_items<'a>(name: &str, value: &'a str) -> Option<&'a str> {
+    let items = value.trim().strip_prefix('[')?.strip_suffix(']').filter(|items| !items.contains(['[', ']']))?;
+    let of_clients = || client_metrics_definitions().iter().find(|definition| definition.name == name);
+    let definition = topic_definition(name).or_else(|| dynamic_definition(name)).or_else(of_clients)?;
+    (definition.kind == ConfigType::List).then_some(items)
 }
 
 fn whole_units(duration: Duration, unit_ms: u64) -> Result<u64, ValueError> {
@@ -235,6 +249,19 @@ mod tests {
             assert!(bytes(text).is_err(), "{text}");
         }
         assert_eq!(byte_rate("10MiB/s"), Ok(10 << 20));
+    }
+
+    #[test]
+    fn only_lists_lose_their_brackets() {
+        for (name, typed, expected) in [
+            ("cleanup.policy", "[compact,delete]", "compact,delete"),
+            ("log.cleanup.policy", "[compact]", "compact"),
+            ("leader.replication.throttled.replicas", "[0:1,1:2]", "0:1,1:2"),
+            ("cleanup.policy", "[compact", "[compact"),
+            ("ssl.key.password", "[secret]", "[secret]"),
+        ] {
+            assert_eq!(config_value(name, typed).as_deref(), Ok(expected));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The calls on configs, in Kafka's protocol. Only a broker itself reads and checks its own configs.
 
 pub mod changes;
+pub mod effect;
 pub mod inherited;
 pub mod loss;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_client::error::ClientError;
-use odradek_client::kafka::partitioner::partition_of;
+use odradek_client::kafka::placement::KeyPlacement;
 use odradek_client::kafka::producer::{IDEMPOTENT_IN_FLIGHT_MAX, Producer, ProducerRecord, ProducerSettings};
 use odradek_client::text::{time, units};
 use odradek_common::dead_letters::{REPLAY_HEADER, TransactionOutcome};
@@ -93,6 +93,8 @@ pub struct LetterReplay {
 
 struct ReplayTarget {
     partition_count: usize,
+    placement: KeyPlacement,
+    has_noted_placement: bool,
     message_bytes_max: usize,
     /// `None` after its warning, and for a topic that keeps old records.
     retention: Option<Duration>,
@@ -163,18 +165,23 @@ impl LetterReplay {
         let now = self.client.world.timestamp();
         let target = self.target(&name).await?;
         let own = letter.origin.partition as usize;
+        let mut note = None;
         let partition = match &record.key {
             Some(key) if name != letter.origin.topic || own >= target.partition_count => {
-                partition_of(key, target.partition_count)
+                if !target.has_noted_placement {
+                    note = target.placement.warning(&name);
+                    target.has_noted_placement = note.is_some();
+                }
+                target.placement.partitioner.partition_of(key, target.partition_count)
             }
-            _ => own % target.partition_count,
+            _ => (own % target.partition_count) as i32,
         };
         let warning = target.expiry_warning(&name, record.timestamp, now);
         if let Some(producer) = &mut target.producer {
             producer.compress_with(codec);
-            producer.append(partition as i32, &record)?;
+            producer.append(partition, &record)?;
         }
-        self.warnings.extend(warning);
+        self.warnings.extend(note.into_iter().chain(warning));
         self.unconfirmed.push(letter.name());
         let volume = self.report.topics.entry(name).or_default();
         volume.records += 1;
@@ -224,6 +231,7 @@ impl LetterReplay {
         let message_bytes_max = limit.unwrap_or(MESSAGE_BYTES_MAX_DEFAULT);
         let retention = topic.retention().await;
         let partition_count = topic.partitions.len();
+        let placement = KeyPlacement::detect(&topic).await;
         let settings = ProducerSettings {
             acks: -1,
             codec: Codec::None,
@@ -233,7 +241,14 @@ impl LetterReplay {
             timeout: self.client.options.timeout,
         };
         let producer = if self.options.execute { Some(Producer::new(topic, settings).await?) } else { None };
-        Ok(ReplayTarget { partition_count, message_bytes_max, retention, producer })
+        Ok(ReplayTarget {
+            partition_count,
+            placement,
+            has_noted_placement: false,
+            message_bytes_max,
+            retention,
+            producer,
+        })
     }
 }
 

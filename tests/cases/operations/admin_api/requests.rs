@@ -28,6 +28,9 @@ fn a_missing_or_wrong_field_is_named_and_changes_nothing() {
         assert_names(node, new_topic("no spaces"), &["name"]);
         assert_names(node, set_config("orders", "retention.ms", "soon"), &["changes"]);
         assert_names(node, reset("g", "orders", ResetKind::Timestamp, -2), &["resets[0].value"]);
+        assert_names(node, reset("g", "orders", ResetKind::Latest, -100), &["resets[0].value"]);
+        assert_names(node, reset("g", "orders", ResetKind::Earliest, 5), &["resets[0].value"]);
+        ask(node, ResetOffsetsRequest { validate_only: true, ..reset("g", "orders", ResetKind::Latest, -1) })?;
         assert_names(node, CreateTopicRequest { request_id: "x".repeat(129), ..new_topic("t") }, &["request_id"]);
         let nested = CreateTopicRequest { validate_only: true, ..new_topic("b") };
         assert_names(

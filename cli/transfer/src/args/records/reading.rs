@@ -5,6 +5,7 @@ use clap::Args as ClapArgs;
 use clap::builder::NonEmptyStringValueParser;
 use odradek_client::error::ClientError;
 pub use odradek_client::kafka::Isolation;
+use odradek_client::kafka::partitioner::KeyPartitioner;
 use odradek_client::kafka::share::Acknowledgement;
 use odradek_client::text::{json, units};
 use odradek_filter::FieldCondition;
@@ -165,6 +166,10 @@ pub struct TopicCopyArgs {
     /// The compression codec of the new batches. Default: that of the source's batches.
     #[arg(long, short = 'z', value_enum)]
     pub compression: Option<CodecName>,
+    /// Place keys by this hash, even if the topics have the same number of partitions. Default: the hash that the target's records
+    /// follow, or else the source's.
+    #[arg(long, value_enum, value_name = "HASH")]
+    pub partitioner: Option<KeyPartitioner>,
     /// Write to the cluster of these brokers.
     #[arg(long, value_name = "HOST:PORT,...")]
     pub to_bootstrap: Option<String>,

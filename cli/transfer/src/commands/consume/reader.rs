@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::{Consumer, ENDLESS, FetchedRecords, PartitionRanges};
-use odradek_client::kafka::leaders::LATEST;
-use odradek_client::kafka::partitioner::partition_of;
+use odradek_client::kafka::leaders::{EARLIEST, LATEST};
+use odradek_client::kafka::partitioner::{KeyPartitioner, partition_of};
+use odradek_client::kafka::placement::{KeyPlacement, has_misplaced_key};
 use odradek_client::kafka::watcher::TopicWatcher;
 use odradek_terminal::output;
 
 use super::decoding::RecordDecoder;
 use super::filter::ConsumeFilter;
-use super::key_sample;
 use super::progress::ReadProgress;
 use super::tail::TailSearch;
 use super::window::ReadWindow;
@@ -160,7 +160,17 @@ impl TopicReader {
         if self.routing_key().is_none() || count == 1 {
             return;
         }
-        if key_sample::has_misplaced_key(&self.consumer.cluster, self.window.from).await {
+        let is_misplaced = match self.window.from {
+            StartPosition::Earliest => has_misplaced_key(&self.consumer.cluster, EARLIEST).await,
+            StartPosition::Time(time) => has_misplaced_key(&self.consumer.cluster, time).await,
+            // An offset is meant for the key's partition.
+            StartPosition::Offset(_) => false,
+            // New records follow today's number of partitions, and the partitioner of today's producers.
+            StartPosition::Latest => {
+                KeyPlacement::detect(&self.consumer.cluster).await.partitioner != KeyPartitioner::Murmur2
+            }
+        };
+        if is_misplaced {
             self.selection.filter.all_partitions = true;
             output::note(&format!(
                 "{} has grown, or its producers place keys in another way; reading all {count} partitions, as with \

@@ -3,6 +3,8 @@
 
 use odradek_proto::admin::ResetKind;
 
+use crate::text::time::EPOCH_SECONDS;
+
 /// The requested position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResetTarget {
@@ -32,6 +34,7 @@ impl ResetTarget {
             ResetKind::Current => Self::Current,
             ResetKind::Offset => Self::Offset(value),
             ResetKind::Shift => Self::Shift(value),
+            ResetKind::Timestamp if EPOCH_SECONDS.contains(&value) => Self::Timestamp(value * 1000),
             ResetKind::Timestamp => Self::Timestamp(value),
             ResetKind::Uncommitted => Self::Uncommitted,
         })
@@ -119,6 +122,9 @@ mod tests {
     #[test]
     fn kinds_are_read_from_the_message() {
         assert_eq!(ResetTarget::new(ResetKind::Shift.into(), -3), Some(ResetTarget::Shift(-3)));
+        for (value, ms) in [(0, 0), (1_797_602_400, 1_797_602_400_000), (1_797_602_400_001, 1_797_602_400_001)] {
+            assert_eq!(ResetTarget::new(ResetKind::Timestamp.into(), value), Some(ResetTarget::Timestamp(ms)));
+        }
         assert_eq!((ResetTarget::new(0, 1), ResetTarget::new(99, 1)), (None, None));
     }
 }

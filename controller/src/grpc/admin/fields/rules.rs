@@ -153,7 +153,13 @@ rules! { |m, f|
         match m.kind() {
             // ListOffsets would read a negative time as the log's start or end.
             ResetKind::Timestamp => f.number("value", m.value),
-            kind => f.required("value", m.value.is_some() || !matches!(kind, ResetKind::Offset | ResetKind::Shift)),
+            ResetKind::Offset | ResetKind::Shift => f.required("value", m.value.is_some()),
+            // Kafka's own numbers for these positions say the same as the kind.
+            kind => f.ensure(
+                "value",
+                matches!((kind, m.value()), (ResetKind::Unspecified, _) | (_, 0) | (ResetKind::Earliest, -2) | (ResetKind::Latest | ResetKind::Uncommitted, -1)),
+                "has no meaning with this kind; SHIFT moves by a number of records",
+            ),
         }
     };
     DeleteOffsetsRequest => f.text("group", &m.group).list("topics", &m.topics);

@@ -1,0 +1,80 @@
+//! Chooses the partitions of records with keys for `produce` and `topic copy`, and says where they differ from the topic's own.
+
+use odradek_client::kafka::partitioner::KeyPartitioner;
+use odradek_client::kafka::placement::{KeyPlacement, PlacementEvidence};
+use odradek_client::kafka::producer::ProducerRecord;
+use odradek_terminal::output;
+
+pub struct KeyRouter {
+    topic: String,
+    placement: KeyPlacement,
+    has_noted: bool,
+    kept: KeptPartitions,
+}
+
+/// What is known of the records that keep a partition which their input names.
+#[derive(Default)]
+struct KeptPartitions {
+    records: u64,
+    highest: i32,
+    keys: u64,
+    /// For each of [`KeyPartitioner::ALL`], the keys that it would put elsewhere.
+    strays: [u64; KeyPartitioner::ALL.len()],
+}
+
+impl KeyRouter {
+    pub fn new(topic: &str, placement: KeyPlacement) -> Self {
+        Self { topic: topic.to_owned(), placement, has_noted: false, kept: KeptPartitions::default() }
+    }
+
+    /// The partition of a record among `count`. `None` if it has no key.
+    pub fn place(&mut self, record: &ProducerRecord, count: usize) -> Option<i32> {
+        let key = record.key.as_ref()?;
+        if !self.has_noted
+            && let Some(warning) = self.placement.warning(&self.topic)
+        {
+            self.has_noted = true;
+            output::note(&format!("warning: {warning}; --partitioner chooses the hash"));
+        }
+        Some(self.placement.partitioner.partition_of(key, count))
+    }
+
+    /// Accounts for a record that keeps the partition which its input names.
+    pub fn keep(&mut self, record: &ProducerRecord, partition: i32, count: usize) {
+        self.kept.records += 1;
+        self.kept.highest = self.kept.highest.max(partition);
+        let Some(key) = record.key.as_ref().filter(|key| !key.is_empty()) else { return };
+        self.kept.keys += 1;
+        for (strays, partitioner) in self.kept.strays.iter_mut().zip(KeyPartitioner::ALL) {
+            *strays += u64::from(partitioner.partition_of(key, count) != partition);
+        }
+    }
+
+    /// Warns if the kept partitions are not those of the topic's producers, and returns whether it did.
+    pub fn warn_of_strays(&self, remedy: &str) -> bool {
+        let KeyPlacement { partitioner, evidence } = self.placement;
+        let strays = KeyPartitioner::ALL.into_iter().zip(self.kept.strays).find(|(one, _)| *one == partitioner);
+        let strays = strays.map_or(0, |(_, strays)| strays);
+        let is_due = evidence == PlacementEvidence::Consistent && strays > 0;
+        if is_due {
+            output::note(&format!(
+                "warning: the producers of {} place keys by {partitioner}, but {} kept another partition; {remedy}",
+                self.topic,
+                output::counted(strays as usize, "record")
+            ));
+        }
+        is_due
+    }
+
+    /// Like [`Self::warn_of_strays`]. It also warns if the records seem to come from a topic with fewer partitions than `count`.
+    pub fn warn_of_kept(&self, count: usize, remedy: &str) {
+        let KeptPartitions { records, highest, keys, strays } = self.kept;
+        let is_explained = keys > 0 && strays.contains(&0);
+        if !self.warn_of_strays(remedy) && records > 1 && (highest as usize) + 1 < count && !is_explained {
+            output::note(&format!(
+                "warning: {} has {count} partitions, but the input names none above {highest}; {remedy}",
+                self.topic
+            ));
+        }
+    }
+}
