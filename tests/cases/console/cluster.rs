@@ -54,6 +54,12 @@ fn changes_configs(console: &Console, bootstrap: &str) -> Result<()> {
     console.confirm(&console.get("/cluster/settings?id=1&config=message.max.bytes&reset=yes")?, "")?;
     await_config(bootstrap, broker, name, Some("2097152"))?;
 
+    // A topic's name for a config is accepted, as it could be a plugin's.
+    let form = console.get("/cluster/settings?id=1&config=retention.ms")?;
+    let preview = previewed(console, &form, &[("value", "-1")], "Did you mean log.retention.ms?")?;
+    console.confirm(&preview, "")?.expect("but it has no effect")?;
+    console.wait_for("/cluster/broker?id=1", "Brokers have no such config")?;
+
     let fixed = console.post("/cluster/settings?id=1&config=node.id", &[("value", "7")])?;
     fixed.expect("Cannot update these configs dynamically").map(drop)
 }

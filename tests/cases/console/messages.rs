@@ -47,6 +47,8 @@ fn records_are_decoded_written_and_sent_again() {
         writing::users_text_stays_text(cluster, &console)?;
         writing::a_large_value_is_cut_and_downloadable(cluster, &console)?;
         writing::tombstones_and_refusals(cluster, &console)?;
+        writing::keys_follow_the_producers(cluster, &console)?;
+        writing::headers_of_spring_are_readable(cluster, &console)?;
         schemas::a_registry_decodes_and_encodes(cluster, &console)?;
         schemas::files_decode_in_a_read_only_console(cluster)
     });

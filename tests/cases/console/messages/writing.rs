@@ -99,3 +99,42 @@ pub fn tombstones_and_refusals(cluster: &Cluster, console: &Console) -> Result<(
     search(console, "-users", &[])?.expect("tombstone")?;
     Ok(())
 }
+
+pub fn keys_follow_the_producers(cluster: &Cluster, console: &Console) -> Result<()> {
+    create(cluster, "placed", 3)?;
+    let records = Vec::from_iter((0..30).map(|number| TestRecord::new(format!("key-{number}"), "v")));
+    // For partition -1, librdkafka chooses by its own partitioner.
+    write(cluster, "placed", -1, &records)?;
+    for partition in 0..3 {
+        for record in read(cluster, "placed", partition)?.into_iter().take(2) {
+            let key = String::from_utf8(record.key.unwrap_or_default())?;
+            let shown = preview(console, "placed", &[("key", key.as_str()), ("value_as", "null")])?;
+            shown.expect("placed by crc32")?.expect(&format!("go to partition {partition}."))?;
+        }
+    }
+    for partition in 0..3 {
+        write(cluster, "placed", partition, &records[..1])?;
+    }
+    preview(console, "placed", &[("key", "key-0"), ("value", "v")])?.expect("place keys in different ways")?;
+    Ok(())
+}
+
+pub fn headers_of_spring_are_readable(cluster: &Cluster, console: &Console) -> Result<()> {
+    create(cluster, "jobs-dlt", 1)?;
+    let trace = format!("java.lang.Error{}\nCaused by: the end", "\n\tat jobs.Worker.run(Worker.java:1)".repeat(100));
+    let letter = TestRecord::new("k", "v")
+        .header("kafka_dlt-original-offset", 471_108_i64.to_be_bytes())
+        .header("kafka_dlt-exception-stacktrace", &trace);
+    write(cluster, "jobs-dlt", 0, &[letter, TestRecord::new("other", "v")])?;
+    for filter in [
+        ("header", "kafka_dlt-original-offset=471108"),
+        ("q", "where headers['kafka_dlt-original-offset'] > 471107"),
+        ("q", "where headers['kafka_dlt-original-offset'] = x'0000000000073044'"),
+    ] {
+        let list = search(console, "jobs-dlt", &[filter])?;
+        ensure!(list.rows().len() == 1 && list.body.contains("=471108<"), "{list}");
+        let page = console.follow(&list, "Open")?;
+        ensure!(page.body.contains(&trace) && page.body.contains(">471108<"), "{page}");
+    }
+    Ok(())
+}

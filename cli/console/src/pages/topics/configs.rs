@@ -13,6 +13,8 @@ use odradek_common::config::{
     ConfigDefinition, ConfigType, UpdateMode, dynamic_definition, topic_definition, update_mode,
 };
 use odradek_operations::cluster::BrokerClient;
+use odradek_operations::cluster::configs::changes::set_or_delete;
+use odradek_operations::cluster::configs::effect::{IneffectiveConfig, ineffective};
 use odradek_operations::cluster::configs::inherited::{BrokerConfigs, InheritedValue};
 use odradek_operations::cluster::configs::{self, ConfigOwnerKind};
 use odradek_proto::admin::{ConfigResourceType, ConfigSource, EffectiveConfig};
@@ -36,6 +38,12 @@ impl ConfigScope {
             Self::Broker(id) => (ConfigOwnerKind::Broker, vec![id.to_string()]),
             Self::AllBrokers => (ConfigOwnerKind::Broker, vec![String::new()]),
         }
+    }
+
+    /// Why the cluster ignores this value. Kafka uses all of its configs, and may have newer ones.
+    fn ignored(&self, name: &str, value: &str, is_kafka: bool) -> Option<IneffectiveConfig> {
+        let found = ineffective(self.owners().0, &[set_or_delete(name, Some(value.to_owned()))]).pop()?;
+        (!is_kafka || found.suggestion.is_some()).then_some(found)
     }
 
     /// The source of the values that are set on this owner.

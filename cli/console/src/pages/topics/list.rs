@@ -205,3 +205,20 @@ fn own_configs(topic: &TopicSummary) -> Markup {
     let text = Vec::from_iter(topic.own_configs.iter().map(config)).join(", ");
     html! { div.own.soft title=(text) { span { (text) } } }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_that_keeps_state_is_not_unused() {
+        for (name, policy, expected) in
+            [("a", "delete", true), ("_schemas", "", false), ("connect-configs", "compact", false)]
+        {
+            let own_configs = vec![("cleanup.policy".to_owned(), policy.to_owned())];
+            let mut topic = TopicSummary { name: name.to_owned(), own_configs, ..Default::default() };
+            topic.rates.records_in = Some(0.0);
+            assert_eq!(is_unused(&topic), expected, "{name}");
+        }
+    }
+}

@@ -3,7 +3,8 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use odradek_client::kafka::partitioner::partition_of;
+use odradek_client::kafka::partitioner::KeyPartitioner;
+use odradek_client::kafka::placement::{KeyPlacement, PlacementEvidence};
 use odradek_client::kafka::producer::{Producer, ProducerRecord, ProducerSettings};
 use odradek_common::Offset;
 use odradek_common::time::Timestamp;
@@ -23,6 +24,8 @@ pub struct RecordWrite {
     topic_id: String,
     partition: i32,
     partition_count: usize,
+    /// How the topic's producers place keys, if the key has chosen the partition.
+    placement: Option<KeyPlacement>,
     is_compacted: bool,
     codec: Codec,
     /// The topic's `max.message.bytes`, if the record exceeds it even when compressed.
@@ -40,11 +43,14 @@ impl RecordWrite {
     ) -> PageResult<Self> {
         let mut cluster = open_topic(v, topic).await?;
         let partition_count = cluster.partitions.len();
-        let of_key = record.key.as_ref().map(|key| partition_of(key, partition_count) as i32);
+        let named: Option<i32> = v.parsed(field)?.or(usual);
+        let key = record.key.clone().filter(|_| named.is_none());
+        let placement = if key.is_some() { Some(KeyPlacement::detect(&cluster).await) } else { None };
+        let of_key = key.zip(placement).map(|(key, found)| found.partitioner.partition_of(&key, partition_count));
         let led: Vec<i32> =
             cluster.partitions.iter().filter(|(_, known)| known.leader >= 0).map(|(index, _)| *index).collect();
         let any = led.get(v.console.world.entropy.next_u64() as usize % led.len().max(1)).copied();
-        let partition = v.parsed(field)?.or(usual).or(of_key).or(any).unwrap_or(0);
+        let partition = named.or(of_key).or(any).unwrap_or(0);
         if !cluster.partitions.contains_key(&partition) {
             let last = partition_count - 1;
             return Err(PageError::field(
@@ -60,6 +66,7 @@ impl RecordWrite {
             topic_id: cluster.topic_id.to_string(),
             partition,
             partition_count,
+            placement,
             is_compacted: cluster.topic_config("cleanup.policy").await.is_some_and(|policy| policy.contains("compact")),
             codec: codec.unwrap_or(Codec::None),
             exceeded_limit: limit.filter(|_| codec.is_none()),
@@ -92,7 +99,9 @@ impl RecordWrite {
         let headline = say!(v, { "Append " (kind) " to " (name) }, { "向 " (name) " 追加" (kind) });
         let noun = if is_tombstone { "tombstone" } else { "record" };
         let audit = format!("topic {topic}: a {noun} of {} bytes to partition {partition}{origin}", self.record.size());
-        let facts = format!("{:?}", (&self.topic_id, self.partition_count, self.is_compacted, facts));
+        let placement = self.placement.and_then(|placement| placement_effect(v, placement));
+        let of_key = self.placement.map(|_| partition);
+        let facts = format!("{:?}", (&self.topic_id, self.partition_count, of_key, self.is_compacted, facts));
         let refusal = self.refusal(v);
         let stored = self.stored();
         let detail = self.detail(v, &stored).await;
@@ -102,6 +111,7 @@ impl RecordWrite {
         let english = "A write cannot be undone. Write another record that corrects it.";
         let mut preview = Preview::new(self, headline, audit)
             .effect(Tone::Plain, v.t("written", "写入"), appended)
+            .effects(placement)
             .effect(Tone::Plain, v.t("readers", "消费者"), readers(v, &topic))
             .undo(v.t(english, "记录写入后无法撤回。如需更正，请再写入一条。"))
             .facts(facts)
@@ -210,6 +220,37 @@ fn batch_bytes(record: &ProducerRecord, codec: Codec) -> usize {
     let mut builder = RecordBatchBuilder::new().compression(codec);
     builder.append_with_headers(Timestamp(0), record.key.as_deref(), record.value.as_deref(), &headers);
     builder.build().map_or(usize::MAX, |batch| batch.len())
+}
+
+/// Names a partitioner other than Java's, and warns if earlier records of the key may be in another partition.
+fn placement_effect(v: &Visit, placement: KeyPlacement) -> Option<ActionEffect> {
+    let tag = v.t("key", "键");
+    let partitioner = placement.partitioner;
+    let doubt = match placement.evidence {
+        PlacementEvidence::Inconsistent => v.t(
+            "The topic has grown, or its producers place keys in different ways.",
+            "该主题增加过分区，或其生产者分配键的方式不一致。",
+        ),
+        PlacementEvidence::Unreadable => v.t(
+            "The topic cannot be read to see how its producers place keys.",
+            "无法读取该主题，不知其生产者如何分配键。",
+        ),
+        _ if partitioner == KeyPartitioner::Murmur2 => return None,
+        _ => {
+            let text = tr!(
+                v,
+                "The key is placed by {partitioner}, as the topic's producers do.",
+                "与该主题的生产者一致，按 {partitioner} 分配键。"
+            );
+            return Some(ActionEffect::plain(tag, text));
+        }
+    };
+    Some(ActionEffect::warn(tag, doubt).note(tr!(
+        v,
+        "The key is placed by {partitioner}. This record does not replace or delete records in other partitions: \
+         search for the key, and name its partition.",
+        "按 {partitioner} 分配键。此记录不会替换或删除其他分区中的记录：请先搜索该键，再指定其所在分区。"
+    )))
 }
 
 fn readers(v: &Visit, topic: &str) -> Markup {

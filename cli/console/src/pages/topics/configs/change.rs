@@ -287,6 +287,11 @@ async fn preview(v: &Visit, typed: ConfigScope) -> PageResult<Preview<ConfigPlan
     {
         effects.insert(0, internal_effect(v, &topic.name));
     }
+    if let Some(config) =
+        edit.value.as_ref().and_then(|value| scope.ignored(&edit.name, value, chosen.snapshot.is_kafka()))
+    {
+        effects.insert(0, ActionEffect::warn(v.t("no effect", "不生效"), table::why_ignored(v, &config)));
+    }
     effects.extend(value_effect(v, &edit, row.as_ref()));
 
     let name = ui::name(&edit.name);
@@ -388,10 +393,17 @@ async fn apply(v: &Visit, ConfigPlan { scope, edit, force }: ConfigPlan) -> Page
     v.console.watcher.refresh().await;
     let name = ui::name(&edit.name);
     let owner = scope.label(v);
-    Ok(Done::new(
-        scope.home(),
-        say!(v, { "Changed " (name) " of " (owner) "." }, { "已修改 " (owner) " 的 " (name) "。" }),
-    ))
+    let is_kafka = v.console.watcher.snapshot().is_kafka();
+    let message = match edit.value.as_ref().and_then(|value| scope.ignored(&edit.name, value, is_kafka)) {
+        Some(config) => {
+            let why = table::why_ignored(v, &config);
+            say!(v,
+                { "Stored " (name) " of " (owner) ", but it has no effect. " (why) },
+                { "已保存 " (owner) " 的 " (name) "，但它不生效。" (why) })
+        }
+        None => say!(v, { "Changed " (name) " of " (owner) "." }, { "已修改 " (owner) " 的 " (name) "。" }),
+    };
+    Ok(Done::new(scope.home(), message))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The table of configs, with the value, default, origin and meaning of each.
 
 use odradek_common::config::{UpdateMode, update_mode};
+use odradek_operations::cluster::configs::effect::IneffectiveConfig;
 use odradek_operations::undo::readable_value;
 use odradek_proto::admin::ConfigSource;
 
@@ -42,7 +43,17 @@ pub fn section(v: &Visit, scope: &ConfigScope, rows: &[ConfigRow], is_kafka: boo
     };
     let table = Table::new(v, v.t("Configs", "配置"), shown)
         .prose(v.t("Config", "配置"), |row| {
-            html! { b { (ui::name(&row.name)) } br; span.soft { (meaning(v, scope, &row.name, is_kafka)) } }
+            let is_set = row.source != ConfigSource::DefaultConfig;
+            let value = row.value.as_deref().unwrap_or_default();
+            let ignored = if is_set { scope.ignored(&row.name, value, is_kafka) } else { None };
+            html! {
+                b { (ui::name(&row.name)) }
+                @if let Some(config) = &ignored {
+                    " " (ui::tag(Tone::Warn, v.t("no effect", "不生效"))) br; span.soft { (why_ignored(v, config)) }
+                } @else {
+                    br; span.soft { (meaning(v, scope, &row.name, is_kafka)) }
+                }
+            }
         })
         .prose(v.t("Value", "值"), |row| {
             if row.is_secret && row.source != ConfigSource::DefaultConfig {
@@ -66,6 +77,19 @@ pub fn section(v: &Visit, scope: &ConfigScope, rows: &[ConfigRow], is_kafka: boo
     };
     let body = html! { (ui::filters(&here, search)) (table.render()) };
     html! { div.configs #configs { (ui::section(v.t("Configs", "配置"), switch, body)) } }
+}
+
+pub fn why_ignored(v: &Reader, config: &IneffectiveConfig) -> Markup {
+    html! {
+        @if let Some(reason) = config.unused_because {
+            (tr!(v, "Odradek does not use this config: {reason}.", "Odradek 不使用此配置：{reason}。"))
+        } @else {
+            (v.t("Brokers have no such config.", "Broker 没有此配置。"))
+        }
+        @if let Some(name) = config.suggestion {
+            (say!(v, { " Did you mean " (ui::name(name)) "?" }, { "是否想设置 " (ui::name(name)) "？" }))
+        }
+    }
 }
 
 /// A value in its unit. Kafka writes the absence of a limit as -1 or as the largest number.
