@@ -90,6 +90,23 @@ fn a_large_job_is_compressed_or_named_and_a_refusal_says_where() {
 }
 
 #[test]
+fn a_replay_into_another_topic_follows_its_partitioner() {
+    with_letters("", |_, cli| {
+        let keyed = || (0..12).map(|n| json!({"key": format!("k{n}"), "value": "v"}));
+        produce(cli, "jobs", keyed())?;
+        cli.ok("consume jobs --share g -n 12 --ack reject")?;
+        letters(cli, "g", 12)?;
+        cli.ok("topic create other -p 5")?;
+        produce(cli, "other --partitioner crc32", keyed())?;
+        cli.says("dlq replay g --to-topic other --execute", 0, "Replayed 12 records")?;
+        let found = records(cli, "other")?;
+        let places = found.iter().map(|record| (record["key"].as_str(), record["partition"].as_i64()));
+        ensure_eq!((found.len(), std::collections::BTreeSet::from_iter(places).len()), (24, 12));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_letter_gets_no_letter() {
     with_letters(COPIES, |_, cli| {
         produce(cli, "dlq.jobs", [json!({"value": "x"})])?;
