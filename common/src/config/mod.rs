@@ -97,3 +97,4 @@ pub use topic::{
 };
 pub use update_mode::{UpdateMode, dynamic_definition, listener_config, unit_synonyms, update_mode};
 pub use values::ConfigValues;
+pub use warnings::{confluent_counterpart, joint_warnings};

@@ -6,6 +6,42 @@ use super::reader::ConfigWarning;
 use super::update_mode::dynamic_definition;
 use super::values::HIDDEN;
 
+/// Only brokers read this config.
+const STORE_URL: &str = "odradek.remote.url";
+
+/// The beginnings of the names of Confluent Platform's configs, each with its counterpart. The first match counts.
+const OF_CONFLUENT: [(&str, &str); 12] = [
+    ("confluent.balancer.", "odradek.balance.mode turns on the balancer"),
+    ("confluent.tier.", "remote.log.storage.system.enable and odradek.remote.url turn on tiered storage"),
+    ("confluent.schema.registry.", "odradek.registry.listener serves the registry that validates records"),
+    ("confluent.cluster.link.", "`odradek mirror` mirrors another cluster"),
+    ("confluent.security.event.", "odradek.audit.file turns on the audit log"),
+    ("confluent.authorizer.", "authorizer.class.name turns on ACLs"),
+    ("confluent.metrics.", "odradek.metrics.listener serves the metrics to Prometheus"),
+    ("confluent.telemetry.", "odradek.metrics.otlp.endpoint exports the metrics"),
+    ("confluent.log.placement.", "broker.rack spreads replicas across racks"),
+    ("confluent.http.", "`odradek console` and the controllers' gRPC API manage the cluster"),
+    ("confluent.license", "no licence key is needed"),
+    ("confluent.support.", "no usage data is sent"),
+];
+
+/// For a broker config of Confluent Platform, a clause that names Odradek's counterpart.
+pub fn confluent_counterpart(name: &str) -> Option<&'static str> {
+    OF_CONFLUENT.into_iter().find(|(start, _)| name.starts_with(start)).map(|(_, counterpart)| counterpart)
+}
+
+/// The warnings about properties that both roles have read, each once. A property lacks an effect only if it has none on either.
+pub fn joint_warnings(of_controller: Vec<ConfigWarning>, mut of_broker: Vec<ConfigWarning>) -> Vec<ConfigWarning> {
+    let lacks_effect = |name: &str| name == STORE_URL || of_controller.iter().any(|other| other.name == name);
+    of_broker.retain(|warning| warning.is_unsafe || lacks_effect(&warning.name));
+    for warning in of_controller.into_iter().filter(|warning| warning.is_unsafe) {
+        if !of_broker.iter().any(|other| other.name == warning.name && other.problem == warning.problem) {
+            of_broker.push(warning);
+        }
+    }
+    of_broker
+}
+
 pub(super) fn is_password(name: &str) -> bool {
     dynamic_definition(name).is_some_and(|definition| definition.kind == ConfigType::Password)
 }
@@ -40,6 +76,9 @@ pub(super) fn unknown(name: &str) -> String {
     if name.starts_with("zookeeper.") {
         return "is unknown and ignored: there is no ZooKeeper; the controllers are named by controller.quorum.voters"
             .to_owned();
+    }
+    if let Some(counterpart) = confluent_counterpart(name) {
+        return format!("is a config of Confluent Platform, and is ignored; in Odradek, {counterpart}");
     }
     if name.starts_with("listener.name.") {
         return "has no effect: as per-listener configs, only ssl.*, sasl.*, connections.max.reauth.ms, max.connections \
@@ -79,7 +118,32 @@ fn edits(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use super::super::properties::PropertyPosition;
     use super::*;
+
+    #[test]
+    fn a_property_that_one_role_uses_causes_no_warning() {
+        let warning = |name: &str| ConfigWarning {
+            name: name.to_owned(),
+            position: PropertyPosition { source: "f".into(), line: None },
+            problem: String::new(),
+            is_unsafe: name.starts_with("unsafe"),
+        };
+        let of_controller = ["typo", "of.brokers", "unsafe.both", "unsafe.controller"].map(warning);
+        let of_broker = ["typo", "of.controllers", STORE_URL, "unsafe.both"].map(warning);
+        let names: Vec<_> =
+            joint_warnings(of_controller.into(), of_broker.into()).into_iter().map(|it| it.name).collect();
+        assert_eq!(names, ["typo", STORE_URL, "unsafe.both", "unsafe.controller"]);
+    }
+
+    #[test]
+    fn confluents_configs_are_answered_with_configs_that_exist() {
+        assert!(unknown("confluent.balancer.enable").ends_with("odradek.balance.mode turns on the balancer"));
+        let words = OF_CONFLUENT.into_iter().flat_map(|(_, counterpart)| counterpart.split(' '));
+        for name in words.filter(|word| word.contains('.')) {
+            assert!(dynamic_definition(name).is_some(), "{name}");
+        }
+    }
 
     #[test]
     fn edits_is_the_levenshtein_distance() {
