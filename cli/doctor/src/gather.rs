@@ -21,12 +21,13 @@ use odradek_common::config::{HostPort, is_secret_config};
 
 pub use self::network::look_up;
 use crate::facts::{ExpectedLoad, Facts, KerberosFacts, Lookup, NodeFacts, RemoteFacts};
-use crate::node::{Node, NodeFile};
+use crate::node::{LoadedFile, Node, NodeFile};
 
 /// Reads the machine and these configs. Waits at most `limit` for disks and resolvers.
 pub fn gather(files: Vec<NodeFile>, load: ExpectedLoad, limit: Duration) -> Facts {
     let deadline = Deadline { began: Instant::now(), limit };
     let (files, nodes): (Vec<_>, Vec<_>) = files.into_iter().map(NodeFile::load).unzip();
+    let files = LoadedFile::joined(files);
     let nodes: Vec<Node> = nodes.into_iter().flatten().collect();
     let mut facts = Facts { machine: system::read(), files, load, ..Facts::default() };
     let start_dirs = |node: &Node| -> Vec<_> {

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use odradek_common::config::{
     BrokerConfig, ConfigError, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, LoggingConfig, Properties,
-    SecurityConfig, TopicConfig, Voter,
+    SecurityConfig, TopicConfig, Voter, joint_warnings,
 };
 use odradek_common::security::{NodeKind, NodeName};
 
-/// The config file of one node.
+/// The config file of one node. A combined node is two of these with one path: its controller, and then its broker.
 #[derive(Debug)]
 pub struct NodeFile {
     pub path: PathBuf,
@@ -68,6 +68,25 @@ impl NodeFile {
     }
 }
 
+impl LoadedFile {
+    /// Joins the two outcomes of each combined node's file, so that every problem is reported once.
+    pub(crate) fn joined(files: Vec<Self>) -> Vec<Self> {
+        let mut joined: Vec<Self> = Vec::new();
+        for file in files {
+            let Some(first) = joined.last_mut().filter(|first| first.path == file.path) else {
+                joined.push(file);
+                continue;
+            };
+            first.warnings = joint_warnings(std::mem::take(&mut first.warnings), file.warnings);
+            for (all, more) in [(&mut first.errors, file.errors), (&mut first.unfilled, file.unfilled)] {
+                let known: Vec<String> = all.iter().map(ToString::to_string).collect();
+                all.extend(more.into_iter().filter(|error| !known.contains(&error.to_string())));
+            }
+        }
+        joined
+    }
+}
+
 impl NodeConfig {
     fn read(kind: NodeKind, properties: &Properties) -> Result<(Self, Vec<ConfigWarning>), ConfigErrors> {
         match kind {
@@ -99,6 +118,11 @@ impl Node {
             NodeConfig::Broker(config) => NodeName { kind: NodeKind::Broker, id: config.node_id.0 },
             NodeConfig::Controller(config) => NodeName { kind: NodeKind::Controller, id: config.node_id.0 },
         }
+    }
+
+    /// Whether this and `other` are the two roles of one combined node.
+    pub fn shares_process(&self, other: &Self) -> bool {
+        self.path == other.path && self.identity().kind != other.identity().kind
     }
 
     /// As `broker 1`.

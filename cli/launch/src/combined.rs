@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, Properties};
+use odradek_common::config::{BrokerConfig, ControllerConfig, Properties, joint_warnings};
 use odradek_common::fs::RealFs;
 use odradek_controller::ControllerOptions;
 use odradek_node::program::{self, NodeProgram};
@@ -32,18 +32,6 @@ fn load(
     of_broker.warnings = joint_warnings(std::mem::take(&mut of_controller.warnings), of_broker.warnings);
     diagnostics::declare_nodes(vec![of_controller]);
     Ok((of_broker, (controller, broker)))
-}
-
-/// The warnings about properties that both roles have read, each once. A property lacks an effect only if it has none on either.
-pub fn joint_warnings(of_controller: Vec<ConfigWarning>, mut of_broker: Vec<ConfigWarning>) -> Vec<ConfigWarning> {
-    let lacks_effect = |name: &str| name == STORE_URL || of_controller.iter().any(|other| other.name == name);
-    of_broker.retain(|warning| warning.is_unsafe || lacks_effect(&warning.name));
-    for warning in of_controller.into_iter().filter(|warning| warning.is_unsafe) {
-        if !of_broker.iter().any(|other| other.name == warning.name && other.problem == warning.problem) {
-            of_broker.push(warning);
-        }
-    }
-    of_broker
 }
 
 fn serve((controller, mut broker): (ControllerConfig, BrokerConfig)) -> anyhow::Result<()> {
@@ -80,26 +68,4 @@ async fn run_both(
     };
     let (controller, broker) = tokio::join!(controller, broker);
     controller.and(broker)
-}
-
-#[cfg(test)]
-mod tests {
-    use odradek_common::config::PropertyPosition;
-
-    use super::*;
-
-    #[test]
-    fn a_property_that_one_role_uses_causes_no_warning() {
-        let warning = |name: &str| ConfigWarning {
-            name: name.to_owned(),
-            position: PropertyPosition { source: "f".into(), line: None },
-            problem: String::new(),
-            is_unsafe: name.starts_with("unsafe"),
-        };
-        let of_controller = ["typo", "of.brokers", "unsafe.both", "unsafe.controller"].map(warning);
-        let of_broker = ["typo", "of.controllers", STORE_URL, "unsafe.both"].map(warning);
-        let names: Vec<_> =
-            joint_warnings(of_controller.into(), of_broker.into()).into_iter().map(|it| it.name).collect();
-        assert_eq!(names, ["typo", STORE_URL, "unsafe.both", "unsafe.controller"]);
-    }
 }

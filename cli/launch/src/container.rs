@@ -1,20 +1,23 @@
 //! `odradek container`: the image's entry point, which accepts the variables of Apache Kafka's image.
 //!
 //! `variables` maps the environment to configs, `settings` lays them over the mounted file and the defaults, and `roles` divides
-//! the result between a controller and a broker. `bitnami` and `zookeeper` translate the variables of other images. `volume`
-//! formats new storage. `odradek container node` then replaces this process, so that the node starts with its own environment, and
-//! receives the container's signals itself.
+//! the result between a controller and a broker. `bitnami` and `zookeeper` translate the variables of other images. `mounts`
+//! finds the volume, and `volume` formats new storage. `odradek container node` then replaces this process, so that the node starts with its own environment, and
+//! receives the container's signals itself. Beside the node, `companion` does what other images do in the background.
 //!
 //! The configs reach the node in a file in memory. The root file system can therefore be read-only, and `ps` shows no secret.
 
 mod args;
 mod bitnami;
+mod companion;
 mod health;
 mod levels;
+mod mounts;
 mod roles;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod variables;
 mod volume;
 mod zookeeper;
@@ -31,7 +34,7 @@ use std::process::{Command, ExitCode};
 use odradek_client::error::ClientError;
 use odradek_common::config::{ConfigSources, is_secret_config, property_line};
 use odradek_common::fs::{RealFs, pipes};
-use odradek_node::program::early_signals;
+use odradek_node::program::{early_signals, service};
 use odradek_node::{World, log, program};
 use odradek_terminal::{Context, output};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -92,33 +95,64 @@ pub fn execute(context: &Context, args: ContainerArgs) -> CommandFuture<'_> {
                 for [path, copy] in pipe.as_chunks().0 {
                     pipes::take_over(path, copy).map_err(|error| ClientError::of_path(path, error))?;
                 }
-                run_node(controller.as_deref(), broker.as_deref())
+                run_node(&context.world, &sources, controller.as_deref(), broker.as_deref()).await
             }
         }
     })
 }
 
+/// The config files of the controller and of the broker into which `odradek container` divides a combined node's file.
+/// Each setting stays on its line. `sets` are `NAME=VALUE`s that override the file.
+pub fn combined_texts(file: &Path, sets: &[String]) -> Result<[String; 2], ClientError> {
+    let overrides = sets.iter().filter_map(|set| set.split_once('='));
+    let sources = ContainerSources {
+        config: Some(file.to_owned()),
+        secrets: SECRETS_DIR.into(),
+        variables: BTreeMap::new(),
+        overrides: overrides.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(),
+    };
+    Ok(roles::combined_texts(&ContainerSettings::read(&sources)?))
+}
+
+enum StartError {
+    /// The config or the volume is wrong, which no restart changes.
+    Refused(ClientError),
+    Failed(ClientError),
+}
+
 /// Formats unformatted storage, and replaces this process by the node. Returns only after a failure.
 pub(crate) fn start(sources: &ContainerSources) -> Result<(), ClientError> {
-    let settings = ContainerSettings::read(sources)?;
+    match try_start(sources) {
+        Ok(()) => Ok(()),
+        Err(StartError::Refused(error)) if service::is_managed() => {
+            output::note(&error.message);
+            std::process::exit(program::EXIT_CONFIG.into())
+        }
+        Err(StartError::Refused(error) | StartError::Failed(error)) => Err(error),
+    }
+}
+
+fn try_start(sources: &ContainerSources) -> Result<(), StartError> {
+    let settings = ContainerSettings::read(sources).map_err(StartError::Refused)?;
     let (levels, level_warnings) = levels::directives(sources);
     if let Some(Ok(format)) = settings.get("odradek.logging.format").map(str::parse) {
         log::set_format(format);
     }
     // The warnings come first, because a mistyped name may explain an error.
-    for warning in settings.warnings.iter().chain(&level_warnings) {
+    for warning in settings.warnings.iter().chain(&level_warnings).chain(&topics::read(sources).1) {
         log(&log::line(Level::WARN, "container.variable_ignored", warning));
     }
-    let node = ContainerNode::of(&settings, sources).map_err(refusal)?;
-    let (cluster_id, warning) = volume::cluster_id(sources, &settings, &node)?;
+    let node = ContainerNode::of(&settings, sources).map_err(refusal).map_err(StartError::Refused)?;
+    let (cluster_id, warning) = volume::cluster_id(sources, &settings, &node).map_err(StartError::Refused)?;
     if let Some(warning) = warning {
         log(&log::line(Level::WARN, "container.variable_ignored", &warning));
     }
-    for dir in volume::prepare(&World::real(), &node, &cluster_id)? {
+    let storage = volume::check(&RealFs, &node, &cluster_id)?;
+    for dir in volume::format(&World::real(), &node, &cluster_id, &storage).map_err(StartError::Failed)? {
         let message = format!("formatted {} for node {} of cluster {cluster_id}", dir.display(), node.node_id);
         log(&log::line(Level::INFO, "container.formatted", &message));
     }
-    exec(&node, &settings, levels)
+    exec(&node, &settings, levels).map_err(StartError::Failed)
 }
 
 fn log(line: &str) {
@@ -173,11 +207,18 @@ fn file_in_memory(text: &str) -> io::Result<File> {
 }
 
 /// Runs a node as `odradek-controller` or `odradek-broker` does. The image thus needs neither program.
-fn run_node(controller: Option<&Path>, broker: Option<&Path>) -> Result<(), ClientError> {
+async fn run_node(
+    world: &World,
+    sources: &ContainerSources,
+    controller: Option<&Path>,
+    broker: Option<&Path>,
+) -> Result<(), ClientError> {
     let read = |file: Option<&Path>| file.map(|file| program::load_properties(&RealFs, file, &[])).transpose();
     let controller = read(controller).map_err(failed)?;
     let broker = read(broker).map_err(failed)?;
-    let run = || match (controller, broker) {
+    companion::publish_address(controller.as_ref(), broker.as_ref());
+    let of_companion = broker.clone();
+    let run = move || match (controller, broker) {
         (Some(controller), Some(broker)) => Ok(combined::run(&controller, &broker)),
         (Some(file), None) => {
             Ok(program::run(odradek_controller::load(&file).map_err(Into::into), odradek_controller::serve))
@@ -186,7 +227,23 @@ fn run_node(controller: Option<&Path>, broker: Option<&Path>) -> Result<(), Clie
         (None, None) => Err(ClientError::usage("give --controller, --broker or both")),
     };
     // The node starts a runtime, which a thread of the command's runtime cannot do.
-    let code = std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or(Ok(ExitCode::FAILURE))?;
+    let (sender, mut ended) = tokio::sync::oneshot::channel::<Result<ExitCode, ClientError>>();
+    std::thread::spawn(move || drop(sender.send(run())));
+    let accompanied = async {
+        if let Some(broker) = &of_companion {
+            companion::run(world, sources, broker).await;
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        result = &mut ended => result,
+        () = accompanied => ended.await,
+    };
+    let code = result.unwrap_or(Ok(ExitCode::FAILURE))?;
+    if code == ExitCode::from(program::EXIT_CONFIG) {
+        // No kind of a command's error has this status.
+        std::process::exit(program::EXIT_CONFIG.into());
+    }
     if code == ExitCode::SUCCESS { Ok(()) } else { Err(output::reported()) }
 }
 
@@ -201,7 +258,9 @@ struct ContainerReport {
 
 fn show(context: &Context, sources: &ContainerSources) -> Result<(), ClientError> {
     let settings = ContainerSettings::read(sources)?;
-    settings.warnings.iter().chain(&levels::directives(sources).1).for_each(|warning| output::note(warning));
+    for warning in settings.warnings.iter().chain(&levels::directives(sources).1).chain(&topics::read(sources).1) {
+        output::note(warning);
+    }
     let node = ContainerNode::of(&settings, sources).map_err(refusal)?;
     let (cluster_id, warning) = volume::cluster_id(sources, &settings, &node)?;
     warning.iter().for_each(|warning| output::note(warning));

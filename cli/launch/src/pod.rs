@@ -1,4 +1,4 @@
-//! `odradek pod`: the steps of the Helm chart that need Kubernetes' API or the cluster. The image has no shell and no kubectl.
+//! `odradek pod`: the steps of the Helm chart that need Kubernetes' API or the cluster. The image has no kubectl.
 //!
 //! `place` runs in a broker's init container, `broker` starts the broker and probes its `readiness`, and `check` is the hook before
 //! an upgrade or a rollback, with its parts `volumes` and `departure`. `api` is their client of Kubernetes. The chart names the

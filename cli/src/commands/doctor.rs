@@ -14,7 +14,7 @@ use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;
 
 use super::Context;
-use super::storage::{is_controller, read_properties};
+use super::storage::{is_controller, read_properties, resolved_properties};
 use crate::args::doctor::{DoctorArgs, DoctorCommand};
 
 const CONFIG_DIR: &str = "/etc/odradek";
@@ -82,7 +82,7 @@ fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, 
         [] => installed_files(fs, Path::new(CONFIG_DIR), &args.set),
         paths => {
             let firsts = paths.iter().enumerate().filter(|(place, path)| !paths[..*place].contains(path));
-            firsts.map(|(_, path)| read_file(fs, path.clone(), &args.set)).collect()
+            firsts.flat_map(|(_, path)| read_file(fs, path.clone(), &args.set)).collect()
         }
     };
     if files.is_empty() && !args.set.is_empty() {
@@ -100,11 +100,25 @@ fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, 
     Ok(Examination { diagnosis, summary: format!("checked {checked}{hint}"), failure: ErrorKind::Failed })
 }
 
-fn read_file(fs: &dyn Fs, path: PathBuf, sets: &[String]) -> NodeFile {
-    let content = read_properties(fs, &path, sets).map_err(Into::into);
-    let kind =
-        |properties: &Properties| if is_controller(properties) { NodeKind::Controller } else { NodeKind::Broker };
-    NodeFile { path, content: content.map(|properties| (kind(&properties), properties)) }
+/// A combined node's file yields its controller and then its broker, as `odradek container` divides it.
+fn read_file(fs: &dyn Fs, path: PathBuf, sets: &[String]) -> Vec<NodeFile> {
+    let read = || -> Result<Vec<Properties>, ClientError> {
+        let properties = read_properties(fs, &path, sets)?;
+        let roles = properties.get("process.roles").map(|entry| entry.value.as_str()).unwrap_or_default();
+        if !["broker", "controller"].iter().all(|role| roles.split(',').any(|other| other.trim() == *role)) {
+            return Ok(vec![properties]);
+        }
+        let texts = odradek_launch::container::combined_texts(&path, sets)?;
+        texts.iter().map(|text| resolved_properties(fs, text, &path.display().to_string(), &[])).collect()
+    };
+    let file = |properties: Properties| {
+        let kind = if is_controller(&properties) { NodeKind::Controller } else { NodeKind::Broker };
+        NodeFile { path: path.clone(), content: Ok((kind, properties)) }
+    };
+    match read() {
+        Ok(parts) => parts.into_iter().map(file).collect(),
+        Err(error) => vec![NodeFile { path: path.clone(), content: Err(error.into()) }],
+    }
 }
 
 /// The files of nodes in a directory, which may also hold those of clients and of the console.
@@ -119,7 +133,7 @@ fn installed_files(fs: &dyn Fs, dir: &Path, sets: &[String]) -> Vec<NodeFile> {
         Err(_) => ["broker", "controller", "server"].iter().any(|role| name.starts_with(role)),
     };
     let names = entries.into_iter().map(|entry| entry.name).filter(|name| name.ends_with(".properties"));
-    names.filter(is_of_node).map(|name| read_file(fs, dir.join(name), sets)).collect()
+    names.filter(is_of_node).flat_map(|name| read_file(fs, dir.join(name), sets)).collect()
 }
 
 fn page(report: &DoctorReport<'_>, summary: &str, is_verbose: bool) -> Page {

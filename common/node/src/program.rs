@@ -40,7 +40,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for a controller. It outlasts an election.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
 /// `EX_CONFIG` of `sysexits.h`, after which the units do not restart a node. Without a service manager every failure is 1.
-const EXIT_CONFIG: u8 = 78;
+pub const EXIT_CONFIG: u8 = 78;
 
 static PROGRAM: OnceLock<NodeProgram> = OnceLock::new();
 static REFUSES_RESTART: AtomicBool = AtomicBool::new(false);

@@ -200,6 +200,58 @@ fn the_guides_three_combined_nodes_replicate_a_topic_and_survive_a_crash() -> an
 }
 
 #[test]
+fn the_doctor_checks_both_roles_of_a_combined_file() -> anyhow::Result<()> {
+    let service = Service::new()?;
+    let config = format!(
+        "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@{1}\nlog.dirs={2}/data\n\
+         listeners=PLAINTEXT://{0},CONTROLLER://{1}\nodradek.metrics.listener=\n\nconfluent.balancer.enable=true\n",
+        service.address,
+        service.controller,
+        service.dir.path().display()
+    );
+    fs::write(service.dir.path().join("server.properties"), config)?;
+    let doctor = "odradek doctor --timeout 60 --config server.properties";
+    let text = run_ok(service.bash(doctor)?, LIMIT)?;
+    ensure!(text.contains("controller 1, broker 1") && !text.contains("storage.nested"), "{text}");
+    let ignored: Vec<&str> = text.lines().filter(|line| line.contains("[config.ignored]")).collect();
+    let is_expected = |line: &str| line.contains("server.properties:8") && line.contains("odradek.balance.mode");
+    ensure!(matches!(ignored[..], [only] if is_expected(only)), "{text}");
+    service.says(&format!("{doctor} --set num.partitions=many"), 1, "1 error")
+}
+
+#[test]
+fn a_service_manager_learns_that_no_restart_helps() -> anyhow::Result<()> {
+    let service = Service::new()?;
+    fs::create_dir(service.dir.path().join("data"))?;
+    fs::write(service.dir.path().join("data/meta.properties"), "version=1\nnode.id=7\ncluster.id=other\n")?;
+    for (line, words) in [
+        ("KAFKA_NUM_PARTITIONS=many odradek container", "KAFKA_NUM_PARTITIONS"),
+        ("KAFKA_LISTENERS=$LISTENERS odradek container", "KAFKA_NODE_ID=7"),
+        ("odradek container node --broker <(echo node.id=many)", "node.id"),
+    ] {
+        service.says(line, 1, words)?;
+        service.says(&format!("NOTIFY_SOCKET=$PWD/notify {line}"), 78, words)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_first_topics_exist_when_the_start_is_announced() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let service = Service::new()?;
+    let variables = "KAFKA_CREATE_TOPICS=orders:3:1,prices:1:1:compact KAFKA_LOG4J_ROOT_LOGLEVEL=ERROR";
+    let node = service.start(&format!("{variables} KAFKA_LISTENERS=$LISTENERS exec odradek container"))?;
+    wait_for("the announcement", LIMIT, || {
+        let log = fs::read_to_string(node.log())?;
+        ensure!(log.contains("Kafka Server started"), "{log}");
+        Ok(Some(()))
+    })?;
+    let cli = Cli::bootstrap(&service.address);
+    cli.says("topic describe prices", 0, "compact")?;
+    cli.ok("topic offsets orders --partition 2").map(drop)
+}
+
+#[test]
 fn the_first_process_keeps_a_signal_that_precedes_its_handlers() -> anyhow::Result<()> {
     let service = Service::new()?;
     let unshare = "unshare -Urpf --kill-child --mount-proc";

@@ -3,6 +3,7 @@
 //! Packing takes most of the time, so each case packs once and runs several stories.
 
 mod engine;
+mod podman;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +22,7 @@ use self::engine::{Container, ContainerSpec, Engine, EngineTools, LIMIT};
 use super::archives::{package, portable_package};
 use crate::operations::guide::GuidePage;
 
-const IMAGE_BYTES_MAX: u64 = 40 << 20;
+const IMAGE_BYTES_MAX: u64 = 50 << 20;
 const PASSWORD: &str = "never-in-a-log";
 
 #[test]

@@ -50,7 +50,8 @@ pub fn judge_loading(file: &LoadedFile, out: &mut Diagnosis) {
 }
 
 pub fn judge_node(facts: &NodeFacts, earlier: &[NodeFacts], out: &mut Diagnosis) {
-    for file in &facts.exposed_files {
+    let twin = earlier.iter().find(|other| other.node.shares_process(&facts.node));
+    for file in facts.exposed_files.iter().filter(|file| twin.is_none_or(|twin| !twin.exposed_files.contains(file))) {
         out.warning(
             "config.exposed",
             &format!("{} contains a password or a private key, and every user can read it", file.display()),
@@ -133,7 +134,7 @@ fn judge_quorum(node: &Node, other: &Node, are_founders: bool, out: &mut Diagnos
 
 fn judge_pair(node: &Node, other: &Node, out: &mut Diagnosis) {
     let file = other.path.display();
-    if node.identity().id == other.identity().id {
+    if node.identity().id == other.identity().id && !node.shares_process(other) {
         let problem = format!("{} and {file} have the same node.id", node.path.display());
         return out.error("config.same_id", &problem, "only one of the two can join", "give each node a unique id");
     }

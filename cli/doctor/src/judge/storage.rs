@@ -34,7 +34,8 @@ pub fn judge(facts: &Facts, node: &NodeFacts, earlier: &[NodeFacts], out: &mut D
             }
         };
         judge_access(facts, &node.node, path, dir, out);
-        judge_identity(node, path, dir, out);
+        let is_combined = facts.nodes.iter().any(|other| other.node.shares_process(&node.node));
+        judge_identity(node, is_combined, path, dir, out);
         let own = node.dirs.iter().take(place).filter_map(|(path, dir)| Some((node, (path, dir.as_ref().ok()?))));
         let others = earlier.iter().flat_map(|other| other.usable_dirs().map(move |dir| (other, dir)));
         for (owner, other) in others.chain(own) {
@@ -126,7 +127,7 @@ fn judge_access(facts: &Facts, node: &Node, path: &Path, dir: &DirFacts, out: &m
 }
 
 /// Follows `LogDirs::open` of a broker, and `meta_properties::read_all` of a controller.
-fn judge_identity(facts: &NodeFacts, path: &Path, dir: &DirFacts, out: &mut Diagnosis) {
+fn judge_identity(facts: &NodeFacts, is_combined: bool, path: &Path, dir: &DirFacts, out: &mut Diagnosis) {
     let node = &facts.node;
     let shown = path.display();
     let id = node.identity().id;
@@ -157,6 +158,12 @@ fn judge_identity(facts: &NodeFacts, path: &Path, dir: &DirFacts, out: &mut Diag
             "the broker formats it as a new, empty disk",
             "if it had data, mount its disk before the broker starts",
         ),
+        None if is_combined => out.note(
+            "storage.unformatted",
+            &format!("{shown} is not formatted"),
+            "`odradek container` formats it at the first start",
+            "for a node that has run, mount its disk",
+        ),
         None => out.note(
             "storage.unformatted",
             &format!("{shown} is not formatted{}", if dir.exists { "" } else { ", and does not exist yet" }),
@@ -185,7 +192,9 @@ fn judge_pair((node, path, dir): PlacedDir<'_>, (owner, other_path, other): Plac
             apart,
         );
     }
-    if dir.real_path.starts_with(&other.real_path) || other.real_path.starts_with(&dir.real_path) {
+    let is_nested = dir.real_path.starts_with(&other.real_path) || other.real_path.starts_with(&dir.real_path);
+    // A combined node keeps its metadata inside its first log directory by default.
+    if is_nested && !node.node.shares_process(&owner.node) {
         let effect = "emptying or replacing the outer directory destroys the inner one";
         out.warning("storage.nested", &format!("one of {both} is inside the other"), effect, apart);
     } else if is_own && !dir.device.is_empty() && dir.device == other.device {

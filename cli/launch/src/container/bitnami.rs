@@ -34,7 +34,6 @@ const FIRST_CONTROLLERS: &str = "KAFKA_INITIAL_CONTROLLERS";
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const STORE_DIRS: [&str; 2] = ["/opt/bitnami/kafka/config/certs", "/bitnami/kafka/config/certs"];
-const VOLUME: &str = "/bitnami";
 
 /// A SCRAM user of a new cluster.
 #[derive(Clone)]
@@ -79,13 +78,12 @@ pub fn translate(settings: &mut ContainerSettings, sources: &ContainerSources) -
         settings.derive(FIRST_CONTROLLERS, VOTERS, &voters.collect::<Vec<_>>().join(","));
     }
     add_logins(settings, sources)?;
-    add_tls(settings, sources)?;
-    if Path::new(VOLUME).join("kafka").is_dir() && settings.get("log.dirs").or(settings.get("log.dir")).is_none() {
-        settings
-            .warnings
-            .push(format!("{VOLUME}/kafka holds no data of this node: mount the volume at /var/lib/kafka/data"));
-    }
-    Ok(())
+    add_tls(settings, sources)
+}
+
+/// Whether a service is written for Bitnami's image.
+pub fn is_meant(sources: &ContainerSources) -> bool {
+    sources.variables.keys().any(|name| name.starts_with(BITNAMI_PREFIX))
 }
 
 /// The value of a variable, or the content of the file that `NAME_FILE` names.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, Properties};
 use odradek_node::World;
 use odradek_node::http::{HttpClient, HttpRequest, HttpUrl};
 use odradek_terminal::{Context, output};
@@ -28,19 +28,33 @@ struct HealthReport {
 pub async fn check(context: &Context, sources: &ContainerSources, is_live_enough: bool) -> Result<(), ClientError> {
     let settings = ContainerSettings::read(sources).map_err(|error| ClientError::failed(error.message))?;
     let properties = roles::resolved(&settings, sources).map_err(refusal)?;
-    let text = |name: &str| properties.get(name).map(|entry| entry.value.as_str());
-    let world = &context.world;
     let limit = context.options.timeout.min(WAIT_MAX);
-    let metrics = text(METRICS_LISTENER).and_then(|text| text.parse::<HostPort>().ok());
-    let report = match metrics.filter(|address| address.port != 0) {
-        Some(address) => probe(world, &dialed(address), if is_live_enough { "live" } else { "ready" }, limit).await,
-        None => {
-            let default = if settings.has_role("broker") { "PLAINTEXT://:9092" } else { "CONTROLLER://:9093" };
-            connect(world, text(LISTENERS).unwrap_or(default), limit).await
-        }
-    };
+    let report = ask(&context.world, &properties, settings.has_role("broker"), is_live_enough, limit).await;
     output::print_verdict(context.output, &report, |report| report.reason.clone().into())?;
     if report.healthy { Ok(()) } else { Err(output::reported()) }
+}
+
+/// Whether the broker with this config is ready.
+pub async fn is_ready(world: &World, broker: &Properties) -> bool {
+    ask(world, broker, true, false, WAIT_MAX).await.healthy
+}
+
+async fn ask(
+    world: &World,
+    properties: &Properties,
+    is_broker: bool,
+    is_live_enough: bool,
+    limit: Duration,
+) -> HealthReport {
+    let text = |name: &str| properties.get(name).map(|entry| entry.value.as_str());
+    let metrics = text(METRICS_LISTENER).and_then(|text| text.parse::<HostPort>().ok());
+    match metrics.filter(|address| address.port != 0) {
+        Some(address) => probe(world, &dialed(address), if is_live_enough { "live" } else { "ready" }, limit).await,
+        None => {
+            let default = if is_broker { "PLAINTEXT://:9092" } else { "CONTROLLER://:9093" };
+            connect(world, text(LISTENERS).unwrap_or(default), limit).await
+        }
+    }
 }
 
 async fn probe(world: &World, address: &HostPort, path: &str, limit: Duration) -> HealthReport {

@@ -72,6 +72,12 @@ impl ContainerNode {
     }
 }
 
+/// The unchecked files of the controller and of the broker of a combined node.
+pub fn combined_texts(settings: &ContainerSettings) -> [String; 2] {
+    let dirs: Vec<PathBuf> = items(settings.get("log.dirs").or(settings.get("log.dir"))).map(PathBuf::from).collect();
+    [controller_part(settings, &dirs), broker_part(settings)].map(|part| part.text_on_own_lines())
+}
+
 fn broker_file(settings: &ContainerSettings, sources: &ContainerSources) -> Result<(i32, RoleFile), Vec<ClientError>> {
     let (config, file) = checked(settings, sources, BrokerConfig::from_properties)?;
     Ok((config.node_id.0, RoleFile { dirs: config.log_dirs, ..file }))

@@ -5,15 +5,23 @@ use std::path::Path;
 
 use odradek_client::error::ClientError;
 use odradek_client::text::input::read_text;
-use odradek_common::config::{HostPort, Properties, PropertyPosition, Voter, property_line};
+use odradek_common::config::{HostPort, Properties, PropertyPosition, STANDARD_AUTHORIZER, Voter, property_line};
 use odradek_common::fs::{Fs, RealFs};
 
 use super::bitnami::{self, FirstUser};
 use super::variables::{self, PASSWORD_FILES, STORE_FILES, VariableEffect};
-use super::{ContainerSources, zookeeper};
+use super::{ContainerSources, mounts, zookeeper};
 
-const MOUNTED_FILE: &str = "/mnt/shared/config/server.properties";
-const DATA_DIR: &str = "/var/lib/kafka/data";
+/// The places of a mounted config in the images of Apache and of Bitnami. The first file that exists is read.
+const MOUNTED_FILES: [&str; 3] = [
+    "/mnt/shared/config/server.properties",
+    "/bitnami/kafka/config/server.properties",
+    "/opt/bitnami/kafka/config/server.properties",
+];
+const AUTHORIZER: &str = "authorizer.class.name";
+/// Their ACLs, `super.users` and `allow.everyone.if.no.acl.found` mean the same as those of KRaft's authorizer.
+const ZOOKEEPERS_AUTHORIZERS: [&str; 2] =
+    ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
 /// Serves the health check. Other hosts can read the metrics only after the user has chosen another address.
 const METRICS_ADDRESS: &str = "127.0.0.1:9404";
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -77,10 +85,15 @@ impl ContainerSettings {
         settings.add_secret_files(sources)?;
         bitnami::translate(&mut settings, sources)?;
         sources.overrides.iter().for_each(|(name, value)| settings.set(name, value));
-        settings.add_defaults();
+        settings.add_defaults(sources);
         let mut names = sources.variables.keys().filter_map(|variable| variables::config_name(variable));
         let names_zookeeper =
             settings.get(zookeeper::CONNECT).is_some() || names.any(|name| name == zookeeper::CONNECT);
+        if settings.get("log.dirs").or(settings.get("log.dir")).is_none() {
+            let (dir, warning) = mounts::log_dir(&mounts::table(), names_zookeeper, mounts::is_formatted);
+            settings.set("log.dirs", dir);
+            settings.warnings.extend(warning);
+        }
         settings.is_for_zookeeper = settings.is_single && names_zookeeper;
         if settings.is_for_zookeeper {
             let warning = "this node is a cluster of its own; several brokers form one only with KAFKA_PROCESS_ROLES and \
@@ -121,6 +134,18 @@ impl ContainerSettings {
         self.entries.iter().map(|setting| property_line(&setting.name, &setting.value)).collect()
     }
 
+    /// As [`Self::text`], with each entry of the file on the line that it has there.
+    pub fn text_on_own_lines(&self) -> String {
+        let mut text = String::new();
+        for setting in &self.entries {
+            if let SettingOrigin::File(PropertyPosition { line: Some(line), .. }) = &setting.origin {
+                text += &"\n".repeat((*line as usize).saturating_sub(text.lines().count() + 1));
+            }
+            text += &property_line(&setting.name, &setting.value);
+        }
+        text
+    }
+
     pub fn has_role(&self, role: &str) -> bool {
         items(self.get(ROLES)).any(|other| other == role)
     }
@@ -152,18 +177,22 @@ impl ContainerSettings {
     }
 
     fn add_file(&mut self, given: Option<&Path>) -> Result<(), ClientError> {
-        let path = given.unwrap_or(Path::new(MOUNTED_FILE));
         // A directory that this user cannot read is an error, or the node would start without its file.
-        if given.is_none() && RealFs.exists(path).is_ok_and(|exists| !exists) {
-            return Ok(());
-        }
+        let mounted = || MOUNTED_FILES.into_iter().map(Path::new).find(|path| RealFs.exists(path).unwrap_or(true));
+        let Some(path) = given.or_else(mounted) else { return Ok(()) };
         let properties = Properties::parse(&read_text(&RealFs, path, FILE_BYTES_MAX)?, &path.display().to_string());
         let properties = properties.map_err(|error| ClientError::failed(error.to_string()))?;
-        if properties.entries().is_empty() && !path.is_file() && path != Path::new("/dev/null") {
-            return Err(ClientError::of_path(
-                path,
-                "the config is empty, so the node would start standalone without authentication; check the command \
-                 that writes it, and `docker run -i`",
+        if properties.entries().is_empty() && path != Path::new("/dev/null") {
+            if !path.is_file() {
+                return Err(ClientError::of_path(
+                    path,
+                    "the config is empty, so the node would start standalone without authentication; check the \
+                     command that writes it, and `docker run -i`",
+                ));
+            }
+            self.warnings.push(format!(
+                "{} is empty: unless variables configure the node, it is standalone and has no authentication",
+                path.display()
             ));
         }
         for entry in properties.entries() {
@@ -249,15 +278,20 @@ impl ContainerSettings {
         self.listener_names().iter().any(|name| self.protocol_of(name).ends_with("SSL"))
     }
 
-    fn add_defaults(&mut self) {
-        if self.get("log.dir").is_none() {
-            self.set_if_unset("log.dirs", DATA_DIR);
+    fn add_defaults(&mut self, sources: &ContainerSources) {
+        if self.get(AUTHORIZER).is_some_and(|class| ZOOKEEPERS_AUTHORIZERS.contains(&class)) {
+            self.set(AUTHORIZER, STANDARD_AUTHORIZER);
         }
         if self.find(METRICS_LISTENER).is_none() {
             self.set(METRICS_LISTENER, METRICS_ADDRESS);
         }
         if [ROLES, VOTERS, BOOTSTRAP_SERVERS].iter().all(|name| self.get(name).is_none()) {
             self.add_single_node();
+        }
+        // Bitnami's image has these defaults in any cluster. Three voters are taken as a sign that Kafka's safer ones work.
+        let controllers = items(self.get(VOTERS).or(self.get(BOOTSTRAP_SERVERS))).count();
+        if self.is_single || bitnami::is_meant(sources) && controllers < 3 {
+            OF_SINGLE_NODE.iter().for_each(|name| self.set_if_unset(name, "1"));
         }
         if self.has_role("broker") && self.has_role("controller") {
             self.add_controller_listener();
@@ -278,7 +312,6 @@ impl ContainerSettings {
         let own = items(self.get(LISTENERS)).find(|item| self.is_of_controllers(item)).and_then(listener_address);
         let address = dialed(own.unwrap_or_else(|| self.add_listener_of_single_controller()));
         self.set(VOTERS, &format!("{}@{address}", self.node_id().unwrap_or_default()));
-        OF_SINGLE_NODE.iter().for_each(|name| self.set_if_unset(name, "1"));
     }
 
     /// The listener has no login, so beside a secured one only this container reaches it.

@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use odradek_common::config::Properties;
+use odradek_common::config::{Properties, STANDARD_AUTHORIZER};
+use odradek_common::fs::RealFs;
 use odradek_node::World;
 
 use super::roles::ContainerNode;
 use super::settings::ContainerSettings;
-use super::{ContainerSources, levels, volume};
+use super::{ContainerSources, StartError, combined_texts, levels, volume};
 
 const COMBINED: [(&str, &str); 4] = [
     ("KAFKA_NODE_ID", "2"),
@@ -111,8 +112,9 @@ fn names_and_escapes_are_those_of_kafkas_image() {
 #[test]
 fn each_variable_without_effect_gets_one_warning() {
     let warned = [
-        ("HOSTNAME_COMMAND", "no shell"),
+        ("HOSTNAME_COMMAND", "are not run"),
         ("KAFKA_CFG_NUM_PARTITONS", "did you mean KAFKA_NUM_PARTITIONS?"),
+        ("KAFKA_CONFLUENT_BALANCER_ENABLE", "odradek.balance.mode"),
         ("KAFKA_HEAP_OPTS", "no JVM"),
         ("KAFKA_JMX_PORT", "no JMX"),
         ("KAFKA_NUM_PARTITONS", "did you mean KAFKA_NUM_PARTITIONS?"),
@@ -174,7 +176,7 @@ fn errors_name_the_variable() {
         (&[("KAFKA_CFG_NUM_PARTITIONS", "x")], "KAFKA_CFG_NUM_PARTITIONS: Invalid value x"),
         (
             &[("BROKER_ID_COMMAND", "hostname")],
-            "BROKER_ID_COMMAND cannot be used: the image has no shell; write KAFKA_BROKER_ID",
+            "BROKER_ID_COMMAND cannot be used: commands in variables are not run; write KAFKA_BROKER_ID",
         ),
         (
             &[("KAFKA_CFG_PROCESS_ROLE", "broker")],
@@ -302,6 +304,48 @@ fn bitnamis_variables_describe_the_quorum_the_logins_and_the_stores() {
 }
 
 #[test]
+fn bitnamis_variables_bring_its_replication_factors_to_a_small_cluster() {
+    let name = "offsets.topic.replication.factor";
+    let roles = ("KAFKA_CFG_PROCESS_ROLES", "controller,broker");
+    let one = ("KAFKA_CONTROLLER_QUORUM_VOTERS", "2@a:9093");
+    for (variables, expected) in [
+        (&[roles, one][..], Some("1")),
+        (&[roles, one, ("KAFKA_CFG_OFFSETS_TOPIC_REPLICATION_FACTOR", "2")], Some("2")),
+        (&[roles, COMBINED[2]], None),
+        (&[COMBINED[1], one], None),
+    ] {
+        assert_eq!(written(&sources(variables), name).as_deref(), expected, "{variables:?}");
+    }
+}
+
+#[test]
+fn zookeepers_authorizer_becomes_that_of_kraft() {
+    let sources = sources(&[ZOOKEEPER, ("KAFKA_AUTHORIZER_CLASS_NAME", "kafka.security.authorizer.AclAuthorizer")]);
+    assert_eq!(written(&sources, "authorizer.class.name").as_deref(), Some(STANDARD_AUTHORIZER));
+    assert_eq!(node(&sources).err(), None);
+}
+
+#[test]
+fn an_empty_file_gets_a_warning() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let sources = ContainerSources { config: Some(file.path().to_owned()), ..sources(&[]) };
+    let warnings = ContainerSettings::read(&sources).expect("valid").warnings;
+    assert!(matches!(&warnings[..], [only] if only.contains("is empty") && only.contains("no authentication")));
+}
+
+#[test]
+fn the_parts_of_a_combined_file_keep_its_line_numbers() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let text = "# roles\nprocess.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@a:9093\n\ntypo=1\n";
+    fs::write(file.path(), text).unwrap();
+    for part in combined_texts(file.path(), &["node.id=2".to_owned()]).expect("readable") {
+        let properties = Properties::parse(&part, "f").expect("valid");
+        assert_eq!(properties.get("typo").and_then(|entry| entry.position.line), Some(6), "{part}");
+        assert_eq!(properties.get("node.id").map(|entry| entry.value.as_str()), Some("2"));
+    }
+}
+
+#[test]
 fn log_levels_become_directives() {
     let loggers = "kafka.controller=debug, odradek_node=WARN,state.change.logger=INFO,kafka=LOUD";
     let variables = [(levels::ROOT_LEVEL, "FATAL"), (levels::LOGGERS, loggers), ("RUST_LOG", "h2=info")];
@@ -317,8 +361,13 @@ fn log_levels_become_directives() {
 /// Returns the number of directories that were formatted.
 fn prepare(dir: &Path, variables: &[(&str, &str)]) -> Result<usize, String> {
     let sources = sources(&[&COMBINED[..], &[("KAFKA_LOG_DIRS", dir.to_str().expect("UTF-8"))], variables].concat());
-    let formatted = volume::prepare(&World::real(), &node(&sources)?, &cluster_id(&sources)?);
-    formatted.map(|dirs| dirs.len()).map_err(|error| error.message)
+    let node = node(&sources)?;
+    let id = cluster_id(&sources)?;
+    let storage = match volume::check(&RealFs, &node, &id) {
+        Ok(storage) => storage,
+        Err(StartError::Refused(error) | StartError::Failed(error)) => return Err(error.message),
+    };
+    volume::format(&World::real(), &node, &id, &storage).map(|dirs| dirs.len()).map_err(|error| error.message)
 }
 
 #[tokio::test]

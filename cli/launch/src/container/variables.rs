@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use odradek_client::text::names::near_misses;
 use odradek_common::config::{
-    JVM_VARIABLES, Properties, broker_definitions, dynamic_definition, is_jvm_security_option,
+    JVM_VARIABLES, Properties, broker_definitions, confluent_counterpart, dynamic_definition, is_jvm_security_option,
 };
 
 use super::settings::{BOOTSTRAP_SERVERS, PROTOCOL_MAP, ROLES, VOTERS};
-use super::{bitnami, levels, volume, zookeeper};
+use super::{bitnami, levels, topics, volume, zookeeper};
 
 const KAFKA_PREFIX: &str = "KAFKA_";
 const OWN_PREFIX: &str = "ODRADEK_";
@@ -18,6 +18,8 @@ pub const BITNAMI_PREFIX: &str = "KAFKA_CFG_";
 
 /// Configs without which a node would start alone or open, so that a mistyped name stops the start.
 const GUARDED: [&str; 6] = [ROLES, VOTERS, BOOTSTRAP_SERVERS, PROTOCOL_MAP, "authorizer.class.name", "ssl.client.auth"];
+
+const NO_COMMANDS: &str = "commands in variables are not run";
 
 /// Shell commands by which other images compute a node's place in its cluster, each with its config.
 const PLACE_COMMANDS: [(&str, &str); 4] = [
@@ -102,10 +104,10 @@ pub fn effect(name: &str, variables: &BTreeMap<String, String>) -> VariableEffec
         return ignored("Odradek has no JMX; ODRADEK_METRICS_LISTENER=:9404 serves the metrics to Prometheus");
     }
     if let Some((_, config)) = PLACE_COMMANDS.into_iter().find(|(command, _)| *command == name) {
-        return VariableEffect::Needs { config: config.to_owned(), reason: "the image has no shell".to_owned() };
+        return VariableEffect::Needs { config: config.to_owned(), reason: NO_COMMANDS.to_owned() };
     }
     if let Some((_, other)) = OTHER_COMMANDS.iter().find(|(command, _)| *command == name) {
-        return ignored(&format!("the image has no shell; write the result into {other}"));
+        return ignored(&format!("{NO_COMMANDS}; write the result into {other}"));
     }
     let Some(config) = config_name(name) else { return VariableEffect::None };
     if is_service_link(name, variables) {
@@ -122,6 +124,9 @@ pub fn effect(name: &str, variables: &BTreeMap<String, String>) -> VariableEffec
     if config.starts_with("zookeeper.") {
         return ignored("there is no ZooKeeper; KAFKA_CONTROLLER_QUORUM_VOTERS names the controllers");
     }
+    if let Some(counterpart) = confluent_counterpart(&config) {
+        return ignored(&format!("it is a config of Confluent Platform; in Odradek, {counterpart}"));
+    }
     let Some(near) = nearest(&variable_name(&config), &config) else { return ignored("it names no config") };
     // A name that is merely a part of another one is no slip.
     let is_slip = |meant: &String| GUARDED.contains(&meant.as_str()) && meant.len().abs_diff(config.len()) <= 5;
@@ -135,7 +140,7 @@ pub fn effect(name: &str, variables: &BTreeMap<String, String>) -> VariableEffec
 fn special_names() -> impl Iterator<Item = &'static str> {
     let files = STORE_FILES.into_iter().chain(PASSWORD_FILES).map(|(variable, _)| variable);
     files
-        .chain([levels::ROOT_LEVEL, levels::LOGGERS])
+        .chain([levels::ROOT_LEVEL, levels::LOGGERS, topics::TOPICS, topics::SEPARATOR])
         .chain(OF_TOOLS)
         .chain(volume::OTHER_ID_VARIABLES)
         .chain(zookeeper::ADDRESS_VARIABLES)

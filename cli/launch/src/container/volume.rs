@@ -18,10 +18,10 @@ use odradek_node::World;
 use odradek_sasl::scram;
 use rustix::fs::{Access, access};
 
-use super::ContainerSources;
 use super::bitnami::FirstUser;
 use super::roles::ContainerNode;
 use super::settings::{ADVERTISED, ContainerSettings, user_id};
+use super::{ContainerSources, StartError};
 
 /// The default of Kafka's image, so that its volumes and its other nodes match.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
@@ -73,36 +73,59 @@ fn check_id(id: &str) -> Result<(), ClientError> {
     }
 }
 
-/// Returns the directories that were formatted.
-pub fn prepare(world: &World, node: &ContainerNode, cluster_id: &str) -> Result<Vec<PathBuf>, ClientError> {
-    let fs = &*world.fs;
-    // The controller's directory is first, so that an interrupted format leaves no broker without its controller.
-    let dirs: Vec<PathBuf> = node.controller.iter().chain(&node.broker).flat_map(|role| role.dirs.clone()).collect();
-    let formatted = meta_properties::read_formatted(fs, &dirs, node.node_id, Some(cluster_id)).map_err(explained)?;
+/// The controller's directory is first, so that an interrupted format leaves no broker without its controller.
+fn dirs_of(node: &ContainerNode) -> Vec<PathBuf> {
+    node.controller.iter().chain(&node.broker).flat_map(|role| role.dirs.clone()).collect()
+}
+
+/// Storage on which the node may start. Only [`check`] returns it.
+pub struct CheckedStorage {
+    formatted: Vec<PathBuf>,
+}
+
+/// Writes nothing.
+pub fn check(fs: &dyn Fs, node: &ContainerNode, cluster_id: &str) -> Result<CheckedStorage, StartError> {
+    let dirs = dirs_of(node);
+    let formatted = meta_properties::read_formatted(fs, &dirs, node.node_id, Some(cluster_id)).map_err(|error| {
+        let may_pass = matches!(error, MetaPropertiesError::Io { .. });
+        if may_pass { StartError::Failed(explained(error)) } else { StartError::Refused(explained(error)) }
+    })?;
     let formatted: Vec<&Path> = formatted.into_iter().map(|(dir, _)| dir).collect();
     for dir in dirs.iter().filter(|dir| !formatted.contains(&dir.as_path())) {
-        check_without_logs(fs, dir)?;
+        check_without_logs(fs, dir).map_err(StartError::Refused)?;
     }
     if let Some(controller) = &node.controller
         && let Some(dir) = controller.dirs.first()
     {
         // A controller that only joins receives the metadata from its quorum, so it may be new beside a broker's data.
         let used = if controller.is_founder { &formatted[..] } else { &[] };
-        check_metadata(fs, dir, &dirs, used)?;
+        check_metadata(fs, dir, &dirs, used).map_err(StartError::Refused)?;
     }
     // A broker continues without a failed disk, so only a node without any writable directory is refused.
     if let Some(dir) = formatted.first().filter(|_| formatted.iter().all(|dir| access(*dir, Access::WRITE_OK).is_err()))
     {
-        return Err(ClientError::failed(format!("{} is not writable{}", dir.display(), access_remedy())));
+        let message = format!("{} is not writable{}", dir.display(), access_remedy());
+        return Err(StartError::Failed(ClientError::failed(message)));
     }
+    Ok(CheckedStorage { formatted: formatted.into_iter().map(Path::to_path_buf).collect() })
+}
+
+/// Formats the new directories, and returns them.
+pub fn format(
+    world: &World,
+    node: &ContainerNode,
+    cluster_id: &str,
+    storage: &CheckedStorage,
+) -> Result<Vec<PathBuf>, ClientError> {
     if let Some(controller) = node.controller.as_ref().filter(|role| !role.first_users.is_empty())
-        && let Some(dir) = controller.dirs.first().filter(|dir| !formatted.contains(&dir.as_path()))
+        && let Some(dir) = controller.dirs.first().filter(|dir| !storage.formatted.contains(dir))
     {
         // Before the format: a formatted directory without them would start a cluster that admits nobody.
         write_users(world, dir, cluster_id, &controller.first_users)
             .map_err(|error| ClientError::of_path(dir, format!("{error}{}", access_remedy())))?;
     }
-    meta_properties::format_all(fs, &dirs, cluster_id, node.node_id, true, &mut world.rng()).map_err(explained)
+    meta_properties::format_all(&*world.fs, &dirs_of(node), cluster_id, node.node_id, true, &mut world.rng())
+        .map_err(explained)
 }
 
 fn write_users(world: &World, dir: &Path, cluster_id: &str, users: &[FirstUser]) -> anyhow::Result<()> {

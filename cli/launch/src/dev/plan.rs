@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, HostPort, Properties};
+use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, HostPort, Properties, joint_warnings};
 use odradek_common::fs::RealFs;
 use odradek_common::meta_properties;
 use odradek_common::meta_properties::MetaPropertiesError;
@@ -23,7 +23,6 @@ use super::config::{ClusterLayout, with_own_store};
 use super::directory::DevDirectory;
 use super::memory_fs::MemoryFs;
 use super::ports::{BrokerPort, ReservingNet};
-use crate::combined::joint_warnings;
 
 /// The path under which tools and logs show the files in memory.
 const MEMORY_ROOT: &str = "/in-memory";
