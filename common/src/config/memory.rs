@@ -31,11 +31,21 @@ pub struct BrokerMemory {
     pub control_request_bytes: u64,
     /// For the rebalance histories of one partition of `__consumer_offsets`.
     pub journal_shard_bytes: u64,
+    /// For each of the caches of remote manifests, pages and footers.
+    pub remote_index_bytes: u64,
+    /// For the buffers of all downloads of remote records.
+    pub remote_download_bytes: u64,
 }
 
 impl Default for BrokerMemory {
     fn default() -> Self {
-        Self { limit_bytes: None, control_request_bytes: 8 * MIB, journal_shard_bytes: MIB }
+        Self {
+            limit_bytes: None,
+            control_request_bytes: 8 * MIB,
+            journal_shard_bytes: MIB,
+            remote_index_bytes: 4 * MIB,
+            remote_download_bytes: 8 * MIB,
+        }
     }
 }
 
@@ -55,15 +65,17 @@ fn row(name: &'static str, count: u64, least_bytes: u64, bytes: u64, set: fn(&mu
     MemoryBudget { name, count, least_bytes, bytes, set }
 }
 
-/// The table of a broker's budgets. The schema registry, mirrors and replica repair work within those of requests and of followers.
-fn budgets(config: &BrokerConfig) -> [MemoryBudget; 12] {
+/// The table of a broker's budgets. Mirrors fetch within that of followers.
+fn budgets(config: &BrokerConfig) -> [MemoryBudget; 14] {
     let BrokerConfig { network, cleaner, replication, remote, offsets, transactions, share, memory, .. } = config;
     let cleaners = u64::from(cleaner.enable);
+    let tiers = u64::from(remote.system_enable);
+    let requests = 2 + u64::from(config.registry.is_some());
     let fetchers = BUSY_LEADERS * replication.fetchers as u64;
     let shards = u64::try_from(offsets.topic_partitions).unwrap_or(1);
     [
-        // One for requests, and one for responses that wait for their reader.
-        row(REQUESTS, 2, 4 * MIB, network.request_memory(), |it, bytes| it.network.request_memory_bytes = bytes),
+        // One for requests, one for responses that wait for their reader, and one for the schemas that the registry parses.
+        row(REQUESTS, requests, 4 * MIB, network.request_memory(), |it, bytes| it.network.request_memory_bytes = bytes),
         row("requests without records", 1, 2 * MIB, memory.control_request_bytes, |it, bytes| {
             it.memory.control_request_bytes = bytes;
         }),
@@ -86,15 +98,13 @@ fn budgets(config: &BrokerConfig) -> [MemoryBudget; 12] {
             it.cleaner.io_buffer_bytes = bytes as usize;
         }),
         // An upload needs one part.
-        row(
-            "odradek.remote.upload.buffer.bytes",
-            remote.system_enable.into(),
-            8 * MIB,
-            remote.upload_buffer_bytes,
-            |it, bytes| {
-                it.remote.upload_buffer_bytes = bytes;
-            },
-        ),
+        row("odradek.remote.upload.buffer.bytes", tiers, 8 * MIB, remote.upload_buffer_bytes, |it, bytes| {
+            it.remote.upload_buffer_bytes = bytes;
+        }),
+        row("remote indexes", 3 * tiers, 512 * KIB, memory.remote_index_bytes, |it, bytes| {
+            it.memory.remote_index_bytes = bytes;
+        }),
+        row("downloads", tiers, MIB, memory.remote_download_bytes, |it, bytes| it.memory.remote_download_bytes = bytes),
         row("offsets.load.buffer.size", 1, 256 * KIB, offsets.load_buffer_bytes as u64, |it, bytes| {
             it.offsets.load_buffer_bytes = bytes as usize;
         }),
@@ -220,7 +230,9 @@ mod tests {
 
     #[test]
     fn the_budgets_take_at_most_half_of_any_limit_and_grow_with_it() {
-        for lines in ["", TIERED, "num.replica.fetchers=2", "log.cleaner.enable=false"] {
+        for lines in
+            ["", TIERED, "num.replica.fetchers=2", "log.cleaner.enable=false", "odradek.registry.listener=:8081"]
+        {
             let mut former = sizes(&within(1, lines));
             for limit_mib in (64..2_048).step_by(13).chain([4_096, 65_536, 1 << 30]) {
                 let config = within(limit_mib, lines);
@@ -268,6 +280,18 @@ mod tests {
         let raised = with("log.cleaner.dedupe.buffer.size", "134217728");
         assert_eq!(raised.cleaner.dedupe_buffer_bytes, 128 * MIB);
         assert!(raised.memory_excess().is_some());
+    }
+
+    #[test]
+    fn the_sizing_page_lists_every_budget_with_its_sizes() {
+        let page = include_str!("../../../docs/PERFORMANCE.md");
+        let columns = [128, 256, 512, 1_024].map(|limit_mib| sizes(&within(limit_mib, "")));
+        let cells = |at: usize| columns.iter().map(move |column| format!(" {:.1} |", column[at].1 as f64 / MIB as f64));
+        for (at, (name, _)) in columns[0].iter().enumerate() {
+            let cells: String = cells(at).collect();
+            let is_row = |line: &str| line.to_lowercase().contains(name) && line.ends_with(&cells);
+            assert!(page.lines().any(is_row), "{name}:{cells}");
+        }
     }
 
     #[test]

@@ -28,14 +28,14 @@ use super::schedule::TierSchedule;
 use crate::pending_losses::PendingLosses;
 use crate::requests::{AnswerRoom, FileRange};
 
-/// For manifests, for pages and for footers, each.
-const INDEX_LIMITS: CacheLimits = CacheLimits { bytes: 4 << 20, entries: 2_048, downloads: 32 };
+/// The entries and the downloads of the caches of manifests, of pages and of footers, each.
+const INDEXES_MAX: usize = 2_048;
+const INDEX_DOWNLOADS_MAX: usize = 32;
 /// The memory of one entry of a manifest or page, and the most entries of one.
 const ENTRY_BYTES: u64 = size_of::<SegmentEntry>() as u64;
 const ENTRIES_MAX: u64 = 1_024;
 /// Each cached chunk holds a descriptor.
 const CHUNKS_MAX: usize = 512;
-const CHUNK_DOWNLOADS_MAX: usize = 32;
 /// The size of the cache while a log directory is short of room.
 const CRAMPED_CACHE_BYTES: u64 = 16 << 20;
 /// The chunks that are loaded ahead of a reader that reads on. At 100 ms for each, they carry 500 MiB/s.
@@ -240,13 +240,14 @@ impl RemoteReader {
             async move { bucket.load_decoded(key, None, Manifest::decode).await }
         };
         self.manifests
-            .get(index_use(key, ENTRY_BYTES * ENTRIES_MAX.min(head.segments.into())), &self.downloads, load)
+            .get(self.index_use(key, ENTRY_BYTES * ENTRIES_MAX.min(head.segments.into())), &self.downloads, load)
             .await
     }
 
     /// Keeps a manifest that this broker has written.
     pub(super) fn remember(&self, partition: TopicIdPartition, id: RemoteObjectId, manifest: Manifest) {
-        let wanted = index_use(ObjectKind::Manifest.key(partition, id), ENTRY_BYTES * manifest.segments.len() as u64);
+        let wanted =
+            self.index_use(ObjectKind::Manifest.key(partition, id), ENTRY_BYTES * manifest.segments.len() as u64);
         self.manifests.begin(wanted, &self.downloads, || std::future::ready(Ok(manifest)));
     }
 
@@ -260,7 +261,7 @@ impl RemoteReader {
             let bucket = self.bucket.clone();
             async move { bucket.load_decoded(key, None, ManifestPage::decode).await }
         };
-        self.pages.get(index_use(key, ENTRY_BYTES * ENTRIES_MAX), &self.downloads, load).await
+        self.pages.get(self.index_use(key, ENTRY_BYTES * ENTRIES_MAX), &self.downloads, load).await
     }
 
     pub(super) async fn footer(
@@ -274,7 +275,7 @@ impl RemoteReader {
             let range = segment.footer_range();
             async move { bucket.load_decoded(key, Some(range), SegmentFooter::decode).await }
         };
-        self.footers.get(index_use(key, segment.footer_bytes.into()), &self.downloads, load).await
+        self.footers.get(self.index_use(key, segment.footer_bytes.into()), &self.downloads, load).await
     }
 
     async fn place(
@@ -304,15 +305,18 @@ impl RemoteReader {
 
     fn chunk_use(&self, key: ObjectKey, entry: &ChunkEntry, is_ahead: bool) -> CacheUse<(ObjectKey, u64)> {
         let bytes = if self.is_cramped() { CRAMPED_CACHE_BYTES } else { self.bucket.config().remote.cache_bytes };
-        let limits = CacheLimits { bytes, entries: CHUNKS_MAX, downloads: CHUNK_DOWNLOADS_MAX };
+        let downloads = self.bucket.config().memory.remote_download_bytes as usize / download::WRITE_BYTES;
+        let limits = CacheLimits { bytes, entries: CHUNKS_MAX, downloads };
         CacheUse { key: (key, entry.position), bytes: entry.bytes.into(), is_ahead, limits }
     }
 
     fn is_cramped(&self) -> bool {
         self.chunk_downloads.dirs.online().any(|dir| dir.room() != Room::Enough)
     }
-}
 
-fn index_use(key: ObjectKey, bytes: u64) -> CacheUse<ObjectKey> {
-    CacheUse { key, bytes, is_ahead: false, limits: INDEX_LIMITS }
+    fn index_use(&self, key: ObjectKey, bytes: u64) -> CacheUse<ObjectKey> {
+        let bytes_max = self.bucket.config().memory.remote_index_bytes;
+        let limits = CacheLimits { bytes: bytes_max, entries: INDEXES_MAX, downloads: INDEX_DOWNLOADS_MAX };
+        CacheUse { key, bytes, is_ahead: false, limits }
+    }
 }

@@ -162,7 +162,7 @@ fn pass_limits(descriptors: Option<u64>, limits: &ProcessLimits, out: &mut Diagn
     out.pass("limit", format!("{descriptors} open files{cores}"));
 }
 
-/// The memory that a node needs, without compaction. A budget that follows the machine counts with its least size.
+/// The memory that a node needs, without compaction. A budget that follows the machine counts with its least default.
 fn budget(facts: &Facts, node: &NodeFacts) -> u64 {
     let parts = match &node.node.config {
         // Requests have one budget, and unread responses another of the same size.
@@ -180,9 +180,11 @@ fn judge_memory(facts: &Facts, node: &NodeFacts, limits: &ProcessLimits, out: &m
     let needed = budget(facts, node);
     judge_group_memory(limits, needed, out);
     // The cleaner's map grows with the keys of a compacted log, so few brokers ever fill it.
-    let cleaner =
-        node.node.broker().filter(|config| config.cleaner.enable).map(|config| config.cleaner.dedupe_buffer_bytes);
     let limit = limits.group_memory_bytes.into_iter().chain(facts.machine.memory_bytes).min();
+    // Unless it is configured, the map follows the limit.
+    let is_fixed =
+        |config: &&BrokerConfig| config.cleaner.enable && config.written.contains_key("log.cleaner.dedupe.buffer.size");
+    let cleaner = node.node.broker().filter(is_fixed).map(|config| config.cleaner.dedupe_buffer_bytes);
     if let Some((cleaner, limit)) = cleaner.zip(limit)
         && (needed..needed.saturating_add(cleaner)).contains(&limit)
     {
@@ -302,8 +304,14 @@ mod tests {
 
     #[test]
     fn memory_covers_the_budgets() {
-        for (limit_mib, expected) in [(48, "warning memory.limit"), (128, "note memory.cleaner"), (256, "")] {
-            check(BROKER, |facts| facts.machine.limits.group_memory_bytes = Some(limit_mib << 20), expected);
+        let fixed_map = format!("{BROKER}log.cleaner.dedupe.buffer.size=134217728");
+        for (config, limit_mib, expected) in [
+            (BROKER, 48, "warning memory.limit"),
+            (BROKER, 128, ""),
+            (fixed_map.as_str(), 128, "note memory.cleaner"),
+            (fixed_map.as_str(), 256, ""),
+        ] {
+            check(config, |facts| facts.machine.limits.group_memory_bytes = Some(limit_mib << 20), expected);
         }
         check(&format!("{BROKER}odradek.memory.request.bytes=9000000000"), |_| (), "warning memory.short");
         check(BROKER, |facts| facts.machine.memory_available_bytes = Some(40 << 20), "warning memory.short");

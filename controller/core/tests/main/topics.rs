@@ -345,3 +345,20 @@ fn summaries_count_what_is_wrong() {
         queries::brokers(&cluster.image).iter().map(|line| (line.broker.id.0, line.leaders, line.replicas)).collect();
     assert_eq!(counts, [(1, 2, 2), (2, 0, 1), (3, 0, 2)]);
 }
+
+#[test]
+fn a_creation_awaits_only_a_broker_that_is_expected() {
+    let awaits = |cluster: &Cluster| cluster.decider.awaits_broker(cluster.now);
+    let long = std::time::Duration::from_secs(11);
+    let mut cluster = Cluster::new(settings(&[]));
+    assert!(awaits(&cluster), "a broker may have started with the controller");
+    cluster.pass(long, &mut []);
+    assert!(!awaits(&cluster), "none has");
+    cluster.join(1, odradek_common::BrokerEpoch::NONE);
+    assert!(awaits(&cluster), "one has registered");
+    cluster.pass(long, &mut []);
+    assert!(!awaits(&cluster), "it is silent");
+    cluster.start(2);
+    cluster.join(3, odradek_common::BrokerEpoch::NONE);
+    assert!(!awaits(&cluster), "another one serves");
+}

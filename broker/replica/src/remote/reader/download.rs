@@ -24,7 +24,7 @@ const AWAITED_RANGES_MAX: u64 = 4;
 /// The downloads at once that are split so. More would only compete with each other.
 const SPLIT_DOWNLOADS_MAX: usize = 2;
 /// The bytes that one write takes.
-const WRITE_BYTES: usize = 256 << 10;
+pub(super) const WRITE_BYTES: usize = 256 << 10;
 /// The name of a file between its creation and the next call. A crash may leave an empty one, which the next download reuses.
 const NAME_PREFIX: &str = "remote-chunk.tmp";
 const NAMES: usize = 64;
