@@ -251,8 +251,9 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "0",
         "[0,...]",
         "The total memory for request bodies; at least 1 MiB. Responses that clients do not read may take as much \
-         again. 0 means a sixteenth of the machine's or container's memory, from 16 MiB to 1 GiB, and \
-         less if that memory is too small for the defaults of all budgets.",
+         again, and the schema registry a further quarter to parse schemas. 0 means a sixteenth of the machine's or \
+         container's memory, from 16 MiB to 1 GiB, and less if that memory is too small for the defaults of all \
+         budgets.",
     ),
     own(
         "odradek.metrics.client.series.max",
