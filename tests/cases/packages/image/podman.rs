@@ -1,4 +1,4 @@
-//! The image under Podman, with a service and storage of its own. `podman/stories.py` has the stories.
+//! The image under Podman, with a service and storage of its own. `podman_stories.py` has the stories.
 
 use std::process::Command;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn story(name: &str) -> anyhow::Result<()> {
     let _permit = Permit::take();
     let out = tempfile::tempdir()?;
     let mut command = Command::new("python3");
-    command.arg("-B").arg(repository().join("tests/cases/packages/image/podman/stories.py"));
+    command.arg("-B").arg(repository().join("tests/cases/packages/image/podman_stories.py"));
     command.arg(name).arg(podman).arg(package("image", out.path())).arg(std::path::absolute(bin_dir())?);
     let ProcessOutput { status, output } = run(command, LIMIT)?;
     if status.code() == Some(MISSING) {
