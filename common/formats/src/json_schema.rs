@@ -202,3 +202,12 @@ pub(crate) struct JsonSchema {
     rules: Vec<Rule>,
     root: RuleId,
 }
+
+impl JsonSchema {
+    /// The distinct regular expressions, which a comparison may compile.
+    pub fn pattern_count(&self) -> usize {
+        let of_names = self.rules.iter().flat_map(|rule| rule.all(Keyword::PatternProperties)).map(|link| &link.name);
+        let of_values = self.rules.iter().filter_map(|rule| rule.facts.pattern.as_ref());
+        BTreeSet::from_iter(of_names.chain(of_values)).len()
+    }
+}

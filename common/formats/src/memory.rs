@@ -19,6 +19,8 @@ const TEXT_FACTOR: usize = 32;
 const JSON_VALUE_BYTES: usize = 1_024;
 /// For each rule of a JSON Schema, in addition.
 const RULE_BYTES: usize = 1_536;
+/// The automata of a regular expression, in both directions.
+const PATTERN_BYTES: usize = 512 << 10;
 const PROTOBUF_TOKEN_BYTES: usize = 3_072;
 
 impl SchemaLanguage {
@@ -68,7 +70,11 @@ impl ParsedSchema {
         while admits(estimate + RULE_BYTES * rules_max) {
             match JsonSchema::parse(source, rules_max) {
                 Err(SchemaError::TooMany { .. }) if rules_max < RULES_MAX => rules_max = RULES_MAX.min(4 * rules_max),
-                parsed => return parsed.map(|schema| Some(Self(SchemaModel::Json(schema)))),
+                Err(error) => return Err(error),
+                Ok(schema) => {
+                    let whole = estimate + RULE_BYTES * rules_max + PATTERN_BYTES * schema.pattern_count();
+                    return Ok(admits(whole).then_some(Self(SchemaModel::Json(schema))));
+                }
             }
         }
         Ok(None)

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::valid;
 use crate::SchemaLanguage::{self, Avro, Json, Protobuf};
-use crate::{ParsedSchema, SchemaSource, TEXT_BYTES_MAX};
+use crate::{CompatibilityLevel, ParsedSchema, SchemaSource, TEXT_BYTES_MAX};
 
 struct CountingAllocator;
 
@@ -113,6 +113,21 @@ fn ordinary_schemas_of_the_largest_size_are_within_the_limits() {
     let descriptor = valid(Protobuf, &filled(ORDINARY[4].1, 16 << 10), &[]).serialized().unwrap();
     let descriptors = descriptor_of(&STANDARD.decode(descriptor).unwrap(), TEXT_BYTES_MAX);
     assert!(Protobuf.check_limits(&descriptors).is_ok());
+}
+
+#[test]
+fn the_patterns_of_a_comparison_are_asked_for() {
+    let text = filled(r#"{"anyOf":[|{"pattern":"^@.{100}"},|false]}"#, 1 << 10);
+    let mut asked = 0;
+    let admits = |bytes: usize| {
+        asked = bytes;
+        true
+    };
+    let source = SchemaSource { language: Json, text, references: Vec::new() };
+    let new = ParsedSchema::parse_within(&source, admits).unwrap().unwrap();
+    let earlier = valid(Json, r#"{"const":"a"}"#, &[]);
+    let peak = peak_bytes(|| assert!(!CompatibilityLevel::Backward.check(&new, &earlier).is_empty()));
+    assert!(((1 << 20)..=asked).contains(&peak), "{peak} of {asked} bytes");
 }
 
 #[test]
