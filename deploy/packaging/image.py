@@ -16,6 +16,7 @@ from typing import Any
 from .architectures import X86_64
 from .archive import File, compressed, write_tar
 from .image_base import PROGRAMS, base_files
+from .image_kafka import kafka_files
 from .release import Release, note
 
 # `odradek` contains broker and controller, whose own programs would double the size.
@@ -136,6 +137,8 @@ def system_files() -> list[File]:
     return [
         *(File(path, text.encode()) for path, text in SYSTEM_FILES.items()),
         *(File.directory(path) for path in ("dev", "proc", "run", "sys", "etc/kafka/secrets", "mnt/shared/config")),
+        # Testcontainers for Go copies its script here.
+        File.directory("usr/sbin"),
         File.directory(HOME, 0o755, USER_ID, USER_ID),
         # Kafka's examples keep their logs below /tmp.
         File.directory("tmp", 0o1777),
@@ -147,6 +150,9 @@ def system_files() -> list[File]:
 def program_files(release: Release) -> list[File]:
     return [
         *(File(f"usr/bin/{name}", release.program(name), 0o755) for name in PROGRAMS),
+        *kafka_files(USER_ID),
+        # The entry point writes the node's address there, and `odradek` looks for it here. The root may be read-only.
+        File(".odradek/env", link="/dev/shm/odradek.env"),
         File("usr/share/doc/odradek/LICENSE", release.licence()),
         File("usr/share/doc/odradek/THIRD-PARTY-NOTICES", release.notices()),
     ]

@@ -1,4 +1,4 @@
-"""The image's base: the C library, Kerberos, CA certificates and time zones, taken from Debian's packages.
+"""The image's base: the C library, a shell, Kerberos, CA certificates and time zones, taken from Debian's packages.
 
 The files come from the packages and not from this machine, whose authorities and libraries may have local changes.
 """
@@ -38,7 +38,22 @@ CONTENTS = {
     "libkrb5-3": LIBRARY_DIR + r"libkrb5\..*",
     "libkrb5support0": LIBRARY_DIR + r"libkrb5support\..*",
     "tzdata": r"usr/share/zoneinfo/(?!right/|posix/|localtime$).+",
+    # The scripts of Testcontainers need bash, and health checks need `nc -z`, which BusyBox lacks.
+    "bash": "usr/bin/bash",
+    "libtinfo6": LIBRARY_DIR + r"libtinfo\..*",
+    "busybox": "usr/bin/busybox",
+    "netcat-openbsd": r"usr/bin/nc\.openbsd",
+    "libbsd0": LIBRARY_DIR + r"libbsd\..*",
+    "libmd0": LIBRARY_DIR + r"libmd\..*",
 }
+BUSYBOX_COMMANDS = (
+    "[ awk base64 basename cat chgrp chmod chown cmp cp cut date dd df diff dirname du echo egrep env expr false fgrep find "
+    "free grep gunzip gzip head hostname id ip kill less ln ls md5sum mkdir mkfifo mktemp mv netstat nproc nslookup od paste "
+    "pidof printf ps pwd readlink realpath rm rmdir sed seq sha256sum sleep sort stat sync tail tar tee test timeout top "
+    "touch tr true uname uniq vi wc wget which whoami xargs yes"
+)
+# In Confluent's image `sh` is bash, and health checks rely on that for /dev/tcp.
+COMMANDS = {"sh": "bash", "nc": "nc.openbsd", **dict.fromkeys(BUSYBOX_COMMANDS.split(), "busybox")}
 # The system's hooks would change its caches after the update.
 APT_SETTINGS = """\
 #clear APT::Update::Pre-Invoke;
@@ -63,7 +78,7 @@ class DebianPackage:
         return found[1] if found else ""
 
     def files(self) -> list[File]:
-        """Returns the files that the image takes, with all libraries below /usr."""
+        """Returns the files that the image takes, with all programs and libraries below /usr."""
         name = self.field("Package")
         wanted = re.compile(f"{CONTENTS.get(name, '')}|usr/share/doc/{re.escape(name)}(/copyright)?")
         files = []
@@ -76,8 +91,8 @@ class DebianPackage:
 
 
 def merged(path: str) -> str:
-    """In the image, /lib is a link to /usr/lib."""
-    return re.sub("^lib/", "usr/lib/", path)
+    """In the image, /bin and /lib are links into /usr."""
+    return re.sub("^(bin|lib)/", r"usr/\1/", path)
 
 
 def base_files(release: Release) -> list[File]:
@@ -94,7 +109,8 @@ def base_files(release: Release) -> list[File]:
         *(file for file in files if not file.path.startswith(AUTHORITIES)),
         File("etc/ssl/certs/ca-certificates.crt", bundle),
         File("etc/os-release", link="../usr/lib/os-release"),
-        File("lib", link="usr/lib"),
+        *(File(name, link=f"usr/{name}") for name in ("bin", "lib")),
+        *(File(f"usr/bin/{name}", link=program) for name, program in COMMANDS.items()),
         File(loader, link=posixpath.relpath(library, posixpath.dirname(loader))),
         # Scanners read this directory in images without dpkg.
         *(File(f"var/lib/dpkg/status.d/{package.field('Package')}", package.control.encode()) for package in packages),
@@ -145,7 +161,7 @@ def downloaded(release: Release) -> Path:
             f"the image needs Debian's packages, and this machine has no apt-get: set {DEBS_VARIABLE} to a directory "
             f"with the .deb files of {', '.join(CONTENTS)} and gcc-N-base"
         )
-    note("downloading the C library, Kerberos, CA certificates and time zones by apt-get")
+    note("downloading the C library, a shell, Kerberos, CA certificates and time zones by apt-get")
     debs = release.scratch / "debs"
     if not (release.fast and release.arch.is_native and has_downloaded_by_system_lists(debs)):
         download(updated_apt(release.scratch, release.arch.debian), debs)
