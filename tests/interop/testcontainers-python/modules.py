@@ -14,7 +14,9 @@ KRAFT.with_env("KAFKA_TRANSACTION_STATE_LOG_MIN_ISR", "1")
 
 for name, container in (("zookeeper", KafkaContainer(IMAGE)), ("kraft", KRAFT)):
     with container as kafka:
-        code, output = kafka.exec("kafka-topics --bootstrap-server localhost:9092 --create --topic orders --partitions 3")
+        code, output = kafka.exec(
+            "kafka-topics --bootstrap-server localhost:9092 --create --topic orders --partitions 3"
+        )
         assert code == 0, output
         run_round(kafka.get_bootstrap_server(), 1)
         print(f"passed: {name}")

@@ -48,7 +48,9 @@ def run(*command: str | Path, code: int | None = 0, text: str = "") -> str:
 
 def provide(script: str, name: str) -> str:
     """Runs `tool` or `install` of tests/interop, and returns its last line."""
-    done = subprocess.run([INTEROP / script, name], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    done = subprocess.run(
+        [INTEROP / script, name], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    )
     if done.returncode == MISSING:
         missing(done.stdout)
     assert done.returncode == 0, done.stdout

@@ -84,7 +84,11 @@ def compose(podman: Podman, odradek: Path) -> None:
 def java(podman: Podman, odradek: Path) -> None:
     podman.serve()
     target = INTEROP / "testcontainers/target"
-    options = ("-XX:TieredStopAtLevel=1", f"-Duser.home={podman.directory}", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
+    options = (
+        "-XX:TieredStopAtLevel=1",
+        f"-Duser.home={podman.directory}",
+        "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+    )
     output = run("java", *options, "-cp", f"{target}/classes:{target}/lib/*", "interop.Main", IMAGE)
     assert re.findall(r"passed: (\w+)", output) == ["apache", "confluent", "zookeeper", "kraft"], output
 
