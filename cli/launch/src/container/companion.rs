@@ -57,7 +57,7 @@ pub async fn run(world: &World, sources: &ContainerSources, broker: &Properties)
     let Some(address) = own_address(&config) else { return };
     let began = world.instant();
     while !health::is_ready(world, broker).await {
-        world.sleep(((world.instant() - began) / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
+        world.sleep((world.instant().saturating_since(began) / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
     }
     let mut missing = create_all(world, &address, topics::read(sources).0).await;
     announce(config.node_id.0);
