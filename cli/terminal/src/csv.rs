@@ -20,8 +20,8 @@ pub type CsvRow = Vec<Vec<u8>>;
 pub enum CsvError {
     #[error("text follows a closing quote; write a quote in a cell twice")]
     TextAfterQuote,
-    #[error("a quoted cell is not closed")]
-    OpenQuote,
+    #[error("the lines end with a carriage return alone; save the file as \"CSV UTF-8\"")]
+    CarriageReturns,
     #[error("a quoted cell is longer than {ROW_BYTES_MAX} bytes")]
     TooLong,
     #[error("the row has {} by the separator {:?}", counted(*.cells, "cell"), char::from(*.separator))]
@@ -57,14 +57,18 @@ impl CsvReader {
 
     /// Takes a line without its line feed. Returns the row that it ends, unless that is empty.
     pub fn push(&mut self, line: &[u8]) -> Result<Option<CsvRow>, CsvError> {
-        if std::mem::take(&mut self.is_first)
-            && let Some(separator) = declared_separator(line)
-        {
+        let is_first = std::mem::take(&mut self.is_first);
+        if is_first && let Some(separator) = declared_separator(line) {
             *self = Self { is_first: false, ..Self::new(separator, self.columns.clone()) };
             return Ok(None);
         }
         // Excel ends rows with CRLF, and the lines within a cell with LF.
         let content = line.strip_suffix(b"\r").unwrap_or(line);
+        if is_first
+            && line.trim_ascii_end().split(|byte| *byte == b'"').step_by(2).any(|unquoted| unquoted.contains(&b'\r'))
+        {
+            return Err(CsvError::CarriageReturns);
+        }
         let text = self.parser.get_mut().get_mut();
         if !self.is_open {
             text.clear();
@@ -262,7 +266,8 @@ mod tests {
         for line in text.split('\n') {
             rows.extend(reader.push(line.as_bytes())?.map(|row| String::from_utf8(row.join(&b'=')).unwrap()));
         }
-        if reader.is_open() { Err(CsvError::OpenQuote) } else { Ok(rows) }
+        rows.extend(reader.is_open().then(|| "open".to_owned()));
+        Ok(rows)
     }
 
     #[test]
@@ -278,6 +283,8 @@ mod tests {
             ("A-17\t12,50\nA-18\t13", &["A-17=12,50", "A-18=13"]),
             ("a,x;y\nb,z", &["a=x;y", "b=z"]),
             ("A-17;\"12,50\"", &["A-17=12,50"]),
+            ("a,\"1", &["open"]),
+            ("a,\"1\r2\"\r", &["a=1\r2"]),
             ("a,\"x;\"", &["a=x;"]),
             ("a;\"x,y\nz\"\r\nb;2\r\n", &["a=x,y\nz", "b=2"]),
             ("a,1\n\u{feff}b,\"\"", &["a=1", "\u{feff}b="]),
@@ -299,7 +306,7 @@ mod tests {
             ("a", CsvError::Width { cells: 1, separator: b',' }),
             ("a;1;2", CsvError::Width { cells: 3, separator: b';' }),
             ("a,1\nb;2", CsvError::Width { cells: 1, separator: b',' }),
-            ("a,\"1", CsvError::OpenQuote),
+            ("a;1,5\rb;2\r", CsvError::CarriageReturns),
             ("\"a\"b,1", CsvError::TextAfterQuote),
             ("a,\"1\nb,\"2\"", CsvError::TextAfterQuote),
         ] {

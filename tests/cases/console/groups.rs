@@ -80,6 +80,7 @@ fn resets(console: &Console, bootstrap: &str) -> anyhow::Result<WebPage> {
     preview(&[("to", "offset"), ("value", "x")])?.expect("Give an offset")?;
     preview(&[("topic", "orders"), ("partitions", "7")])?.expect("no partition 7")?;
 
+    preview(&[("to", "time"), ("value", "2099-01-31 12:00")])?.expect("This time is in the future")?;
     let by_time = preview(&[("to", "time"), ("value", "-90m")])?;
     by_time.expect("never reads 5 records of the")?;
     console.run(&by_time.expect("rereads 10 records of the last")?.command()?)?;

@@ -160,8 +160,11 @@ fn lists_and_deletes_many(console: &Console, client: &mut Client, bootstrap: &st
         ("show=internal", &["__consumer_offsets"]),
     ] {
         let rows = console.get(&format!("/topics?{query}"))?.rows();
-        ensure!(rows.iter().map(|row| &row[0]).eq(expected), "{query}: {rows:?}");
+        // A topic's own configs follow its name.
+        let names = rows.iter().filter_map(|row| row[0].split(' ').next());
+        ensure!(names.eq(expected.iter().copied()), "{query}: {rows:?}");
     }
+    console.wait_for("/topics?show=internal", "cleanup.policy compact")?;
     let list = console.get("/topics?q=test-*")?;
     console.submit(&list, "Delete", &[])?.expect("Select at least one topic")?;
     let names = console.submit(&list, "Change a config", &[("name", "test-a"), ("name", "test-b")])?;
