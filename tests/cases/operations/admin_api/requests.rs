@@ -30,7 +30,6 @@ fn a_missing_or_wrong_field_is_named_and_changes_nothing() {
         assert_names(node, reset("g", "orders", ResetKind::Timestamp, -2), &["resets[0].value"]);
         assert_names(node, reset("g", "orders", ResetKind::Latest, -100), &["resets[0].value"]);
         assert_names(node, reset("g", "orders", ResetKind::Earliest, 5), &["resets[0].value"]);
-        ask(node, ResetOffsetsRequest { validate_only: true, ..reset("g", "orders", ResetKind::Latest, -1) })?;
         assert_names(node, CreateTopicRequest { request_id: "x".repeat(129), ..new_topic("t") }, &["request_id"]);
         let nested = CreateTopicRequest { validate_only: true, ..new_topic("b") };
         assert_names(
@@ -67,6 +66,30 @@ fn a_missing_or_wrong_field_is_named_and_changes_nothing() {
         assert_eq!(ask(node, since)?.changes, []);
         ask(node, set_config("orders", "cleanup.policy", ""))?;
         assert_eq!(ask(node, topic("orders"))?.configs["cleanup.policy"], "", "an explicit empty value");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reset_takes_seconds_and_kafkas_numbers_for_positions() {
+    spec(1, 1).run(|cluster| {
+        let operator = crate::commands::records::operator::Operator::new(cluster.bootstrap())?;
+        operator.create("orders", 1)?;
+        operator
+            .ok(r#"seq -f '{"value": "v", "timestamp": 170000000%g000}' 0 2 | odradek produce orders --format json"#)?;
+        let node = cluster.active_controller()?;
+        for (kind, value, expected) in [
+            (ResetKind::Timestamp, 1_700_000_001, 1),
+            (ResetKind::Timestamp, 1_700_000_002_000, 2),
+            (ResetKind::Latest, -1, 3),
+            (ResetKind::Earliest, -2, 0),
+        ] {
+            assert_eq!(
+                ask(node, reset("g", "orders", kind, value))?.offsets[0].new_offset,
+                expected,
+                "{kind:?} {value}"
+            );
+        }
         Ok(())
     });
 }
