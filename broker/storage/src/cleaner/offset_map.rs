@@ -16,6 +16,9 @@ const SLOT_BYTES: usize = 24;
 /// Maximum number of slots per part. It bounds the memory for old and new slots while a part grows.
 const PART_SLOTS_MAX: usize = 64 * 1024;
 const PART_SLOTS_MIN: usize = 64;
+/// A larger part reserves the addresses for all its slots, and grows in place. All parts grow at about the same time, so the
+/// allocator could not reuse what they leave, and would keep as much memory again as the map has.
+const PART_SLOTS_MOVED_MAX: usize = 1024;
 
 /// Load factor at which a part grows, if it may: longer searches would cost more than memory.
 const PART_LOAD: f64 = 0.7;
@@ -135,8 +138,11 @@ impl MapPart {
     fn grow(&mut self, slots_max: usize) {
         let count = (self.slots.len() * 2).clamp(PART_SLOTS_MIN.min(slots_max), slots_max);
         assert!(count > self.slots.len(), "a part grows only below its limit");
-        let old = std::mem::replace(&mut self.slots, vec![[0; 3]; count]);
-        for slot in old.into_iter().filter(|slot| slot[2] != 0) {
+        let mut old: Vec<MapSlot> = Vec::with_capacity(self.used);
+        old.extend(self.slots.drain(..).filter(|slot| slot[2] != 0));
+        self.slots.reserve_exact(if count > PART_SLOTS_MOVED_MAX { slots_max } else { count });
+        self.slots.resize(count, [0; 3]);
+        for slot in old {
             let free = self.slot(KeyHash { high: slot[0], low: slot[1] });
             *free.and_then(|at| self.slots.get_mut(at)).expect("a part that has grown holds all its keys") = slot;
         }
@@ -183,6 +189,18 @@ mod tests {
         assert_eq!((map.len(), put(&mut tiny, "k", 1)), (90, false));
         let mut few = OffsetMap::new(1 << 30, 0.9, 5, (1, 2));
         assert!((0..5).all(|key| put(&mut few, &key.to_string(), key)) && slots(&few) < 10, "no more than is needed");
+    }
+
+    #[test]
+    fn a_large_part_grows_in_place() {
+        let mut map = OffsetMap::new(SLOT_BYTES * PART_SLOTS_MAX, 0.9, 1 << 40, (3, 4));
+        let mut fill = |mut keys: std::ops::Range<i64>| {
+            assert!(keys.all(|key| put(&mut map, &format!("key {key}"), key)));
+            map.parts.first().map(|part| (part.slots.len(), part.slots.capacity()))
+        };
+        assert_eq!(fill(0..500), Some((1024, 1024)));
+        assert_eq!(fill(500..1000), Some((2048, PART_SLOTS_MAX)));
+        assert_eq!(fill(1000..50_000), Some((PART_SLOTS_MAX, PART_SLOTS_MAX)));
     }
 
     #[test]
