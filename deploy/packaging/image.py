@@ -90,7 +90,7 @@ class HashingWriter:
 
 def build(release: Release, out: Path) -> Path:
     layers = [
-        layer(release, "base", [*base_files(release), *system_files()]),
+        layer(release, "base", [*base_files(release), *system_files(), *kafka_files(USER_ID)]),
         layer(release, "programs", program_files(release)),
     ]
     config = Blob.of_json("config.v1+json", image_config(release, layers))
@@ -150,7 +150,6 @@ def system_files() -> list[File]:
 def program_files(release: Release) -> list[File]:
     return [
         *(File(f"usr/bin/{name}", release.program(name), 0o755) for name in PROGRAMS),
-        *kafka_files(USER_ID),
         # The entry point writes the node's address there, and `odradek` looks for it here. The root may be read-only.
         File(".odradek/env", link="/dev/shm/odradek.env"),
         File("usr/share/doc/odradek/LICENSE", release.licence()),

@@ -61,7 +61,7 @@ def wait_for(what: str, is_done: Callable[[], bool]) -> None:
     deadline = time.monotonic() + TIMEOUT
     while not is_done():
         assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(0.2)
+        time.sleep(0.5)
 
 
 def run_isolated(podman: str, programs: list[str], command: list[str]) -> int:
@@ -177,9 +177,8 @@ class Podman:
 
         def check() -> None:
             while not is_over.wait(0.5):
-                for name in self("ps", "--format={{.Names}}", "--filter=label=com.docker.compose.service").split():
-                    if "setup" not in name:
-                        self("healthcheck", "run", name, code=None)
+                for name in self.containers("status=running", "health=starting"):
+                    self("healthcheck", "run", name, code=None)
 
         thread = threading.Thread(target=check, daemon=True)
         thread.start()
