@@ -126,7 +126,10 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
             }
         }
         if range.file.descriptor().is_some() {
-            send_file(writer, &*range.file, offset, piece).await?;
+            if let Err(error) = send_file(writer, &*range.file, offset, piece).await {
+                read_again(world, range, offset, piece, error.kind()).await;
+                return Err(error);
+            }
         } else {
             // A simulated file has no descriptor.
             let mut buffer = vec![0; piece];
@@ -143,6 +146,15 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
         world.disk.execute(lane(range), Box::new(move || work.run()));
     }
     Ok(())
+}
+
+/// `sendfile` uses the descriptor alone, so the log does not see its short or failed reads. It sees this one, and then checks the
+/// segment. Otherwise it would offer the same range to the client's next connection.
+async fn read_again(world: &World, range: &FilePart, offset: u64, len: usize, failure: io::ErrorKind) {
+    if !matches!(failure, io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset | io::ErrorKind::TimedOut) {
+        let file = range.file.clone();
+        let _ = world.on_lane(lane(range), move || read_through(&*file, offset, len)).await;
+    }
 }
 
 /// Checks a range whose pages have left the page cache since the log vouched for them. Damage ends the connection, as the

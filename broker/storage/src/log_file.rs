@@ -11,7 +11,8 @@
 //! Access to an open file takes only the lock of its `LazyFile`.
 //!
 //! Readers read without locks, possibly long after the lookup. An open file knows which of its bytes they may get without a check
-//! ([`CheckedBytes`]), and forgets that for bytes that are not in memory or cannot be read.
+//! ([`CheckedBytes`]), and forgets that for bytes that are not in memory, cannot be read, or are no longer there. A short or failed
+//! read also starts a check of the segment.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -41,6 +42,8 @@ pub(crate) struct LogFile {
     /// Written since the last sync.
     is_unsynced: AtomicBool,
     pub checked: CheckedBytes,
+    /// A read has started a check. That check meets the same fault, and must not start another.
+    is_suspected: AtomicBool,
     /// Number of `LazyFile`s that refer to this file. The last one closes it.
     slots: AtomicUsize,
 }
@@ -91,6 +94,7 @@ impl LazyFile {
             log_dir: log_dir.clone(),
             usage: FileUsage::default(),
             is_unsynced: AtomicBool::new(false),
+            is_suspected: AtomicBool::new(false),
             slots: AtomicUsize::new(1),
         });
         slot.file = Arc::downgrade(&file);
@@ -148,6 +152,11 @@ impl OpenFile for LogFile {
 impl LogFile {
     fn note_read(&self, offset: u64, len: usize, result: io::Result<usize>) -> io::Result<usize> {
         match &result {
+            // Readers of a segment ask only for bytes that the log has.
+            Ok(0) if len > 0 => {
+                self.checked.on_found_short(offset);
+                self.suspect();
+            }
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.checked.on_miss(offset, len),
@@ -158,9 +167,16 @@ impl LogFile {
                 );
                 self.checked.on_miss(offset, len);
                 self.log_dir.probes.want();
+                self.suspect();
             }
         }
         result
+    }
+
+    fn suspect(&self) {
+        if !self.is_suspected.swap(true, Ordering::Relaxed) {
+            self.log_dir.suspect_file(&self.path);
+        }
     }
 }
 

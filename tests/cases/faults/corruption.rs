@@ -7,10 +7,11 @@ mod reports;
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use odradek_tests::client::{FetchOptions, NewTopic};
+use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::{StoredRecord, batches};
-use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
+use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
 
 use self::damage::{Damage, segments};
 use crate::operations::tiering::files;
@@ -126,6 +127,46 @@ fn consume_prints_every_record_although_the_leaders_page_cache_is_corrupt() {
             wait_whole(cluster, topic, &[1, 2])?;
         }
         check_no_loss(cluster)
+    });
+}
+
+/// Cuts the last segment of broker 1 inside its last page, which stays in the page cache.
+fn cut_active_segment(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
+    let active = segments(cluster, 1, topic, 0)?.pop().context("a segment")?;
+    let end: usize = batches(&std::fs::read(&active)?)?.iter().map(|batch| batch.bytes.len()).sum();
+    Ok(std::fs::File::options().write(true).open(active)?.set_len(end as u64 - 1)?)
+}
+
+#[test]
+fn a_consumer_or_a_follower_makes_a_leader_find_that_its_active_segment_is_cut() {
+    without_scrub(3).run(|cluster| {
+        fill(cluster, "consumed", &[1, 2])?;
+        cut_active_segment(cluster, "consumed")?;
+        let consumed = cluster.cli().ok("consume consumed --from-beginning --exit-at-end")?;
+        ensure_eq!(consumed.lines().count(), RECORDS);
+        ensure_eq!(cluster.client().leader("consumed", 0)?.0, 2);
+        wait_whole(cluster, "consumed", &[1, 2])?;
+
+        fill(cluster, "copied", &[1, 2])?;
+        cut_active_segment(cluster, "copied")?;
+        cluster.cli().ok("reassign run copied:0=1,2,3")?;
+        cluster.client().wait_isr("copied", 0, &[1, 2, 3])?;
+        wait_whole(cluster, "copied", &[1, 2, 3])?;
+        check_no_loss(cluster)
+    });
+}
+
+#[test]
+fn a_leader_finds_that_its_active_segment_is_cut_while_it_sends_with_tls() {
+    without_scrub(2).secured(Security::closed()).run(|cluster| {
+        let admin = cluster.secured().client_properties(&Login::certificate("admin")).map(Cli::logged_in)?;
+        admin.ok("topic create orders --assignment 1:2")?;
+        admin.ok("perf produce orders --records 100 --record-bytes 10")?;
+        cut_active_segment(cluster, "orders")?;
+        admin.ok("consume orders --from-beginning --exit-at-end")?;
+        wait_for("the replica is repaired", LIMIT, || {
+            admin.says("status", 0, "has repaired 1 corrupt replica").map(Some)
+        })
     });
 }
 

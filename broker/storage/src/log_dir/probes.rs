@@ -1,6 +1,7 @@
 //! Finds out whether a log directory still works after one of its files has failed: a small file is written, synced and read.
 
 use std::io::{self, IoSlice};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_common::Offset;
@@ -32,8 +33,13 @@ impl LogDir {
         if !failure.is_of_path() {
             self.probes.want();
         }
-        let base = failure.path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse().ok());
-        if let (Some(dir), Some(base)) = (failure.path.parent(), base) {
+        self.suspect_file(&failure.path);
+    }
+
+    /// Requests a check if the file is a segment.
+    pub(crate) fn suspect_file(&self, path: &Path) {
+        let base = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse().ok());
+        if let (Some(dir), Some(base)) = (path.parent(), base) {
             self.findings.suspect(dir, Offset(base));
         }
     }

@@ -617,3 +617,34 @@ fn a_read_that_fails_once_marks_nothing_and_a_disk_that_returns_nothing_is_offli
     check.step().expect_err("dead");
     assert!(log.log_dir().failure().is_some() && !log.is_marked());
 }
+
+#[test]
+fn a_short_or_failed_read_of_bytes_just_written_starts_one_check() {
+    for is_cut in [true, false] {
+        let fs = MemFs::new();
+        let home = Home::memory(&fs);
+        let mut log = home.open(&LogConfig::default(), Recovery::NEW);
+        for _ in 0..4 {
+            append(&mut log, &batch(2, 20, NOW)).expect("appended");
+        }
+        let slice = log.read(Offset(0), 10_000, log.log_end(), true).expect("trusted");
+        let file = slice.file.expect("records");
+        let half = slice.len / 2;
+        if is_cut {
+            fs.corrupt(&home.file(&format!("{:020}.log", 0)), |bytes| bytes.truncate(half + 1)).expect("it exists");
+        } else {
+            fs.set_fault(Some(Box::new(|operation, _| {
+                (operation == Operation::Read).then(|| io::Error::other("bad"))
+            })));
+        }
+        for expected in [&[Offset(0)][..], &[]] {
+            file.read_exact_at(&mut vec![0; slice.len], 0).expect_err("a response cannot be sent");
+            let suspicions = log.log_dir().findings.take_suspicions();
+            assert_eq!(Vec::from_iter(suspicions.into_iter().map(|(_, offset)| offset)), expected, "cut: {is_cut}");
+        }
+        if is_cut {
+            let (bytes, is_complete) = served(&log);
+            assert_eq!((bytes.len(), is_complete, log.is_marked()), (half, false, true));
+        }
+    }
+}
