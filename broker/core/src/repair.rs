@@ -163,11 +163,13 @@ pub fn peers(image: &Image, partition: &PartitionRegistration, local: BrokerId) 
     partition.replicas.iter().copied().filter(|id| *id != local && image.broker(*id).is_some()).collect()
 }
 
-/// Whether a reassignment removes all other replicas, and this one was not copied for it. Nothing could repair it afterwards, so the
-/// controller waits until it has checked its log.
-pub fn is_left_alone(partition: &PartitionRegistration, local: BrokerId) -> bool {
-    let remaining = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
-    !partition.removing.is_empty() && remaining.eq([&local]) && !partition.adding.contains(&local)
+/// Whether a reassignment keeps this replica, removes others, and makes no new copy. It could erase the last whole one, so the controller
+/// waits until the remaining replicas have checked their logs. They begin when all are in sync, as the reassignment cannot end before.
+pub fn is_last_replica(partition: &PartitionRegistration, local: BrokerId) -> bool {
+    let mut remaining = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+    !partition.removing.is_empty()
+        && remaining.clone().any(|id| *id == local)
+        && remaining.all(|id| partition.isr.contains(id) && !partition.adding.contains(id))
 }
 
 pub fn decide(facts: &DamageFacts<'_>) -> RepairStep {

@@ -2,8 +2,8 @@
 //!
 //! A broker marks a replica in which it has found damage, and repairs it from the others. The replica stays in the ISR, because it has
 //! the newest records, but refuses reads of the damaged offsets. So another member of the ISR leads, if one is whole. A reassignment
-//! keeps its old replicas meanwhile, because they may be the only source for the repair. If it leaves a single replica, it also waits
-//! until that one has checked its log, because damage may be unknown.
+//! keeps its old replicas meanwhile, because they may be the only source for the repair. If it only removes replicas, it also waits
+//! until the remaining ones have checked their logs, because damage may be unknown.
 //!
 //! Brokers report their marks on their liveness streams. The reports are soft state of the active controller.
 
@@ -26,7 +26,7 @@ pub struct BrokerMarks {
     pub replicas: BTreeSet<TopicIdPartition>,
     /// These have too many marks for a heartbeat. All their replicas count as marked.
     pub directories: BTreeSet<DirectoryId>,
-    /// Its release checks a replica that a reassignment leaves as the only one.
+    /// Its release checks the replicas that remain when a reassignment only removes others.
     pub checks_last_replicas: bool,
     /// Those that it has found whole.
     pub whole_last_replicas: BTreeSet<TopicIdPartition>,
@@ -95,7 +95,9 @@ impl ReportedMarks {
         // A new replica has checked each batch while it copied it. Cancelling its addition takes no copy that the partition had.
         let is_old = |id: &BrokerId| !partition.adding.contains(id);
         remaining.iter().any(|id| self.is_in_doubt(image, at, partition, *id))
-            || (sources.any(is_old) && matches!(remaining, [last] if is_old(last) && self.owes_check(at, *last)))
+            || (sources.any(is_old)
+                && remaining.iter().all(is_old)
+                && remaining.iter().any(|id| self.owes_check(at, *id)))
     }
 
     fn owes_check(&self, at: TopicIdPartition, id: BrokerId) -> bool {

@@ -202,6 +202,25 @@ fn a_follower_with_unknown_damage_is_repaired_before_it_becomes_the_only_replica
 }
 
 #[test]
+fn two_replicas_with_the_same_unknown_damage_are_repaired_before_the_third_is_removed() {
+    without_scrub(3).run(|cluster| {
+        for damage in Damage::ALL {
+            let topic = damage.name();
+            fill(cluster, topic, &[3, 2, 1])?;
+            for broker in [1, 2] {
+                damage.apply(&segments(cluster, broker, topic, 0)?[3])?;
+            }
+            cluster.cli().ok(&format!("reassign run {topic}:0=1,2"))?;
+            cluster.client().wait_isr(topic, 0, &[1, 2])?;
+            for broker in [1, 2] {
+                check_records(&read_replica(cluster, broker, topic, 0)?)?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn the_scrub_repairs_replicas_that_are_all_damaged_in_different_places() {
     with_scrub(3).run(|cluster| {
         fill(cluster, "orders", &[1, 2, 3])?;

@@ -175,6 +175,21 @@ fn a_hole_is_no_damage_if_the_isr_shares_it() {
     }
 }
 
+#[test]
+fn the_remaining_replicas_check_their_logs_if_a_move_only_removes_others() {
+    let mut replaces = partition(1, &[1, 2, 3], &[3]);
+    replaces.adding = [BrokerId(2)].into_iter().collect();
+    for (what, partition, expected) in [
+        ("no move", partition(1, &[1, 2, 3], &[]), &[][..]),
+        ("to one", partition(1, &[1, 2, 3], &[1, 3]), &[2]),
+        ("to two", partition(1, &[1, 2], &[3]), &[1, 2]),
+        ("one is out of sync", partition(1, &[1, 3], &[3]), &[]),
+        ("one is a new copy", replaces, &[]),
+    ] {
+        assert_eq!(Vec::from_iter((1..=4).filter(|id| is_last_replica(&partition, BrokerId(*id)))), expected, "{what}");
+    }
+}
+
 /// Five records.
 fn batch(base: i64, epoch: i32, value: &str) -> Bytes {
     let mut builder = RecordBatchBuilder::new();

@@ -1,13 +1,13 @@
-//! Checks the log of a replica that a reassignment leaves as the only one, while the others can still repair it.
+//! Checks the log of a replica that remains when a reassignment only removes replicas, while those can still repair it.
 //!
 //! Nobody reads a follower's files between two rounds of the scrub, so it may have damage that it does not know of. The controller
-//! completes such a reassignment only when a heartbeat names the replica as whole.
+//! completes such a reassignment only when heartbeats name all these last replicas as whole.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::repair::is_left_alone;
+use odradek_broker_core::repair::is_last_replica;
 use odradek_common::{LeaderEpoch, TopicIdPartition};
 use odradek_metadata::{Delta, Image};
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ impl Repairs {
     pub fn on_metadata(&self, image: &Image, delta: &Delta) {
         let local = self.context.registry.local();
         let is_last = |id: &TopicIdPartition| {
-            image.partition(id.topic_id, id.partition).is_some_and(|it| is_left_alone(it, local))
+            image.partition(id.topic_id, id.partition).is_some_and(|it| is_last_replica(it, local))
         };
         self.last_replicas.send_if_modified(|replicas| {
             let before = replicas.len();

@@ -150,22 +150,39 @@ fn fewer_replicas_and_a_cancellation_do_not_remove_the_last_whole_copy() {
     assert_eq!(replicas(&cluster), [1, 2]);
 }
 
+/// This broker checks last replicas, and says whether it has found that of `t` whole.
+fn report_check(cluster: &mut Cluster, broker: &Broker, is_whole: bool) {
+    let whole_last_replicas = is_whole.then(|| at(cluster)).into_iter().collect();
+    let marks = BrokerMarks { checks_last_replicas: true, whole_last_replicas, ..Default::default() };
+    say(cluster, broker, Heartbeat { marks, ..Default::default() });
+    cluster.tick();
+}
+
 #[test]
-fn a_move_that_leaves_one_replica_waits_until_that_has_checked_its_log() {
-    let (mut cluster, brokers) = Cluster::with_brokers(3);
-    cluster.create_on("t", &[1, 2, 3]);
-    report(&mut cluster, &brokers, &[]);
-    let checks = BrokerMarks { checks_last_replicas: true, ..Default::default() };
-    say(&mut cluster, &brokers[1], Heartbeat { marks: checks.clone(), ..Default::default() });
-    reassign(&mut cluster, Some(&[1, 2])).expect("begun");
-    assert_eq!(replicas(&cluster), [1, 2], "two replicas can repair each other");
-    reassign(&mut cluster, Some(&[2])).expect("begun");
-    cluster.tick();
-    assert_eq!(replicas(&cluster), [2, 1]);
-    let marks = BrokerMarks { whole_last_replicas: [at(&cluster)].into(), ..checks };
-    say(&mut cluster, &brokers[1], Heartbeat { marks, ..Default::default() });
-    cluster.tick();
-    assert_eq!(replicas(&cluster), [2]);
+fn a_move_that_only_removes_replicas_waits_until_the_others_have_checked_their_logs() {
+    for target in [&[1][..], &[1, 2]] {
+        let (mut cluster, brokers) = Cluster::with_brokers(3);
+        cluster.create_on("t", &[1, 2, 3]);
+        brokers.iter().for_each(|broker| report_check(&mut cluster, broker, false));
+        reassign(&mut cluster, Some(target)).expect("begun");
+        for broker in &brokers[..target.len()] {
+            assert_eq!(replicas(&cluster), [1, 2, 3], "broker {} has not checked its log", broker.id);
+            report_check(&mut cluster, broker, true);
+        }
+        assert_eq!(replicas(&cluster), target);
+    }
+}
+
+#[test]
+fn a_move_that_makes_a_new_copy_waits_for_no_check() {
+    for target in [&[1, 2, 4][..], &[1, 4]] {
+        let (mut cluster, brokers) = Cluster::with_brokers(4);
+        cluster.create_on("t", &[1, 2, 3]);
+        brokers.iter().for_each(|broker| report_check(&mut cluster, broker, false));
+        reassign(&mut cluster, Some(target)).expect("begun");
+        catch_up(&mut cluster, &brokers);
+        assert_eq!(replicas(&cluster), target);
+    }
 }
 
 #[test]
