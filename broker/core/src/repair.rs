@@ -32,6 +32,7 @@ pub enum RepairState {
     DailyLimit,
     PeersDisagree,
     AwaitsOperator,
+    AllCorrupt,
 }
 
 impl RepairState {
@@ -46,6 +47,7 @@ impl RepairState {
             Self::DailyLimit => "daily_limit",
             Self::PeersDisagree => "peers_disagree",
             Self::AwaitsOperator => "awaits_operator",
+            Self::AllCorrupt => "all_corrupt",
         }
     }
 
@@ -69,9 +71,10 @@ impl RepairState {
             Self::PeersDisagree => {
                 "compare the replicas with `odradek topic verify`, and reassign the partition away from the wrong one"
             }
-            Self::AwaitsOperator => {
-                "make the segment's file accessible; if all replicas of a compacted partition are corrupt, reassign it to \
-                 the least damaged one alone"
+            Self::AwaitsOperator => "make the segment's file accessible",
+            Self::AllCorrupt => {
+                "all replicas of this compacted partition are corrupt: reassign it to the least damaged one alone, which \
+                 loses that replica's damaged offsets even if another replica has them intact"
             }
         }
     }
@@ -269,6 +272,16 @@ impl DamageFacts<'_> {
         if is_chosen && self.cause == DamageCause::Corrupt {
             return RepairStep::GiveUp(self.offsets.end);
         }
+        let marked = self.answers().filter(|(_, answer)| answer.check == LogCheck::Marked);
+        if self.partition.has_leader() && marked.count() == self.replies.len() {
+            let is_inaccessible = self.cause == DamageCause::Inaccessible;
+            let state = if is_inaccessible { RepairState::AwaitsOperator } else { RepairState::AllCorrupt };
+            return match self.without_source(state) {
+                // The leader gives the offsets up, and the others then copy its log.
+                RepairStep::GiveUp(_) if *leader != self.local => RepairStep::Wait(RepairState::AwaitsLedger),
+                step => step,
+            };
+        }
         if *leader != self.local {
             let is_whole = |answer: &PeerAnswer| {
                 answer.check == LogCheck::Whole
@@ -287,9 +300,7 @@ impl DamageFacts<'_> {
         if self.in_sync().any(|(_, answer)| answer.check != LogCheck::Marked && !answer.is_damaged) {
             return RepairStep::Wait(RepairState::AwaitsLeader);
         }
-        let is_hopeless =
-            self.answers().filter(|(_, answer)| answer.check == LogCheck::Marked).count() == self.replies.len();
-        self.without_source(if is_hopeless { RepairState::AwaitsOperator } else { RepairState::AwaitsPeer })
+        self.without_source(RepairState::AwaitsPeer)
     }
 
     /// `otherwise` is the state if some replica may have the records.
