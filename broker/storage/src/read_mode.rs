@@ -100,7 +100,8 @@ impl ColdRange {
             ColdPart::Batches(_, check) => return check(),
         };
         let mut buffer = vec![0; READ_BYTES.min(usize::try_from(len).unwrap_or(READ_BYTES))];
-        let end = at + len;
+        // A read at the end of a segment's file would count as a sign that it was cut.
+        let end = (at + len).min(file.len().unwrap_or(0));
         while at < end {
             match file.read_at(&mut buffer, at) {
                 Ok(0) | Err(_) => return,
