@@ -111,6 +111,30 @@ fn bitnamis_users_close_the_node() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_secured_service_for_zookeeper_starts_and_enforces_its_acls() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let service = Service::new()?;
+    let _node = service.start(&format!(
+        "KAFKA_ZOOKEEPER_CONNECT=zookeeper:2181 KAFKA_LISTENERS=SASL_PLAINTEXT://{} KAFKA_SASL_ENABLED_MECHANISMS=PLAIN \
+         KAFKA_SECURITY_INTER_BROKER_PROTOCOL=SASL_PLAINTEXT KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL=PLAIN \
+         KAFKA_LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG='{PLAIN} username=admin password=a user_admin=a user_bob=b;' \
+         KAFKA_AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer KAFKA_SUPER_USERS=User:admin \
+         exec odradek container",
+        service.address
+    ))?;
+    let login = |user: &str, password: &str| {
+        let lines = format!("sasl.mechanism=PLAIN sasl.username={user} sasl.password={password}");
+        format!("--command-config <(printf '%s\\n' security.protocol=SASL_PLAINTEXT {lines})")
+    };
+    let admin = login("admin", "a");
+    let of_bob = format!("topic create bobs --if-not-exists {}", login("bob", "b"));
+    service.until(&format!("topic create orders --if-not-exists {admin}"))?;
+    service.says(&format!("odradek -b {} {of_bob}", service.address), 1, "CREATE")?;
+    service.until(&format!("acl grant bob --operation create,describe --topic bobs {admin}"))?;
+    service.until(&of_bob)
+}
+
+#[test]
 fn services_that_are_separate_clusters_are_refused_or_seen() -> anyhow::Result<()> {
     let _permit = Permit::take();
     let services = [Service::new()?, Service::new()?, Service::new()?, Service::new()?];

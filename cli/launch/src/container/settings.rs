@@ -5,7 +5,7 @@ use std::path::Path;
 
 use odradek_client::error::ClientError;
 use odradek_client::text::input::read_text;
-use odradek_common::config::{HostPort, Properties, PropertyPosition, STANDARD_AUTHORIZER, Voter, property_line};
+use odradek_common::config::{HostPort, Properties, PropertyPosition, Voter, property_line};
 use odradek_common::fs::{Fs, RealFs};
 
 use super::bitnami::{self, FirstUser};
@@ -18,10 +18,6 @@ const MOUNTED_FILES: [&str; 3] = [
     "/bitnami/kafka/config/server.properties",
     "/opt/bitnami/kafka/config/server.properties",
 ];
-const AUTHORIZER: &str = "authorizer.class.name";
-/// Their ACLs, `super.users` and `allow.everyone.if.no.acl.found` mean the same as those of KRaft's authorizer.
-const ZOOKEEPERS_AUTHORIZERS: [&str; 2] =
-    ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
 /// Serves the health check. Other hosts can read the metrics only after the user has chosen another address.
 const METRICS_ADDRESS: &str = "127.0.0.1:9404";
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -74,6 +70,8 @@ pub struct ContainerSettings {
     pub is_single: bool,
     /// It is single, although it names a ZooKeeper, which other brokers may name too.
     pub is_for_zookeeper: bool,
+    /// The name of the controller's listener, if it is added for a secured single node and only this container reaches it.
+    pub private_listener: Option<String>,
 }
 
 impl ContainerSettings {
@@ -279,9 +277,6 @@ impl ContainerSettings {
     }
 
     fn add_defaults(&mut self, sources: &ContainerSources) {
-        if self.get(AUTHORIZER).is_some_and(|class| ZOOKEEPERS_AUTHORIZERS.contains(&class)) {
-            self.set(AUTHORIZER, STANDARD_AUTHORIZER);
-        }
         if self.find(METRICS_LISTENER).is_none() {
             self.set(METRICS_LISTENER, METRICS_ADDRESS);
         }
@@ -296,6 +291,7 @@ impl ContainerSettings {
         if self.has_role("broker") && self.has_role("controller") {
             self.add_controller_listener();
         }
+        zookeeper::replace_authorizer(self);
     }
 
     /// Completes a cluster of one node. Kafka's image does so only without any config.
@@ -325,6 +321,7 @@ impl ContainerSettings {
         let address = HostPort { host: host.to_owned(), port };
         let name = self.controller_listener_names().next().unwrap_or_default().to_owned();
         self.set(LISTENERS, &format!("{listeners},{name}://{address}"));
+        self.private_listener = is_secured.then_some(name);
         address
     }
 

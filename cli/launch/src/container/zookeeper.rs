@@ -1,13 +1,14 @@
-//! Services that were written for ZooKeeper: their old variables of addresses, and the signs that one has siblings.
+//! Services that were written for ZooKeeper: their old variables of addresses, their authorizer, and the signs that one has siblings.
 //!
 //! Such a service names no controller, so it runs as a cluster of one node. That is right for a single service, and splits a file
 //! with several. A container sees only its own variables, so it can refuse only a service that reveals the others.
 
 use odradek_client::error::ClientError;
-use odradek_common::config::HostPort;
+use odradek_common::Uuid;
+use odradek_common::config::{HostPort, STANDARD_AUTHORIZER, SaslMechanism};
 
 use super::ContainerSources;
-use super::settings::{ADVERTISED, ContainerSettings, LISTENERS, items, listener_address};
+use super::settings::{ADVERTISED, ContainerSettings, LISTENERS, PROTOCOL_MAP, items, listener_address, listener_name};
 use super::variables::is_service_link;
 
 pub const CONNECT: &str = "zookeeper.connect";
@@ -17,6 +18,12 @@ const ADVERTISED_PORT: &str = "KAFKA_ADVERTISED_PORT";
 const PORT: &str = "KAFKA_PORT";
 /// The predecessors of `listeners` and `advertised.listeners`.
 pub const ADDRESS_VARIABLES: [&str; 3] = [ADVERTISED_HOST, ADVERTISED_PORT, PORT];
+
+const AUTHORIZER: &str = "authorizer.class.name";
+/// Their ACLs, `super.users` and `allow.everyone.if.no.acl.found` mean the same as those of KRaft's authorizer.
+const ZOOKEEPERS_AUTHORIZERS: [&str; 2] =
+    ["kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
+const SUPER_USERS: &str = "super.users";
 
 /// Beyond the ports from 9092 on, which the siblings may give to their own listeners.
 const PROPOSED_PORT: u16 = 9099;
@@ -36,6 +43,37 @@ pub fn add_listeners(settings: &mut ContainerSettings, sources: &ContainerSource
     let port = variable(ADVERTISED_PORT).or(address.rsplit(':').next()).unwrap_or_default();
     let advertised = format!("{name}://{}", HostPort::text(variable(ADVERTISED_HOST).unwrap_or("localhost"), port));
     settings.derive(first, ADVERTISED, &advertised);
+}
+
+/// With ZooKeeper, a broker needs no permission to join its cluster. Here it must be a super user of its controller, so a secured
+/// single node gets a login between its roles. Name and password are new at each start, and no client can have them.
+pub fn replace_authorizer(settings: &mut ContainerSettings) {
+    if !settings.get(AUTHORIZER).is_some_and(|class| ZOOKEEPERS_AUTHORIZERS.contains(&class)) {
+        return;
+    }
+    settings.set(AUTHORIZER, STANDARD_AUTHORIZER);
+    let Some(listener) = settings.private_listener.clone() else { return };
+    let super_users = settings.get(SUPER_USERS).unwrap_or_default().to_owned();
+    let mut super_users: Vec<&str> = super_users.split(';').map(str::trim).filter(|user| !user.is_empty()).collect();
+    if super_users.contains(&"User:ANONYMOUS") {
+        return;
+    }
+    let [name, password] = [(); 2].map(|()| Uuid::from_random(odradek_sasl::random_bytes()));
+    let user = format!("node-{name}");
+    let principal = format!("User:{user}");
+    super_users.push(&principal);
+    settings.set(SUPER_USERS, &super_users.join(";"));
+    let mut map = vec![format!("{listener}:SASL_PLAINTEXT")];
+    for other in items(settings.get(LISTENERS)).map(listener_name).filter(|other| *other != listener) {
+        map.push(format!("{other}:{}", settings.protocol_of(other)));
+    }
+    settings.set(PROTOCOL_MAP, &map.join(","));
+    let prefix = format!("listener.name.{}", listener.to_ascii_lowercase());
+    let module = SaslMechanism::Plain.login_module();
+    let entry = format!(r#"{module} required username="{user}" password="{password}" "user_{user}"="{password}";"#);
+    settings.set("sasl.mechanism.controller.protocol", "PLAIN");
+    settings.set(&format!("{prefix}.sasl.enabled.mechanisms"), "PLAIN");
+    settings.set(&format!("{prefix}.plain.sasl.jaas.config"), &entry);
 }
 
 /// Refuses a service of several. Each error is one line of the message.
