@@ -1,6 +1,6 @@
 //! Finds the ids that a registry serves although none of its listed versions has them.
 //!
-//! Confluent's registry before 5.5 ignores `deleted=true`, and a proxy may drop it. Records still name the ids of the soft-deleted
+//! Confluent's registry before 5.5 ignores `deleted=true`, and a proxy may drop it on some routes. Records still name the ids of the soft-deleted
 //! versions. No route lists ids, and they may have gaps of millions, so only those near a listed one are tried.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +27,6 @@ impl RegistryContents {
     /// Asks the `source`, whose contents these are.
     pub async fn unlisted_ids(&self, source: &RegistryClient, copy: &Self) -> Outcome<UnlistedIds> {
         let mut unlisted = UnlistedIds::default();
-        if self.subjects.values().any(|subject| !subject.deleted.is_empty()) {
-            return Ok(unlisted);
-        }
         let listed = BTreeSet::from_iter(self.versions().map(|one| one.id));
         let around = |id: u32| id.saturating_sub(DISTANCE_MAX).max(1)..=id.saturating_add(DISTANCE_MAX);
         let mut near = BTreeSet::<u32>::new();

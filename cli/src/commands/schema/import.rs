@@ -127,7 +127,7 @@ pub async fn execute(context: &Context, target: &RegistryClient, url: &str, dry_
     }));
     report.unchecked.extend(unlisted.unknown.first().map(|(id, failure)| {
         let ids = counted(unlisted.unknown.len(), "unlisted id");
-        format!("{source} lists no soft-deleted version, and gives no clear answer for {ids}, such as {id}: {failure}")
+        format!("{source} gives no clear answer for {ids}, such as {id}: {failure}")
     }));
     if report.conflicts.is_empty() && (plan.is_empty() || copy.is_some()) {
         progress(&format!("verifying {target}"));

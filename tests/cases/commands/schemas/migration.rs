@@ -112,6 +112,8 @@ fn an_import_is_not_verified_while_the_source_may_hide_ids() {
         generic[5].1 = json!({"schema": PLACE});
         import(&generic)?.expect(1, "serves id 7, and lists no version")?;
 
+        with_hidden_subject(cluster)?;
+
         let with_context = |versions: Value| {
             let served = ("/schemas/ids/7", json!({"schema": PLACE}));
             import(&[("/contexts", json!([".", ".dev"])), served, ("/schemas/ids/7/versions", versions)])
@@ -120,6 +122,22 @@ fn an_import_is_not_verified_while_the_source_may_hide_ids() {
         with_context(json!([{"subject": ":.dev:place", "version": 1}]))?.expect(0, "Verified")?;
         Ok(())
     });
+}
+
+/// A soft-deleted version is listed, and a soft-deleted subject is not.
+fn with_hidden_subject(cluster: &odradek_tests::Cluster) -> Result<()> {
+    let old = MockRegistry::start([
+        ("/registry/subjects", json!(["users-value"])),
+        ("/registry/subjects/users-value/versions", json!([1])),
+        ("/registry/subjects/users-value/versions?deleted=true", json!([1, 2])),
+        ("/registry/subjects/users-value/versions/1", json!({"id": 1, "schema": USER})),
+        ("/registry/subjects/users-value/versions/2", json!({"id": 2, "schema": AGED})),
+        ("/registry/schemas/ids/3", json!({"schema": PLACE})),
+    ])?;
+    let said = cluster.cli().run(&format!("schema import {}", old.url()))?;
+    ["soft-deleted: 1 version", "serves id 3, and lists no version"]
+        .iter()
+        .try_for_each(|words| said.expect(1, words).map(drop))
 }
 
 #[test]

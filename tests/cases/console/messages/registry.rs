@@ -23,7 +23,7 @@ pub struct MockRegistry {
 }
 
 impl MockRegistry {
-    /// Serves each JSON at its path, to a client that logs in. One with an `error_code` has the status 404. A path
+    /// Serves each JSON at its path, which may have a query, to a client that logs in. One with an `error_code` has the status 404. A path
     /// outside the registry gets the page of a proxy.
     pub fn start(responses: impl IntoIterator<Item = (impl Into<String>, Value)>) -> Result<Self> {
         let responses: Vec<(String, Value)> = responses.into_iter().map(|(path, json)| (path.into(), json)).collect();
@@ -45,16 +45,18 @@ impl MockRegistry {
                 let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
                 let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 let _ = input.read_exact(&mut vec![0; length.unwrap_or(0)]);
-                let path = head.first().and_then(|line| line.split([' ', '?']).nth(1)).unwrap_or_default();
+                let target = head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+                let path = target.split('?').next().unwrap_or_default();
                 requests.lock().push(path.to_owned());
                 logins
                     .fetch_add(head.iter().filter(|line| line.starts_with("authorization")).count(), Ordering::SeqCst);
-                let (status, body) = match responses.iter().find(|(known, _)| *known == path) {
-                    _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
-                    Some((_, json)) => (if json.get("error_code").is_some() { 404 } else { 200 }, json.to_string()),
-                    None if !path.starts_with("/registry/") => (404, "<h1>Not Found</h1>".to_owned()),
-                    None => (404, r#"{"error_code":40403}"#.to_owned()),
-                };
+                let (status, body) =
+                    match [target, path].iter().find_map(|it| responses.iter().find(|(known, _)| known == it)) {
+                        _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
+                        Some((_, json)) => (if json.get("error_code").is_some() { 404 } else { 200 }, json.to_string()),
+                        None if !path.starts_with("/registry/") => (404, "<h1>Not Found</h1>".to_owned()),
+                        None => (404, r#"{"error_code":40403}"#.to_owned()),
+                    };
                 let _ = write!(
                     socket,
                     "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
