@@ -120,8 +120,7 @@ impl<'a> SchemaParser<'a> {
         }
         let references = texts.into_iter().map(|(name, (text, ..))| (name.to_owned(), text.to_owned())).collect();
         let source = SchemaSource { language, text: text.to_owned(), references };
-        let parsed = ParsedSchema::parse_within(&source, |bytes| self.memory.admits(role, bytes))?;
-        let parsed = parsed.ok_or_else(|| Problem::Unavailable.because("The schema needs more memory; try again."))?;
+        let parsed = ParsedSchema::parse_within(&source, |bytes| self.memory.admit(role, bytes))?;
         Ok(ResolvedSchema { parsed, ambiguity })
     }
 

@@ -21,6 +21,8 @@ const JSON_VALUE_BYTES: usize = 1_024;
 const RULE_BYTES: usize = 1_536;
 /// The automata of a regular expression, in both directions.
 const PATTERN_BYTES: usize = 512 << 10;
+/// A comparison has no steps to compile more.
+const PATTERNS_MAX: usize = 1_000;
 const PROTOBUF_TOKEN_BYTES: usize = 3_072;
 
 impl SchemaLanguage {
@@ -50,11 +52,11 @@ impl SchemaLanguage {
 }
 
 impl ParsedSchema {
-    /// As [`Self::parse`], but `admits` is asked first, with the bytes that the schema may take in all. `None` if it declines.
-    pub fn parse_within(
+    /// As [`Self::parse`], but `admit` is asked first, with the bytes that the schema may take in all.
+    pub fn parse_within<E: From<SchemaError>>(
         source: &SchemaSource,
-        mut admits: impl FnMut(usize) -> bool,
-    ) -> Result<Option<Self>, SchemaError> {
+        mut admit: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<Self, E> {
         source.check_size()?;
         let language = source.language;
         let texts = source.references.iter().map(|(_, text)| text).chain([&source.text]);
@@ -63,21 +65,24 @@ impl ParsedSchema {
         let token_bytes = if language == SchemaLanguage::Protobuf { PROTOBUF_TOKEN_BYTES } else { JSON_VALUE_BYTES };
         let estimate = TEXT_FACTOR * text_bytes + token_bytes * tokens;
         if language != SchemaLanguage::Json {
-            return admits(estimate).then(|| Self::parse(source)).transpose();
+            admit(estimate)?;
+            return Ok(Self::parse(source)?);
         }
         // Few schemas have more rules than values, as only nested constants and `unevaluatedProperties` multiply them.
         let mut rules_max = tokens.min(RULES_MAX);
-        while admits(estimate + RULE_BYTES * rules_max) {
+        loop {
+            admit(estimate + RULE_BYTES * rules_max)?;
             match JsonSchema::parse(source, rules_max) {
                 Err(SchemaError::TooMany { .. }) if rules_max < RULES_MAX => rules_max = RULES_MAX.min(4 * rules_max),
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
                 Ok(schema) => {
-                    let whole = estimate + RULE_BYTES * rules_max + PATTERN_BYTES * schema.pattern_count();
-                    return Ok(admits(whole).then_some(Self(SchemaModel::Json(schema))));
+                    admit(
+                        estimate + RULE_BYTES * rules_max + PATTERN_BYTES * schema.pattern_count().min(PATTERNS_MAX),
+                    )?;
+                    return Ok(Self(SchemaModel::Json(schema)));
                 }
             }
         }
-        Ok(None)
     }
 }
 

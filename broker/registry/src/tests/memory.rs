@@ -42,6 +42,24 @@ fn a_decision_asks_for_the_memory_of_the_stored_schemas_too() {
 }
 
 #[test]
+fn a_submitted_schema_beyond_the_brokers_memory_is_refused_and_a_stored_one_is_not() {
+    let it = &mut TestRegistry::default();
+    assert_eq!(it.register("a", &padded("int", 10_000)), 1);
+    let mut memory = ParsingMemory::new(usize::MAX);
+    memory.submitted_bytes_max = 1 << 20;
+    let topic = TopicCondition::Writable;
+    let context = DecisionContext { allows: &|_, _| true, topic, origin: "", losses: &[], random: 0, memory: &memory };
+    let [large, small] = [10_000, 0].map(|values| {
+        let body = padded("long", values).to_string().into();
+        it.state.decide(&RegistryRequest::parse("POST", "/subjects/a/versions", body).expect("a route"), context)
+    });
+    let refusal = large.expect_err("too large");
+    assert_eq!(refusal.problem.code(), 42209);
+    assert!(refusal.message.contains("this broker's memory allows 1 MiB"), "{refusal}");
+    assert_eq!((small.err(), memory.shortage()), (None, None));
+}
+
+#[test]
 fn only_a_new_text_is_refused_for_its_number_of_values() {
     let it = &mut TestRegistry::default();
     let dense = padded("int", 200_000);

@@ -2,16 +2,17 @@
 //!
 //! A job first runs with a small grant, which is not counted, so that ordinary schemas never wait for large ones. If that is too little,
 //! it waits for its turn at the budget and runs again. No job waits for memory while it holds some, and a job that needs more than the
-//! whole budget runs alone.
+//! whole budget runs alone. A submitted schema that may take more than half of the process's memory is refused.
 
 use std::sync::Arc;
 
+use odradek_common::control_groups::memory_of_process;
 use odradek_registry::ParsingMemory;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The budget is this fraction of the broker's memory for requests.
 const BUDGET_FRACTION: u64 = 4;
-/// At most four jobs run at one time: two for requests, the leader's change, and the indexing.
+/// At most four jobs have it at one time: two for requests, the leader's change, and the indexing.
 const SMALL_GRANT_BYTES: usize = 4 << 20;
 /// Bytes for one permit, so that the budget fits the 32 bits of a permit count.
 const UNIT_BYTES: usize = 1 << 10;
@@ -23,7 +24,7 @@ pub(super) struct ParsingBudget {
 
 pub(super) struct ParsingGrant {
     bytes: usize,
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A job has to run again, with a grant of these bytes.
@@ -39,19 +40,26 @@ impl ParsingBudget {
     pub async fn grant(&self, MemoryShortage(bytes): MemoryShortage) -> ParsingGrant {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).min(self.units);
         // The semaphore is never closed.
-        let _permit = self.permits.clone().acquire_many_owned(units).await.ok();
-        ParsingGrant { bytes: if units == self.units { usize::MAX } else { bytes }, _permit }
+        let permit = self.permits.clone().acquire_many_owned(units).await.ok();
+        ParsingGrant { bytes: if units == self.units { usize::MAX } else { bytes }, permit }
     }
 }
 
 impl ParsingGrant {
     pub fn small() -> Self {
-        Self { bytes: SMALL_GRANT_BYTES, _permit: None }
+        Self { bytes: SMALL_GRANT_BYTES, permit: None }
     }
 
-    /// `job` must have no effect but its result.
+    pub fn is_small(&self) -> bool {
+        self.permit.is_none()
+    }
+
+    /// `job` must have no effect but its result. This may block.
     pub fn run<T>(self, job: impl FnOnce(&ParsingMemory) -> T) -> Result<T, MemoryShortage> {
-        let memory = ParsingMemory::new(self.bytes);
+        let mut memory = ParsingMemory::new(self.bytes);
+        if !self.is_small() {
+            memory.submitted_bytes_max = usize::try_from(memory_of_process() / 2).unwrap_or(usize::MAX);
+        }
         let result = job(&memory);
         memory.shortage().map(MemoryShortage).map_or(Ok(result), Err)
     }

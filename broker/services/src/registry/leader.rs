@@ -70,37 +70,38 @@ impl SchemaRegistry {
     async fn lead(
         self: &Arc<Self>,
         leader: RegistryLeader,
-        deadline: Instant,
+        mut deadline: Instant,
         decide: impl Fn(&FollowedState, u64, &ParsingMemory) -> Result<Decision, RegistryError> + Send + Sync + 'static,
     ) -> Result<String, RegistryError> {
-        let turn = self.until(deadline, self.turn.clone().lock_owned()).await;
-        let mut turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
-        if !self.is_committed(leader, self.log_end(leader)?, deadline).await {
-            return Err(unavailable(format_args!(
-                "the replicas of {SCHEMAS_TOPIC} have not confirmed its last records"
-            )));
-        }
-        self.catch_up(deadline).await?;
-        let followed = self.follower.current();
         let decide = Arc::new(decide);
         let mut grant = ParsingGrant::small();
-        let (decision, end) = loop {
+        let ((decision, end), turn) = loop {
+            let turn = self.until(deadline, self.turn.clone().lock_owned()).await;
+            let turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
+            if !self.is_committed(leader, self.log_end(leader)?, deadline).await {
+                return Err(unavailable(format_args!(
+                    "the replicas of {SCHEMAS_TOPIC} have not confirmed its last records"
+                )));
+            }
+            self.catch_up(deadline).await?;
+            let followed = self.follower.current();
             let own = self.clone();
-            let followed = followed.clone();
             let decide = decide.clone();
             // The job holds the turn, because it continues if the caller leaves.
             let job = move || {
                 let decided = grant.run(|memory| (*decide)(&followed, own.parts.world.entropy.next_u64(), memory));
                 (decided.map(|it| it.and_then(|decision| own.append(leader, &followed, decision))), turn)
             };
-            let (appended, returned) = self.parts.world.on_disk(job).await;
-            turn = returned;
+            let (appended, turn) = self.parts.world.on_disk(job).await;
             let shortage = match appended {
-                Ok(appended) => break appended?,
+                Ok(appended) => break (appended?, turn),
                 Err(shortage) => shortage,
             };
+            // Other changes go on while this one waits for memory.
+            drop(turn);
             let granted = self.until(deadline, self.budget.grant(shortage)).await;
             grant = granted.ok_or_else(|| unavailable("other large schemas are being parsed"))?;
+            deadline = self.deadline();
         };
         if !self.is_committed(leader, end, self.deadline()).await {
             return Err(outcome_unknown(format_args!("the replicas of {SCHEMAS_TOPIC} have not confirmed it")));

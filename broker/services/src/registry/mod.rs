@@ -72,6 +72,8 @@ pub struct SchemaRegistry {
     /// Held while overwritten versions are written again.
     repairing: Arc<tokio::sync::Mutex<()>>,
     costly_jobs: Arc<Semaphore>,
+    /// Large schemas have a thread of their own, so that they delay no small ones.
+    large_jobs: Arc<Semaphore>,
     budget: ParsingBudget,
     validated: ValidatedTopics,
     health: RegistryHealth,
@@ -137,6 +139,7 @@ impl SchemaRegistry {
             turn: Arc::default(),
             repairing: Arc::default(),
             costly_jobs: Arc::new(Semaphore::new(COSTLY_JOBS_MAX)),
+            large_jobs: Arc::new(Semaphore::new(1)),
             budget,
             validated: ValidatedTopics::default(),
             health: RegistryHealth::default(),
@@ -253,7 +256,8 @@ impl SchemaRegistry {
         let mut grant = ParsingGrant::small();
         loop {
             // The job holds the permit and the grant, because it continues if the caller leaves.
-            let permit = self.costly_jobs.clone().acquire_owned().await;
+            let threads = if grant.is_small() { &self.costly_jobs } else { &self.large_jobs };
+            let permit = threads.clone().acquire_owned().await;
             let work = work.clone();
             let job = move || (grant.run(&*work), drop(permit)).0;
             let shortage = match self.parts.world.on_disk(job).await {

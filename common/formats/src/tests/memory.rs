@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::valid;
 use crate::SchemaLanguage::{self, Avro, Json, Protobuf};
-use crate::{CompatibilityLevel, ParsedSchema, SchemaSource, TEXT_BYTES_MAX};
+use crate::{CompatibilityLevel, ParsedSchema, SchemaError, SchemaSource, TEXT_BYTES_MAX};
 
 struct CountingAllocator;
 
@@ -119,12 +119,12 @@ fn ordinary_schemas_of_the_largest_size_are_within_the_limits() {
 fn the_patterns_of_a_comparison_are_asked_for() {
     let text = filled(r#"{"anyOf":[|{"pattern":"^@.{100}"},|false]}"#, 1 << 10);
     let mut asked = 0;
-    let admits = |bytes: usize| {
+    let admit = |bytes: usize| {
         asked = bytes;
-        true
+        Ok::<_, SchemaError>(())
     };
     let source = SchemaSource { language: Json, text, references: Vec::new() };
-    let new = ParsedSchema::parse_within(&source, admits).unwrap().unwrap();
+    let new = ParsedSchema::parse_within(&source, admit).unwrap();
     let earlier = valid(Json, r#"{"const":"a"}"#, &[]);
     let peak = peak_bytes(|| assert!(!CompatibilityLevel::Backward.check(&new, &earlier).is_empty()));
     assert!(((1 << 20)..=asked).contains(&peak), "{peak} of {asked} bytes");
@@ -169,15 +169,16 @@ fn no_schema_takes_more_than_it_has_asked_for() {
     let mut excesses = Vec::new();
     for (language, text) in texts {
         let source = SchemaSource { language, text, references: Vec::new() };
-        let declined = peak_bytes(|| assert!(matches!(ParsedSchema::parse_within(&source, |_| false), Ok(None))));
+        let declined =
+            peak_bytes(|| assert!(ParsedSchema::parse_within(&source, |_| Err(SchemaError::TooLarge)).is_err()));
         assert!(declined <= 2 * source.text.len(), "{declined} bytes to decline {:.60}", source.text);
         let mut asked = 0;
         let peak = peak_bytes(|| {
-            let admits = |bytes: usize| {
+            let admit = |bytes: usize| {
                 asked = bytes;
-                true
+                Ok::<_, SchemaError>(())
             };
-            if let Ok(Some(schema)) = ParsedSchema::parse_within(&source, admits) {
+            if let Ok(schema) = ParsedSchema::parse_within(&source, admit) {
                 let texts = (schema.stored_text(false), schema.other_stored_text(false), schema.equality_key(false));
                 drop((texts, schema.validate(), schema.serialized()));
             }
