@@ -2,7 +2,7 @@
 //! seen to leave the page cache since. The knowledge ends when the file is closed, so an idle log needs no memory for it.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -24,17 +24,11 @@ pub(crate) struct CheckedBytes {
     /// This process has written all bytes from here on. It is all that appends and readers at the log's end look at.
     written_from: AtomicU64,
     runs: Mutex<Vec<CheckedRun>>,
-    /// A reader has asked for a check of the whole segment, because it has an abort marker and no aborted transactions.
-    pub has_doubted_index: AtomicBool,
 }
 
 impl Default for CheckedBytes {
     fn default() -> Self {
-        Self {
-            written_from: AtomicU64::new(u64::MAX),
-            runs: Mutex::default(),
-            has_doubted_index: AtomicBool::new(false),
-        }
+        Self { written_from: AtomicU64::new(u64::MAX), runs: Mutex::default() }
     }
 }
 

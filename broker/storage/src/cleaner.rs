@@ -37,7 +37,6 @@ use crate::error::{LogError, OPENING, StorageError};
 use crate::log_file::LazyFile;
 use crate::names::CLEANED_SUFFIX;
 use crate::partition_dir::PartitionDir;
-use crate::recovery::marker_at;
 use crate::segment::{LOG_SUFFIX, Segment};
 use crate::txn_index::AbortedTxn;
 use offset_map::{KeyHash, OffsetMap};
@@ -367,33 +366,6 @@ impl Cleaning {
         self.next_offset = next_offset;
         self.stats.bytes_read += at - position;
         Ok(batches)
-    }
-
-    /// Reads the markers of the transactions that are open where the map ends. Their records are about to replace older ones, and
-    /// a lost index of aborted transactions would make them look committed.
-    fn confirm_commits(&self) -> Result<(), CleanError> {
-        let CleaningPhase::Map { transactions, .. } = &self.phase else { return Ok(()) };
-        let mut open = transactions.unconfirmed();
-        let from = self.latest + 1;
-        let first = self.segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
-        for segment in self.segments.iter().skip(first) {
-            if open.is_empty() {
-                break;
-            }
-            let found = segment.visit_from(&self.dir, from.max(segment.base), |position, header| {
-                let ends_one = header.attributes.is_control() && open.remove(&header.producer_id.0);
-                if ends_one
-                    && marker_at(&self.dir, segment, position, header)?.is_some_and(|(marker, _)| !marker.is_commit)
-                {
-                    return Ok(Some(Some(*header)));
-                }
-                Ok(open.is_empty().then_some(None))
-            })?;
-            if let Some(abort) = found.flatten() {
-                return Err(self.transaction_fault(&abort, &TransactionFault::NotIndexed));
-            }
-        }
-        Ok(())
     }
 
     fn transaction_fault(&self, header: &BatchHeader, fault: &TransactionFault) -> CleanError {

@@ -9,6 +9,7 @@
 //! Decisions about the cluster (leadership, commits, truncation points) are made elsewhere and passed as arguments. Kafka's
 //! `UnifiedLog` and `LocalLog`.
 
+mod aborted;
 mod append;
 mod audit;
 mod batches;
@@ -335,6 +336,7 @@ impl Log {
             self.sync_indexes_of_active()?;
         }
         self.take_snapshot()?;
+        self.store_txn_checksums()?;
         self.segments.push(Arc::new(Segment::create(&dir, base.0, preallocated, now)?));
         self.recent.clear();
         self.names_unsynced = true;

@@ -16,6 +16,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Buf;
 use odradek_common::fs::read_file;
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
@@ -159,6 +160,9 @@ impl Loader {
         if names.iter().any(|name| name == marks::FILE) {
             loader.load_marks();
         }
+        if names.iter().any(|name| name == txn_index::CHECKSUMS_FILE) {
+            loader.load_txn_checksums();
+        }
         let has_epochs_file = names.iter().any(|name| name == leader_epochs::FILE);
         let stored_epochs = if has_epochs_file { LeaderEpochs::load(&loader.dir)? } else { None };
         let has_epochs = stored_epochs.is_some();
@@ -284,6 +288,21 @@ impl Loader {
         let stored = bytes.ok().and_then(|bytes| DamageMarks::decode(&bytes));
         self.dir.change_marks(|marks| *marks = stored.clone().unwrap_or_default());
         self.dir.set_stored_marks(stored);
+    }
+
+    /// An index without a checksum is compared with the batches before its first use.
+    fn load_txn_checksums(&mut self) {
+        let path = self.dir.path.join(txn_index::CHECKSUMS_FILE);
+        let bytes = read_file(&*self.dir.fs, &path, txn_index::CHECKSUMS_FILE_BYTES_MAX).unwrap_or_default();
+        let mut rest = bytes.as_slice();
+        while let (Ok(base), Ok(size), Ok(checksum)) = (rest.try_get_i64(), rest.try_get_u64(), rest.try_get_u32()) {
+            let index = self.segment_index(base);
+            if let Some(segment) = self.segments.get_mut(index)
+                && (segment.base, segment.size) == (base, size)
+            {
+                segment.txn_index.set_checksum(checksum);
+            }
+        }
     }
 
     fn segment_index(&self, offset: i64) -> usize {

@@ -190,7 +190,8 @@ impl Segment {
         let SegmentLengths { log, offset_index, time_index, txn_index } = lengths;
         let offsets = offset_index.map_or_else(|| OffsetIndex::new(base), |bytes| OffsetIndex::existing(base, bytes));
         let times = time_index.map_or_else(|| TimeIndex::new(base), |bytes| TimeIndex::existing(base, bytes));
-        let txn_index = txn_index.map_or_else(|| TxnIndex::new(base), |bytes| TxnIndex::existing(base, bytes));
+        let is_new = log == 0 && txn_index.is_none();
+        let txn_index = if is_new { TxnIndex::new(base) } else { TxnIndex::existing(base, txn_index) };
         Self { txn_index, ..Self::with(base, log, now, offsets, times) }
     }
 

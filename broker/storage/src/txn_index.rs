@@ -1,20 +1,28 @@
 //! The transaction index (`.txnindex`): the aborted transactions that end in a segment, for read-committed consumers. An
 //! entry has `version: i16, producer id: i64, first offset: i64, last offset: i64, last stable offset: i64`. The file is
 //! created with its first entry.
+//!
+//! The format has no checksum, so one is kept in memory, and every read of the file is checked against it. Without that proof a
+//! reader gets a [`Comparison`] instead of entries.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::io::{self, IoSlice};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use odradek_common::fs::{File, OpenMode, is_full};
 use odradek_common::{Offset, ProducerId};
+use parking_lot::Mutex;
 
 use crate::partition_dir::{PartitionDir, Unsynced};
 use crate::read_mode::{FileRole, ReadMode};
 
 pub(crate) const SUFFIX: &str = ".txnindex";
+/// The checksums of a log's indexes; see `log::aborted`.
+pub(crate) const CHECKSUMS_FILE: &str = "txnindex-checksums";
+/// Room for three million segments.
+pub(crate) const CHECKSUMS_FILE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) const ENTRY_BYTES: usize = 34;
 const VERSION: i16 = 0;
 /// A segment has at most one aborted transaction per marker of 78 bytes, so valid files never reach this length.
@@ -59,6 +67,56 @@ impl AbortedTxn {
     }
 }
 
+fn checksum_of(entries: &[AbortedTxn]) -> u32 {
+    entries.iter().fold(0, |checksum, txn| crc32c::crc32c_append(checksum, &txn.encode()))
+}
+
+/// The comparison of an index with the batches. The copies of a segment share it, so appends go on while it runs.
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    /// The file has failed its checksum or a check.
+    pub is_suspect: bool,
+    /// Held by the thread that compares.
+    pub running: Mutex<()>,
+    /// No transaction that ends in the segment or later has begun before this offset.
+    pub first_open: OnceLock<Offset>,
+    /// The last attempt could not read the batches, and no reader has been told yet.
+    pub has_failed: AtomicBool,
+    state: Mutex<ComparisonState>,
+}
+
+#[derive(Debug, Default)]
+struct ComparisonState {
+    /// Those that were appended since the comparison was asked for. All, once it is complete.
+    entries: Vec<AbortedTxn>,
+    /// Whether the file is right. `None`: the comparison is not complete.
+    is_intact: Option<bool>,
+}
+
+impl Comparison {
+    /// Takes the right entries of the copy that was compared.
+    pub fn complete(&self, mut entries: Vec<AbortedTxn>, is_intact: bool) {
+        let mut state = self.state.lock();
+        let last = entries.last().map(|txn| txn.last_offset);
+        entries.extend(state.entries.iter().filter(|txn| Some(txn.last_offset) > last));
+        *state = ComparisonState { entries, is_intact: Some(is_intact) };
+    }
+
+    /// The right entries. `None`: it is not complete.
+    pub fn entries(&self) -> Option<Vec<AbortedTxn>> {
+        let state = self.state.lock();
+        state.is_intact.map(|_| state.entries.clone())
+    }
+}
+
+/// What vouches for the file.
+#[derive(Clone, Debug)]
+enum Proof {
+    None,
+    Checksum(u32),
+    Comparison(Arc<Comparison>),
+}
+
 #[derive(Debug)]
 pub(crate) struct TxnIndex {
     base: i64,
@@ -67,36 +125,68 @@ pub(crate) struct TxnIndex {
     dirty: bool,
     /// The file exists.
     exists: bool,
-    /// The file could not be read, or its content is invalid.
-    is_damaged: AtomicBool,
-    /// Its entries contradict the batches. It stays so until the index is made anew.
-    is_distrusted: AtomicBool,
+    proof: Mutex<Proof>,
 }
 
 impl Clone for TxnIndex {
     fn clone(&self) -> Self {
-        let is_damaged = AtomicBool::new(self.is_damaged.load(Ordering::Relaxed));
-        let is_distrusted = AtomicBool::new(self.is_distrusted());
-        Self { is_damaged, is_distrusted, ..*self }
+        Self { proof: Mutex::new(self.proof.lock().clone()), ..*self }
     }
 }
 
 impl TxnIndex {
     /// The index of a new segment. Its file is created with the first entry.
     pub fn new(base: i64) -> Self {
-        Self {
-            base,
-            bytes: 0,
-            dirty: false,
-            exists: false,
-            is_damaged: AtomicBool::new(false),
-            is_distrusted: AtomicBool::new(false),
+        Self { base, bytes: 0, dirty: false, exists: false, proof: Mutex::new(Proof::Checksum(0)) }
+    }
+
+    /// The index of an existing segment, with the length of its file. Nothing vouches for it yet.
+    pub fn existing(base: i64, bytes: Option<u64>) -> Self {
+        Self { bytes: bytes.unwrap_or(0), exists: bytes.is_some(), proof: Mutex::new(Proof::None), ..Self::new(base) }
+    }
+
+    /// Sets the checksum that an earlier process has stored.
+    pub fn set_checksum(&mut self, checksum: u32) {
+        *self.proof.get_mut() = Proof::Checksum(checksum);
+    }
+
+    /// The checksum that the file should have.
+    pub fn checksum(&self) -> Option<u32> {
+        match self.proof() {
+            Proof::None => None,
+            Proof::Checksum(checksum) => Some(checksum),
+            Proof::Comparison(comparison) => comparison.entries().map(|entries| checksum_of(&entries)),
         }
     }
 
-    /// An index with an existing file of this length.
-    pub fn existing(base: i64, bytes: u64) -> Self {
-        Self { bytes, exists: true, ..Self::new(base) }
+    /// Replaces a comparison that has found the file intact by a checksum.
+    fn proof(&self) -> Proof {
+        let mut proof = self.proof.lock();
+        let mut checksum = None;
+        if let Proof::Comparison(comparison) = &*proof {
+            let state = comparison.state.lock();
+            if state.is_intact == Some(true) {
+                checksum = Some(checksum_of(state.entries.get(..self.count()).unwrap_or(&state.entries)));
+            }
+        }
+        if let Some(checksum) = checksum {
+            *proof = Proof::Checksum(checksum);
+        }
+        proof.clone()
+    }
+
+    /// Asks for a comparison, unless one that serves is under way.
+    fn doubt(&self, is_suspect: bool) -> Arc<Comparison> {
+        let mut proof = self.proof.lock();
+        if let Proof::Comparison(comparison) = &*proof {
+            let is_intact = comparison.state.lock().is_intact;
+            if !is_suspect || is_intact.map_or(comparison.is_suspect, |is_intact| !is_intact) {
+                return comparison.clone();
+            }
+        }
+        let comparison = Arc::new(Comparison { is_suspect, ..Comparison::default() });
+        *proof = Proof::Comparison(comparison.clone());
+        comparison
     }
 
     /// Length of the file; `None`: there is none.
@@ -104,25 +194,31 @@ impl TxnIndex {
         self.exists.then_some(self.bytes)
     }
 
-    /// Whether the file has entries, all of them complete and readable.
+    /// Whether the file has entries, all of them complete.
     pub fn has_entries(&self) -> bool {
-        self.bytes > 0
-            && self.bytes.is_multiple_of(ENTRY_BYTES as u64)
-            && !self.is_damaged.load(Ordering::Relaxed)
-            && !self.is_distrusted()
+        self.bytes > 0 && self.bytes.is_multiple_of(ENTRY_BYTES as u64)
     }
 
     pub fn count(&self) -> usize {
         self.bytes as usize / ENTRY_BYTES
     }
 
-    /// Readers then take the aborted transactions from the batches.
+    /// Has the file compared with the batches before its next use.
     pub fn distrust(&self) {
-        self.is_distrusted.store(true, Ordering::Relaxed);
+        self.doubt(true);
     }
 
+    /// Whether the file is wrong, or suspected to be.
     pub fn is_distrusted(&self) -> bool {
-        self.is_distrusted.load(Ordering::Relaxed)
+        let Proof::Comparison(comparison) = self.proof() else { return false };
+        let is_intact = comparison.state.lock().is_intact;
+        is_intact.map_or(comparison.is_suspect, |is_intact| !is_intact)
+    }
+
+    /// The right entries of a file that was found wrong.
+    pub fn corrected(&self) -> Option<Vec<AbortedTxn>> {
+        let Proof::Comparison(comparison) = self.proof() else { return None };
+        comparison.entries()
     }
 
     fn open(&self, dir: &PartitionDir) -> io::Result<Arc<dyn File>> {
@@ -140,53 +236,78 @@ impl TxnIndex {
             return Err(error);
         }
         self.bytes += ENTRY_BYTES as u64;
+        match self.proof.get_mut() {
+            Proof::None => {}
+            Proof::Checksum(checksum) => *checksum = crc32c::crc32c_append(*checksum, &txn.encode()),
+            Proof::Comparison(comparison) => comparison.state.lock().entries.push(*txn),
+        }
         Ok(())
     }
 
-    /// Reads all entries, in the order of the markers. A damaged file causes `InvalidData`.
-    pub fn entries(&self, dir: &PartitionDir) -> io::Result<Vec<AbortedTxn>> {
-        self.entries_with(dir, ReadMode::Blocking)
+    /// All entries, in the order of the markers, or the comparison that has to run first. Fails only for lack of descriptors, and
+    /// where `mode` must not wait.
+    pub fn entries(
+        &self,
+        dir: &PartitionDir,
+        mode: ReadMode<'_>,
+    ) -> io::Result<Result<Vec<AbortedTxn>, Arc<Comparison>>> {
+        match self.proof() {
+            Proof::None => Ok(Err(self.doubt(false))),
+            Proof::Comparison(comparison) => Ok(comparison.entries().ok_or(comparison)),
+            Proof::Checksum(_) => match self.stored(dir, mode) {
+                Err(error) if is_full(&error) || error.kind() == io::ErrorKind::WouldBlock => Err(error),
+                Err(error) => {
+                    let path = dir.file(self.base, SUFFIX);
+                    tracing::warn!(event = "index.damaged", "{}: {error}; reading the batches", path.display());
+                    Ok(Err(self.doubt(true)))
+                }
+                Ok(entries) => Ok(Ok(entries)),
+            },
+        }
     }
 
-    /// As [`TxnIndex::entries`], with a choice whether to wait for the disk.
-    pub fn entries_with(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
-        if self.is_distrusted() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the transaction index contradicts the batches"));
-        }
-        if self.bytes == 0 {
-            return Ok(Vec::new());
-        }
-        let entries = self.read(dir, mode);
-        match &entries {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            entries => self.is_damaged.store(entries.is_err(), Ordering::Relaxed),
-        }
-        entries
-    }
-
-    fn read(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
+    /// What the file has, for its checks. It fails with `InvalidData` if it is malformed or contradicts a known checksum.
+    pub fn stored(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
         let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the transaction index is corrupt");
-        let (file, _) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
-        let len = file.len()?;
-        if !(self.bytes..=FILE_BYTES_MAX).contains(&len) {
+        if self.bytes > FILE_BYTES_MAX {
             return Err(invalid());
         }
-        let mut bytes = vec![0; len as usize];
-        mode.reader(&file, FileRole::Index).read_exact_at(&mut bytes, 0)?;
-        bytes.chunks_exact(ENTRY_BYTES).map(|entry| AbortedTxn::decode(entry).ok_or_else(invalid)).collect()
+        let mut bytes = vec![0; self.bytes as usize];
+        if !bytes.is_empty() {
+            let (file, _) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
+            mode.reader(&file, FileRole::Index).read_exact_at(&mut bytes, 0)?;
+        }
+        if matches!(self.proof(), Proof::Checksum(checksum) if checksum != crc32c::crc32c(&bytes)) {
+            return Err(invalid());
+        }
+        bytes.chunks(ENTRY_BYTES).map(|entry| AbortedTxn::decode(entry).ok_or_else(invalid)).collect()
     }
 
+    /// A damaged file is left as it is, and made anew later.
     pub fn truncate_to(&mut self, dir: &PartitionDir, offset: i64) -> io::Result<()> {
-        let entries = if self.bytes == 0 { Vec::new() } else { self.read(dir, ReadMode::Blocking)? };
-        let kept = entries.iter().take_while(|txn| txn.last_offset.0 < offset).count();
-        self.set_bytes(dir, (kept * ENTRY_BYTES) as u64)
+        let is_proven = matches!(self.proof(), Proof::Checksum(_));
+        let mut entries = match self.stored(dir, ReadMode::Blocking) {
+            Err(error) if is_full(&error) => return Err(error),
+            Err(_) => {
+                *self.proof.get_mut() = Proof::None;
+                self.distrust();
+                return Ok(());
+            }
+            Ok(entries) => entries,
+        };
+        entries.truncate(entries.iter().take_while(|txn| txn.last_offset.0 < offset).count());
+        self.set_bytes(dir, (entries.len() * ENTRY_BYTES) as u64)?;
+        *self.proof.get_mut() = if is_proven { Proof::Checksum(checksum_of(&entries)) } else { Proof::None };
+        Ok(())
     }
 
     /// Removes all entries. An empty file has to be synced, too: a process that was killed may have emptied it without a
     /// sync, and the old content would reappear after a power failure.
     pub fn reset(&mut self, dir: &PartitionDir) -> io::Result<()> {
         self.mark_unsynced();
-        self.set_bytes(dir, 0)
+        self.set_bytes(dir, 0)?;
+        self.set_checksum(0);
+        Ok(())
     }
 
     fn set_bytes(&mut self, dir: &PartitionDir, bytes: u64) -> io::Result<()> {

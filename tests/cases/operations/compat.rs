@@ -385,7 +385,7 @@ fn is_skipped_by_release(format: &str) -> bool {
     let kind = format.split(' ').nth(1).unwrap_or_default();
     ["copied-to", "metadata.image", "quorum.properties", "quorum.starts", ".kafka_cleanshutdown", "snap"]
         .contains(&kind)
-        || ["page-cache-mark", "scrub-checkpoint", "damaged-offsets"].contains(&kind)
+        || ["page-cache-mark", "scrub-checkpoint", "damaged-offsets", "txnindex-checksums"].contains(&kind)
         || kind.ends_with(".deleted")
 }
 

@@ -47,11 +47,6 @@ impl TransactionTracker {
         Self { ahead: ahead.into(), ..Self::default() }
     }
 
-    /// The producers whose records have counted as committed, although their marker has not been read.
-    pub fn unconfirmed(&self) -> BTreeSet<i64> {
-        self.with_records.clone()
-    }
-
     /// Processes the next batch of the log.
     pub fn on_batch(&mut self, batch: &BatchSlice<'_>) -> Result<BatchStatus, TransactionFault> {
         let header = &batch.header;

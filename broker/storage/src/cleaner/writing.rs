@@ -22,7 +22,6 @@ use crate::txn_index;
 
 impl Cleaning {
     pub(super) fn begin_writing(&mut self) -> Result<Option<CleanProgress>, CleanError> {
-        self.confirm_commits()?;
         self.segments = Vec::new();
         let count = self.sources.partition_point(|source| source.base <= self.latest);
         let start = self.sources.first().map_or(0, |source| source.base);

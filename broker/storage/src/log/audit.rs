@@ -1,7 +1,6 @@
 //! Compares the indexes of a segment with its batches, while a walk passes them. Indexes have no checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use odradek_common::fs::{OpenMode, is_full};
 use odradek_common::{Offset, ProducerId};
@@ -10,6 +9,7 @@ use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 use crate::error::{OPENING, StorageError};
 use crate::partition_dir::PartitionDir;
 use crate::producer_entry::ProducerEntry;
+use crate::read_mode::ReadMode;
 use crate::recovery::CONTROL_BATCH_BYTES_MAX;
 use crate::segment::Segment;
 use crate::txn_index::AbortedTxn;
@@ -172,26 +172,17 @@ impl TransactionAudit {
         self.next_offset = None;
     }
 
-    pub fn has_aborts(&self) -> bool {
-        !self.aborts.is_empty()
-    }
-
-    /// Whether the index has the aborted records that were seen. An index that cannot be opened right now counts as sound.
-    pub fn is_covered(&self, dir: &PartitionDir, segment: &Segment) -> bool {
-        judge(segment.txn_index.entries(dir), |entries| self.is_covered_by(entries))
-    }
-
-    /// As [`TransactionAudit::is_covered`], after a whole segment that ends at `end`: the index has nothing else either.
+    /// After a whole segment that ends at `end`: whether the index has the aborted records that were seen, and nothing else. An index
+    /// that cannot be opened right now counts as sound.
     pub fn is_sound(&self, dir: &PartitionDir, segment: &Segment, end: Offset) -> bool {
-        judge(segment.txn_index.entries(dir), |entries| {
-            // The file of the active segment may have grown.
-            let count = segment.txn_index.count();
-            let is_explained = |txn: &AbortedTxn| {
-                self.aborts.contains_key(&txn.last_offset)
-                    || (!self.is_exact && (Offset(segment.base)..end).contains(&txn.last_offset))
-            };
-            self.is_covered_by(entries) && entries.iter().take(count).all(is_explained)
-        })
+        let is_explained = |txn: &AbortedTxn| {
+            self.aborts.contains_key(&txn.last_offset)
+                || (!self.is_exact && (Offset(segment.base)..end).contains(&txn.last_offset))
+        };
+        match segment.txn_index.stored(dir, ReadMode::Blocking) {
+            Ok(entries) => self.is_covered_by(&entries) && entries.iter().all(is_explained),
+            Err(error) => is_full(&error),
+        }
     }
 
     fn is_covered_by(&self, entries: &[AbortedTxn]) -> bool {
@@ -205,8 +196,4 @@ impl TransactionAudit {
             txn.producer_id == seen.producer && begins_right && txn.last_stable_offset <= seen.last_stable_offset_max
         })
     }
-}
-
-fn judge(entries: io::Result<Vec<AbortedTxn>>, is_sound: impl FnOnce(&[AbortedTxn]) -> bool) -> bool {
-    entries.map_or_else(|error| is_full(&error), |entries| is_sound(&entries))
 }

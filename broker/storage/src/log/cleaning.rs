@@ -194,7 +194,7 @@ impl LogView {
         let mut sources = Vec::new();
         let mut aborted = Vec::new();
         for (index, segment) in self.segments.iter().enumerate() {
-            aborted.extend(segment.guard_txn_index(dir, segment.txn_index.entries(dir))?);
+            aborted.extend(self.aborted_ending_in(index)?);
             let Some(next) = self.segments.get(index + 1) else { break };
             if segment.base >= cleanable.end.0 {
                 continue;

@@ -16,7 +16,6 @@ use odradek_records::BatchHeader;
 use crate::chunk::{CHUNK_BYTES, ChunkEntry};
 use crate::error::LogError;
 use crate::log::damage::{bounds_of, first_marked, marked_error};
-use crate::log::lookup::aborted_between;
 use crate::log::retention::snapshot_offsets;
 use crate::log::{Log, LogView};
 use crate::partition_dir::PartitionDir;
@@ -115,7 +114,7 @@ impl LogView {
             BatchWalk::new(&self.dir, file.clone(), bounds_of(&self.segments, &self.epochs, self.log_end, index));
         walk.seek(first, located.map_or(from, |batch| from.min(Offset(batch.base_offset))));
         let last = if end < next_base { self.position_in(segment, end)? } else { segment.size };
-        let mut aborted = aborted_between(&self.dir, &self.segments, ReadMode::Blocking, index, from..end)?;
+        let mut aborted = self.aborted_between(index, from..end)?;
         if active(Bug::RemoteAbortMissing) {
             aborted.retain(|txn| txn.last_offset < end);
         }

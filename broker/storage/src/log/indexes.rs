@@ -4,7 +4,6 @@
 //! then readers search from the start of the segment, and appends write to the old files. If the log is deleted meanwhile,
 //! temporary files may remain, which nobody reads and the next start removes.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -13,10 +12,10 @@ use odradek_common::fs::OpenMode;
 
 use crate::error::{LogError, SYNCING};
 use crate::log::damage::first_marked;
-use crate::log::{Log, LogView, retention};
+use crate::log::{Log, LogView};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
-use crate::recovery::{TEMPORARY_SUFFIX, aborted_in};
+use crate::recovery::TEMPORARY_SUFFIX;
 use crate::segment::Segment;
 use crate::txn_index::TxnIndex;
 use crate::{offset_index, time_index, txn_index};
@@ -32,7 +31,8 @@ pub struct RebuiltIndexes {
 impl LogView {
     /// The numbers of the segments with damaged indexes. Those of a marked segment wait for its repair, as they would end at the damage.
     pub fn damaged_indexes(&self) -> Vec<usize> {
-        let is_damaged = |segment: &Segment| segment.index_is_damaged.load(Ordering::Relaxed);
+        let is_damaged =
+            |segment: &Segment| segment.index_is_damaged.load(Ordering::Relaxed) || segment.txn_index.is_distrusted();
         let damaged = self.segments.iter().enumerate().filter(|(_, segment)| is_damaged(segment));
         let is_marked =
             |segment: &Segment| first_marked(&self.dir, self.segment_offsets(Offset(segment.base))).is_some();
@@ -58,22 +58,17 @@ impl LogView {
             // The old indexes show its check whether the file was cut.
             return Ok(None);
         }
+        let aborted = self.aborted_ending_in(number)?;
+        let has_txn_index = current.txn_index.is_distrusted();
         let mut segment = current.without_indexes();
         remove_files(&files, segment.base)?;
-        let has_control = match segment.rebuild_indexes(dir, &files, self.config.index_interval_bytes) {
+        match segment.rebuild_indexes(dir, &files, self.config.index_interval_bytes) {
             // A damaged batch affects only its readers. Offsets before it can be read.
-            Err(LogError::Corrupt(damage)) => {
-                tracing::error!(event = "log.damaged", "{damage}");
-                true
-            }
-            result => result?,
-        };
+            Err(LogError::Corrupt(damage)) => tracing::error!(event = "log.damaged", "{damage}"),
+            result => _ = result?,
+        }
         segment.sync_indexes(&files)?;
-        // Without the transaction index, read-committed consumers would get records of aborted transactions.
-        let has_txn_index = (has_control || segment.txn_index.is_distrusted()) && !segment.txn_index.has_entries();
         if has_txn_index {
-            let snapshots: BTreeSet<i64> = retention::snapshot_offsets(dir)?.into_iter().collect();
-            let aborted = aborted_in(dir, &self.segments, number, &snapshots)?;
             segment.txn_index = TxnIndex::new(segment.base);
             aborted.iter().try_for_each(|txn| segment.append_aborted(&files, txn))?;
             let path = || files.file(segment.base, txn_index::SUFFIX);
@@ -111,7 +106,9 @@ impl Log {
             segment.txn_index = current.txn_index.clone();
         } else if has_control {
             // A transaction may have been aborted meanwhile.
-            return remove_files(&files, segment.base);
+            let Some(aborted) = current.txn_index.corrected() else { return remove_files(&files, segment.base) };
+            let count = segment.txn_index.count();
+            aborted.iter().skip(count).try_for_each(|txn| segment.append_aborted(&files, txn))?;
         }
         let mut suffixes = vec![offset_index::SUFFIX, time_index::SUFFIX];
         suffixes.extend(has_txn_index.then_some(txn_index::SUFFIX));

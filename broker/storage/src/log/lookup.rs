@@ -1,24 +1,19 @@
 //! Reads, which return ranges of segment files. They fail at marked offsets and at holes between segments, and return only checked
 //! bytes (`read_check`). A [`LogView`](crate::LogView) looks up offsets by timestamp.
 
-use std::io::ErrorKind;
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use odradek_common::Offset;
-use odradek_common::fs::{File, is_full};
+use odradek_common::fs::File;
 use parking_lot::Mutex;
 
 use crate::error::LogError;
+use crate::log::Log;
 use crate::log::damage::{first_marked, marked_error};
-use crate::log::{Log, retention};
-use crate::partition_dir::PartitionDir;
 use crate::read_mode::{ColdRange, ReadMode};
-use crate::recovery;
-use crate::segment::{BatchPosition, Segment};
-use crate::txn_index::{self, AbortedTxn};
+use crate::segment::BatchPosition;
+use crate::txn_index::AbortedTxn;
 
 /// A range of a segment's file with the requested records. It starts with the batch that contains `from`, and may end inside
 /// a batch.
@@ -339,7 +334,7 @@ impl Log {
         }
         let index = self.segment_index(slice.segment_base);
         let upper = self.upper_bound(index, slice);
-        aborted_between(&self.dir, &self.segments, mode, index, slice.from..upper)
+        self.aborted_between(mode, index, slice.from..upper)
     }
 
     /// An upper bound for the offsets of the range, as low as the index allows.
@@ -351,40 +346,4 @@ impl Log {
         // Without the index the bound is higher, and the result may have unnecessary transactions.
         entry.ok().flatten().map_or(next, |entry| Offset(entry.offset).min(next))
     }
-}
-
-/// The aborted transactions with records among `offsets`, which start in segment number `first`.
-pub(super) fn aborted_between(
-    dir: &PartitionDir,
-    segments: &[Arc<Segment>],
-    mode: ReadMode<'_>,
-    first: usize,
-    offsets: Range<Offset>,
-) -> Result<Vec<AbortedTxn>, LogError> {
-    let mut aborted = Vec::new();
-    for (index, segment) in segments.iter().enumerate().skip(first) {
-        let ending_here = match segment.txn_index.entries_with(dir, mode) {
-            Err(error) if !is_full(&error) && error.kind() != ErrorKind::WouldBlock => {
-                tracing::warn!(
-                    event = "index.damaged",
-                    "{}: {error}; reading the batches",
-                    dir.file(segment.base, txn_index::SUFFIX).display()
-                );
-                segment.index_is_damaged.store(true, Ordering::Relaxed);
-                let snapshots = retention::snapshot_offsets(dir)?.into_iter().collect();
-                recovery::aborted_in(dir, segments, index, &snapshots)?
-            }
-            result => segment.guard_txn_index(dir, result)?,
-        };
-        for txn in ending_here {
-            if txn.last_offset >= offsets.start && txn.first_offset < offsets.end {
-                aborted.push(txn);
-            }
-            // Transactions that end after this marker have started after the range.
-            if txn.last_stable_offset >= offsets.end {
-                return Ok(aborted);
-            }
-        }
-    }
-    Ok(aborted)
 }

@@ -257,6 +257,7 @@ impl Log {
         active.close_indexes(&dir)?;
         active.trim(&dir)?;
         self.take_snapshot()?;
+        self.store_txn_checksums()?;
         self.flush_job_of_all(now)
     }
 }

@@ -4,15 +4,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use odradek_common::Offset;
 use odradek_common::seeded_bugs::{Bug, active};
 
 use crate::checked_bytes::CheckedRun;
 use crate::error::{Corruption, LogError};
+use crate::log::Log;
 use crate::log::damage::{bounds_of, seek_before};
-use crate::log::{Log, audit};
 use crate::log_file::LogFile;
 use crate::marks::{DamageKind, DamageMark};
 use crate::partition_dir::PartitionDir;
@@ -94,13 +93,11 @@ impl ReadCheck {
             None => seek_before(&self.dir, &self.segment, &mut walk, self.from)?,
         }
         let mut run = CheckedRun { bytes: walk.position..walk.position, next_offset: walk.next_offset.0 };
-        let mut transactions = audit::TransactionAudit::default();
         let mut damage = None;
         'walk: while walk.position < self.until {
             for piece in walk.pieces(self.until - walk.position)? {
                 match piece {
                     SegmentPiece::Batch { position, header, .. } => {
-                        transactions.on_batch(&walk, position, &header)?;
                         run.bytes.end = position + header.size as u64;
                         run.next_offset = header.next_offset().0;
                     }
@@ -114,16 +111,6 @@ impl ReadCheck {
         }
         if self.dir.truncations() != self.truncations {
             return Ok(());
-        }
-        if transactions.has_aborts() && !transactions.is_covered(&self.dir, &self.segment) {
-            self.segment.txn_index.distrust();
-            self.dir.suspect(Offset(self.segment.base));
-        } else if transactions.has_aborts()
-            && self.segment.txn_index.count() == 0
-            && !self.file.checked.has_doubted_index.swap(true, Ordering::Relaxed)
-        {
-            // The transaction has no records here, or has begun before these bytes.
-            self.dir.suspect(Offset(self.segment.base));
         }
         if damage.is_none() {
             // Bytes after the last batch of a closed segment, which hold no offsets.

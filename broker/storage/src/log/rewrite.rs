@@ -29,6 +29,7 @@ use crate::log::{Log, LogView};
 use crate::names::{CLEANED_SUFFIX, ReplacedFile};
 use crate::partition_dir::{PartitionDir, SegmentSwap, Unsynced};
 use crate::producer_state::ProducerStates;
+use crate::read_mode::ReadMode;
 use crate::segment::{LOG_SUFFIX, Segment};
 use crate::txn_index::{self, AbortedTxn};
 use crate::walk::{BatchWalk, STEP_BYTES, SegmentBounds, SegmentPiece};
@@ -339,7 +340,9 @@ impl SegmentRewrite {
         self.check_current()?;
         let old = self.source.map(|index| &self.view.segments[index]);
         // Lost batches may have been markers, which only the old index still knows.
-        let known = old.filter(|_| self.has_lost_records).and_then(|old| old.txn_index.entries(&self.view.dir).ok());
+        let known = old
+            .filter(|_| self.has_lost_records)
+            .and_then(|old| old.txn_index.stored(&self.view.dir, ReadMode::Blocking).ok());
         let aborted = known.filter(|known| !known.is_empty()).unwrap_or_else(|| self.aborted.clone());
         aborted.iter().try_for_each(|txn| segment.append_aborted(&dir, txn))?;
         segment.close_indexes(&dir)?;

@@ -5,10 +5,13 @@
 //! If they differ, the log ends like one that is damaged while the broker runs, and its owner opens it again.
 //!
 //! ```text
-//! topic id 16 | log end i64 | count u32 | segments | count u32 | epochs | producer snapshot
+//! topic id 16 | log end i64 | count u32 | segments | count u32 | epochs | producer snapshot | checksums
 //! segment: base offset i64 | bytes u64 | bytes of the offset, time and transaction index, i64 each (-1: no file)
 //! epoch:   leader epoch i32 | start offset i64
+//! checksums: of each segment's transaction index, i64 (-1: unknown)
 //! ```
+//!
+//! Releases up to 0.4.0 write no checksums, and ignore a summary that has them.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -72,6 +75,9 @@ impl Log {
             out.put_i64(entry.start.0);
         }
         out.extend(producer_snapshot::encode(&self.producers.producers));
+        for segment in &self.segments {
+            out.put_i64(segment.txn_index.checksum().map_or(-1, i64::from));
+        }
         Some(LogSummary(out.into()))
     }
 
@@ -89,7 +95,7 @@ impl Log {
         if !recovery.clean || recovery.recovery_point != log_end || recovery.log_start > log_end {
             return None;
         }
-        let segments: Vec<Segment> =
+        let mut segments: Vec<Segment> =
             (0..rest.try_get_u32().ok()?).map(|_| segment(&mut rest, now)).collect::<Option<_>>()?;
         if segments.last()?.base > log_end.0 || !segments.is_sorted_by(|one, next| one.base < next.base) {
             return None;
@@ -100,7 +106,16 @@ impl Log {
         }
         epochs.is_as_stored();
         let mut producers = ProducerStates::new(producer_config, log_end.0);
-        producers.load(producer_snapshot::decode(rest)?, log_end.0, now);
+        let snapshot = producer_snapshot::decode(rest).or_else(|| {
+            let (snapshot, mut checksums) = rest.split_at_checked(rest.len().checked_sub(8 * segments.len())?)?;
+            for segment in &mut segments {
+                if let Ok(checksum) = u32::try_from(checksums.try_get_i64().ok()?) {
+                    segment.txn_index.set_checksum(checksum);
+                }
+            }
+            producer_snapshot::decode(snapshot)
+        });
+        producers.load(snapshot?, log_end.0, now);
 
         let dir = Arc::new(PartitionDir::new(location.fs.clone(), location.dir(), location.log_dir.clone()));
         let loader = Loader::of_parts(dir, config.clone(), segments, epochs, producers, now);

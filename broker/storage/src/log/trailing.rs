@@ -10,8 +10,6 @@ use odradek_records::BatchHeader;
 
 use crate::error::LogError;
 use crate::log::LogView;
-use crate::log::lookup::aborted_between;
-use crate::read_mode::ReadMode;
 use crate::segment::Segment;
 use crate::txn_index::AbortedTxn;
 
@@ -62,7 +60,7 @@ impl LogView {
             }
             let is_transactional = header.attributes.is_transactional();
             if is_transactional && aborted.is_none() {
-                aborted = Some(aborted_between(&self.dir, &self.segments, ReadMode::Blocking, index, offsets.clone())?);
+                aborted = Some(self.aborted_between(index, offsets.clone())?);
             }
             if !is_transactional || !aborted.iter().flatten().any(|txn| txn.contains(header)) {
                 end = Some(header.next_offset());

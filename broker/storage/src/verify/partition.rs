@@ -15,6 +15,7 @@ use crate::leader_epochs::{EpochEntry, FILE as LEADER_EPOCHS};
 use crate::marks;
 use crate::names::{ReplacedFile, parse_partition};
 use crate::recovery::DELETED_SUFFIX;
+use crate::txn_index;
 
 /// How the next start treats the log.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +122,7 @@ impl Verifier<'_> {
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
-            } else {
+            } else if entry.name != txn_index::CHECKSUMS_FILE {
                 self.note(&path, "is not a file of a log".to_owned());
             }
         }

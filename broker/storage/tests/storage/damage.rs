@@ -491,44 +491,133 @@ fn a_cut_segment_of_a_compacted_log_is_corrupt_and_no_hole_of_a_cleaner() {
     }
 }
 
+/// An aborted transaction from offset 2 on. Its marker, at offset 7, is in the second of three segments.
+fn spanning_abort(log: &mut Log) {
+    append(log, &batch(2, 20, NOW)).expect("appended");
+    abort(log, 1, |log| log.roll(None, NOW).expect("rolled"));
+    log.roll(None, NOW).expect("rolled");
+    append(log, &batch(2, 20, NOW)).expect("appended");
+}
+
+/// Appends five records of a transaction, and after `meanwhile` its abort marker.
+fn abort(log: &mut Log, producer: i64, meanwhile: impl FnOnce(&mut Log)) {
+    let (producer, epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let records = fill(RecordBatchBuilder::new().producer(producer, epoch, 0).transactional(true), 5, 20, NOW);
+    log.append_as_leader(&records, LeaderEpoch(0), AppendOrigin::Client, NOW).expect("appended");
+    meanwhile(log);
+    let marker = EndTxnMarker { is_commit: false, coordinator_epoch: 0 }.batch(producer, epoch, NOW);
+    log.append_as_leader(&marker, LeaderEpoch(0), AppendOrigin::Coordinator, NOW).expect("appended");
+}
+
+/// The producers whose transactions a fetch of `from` gets as aborted, and whether it has waited for a comparison.
+fn fetched_aborts(log: &Log, from: i64) -> (Vec<i64>, bool) {
+    let slice = log.read(Offset(from), 1000, log.log_end(), true).expect("readable");
+    let mut has_compared = false;
+    for _ in 0..5 {
+        match log.aborted_transactions_now(&slice).expect("known") {
+            Ok(aborted) => return (aborted.iter().map(|txn| txn.producer_id.0).collect(), has_compared),
+            Err(range) => {
+                has_compared |= format!("{range:?}").contains("aborted");
+                range.warm();
+            }
+        }
+    }
+    panic!("a reader at {from} waits for ever");
+}
+
+const CHECKSUMS: &str = "txnindex-checksums";
+
 #[test]
-fn the_cleaner_does_not_take_aborted_records_for_committed_ones_when_their_index_is_lost() {
-    let replica = Replica::of(transactions);
-    replica.remove(1, &[".txnindex"]);
-    let mut log = replica.open_as(&LogConfig { cleanup_compact: true, ..small() }, CLOSED);
-    assert!(matches!(clean(&mut log), Err(CleanError::Log(LogError::Corrupt(_)))));
-    scrub(&mut log);
-    clean(&mut log).expect("cleaned");
+fn nobody_relies_on_a_lost_or_altered_index_of_aborted_transactions() {
+    let whole = Replica::of(spanning_abort);
+    let intact = whole.fs.content(&whole.file(1, ".txnindex")).expect("it exists");
+    let compacted = LogConfig { cleanup_compact: true, ..small() };
+    let uploaded = |log: &Log| log.view().export(Offset(0)).expect("exported").expect("closed").aborted;
+    let cleaned = whole.copy();
+    let expected = uploaded(&whole.open());
+    assert_eq!(expected.iter().map(|txn| (txn.first_offset.0, txn.last_offset.0)).collect::<Vec<_>>(), [(2, 7)]);
+    clean(&mut cleaned.open_as(&compacted, CLOSED)).expect("cleaned");
+    // Each byte is changed. Then the file is removed, emptied, and cut.
+    for fault in 0..intact.len() + 3 {
+        for when in ["stopped", "stopped by 0.4.0", "running"] {
+            for user in ["a reader", "an upload", "the cleaner"] {
+                let what = format!("fault {fault} while {when}, and {user}");
+                let replica = whole.copy();
+                let running = (when == "running").then(|| replica.open_as(&compacted, CLOSED));
+                match fault.checked_sub(intact.len()) {
+                    None => replica.damage(1, ".txnindex", |bytes| bytes[fault] ^= 1),
+                    Some(0) => replica.remove(1, &[".txnindex"]),
+                    Some(cut) => replica.damage(1, ".txnindex", |bytes| bytes.truncate((cut - 1) * 20)),
+                }
+                if when == "stopped by 0.4.0" {
+                    replica.fs.remove_file(&replica.home.file(CHECKSUMS)).expect("removed");
+                }
+                let mut log = running.unwrap_or_else(|| replica.open_as(&compacted, CLOSED));
+                match user {
+                    "a reader" => assert_eq!(fetched_aborts(&log, 0), (vec![1], true), "{what}"),
+                    "an upload" => assert_eq!(uploaded(&log), expected, "{what}"),
+                    _ => {
+                        clean(&mut log).expect("cleaned");
+                        assert!(replica.bytes() == cleaned.bytes(), "{what}");
+                        continue;
+                    }
+                }
+                assert!(!log.log_dir().findings.take_suspicions().is_empty(), "{what}");
+                log.rebuild_damaged_indexes().expect("rebuilt");
+                assert_eq!(replica.fs.content(&replica.file(1, ".txnindex")).expect("it exists"), intact, "{what}");
+            }
+        }
+    }
 }
 
 #[test]
-fn a_lost_index_is_noticed_when_the_aborted_records_are_in_an_earlier_segment_than_their_marker() {
-    let whole = Replica::of(|log| {
-        let producer = RecordBatchBuilder::new().producer(ProducerId(1), ProducerEpoch(0), 0).transactional(true);
-        let abort = EndTxnMarker { is_commit: false, coordinator_epoch: 0 }.batch(ProducerId(1), ProducerEpoch(0), NOW);
-        for _ in 0..97 {
-            log.append_as_leader(&batch(2, 20, NOW), LeaderEpoch(0), AppendOrigin::Client, NOW).expect("appended");
-        }
-        log.append_as_leader(&fill(producer, 5, 20, NOW), LeaderEpoch(0), AppendOrigin::Client, NOW).expect("appended");
-        log.roll(None, NOW).expect("rolled");
-        log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, NOW).expect("appended");
-    });
-    let last = whole.bases.len() - 1;
-    let intact = whole.fs.content(&whole.file(last, ".txnindex")).expect("it exists");
-    for finder in ["a reader", "the cleaner", "the scrub"] {
-        let replica = whole.copy();
-        replica.remove(last, &[".txnindex"]);
-        let mut log = replica.open_as(&LogConfig { cleanup_compact: true, ..small() }, CLOSED);
-        match finder {
-            "a reader" => assert!(served(&log).1),
-            "the cleaner" => assert!(clean(&mut log).is_err() && replica.bytes() == whole.bytes()),
-            _ => {}
-        }
-        assert_eq!(log.log_dir().findings.take_suspicions().is_empty(), finder == "the scrub", "{finder}");
-        assert_eq!(scrub(&mut log), [], "{finder}");
-        assert_eq!(replica.fs.content(&replica.file(last, ".txnindex")).expect("it exists"), intact, "{finder}");
-        clean(&mut log).expect("cleaned");
-    }
+fn an_intact_index_is_compared_once_and_only_if_a_reader_needs_it() {
+    let replica = Replica::of(spanning_abort);
+    assert_eq!(fetched_aborts(&replica.open(), 0), (vec![1], false));
+    replica.fs.remove_file(&replica.home.file(CHECKSUMS)).expect("removed");
+    let mut log = replica.open();
+    assert_eq!([fetched_aborts(&log, 0), fetched_aborts(&log, 0)], [(vec![1], true), (vec![1], false)]);
+    assert!(log.log_dir().findings.take_suspicions().is_empty());
+    log.close(NOW).expect("closed");
+    let log = replica.open();
+    assert_eq!([fetched_aborts(&log, 0), fetched_aborts(&log, 8)], [(vec![1], false), (vec![], true)]);
+
+    // Without aborted transactions, the producer snapshot of the next segment ends the search.
+    let replica = Replica::new();
+    assert!(!names(&replica.home).contains(&CHECKSUMS.to_owned()));
+    let log = replica.open();
+    assert_eq!([fetched_aborts(&log, 0), fetched_aborts(&log, replica.bases[1])], [(vec![], true), (vec![], true)]);
+}
+
+#[test]
+fn transactions_that_are_aborted_during_a_comparison_or_a_rebuild_are_kept() {
+    let replica = Replica::of(|log| abort(log, 1, |_| {}));
+    replica.remove(0, &[".txnindex"]);
+    let mut log = replica.open();
+    let slice = log.read(Offset(0), 1000, log.log_end(), true).expect("readable");
+    let comparison = log.aborted_transactions_now(&slice).expect("known").expect_err("it has to wait");
+    abort(&mut log, 2, |_| {});
+    comparison.warm();
+    assert_eq!(fetched_aborts(&log, 0), (vec![1, 2], false));
+    let view = log.view();
+    let rebuilt = view.reindex(0).expect("rebuilt").expect("it exists");
+    abort(&mut log, 3, |_| {});
+    log.adopt_indexes(&view, rebuilt).expect("adopted");
+    assert!(log.view().damaged_indexes().is_empty());
+    assert_eq!(fetched_aborts(&log, 0), (vec![1, 2, 3], false));
+    // A truncation does not vouch for what it keeps.
+    replica.damage(0, ".txnindex", |bytes| bytes[9] ^= 1);
+    log.truncate_to(Offset(12), NOW).expect("truncated");
+    assert_eq!(fetched_aborts(&log, 0), (vec![1, 2], true));
+}
+
+#[test]
+fn an_index_without_a_checksum_outweighs_a_damaged_marker() {
+    let replica = Replica::of(spanning_abort);
+    replica.fs.remove_file(&replica.home.file(CHECKSUMS)).expect("removed");
+    // The bit that makes it a control batch.
+    replica.damage(1, ".log", |bytes| bytes[22] ^= 0x20);
+    assert_eq!(fetched_aborts(&replica.open(), 0), (vec![1], true));
 }
 
 /// Real files. One page of one of them cannot be read.
