@@ -353,9 +353,10 @@ async fn open_logs(
             on_disk.accept_copied_files();
         }
         let is_copy = on_disk.has_copied_files(odradek_metadata::broker_copy::FILE_NAME);
-        (on_disk.files_id(), on_disk.refused_files_id(), is_copy, on_disk.has_kept_page_cache())
+        let may_lack_writes = is_copy || !on_disk.has_kept_page_cache();
+        (on_disk.files_id(), on_disk.refused_files_id(), may_lack_writes, !is_copy && on_disk.has_only_rebooted())
     };
-    let (files_id, refused_files_id, is_copy, has_page_cache) = world.on_disk(files).await;
+    let (files_id, refused_files_id, may_lack_writes, has_synced_writes) = world.on_disk(files).await;
     let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests), store);
     let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
     controller.history.start_at(position);
@@ -369,8 +370,8 @@ async fn open_logs(
         has_schemas,
         files_id,
         refused_files_id,
-        may_lack_writes: is_copy || !has_page_cache,
-        has_synced_writes: !is_copy,
+        may_lack_writes,
+        has_synced_writes,
         stored_offset,
     };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })

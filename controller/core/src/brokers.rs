@@ -35,7 +35,7 @@ pub struct RegisterBroker {
     pub refused_files_id: Option<u64>,
     /// The files were put back from a copy, or their page cache may not have survived.
     pub may_lack_writes: bool,
-    /// No file shows that it was put back from a copy.
+    /// The machine has rebooted, and no file shows that it was put back from a copy.
     pub has_synced_writes: bool,
     /// The offset of the metadata that the log directories had at the start.
     pub stored_offset: i64,

@@ -9,11 +9,19 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
-use super::identities::reboot;
 use crate::commands::undo::{commit, consumer};
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// Makes the directory look as if its broker had last registered in an earlier boot of the machine.
+fn reboot(data: &Path) -> Result<()> {
+    let mark = data.join("page-cache-mark");
+    let line = std::fs::read_to_string(&mark)?;
+    let (_, modified) = line.split_once(' ').context("a boot id")?;
+    std::fs::write(mark, format!("00000000-0000-4000-8000-000000000000 {modified}"))?;
+    super::identities::reboot(data)
+}
 
 /// Each entry as its topic, its two offsets, and whether it is resolved, in the order of the topics.
 fn await_ledger(cluster: &Cluster, expected: &Value) -> Result<()> {
@@ -87,8 +95,8 @@ fn a_power_failure_of_all_nodes_leaves_no_doubt_about_a_replicated_topic_that_sy
     });
 }
 
-/// The copies get new times, so that they show as little of their origin as the files of a volume snapshot.
-fn copy_volume(from: &Path, to: &Path) -> Result<()> {
+/// The copies get new times.
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
     // A running broker may rename a file meanwhile.
     wait_for("the volume is copied", LIMIT, || {
         if to.exists() {
@@ -97,6 +105,39 @@ fn copy_volume(from: &Path, to: &Path) -> Result<()> {
         ensure!(Command::new("cp").arg("-r").args([from, to]).status()?.success());
         Ok(Some(()))
     })
+}
+
+/// The copy shows a broker as little of its origin as a volume snapshot does.
+fn copy_volume(from: &Path, to: &Path) -> Result<()> {
+    copy_files(from, to)?;
+    let modified = std::fs::metadata(from.join("meta.properties"))?.modified()?;
+    Ok(std::fs::File::open(to.join("meta.properties"))?.set_modified(modified)?)
+}
+
+#[test]
+fn a_copy_with_new_times_and_a_snapshot_without_a_reboot_are_no_power_failure() {
+    for has_rebooted in [true, false] {
+        let copy = if has_rebooted { copy_files } else { copy_volume };
+        Spec::new(1, 1).run(|cluster| {
+            let mut client = cluster.client();
+            client.create_topic(&NewTopic::new("synced", 1, 1).config("flush.messages", 1))?;
+            client.produce("synced", 0, &values("early", 10, 20))?;
+            let broker = cluster.broker(1);
+            let backup = cluster.scratch("backup")?;
+            copy(&broker.data(), &backup)?;
+            client.produce("synced", 0, &values("late", 5, 20))?;
+            broker.kill()?;
+            copy(&backup, &broker.data())?;
+            if has_rebooted {
+                reboot(&broker.data())?;
+            }
+            broker.start()?;
+            await_ledger(cluster, &json!([["synced", 10, null, false]]))?;
+            // A broker looks for the evidence that resolves an entry once a second.
+            std::thread::sleep(Duration::from_secs(3));
+            await_ledger(cluster, &json!([["synced", 10, null, false]]))
+        });
+    }
 }
 
 /// Broker 1 starts from a snapshot that was taken while it ran, and lacks five records. `crash` ends its process.
@@ -111,6 +152,7 @@ fn check_snapshot_is_reported(spec: Spec, crash: impl FnOnce(&Cluster) -> Result
         client.produce("synced", 0, &values("late", 5, 20))?;
         crash(cluster)?;
         copy_volume(&snapshot, &broker.data())?;
+        reboot(&broker.data())?;
         broker.start()?;
         await_ledger(cluster, &json!([["synced", 10, 15, false]]))
     });

@@ -1,7 +1,8 @@
 //! The evidence by which the controllers tell a restarted broker from a copy of it, and a killed process from lost writes
 //! (`docs/decisions/0036-losses.md`). Read it before the registration.
 
-use std::io;
+use std::io::{self, IoSlice};
+use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
@@ -9,8 +10,12 @@ use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
 use super::LogDirs;
 use crate::log_dir::LogDir;
 
-/// An empty file. It has a mark in the kernel's memory while the page cache holds all writes since the last registration.
+/// It has a mark in the kernel's memory while the page cache holds all writes since the last registration. Its line has the
+/// [`LogDirs::origin`] at that registration.
 const CACHE_MARK: &str = "page-cache-mark";
+const CACHE_MARK_BYTES_MAX: u64 = 128;
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_BYTES: usize = 36;
 /// The `files_id` of the first refusal since the last registration, as 16 hexadecimal digits and a line feed.
 const REFUSAL: &str = "registration-refused";
 const REFUSAL_BYTES_MAX: u64 = 64;
@@ -51,6 +56,28 @@ impl LogDirs {
     pub fn has_kept_page_cache(&self) -> bool {
         let mut files = self.online().map(|dir| self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Read));
         files.all(|file| file.is_ok_and(|file| file.has_cache_mark()))
+    }
+
+    /// Whether the machine has rebooted since the last registration, and no directory is a copy with new modification times, as
+    /// `cp -r` makes. [`LogDirs::has_copied_files`] recognises the copies that keep them. `false` if unknown.
+    pub fn has_only_rebooted(&self) -> bool {
+        let has_rebooted = |dir: &Arc<LogDir>| {
+            let bytes = read_file(&*self.fs, &dir.path.join(CACHE_MARK), CACHE_MARK_BYTES_MAX).ok()?;
+            let (old_boot, old_modified) = str::from_utf8(&bytes).ok()?.trim_end().split_once(' ')?;
+            let (boot, modified) = self.origin(dir)?;
+            Some(boot != old_boot && old_modified.parse() == Ok(modified))
+        };
+        self.online().all(|dir| has_rebooted(dir) == Some(true))
+    }
+
+    /// The machine's boot id, and the modification time of the directory's `meta.properties`.
+    fn origin(&self, dir: &LogDir) -> Option<(String, i64)> {
+        // The kernel reports no length for this file.
+        let mut boot = [0; BOOT_ID_BYTES];
+        self.fs.open(Path::new(BOOT_ID), OpenMode::Read).ok()?.read_exact_at(&mut boot, 0).ok()?;
+        let path = dir.path.join(odradek_common::meta_properties::FILE_NAME);
+        let modified = self.fs.open(&path, OpenMode::Read).ok()?.modified()?;
+        Some((str::from_utf8(&boot).ok()?.to_owned(), modified.0))
     }
 
     /// The `files_id` with which these directories were refused as a duplicate, perhaps before a reboot. `None` if they have
@@ -97,7 +124,16 @@ impl LogDirs {
     /// The file stays open, so that the kernel keeps its mark.
     fn mark_page_cache(&self, dir: &LogDir) -> io::Result<()> {
         let file = self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Create)?;
-        dir.cache_mark.get_or_init(|| file).set_cache_mark(true)
+        let file = dir.cache_mark.get_or_init(|| file);
+        // Some file systems have no marks, and a full one may refuse the line.
+        let marked = file.set_cache_mark(true);
+        if let Some((boot, modified)) = self.origin(dir) {
+            let line = format!("{boot} {modified}\n");
+            file.write_all_at(&[IoSlice::new(line.as_bytes())], 0)?;
+            file.set_len(line.len() as u64)?;
+            file.sync_data()?;
+        }
+        marked
     }
 }
 
