@@ -11,6 +11,9 @@
 //!
 //! A consumer that uses `assign()` is no member, and may commit nothing after a refusal. A fetch names no group either. A read that is
 //! refused at the very commit of a group without members therefore counts as that group's, unless another group explains it.
+//!
+//! The commit of such a consumer may trail its position. In a group that no member has ever joined, a refusal after the commit therefore
+//! counts too, and nothing but a refusal does, because the consumer may have read the records in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -35,6 +38,10 @@ pub struct GroupUse {
     pub has_members: bool,
     /// A mirror has made the commit, for a group that reads in another cluster.
     pub is_mirrored: bool,
+    /// No member has ever joined the group, so its commits are those of consumers that use `assign()`.
+    pub is_standalone: bool,
+    /// The log's end, if the commit is so recent that its consumer is taken to be running.
+    pub reach: Option<i64>,
 }
 
 /// The last offsets before its log's start that clients have asked a leader for.
@@ -64,6 +71,10 @@ struct GroupSighting {
     /// No member can have read those records in time.
     is_certain: bool,
     refusal: CommitRefusal,
+    /// Refusals before this offset are not the group's.
+    unexplained_from: i64,
+    /// The last [`GroupUse::reach`] of this commit of a standalone group. A refusal after it is another reader's.
+    reach: Option<i64>,
 }
 
 /// Whose read the leader refuses at a group's commit. It is decided once for each commit.
@@ -72,7 +83,8 @@ enum CommitRefusal {
     Unknown,
     /// Another group has run from the same commit, or a read was refused before any record was missing.
     Explained,
-    Own,
+    /// The group has read the records before this offset.
+    Own(i64),
 }
 
 /// The last look at each group in each partition. `G` names a group.
@@ -86,16 +98,16 @@ impl<G> Default for MissedRecords<G> {
 }
 
 impl<G: Ord + Clone> MissedRecords<G> {
-    /// The offset from which to ask the leader for its first refused read. It is the group's commit if only the log's start has passed
-    /// that, and the offset that was due at the last look if the group has passed it too.
+    /// The offset from which to ask the leader for its first refused read. It starts at the group's commit if only the log's start has
+    /// passed that, and is the offset that was due at the last look if the group has passed it too.
     pub fn refusal_query(&self, key: &(G, TopicIdPartition), group: GroupUse) -> Option<i64> {
         let known = self.0.get(key)?;
         if group.is_mirrored {
             None
         } else if known.committed == group.committed {
             // Readers of all kinds ask for offset 0.
-            let is_overtaken = (1..group.log_start).contains(&group.committed);
-            (is_overtaken && known.refusal == CommitRefusal::Unknown).then_some(group.committed)
+            let from = known.unexplained_from.max(known.reach.map_or(0, |_| 1));
+            ((1..group.log_start).contains(&from) && known.refusal == CommitRefusal::Unknown).then_some(from)
         } else {
             Some(known.missed.start).filter(|due| *due < group.committed.min(group.log_start))
         }
@@ -115,6 +127,7 @@ impl<G: Ord + Clone> MissedRecords<G> {
     ) -> Vec<((G, TopicIdPartition), Range<i64>)> {
         let groups = Vec::from_iter(groups);
         let running = BTreeSet::from_iter(groups.iter().filter_map(|(key, group)| self.runs_from(key, (*group)?)));
+        let commits = BTreeSet::from_iter(groups.iter().filter_map(|(key, group)| Some((key.1, (*group)?.committed))));
         let mut earlier = std::mem::take(&mut self.0);
         let mut losses = Vec::new();
         for (key, group) in groups {
@@ -124,13 +137,20 @@ impl<G: Ord + Clone> MissedRecords<G> {
                 continue;
             };
             let refused = refused.get(&key).copied();
-            let sighting = group.sighting(known.as_ref(), refused, running.contains(&(key.1, group.committed)));
+            let has_closer = refused.filter(|offset| *offset > group.committed).is_some_and(|offset| {
+                commits.contains(&(key.1, offset))
+                    || running.range((key.1, group.committed + 1)..=(key.1, offset)).next().is_some()
+            });
+            let has_runner = running.contains(&(key.1, group.committed));
+            let sighting = group.sighting(known.as_ref(), refused, has_runner, has_closer);
             let passed = known.filter(|known| known.is_certain && group.committed > known.missed.start);
             let passed =
                 passed.filter(|known| group.harmless.first_due(known.missed.start, group.log_start) < known.missed.end);
             let skipped = refused.map(|from| group.harmless.missed(from, group.committed.min(group.log_start)));
-            let is_needed = group.is_assigned && sighting.is_certain || sighting.refusal == CommitRefusal::Own;
-            let held = is_needed.then(|| sighting.missed.clone());
+            let held = match sighting.refusal {
+                CommitRefusal::Own(from) => Some(from.max(sighting.missed.start)..sighting.missed.end),
+                _ => (group.is_assigned && sighting.is_certain).then(|| sighting.missed.clone()),
+            };
             let found = [passed.map(|known| known.missed), skipped, held].into_iter().flatten();
             losses.extend(found.filter(|offsets| !offsets.is_empty()).map(|offsets| (key.clone(), offsets)));
             self.0.insert(key, sighting);
@@ -146,24 +166,39 @@ impl<G: Ord + Clone> MissedRecords<G> {
 }
 
 impl GroupUse {
-    /// `has_runner`: some group is known to read from this group's commit.
-    fn sighting(self, earlier: Option<&GroupSighting>, refused: Option<i64>, has_runner: bool) -> GroupSighting {
+    /// `has_runner`: some group is known to read from this group's commit. `has_closer`: another group fits the refusal better.
+    fn sighting(
+        self,
+        earlier: Option<&GroupSighting>,
+        refused: Option<i64>,
+        has_runner: bool,
+        has_closer: bool,
+    ) -> GroupSighting {
         let unmoved = earlier.filter(|earlier| earlier.committed == self.committed);
         let from = unmoved.map_or(self.first_due, |earlier| earlier.missed.start.max(self.first_due));
         let missed = self.harmless.missed(from, self.log_start);
         let is_stuck = unmoved.is_some_and(|earlier| !earlier.missed.is_empty());
-        let is_certain =
-            !missed.is_empty() && (is_stuck || !self.is_assigned) && (self.is_assigned || !self.is_mirrored);
+        let is_stopped = !self.is_mirrored && !self.is_standalone;
+        let is_certain = !missed.is_empty() && if self.is_assigned { is_stuck } else { is_stopped };
+        let reach = self.reach.or(unmoved.and_then(|earlier| earlier.reach)).filter(|_| self.is_standalone);
+        let refused = refused.filter(|_| unmoved.is_some());
+        let position = refused.filter(|offset| Some(*offset) <= reach && !has_closer);
+        let ahead = position.map(|offset| self.harmless.missed(offset, self.log_start)).filter(|it| !it.is_empty());
         // A consumer's position may have passed the marker after its commit.
-        let is_refused = unmoved.is_some() && refused.is_some_and(|offset| offset <= missed.start.saturating_add(1));
+        let is_refused = refused.is_some_and(|offset| offset <= missed.start.saturating_add(1));
         let refusal = match unmoved.map_or(CommitRefusal::Unknown, |earlier| earlier.refusal) {
             CommitRefusal::Unknown if has_runner && !self.is_assigned || is_refused && missed.is_empty() => {
                 CommitRefusal::Explained
             }
-            CommitRefusal::Unknown if is_refused && !self.has_members => CommitRefusal::Own,
+            CommitRefusal::Unknown if is_refused && !self.has_members => CommitRefusal::Own(missed.start),
+            CommitRefusal::Unknown => ahead.map_or(CommitRefusal::Unknown, |ahead| CommitRefusal::Own(ahead.start)),
             known => known,
         };
-        GroupSighting { committed: self.committed, missed, is_certain, refusal }
+        let asked_from = unmoved.map_or(self.committed, |earlier| earlier.unexplained_from);
+        // The leader names only its first refusal, which must not hide the group's own.
+        let unexplained_from =
+            refused.filter(|_| has_closer && reach.is_some()).map_or(asked_from, |offset| offset + 1);
+        GroupSighting { committed: self.committed, missed, is_certain, refusal, unexplained_from, reach }
     }
 }
 
@@ -185,7 +220,14 @@ mod tests {
             is_assigned: false,
             has_members: false,
             is_mirrored: false,
+            is_standalone: false,
+            reach: None,
         }
+    }
+
+    /// It has committed recently, and the log ends at 200.
+    fn standalone(committed: i64) -> GroupUse {
+        GroupUse { is_standalone: true, reach: Some(200), ..stopped(committed) }
     }
 
     fn running(committed: i64) -> GroupUse {
@@ -234,6 +276,42 @@ mod tests {
             ("it reads in the source of a mirror", GroupUse { is_mirrored: true, ..stopped(10) }, 10, None),
         ] {
             assert_eq!(losses(&[Some(group); 2], &[asked]), Vec::from_iter(expected), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_standalone_group_loses_only_the_records_from_its_refused_position_on() {
+        let idle = GroupUse { reach: None, ..standalone(10) };
+        let before = |reach| GroupUse { log_start: 0, reach: Some(reach), ..standalone(10) };
+        let peek = GroupUse { is_standalone: false, ..standalone(10) };
+        let purged = GroupUse { first_due: 100, ..standalone(10) };
+        for (what, looks, asked, expected) in [
+            ("its commit trails", vec![standalone(10); 2], vec![40], Some((40, 100))),
+            ("it has committed 0", vec![standalone(0); 2], vec![0, 40], Some((40, 100))),
+            ("it has stalled for days", vec![before(50), idle], vec![40], Some((40, 100))),
+            ("it commits after the refusal", vec![standalone(10), standalone(100)], vec![40], Some((40, 100))),
+            ("it has read them in time", vec![standalone(10), idle, standalone(120)], vec![], None),
+            ("it was abandoned before that offset existed", vec![before(30), idle], vec![40], None),
+            ("it was abandoned long ago", vec![idle; 2], vec![40], None),
+            ("it is a throw-away group", vec![peek; 2], vec![40], None),
+            ("the records were deleted on request", vec![purged; 2], vec![40], None),
+            ("only a marker is gone", vec![standalone(10); 2], vec![99], None),
+        ] {
+            let looks = Vec::from_iter(looks.into_iter().map(Some));
+            assert_eq!(losses(&looks, &asked), Vec::from_iter(expected), "{what}");
+        }
+    }
+
+    #[test]
+    fn the_refusal_of_another_group_neither_counts_for_a_standalone_one_nor_hides_its_own() {
+        for other in [stopped(40), running(30)] {
+            let missed = &mut MissedRecords::default();
+            let mut own = |asked: &[i64]| {
+                look(missed, &[Some(standalone(10)), Some(other)], asked).into_iter().find(|loss| loss.0 == 0)
+            };
+            assert_eq!([own(&[]), own(&[40]), own(&[40])], [None; 3]);
+            // A member whose commit trails explains any later refusal.
+            assert_eq!(own(&[40, 60]), (!other.is_assigned).then_some((0, 60, 100)));
         }
     }
 

@@ -207,6 +207,8 @@ pub enum GroupQuery {
     Committed,
     /// The partitions that members hold.
     Assigned,
+    /// The groups that no member has ever joined.
+    Standalone,
     Fetch(OffsetFetchRequestGroup),
     /// Groups by state and type; an empty list stands for all.
     List {
@@ -252,6 +254,7 @@ pub enum GroupResponse {
     History(Option<Box<RebalanceHistory>>),
     Committed(Vec<(OffsetKey, super::records::CommittedOffset)>),
     Assigned(Vec<OffsetKey>),
+    Standalone(Vec<Arc<str>>),
     Done,
 }
 

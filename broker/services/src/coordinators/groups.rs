@@ -130,6 +130,16 @@ impl GroupCoordinators {
         keys.flatten().collect()
     }
 
+    /// Those of the groups that no member has ever joined.
+    pub fn standalone(&self) -> BTreeSet<Arc<str>> {
+        let answers = self.led.drivers().into_iter().filter_map(|driver| driver.query(GroupQuery::Standalone).ok());
+        let ids = answers.filter_map(|answer| match answer {
+            GroupResponse::Standalone(ids) => Some(ids),
+            _ => None,
+        });
+        ids.flatten().collect()
+    }
+
     /// As [`Leaderships::query_all`].
     pub fn query_all(&self, query: &GroupQuery) -> Result<Vec<GroupResponse>, ErrorCode> {
         self.led.query_all(query)

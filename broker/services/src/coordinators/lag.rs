@@ -17,7 +17,7 @@ use odradek_broker_core::lag::{self, LagSelection, PartitionLag};
 use odradek_broker_core::share_state::{ShareKey, ShareStateSummary};
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
-use odradek_common::unread::{HarmlessDeletions, ReadPosition, UnreadAge, UnreadWatch};
+use odradek_common::unread::{ABANDONED_MS, HarmlessDeletions, ReadPosition, UnreadAge, UnreadWatch};
 use odradek_common::{Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_node::World;
@@ -170,6 +170,8 @@ struct GroupPosition {
     /// As in `CommittedOffset`.
     first_due: Option<i64>,
     is_mirrored: bool,
+    /// The commit is too recent for its consumer to count as abandoned.
+    is_recent: bool,
 }
 
 type GroupPositions = BTreeMap<OffsetKey, Option<GroupPosition>>;
@@ -296,6 +298,7 @@ impl LagWatch {
         // Commits are read after the starts, because Kafka Streams deletes records as soon as it has committed them.
         let commits = commits();
         let ends = leaders.ask(LATEST, query).await;
+        let recent_from_ms = self.world.timestamp().0.saturating_sub(ABANDONED_MS);
         let position = |key: OffsetKey, committed, commit: Option<&CommittedOffset>, share| {
             let at = locate(image, &key)?;
             let bounds = starts.get(&at)?.as_ref().zip(ends.get(&at)?.as_ref());
@@ -305,6 +308,7 @@ impl LagWatch {
                 harmless: HarmlessDeletions::of_numbers(&start.1).unwrap_or_default(),
                 first_due: commit.and_then(|commit| commit.first_due),
                 is_mirrored: commit.is_some_and(|commit| commit.is_mirrored),
+                is_recent: commit.is_some_and(|commit| commit.commit_timestamp >= recent_from_ms),
             });
             Some((key, position))
         };

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use odradek_tests::client::NewTopic;
+use odradek_tests::client::{FetchOptions, NewTopic};
 use odradek_tests::cluster::free_port;
 use odradek_tests::console::Console;
 use odradek_tests::process::Process;
@@ -136,6 +136,48 @@ fn a_consumer_that_uses_assign_loses_records_when_its_fetch_is_rejected() {
         cli.says("status", 1, "before group flink had read them")?;
         cli.ok("loss ack --all")?;
         cli.says("status", 0, "all data is safe")
+    });
+}
+
+#[test]
+fn a_consumer_that_uses_assign_and_commits_late_loses_only_what_it_has_not_read() {
+    let spec = Spec::new(1, 1).small_internal_topics().set("odradek.group.lag.interval.ms", 200);
+    spec.set("log.retention.check.interval.ms", 200).run(|cluster| {
+        let cli = cluster.cli();
+        let mut client = cluster.client();
+        let job = consumer(cluster.bootstrap(), "flink", "flink")?;
+        for topic in ["read", "unread"] {
+            client.create_topic(&NewTopic::new(topic, 1, 1))?;
+            client.produce(topic, 0, &values(topic, 300, 16))?;
+            commit(&job, topic, &[100])?;
+            cli.ok(&format!("consume {topic} --group peek --from earliest -n 120"))?;
+            cli.ok(&format!("config set topic/{topic} retention.ms=1"))?;
+        }
+        let leader = client.connection(&cluster.broker(1).address)?;
+        for topic in ["read", "unread"] {
+            wait_for("the records are deleted", LIMIT, || {
+                Ok((leader.list_offset(topic, 0, -2)?.2 == 300).then_some(()))
+            })?;
+        }
+        // The coordinator sees the old commits in several samples.
+        std::thread::sleep(Duration::from_secs(1));
+        commit(&job, "read", &[300])?;
+        leader.fetch("unread", 0, 150, FetchOptions::default())?;
+        let await_loss = || {
+            wait_for("the ledger has the loss", LIMIT, || {
+                let listed = cli.json("loss list --all")?;
+                let losses = listed["losses"].as_array().context("losses")?.iter();
+                let brief =
+                    losses.map(|loss| json!([loss["reader"], loss["topic"], loss["from_offset"], loss["to_offset"]]));
+                ensure_eq!(Vec::from_iter(brief), [json!(["flink", "unread", 150, 300])]);
+                Ok(Some(()))
+            })
+        };
+        await_loss()?;
+        cli.says("status", 1, "before group flink had read them")?;
+        commit(&job, "unread", &[300])?;
+        std::thread::sleep(Duration::from_secs(2));
+        await_loss()
     });
 }
 

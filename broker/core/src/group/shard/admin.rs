@@ -119,6 +119,10 @@ impl GroupShard {
         keys
     }
 
+    pub(super) fn standalone(&self) -> Vec<Arc<str>> {
+        self.groups.values().filter(|group| group.is_simple()).map(|group| group.id.clone()).collect()
+    }
+
     pub(super) fn delete_groups(&mut self, ticket: Ticket, ids: Vec<Str>, turn: &mut GroupTurn<'_>) {
         let mut results = Vec::with_capacity(ids.len());
         for id in ids {

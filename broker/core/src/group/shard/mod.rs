@@ -321,6 +321,7 @@ impl Shard for GroupShard {
         match query {
             GroupQuery::Committed => GroupResponse::Committed(self.offsets.all_committed(self.topics.image())),
             GroupQuery::Assigned => GroupResponse::Assigned(self.assigned()),
+            GroupQuery::Standalone => GroupResponse::Standalone(self.standalone()),
             GroupQuery::Fetch(request) => GroupResponse::Fetch(self.fetch_offsets(&request, OffsetView::Committed)),
             GroupQuery::List { states, types } => GroupResponse::List(self.list(&states, &types)),
             GroupQuery::Describe { groups, api_version } => {

@@ -242,6 +242,7 @@ impl Bench {
                 offsets.collect::<Vec<_>>().join(", ")
             }
             GroupResponse::Assigned(keys) => partitions_text(keys.iter().map(|key| (&key.topic, [key.partition]))),
+            GroupResponse::Standalone(ids) => ids.join(" "),
             GroupResponse::ShareHeartbeat(response) => self.share_heartbeat_text(response),
             GroupResponse::ShareDescribe(group) => share::described_text(&group),
             GroupResponse::ShareWork(work) => self.work_text(&work),

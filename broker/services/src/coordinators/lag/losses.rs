@@ -18,7 +18,7 @@ use super::{GroupPosition, GroupPositions, LagWatch, TIMEOUT, locate};
 pub(super) type MissedByGroups = MissedRecords<Arc<str>>;
 
 impl GroupPosition {
-    fn used(self, is_assigned: bool, has_members: bool) -> Option<GroupUse> {
+    fn used(self, is_assigned: bool, has_members: bool, is_standalone: bool) -> Option<GroupUse> {
         let Self { read, harmless, is_mirrored, .. } = self;
         let committed = read.committed.filter(|_| self.share.is_none())?;
         let first_due = self.first_due.unwrap_or(committed);
@@ -30,6 +30,8 @@ impl GroupPosition {
             is_assigned,
             has_members,
             is_mirrored,
+            is_standalone,
+            reach: self.is_recent.then_some(read.log_end),
         })
     }
 }
@@ -45,9 +47,14 @@ impl LagWatch {
     ) -> BTreeMap<Arc<str>, i64> {
         let active = BTreeSet::from_iter(assigned.iter().map(|of| &of.group));
         let assigned = BTreeSet::from_iter(assigned);
+        let standalone = self.groups.standalone();
         let groups = positions.iter().filter_map(|(of, position)| {
             let group = match position {
-                Some(position) => Some(position.used(assigned.contains(of), active.contains(&of.group))?),
+                Some(position) => Some(position.used(
+                    assigned.contains(of),
+                    active.contains(&of.group),
+                    standalone.contains(&of.group),
+                )?),
                 None => None,
             };
             Some((of, locate(image, of)?, group))
@@ -102,7 +109,7 @@ impl LagWatch {
     pub(super) async fn store_first_due(&self, image: &Image, positions: &mut GroupPositions, missed: &MissedByGroups) {
         let news = positions.iter_mut().filter_map(|(of, position)| {
             let position = position.as_mut()?;
-            let group = position.used(false, false)?;
+            let group = position.used(false, false, false)?;
             let at = locate(image, of)?.id;
             let first_due = missed.first_due(&(of.group.clone(), at)).filter(|due| *due > group.first_due)?;
             position.first_due = Some(first_due);
