@@ -66,7 +66,7 @@ pub struct ProduceArgs {
     /// Write to this partition only.
     #[arg(long, short, value_name = "N", value_parser = one_partition)]
     pub partition: Option<i32>,
-    /// The hash that places keys. Default: the one that the topic's records follow, or murmur2.
+    /// The hash that places keys. Default: the one that the topic's records follow, or else those of an export, or murmur2.
     #[arg(long, value_enum, value_name = "HASH", conflicts_with = "partition")]
     pub partitioner: Option<KeyPartitioner>,
     /// Ignore the partitions that lines of JSON name, as for a topic with another number of partitions.

@@ -133,12 +133,15 @@ async fn find_target(context: &Context, name: &str, source: &TopicClient) -> Res
 
 /// A target without keys of its own gets the partitioner of the source, whose producers are likely to follow.
 async fn placement(command: &TopicCopyArgs, source: &TopicClient, target: &TopicClient) -> KeyPlacement {
-    let mut placement = KeyPlacement::chosen_or_detected(command.partitioner, target).await;
-    let is_open = command.partitioner.is_none() && placement.evidence == PlacementEvidence::NoKeys;
-    if is_open && source.partitions.len() != target.partitions.len() {
-        placement.partitioner = KeyPlacement::detect(source).await.partitioner;
+    let placement = KeyPlacement::chosen_or_detected(command.partitioner, target).await;
+    if placement.evidence != PlacementEvidence::NoKeys {
+        placement
+    } else if source.partitions.len() == target.partitions.len() {
+        // Records keep their partitions, unless a topic grows during the copy.
+        KeyPlacement::UNKNOWN
+    } else {
+        KeyPlacement::inherited_from(source).await
     }
-    placement
 }
 
 async fn count(reader: &mut TopicReader, summary: &mut CopySummary) -> Result<(), ClientError> {

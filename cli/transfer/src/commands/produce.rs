@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::partitioner::{KeyPartitioner, StickyPartitioner};
-use odradek_client::kafka::placement::KeyPlacement;
+use odradek_client::kafka::placement::{KeyPlacement, KeySample, PlacementEvidence};
 use odradek_client::kafka::producer::{
     IDEMPOTENT_IN_FLIGHT_MAX, Producer, ProducerRecord, ProducerSettings, WrittenBatch,
 };
@@ -24,6 +24,7 @@ use serde::Serialize;
 
 use self::csv::CsvRows;
 use self::encoding::RecordEncoder;
+use self::lines::LineRounds;
 use super::routing::KeyRouter;
 use super::unasked::RetentionWarning;
 use super::{Context, unasked};
@@ -31,6 +32,11 @@ use crate::args::{Acks, CodecName, ProduceArgs, ProduceFormat};
 
 /// The largest batch for a topic whose limit is unknown or higher. Kafka's default limit is twice as much.
 const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The most keys and bytes at the start of an export that are read to find its partitioner.
+const SAMPLE_KEYS_MAX: usize = 256;
+const SAMPLE_BYTES_MAX: usize = 16 << 20;
+/// The longest delay of the first record for that.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 const REPARTITION: &str = "--repartition places records by their keys";
 
 #[derive(Serialize)]
@@ -103,6 +109,34 @@ async fn placement(command: &ProduceArgs, topic: &TopicClient) -> KeyPlacement {
     KeyPlacement::chosen_or_detected(command.partitioner.or(unused), topic).await
 }
 
+/// The keys and partitions at the start of an export. Invalid lines are reported when their turn comes.
+async fn sample_export(context: &Context, rounds: &mut LineRounds) -> KeySample {
+    let mut sample = KeySample::new();
+    let mut bytes = rounds.look_ahead().await.map_or(0, |lines| add_keys(&mut sample, lines));
+    let further = async {
+        while sample.len() < SAMPLE_KEYS_MAX && bytes < SAMPLE_BYTES_MAX {
+            let Some(lines) = rounds.look_ahead().await else { break };
+            bytes += add_keys(&mut sample, lines);
+        }
+    };
+    // The lines of a slow writer are judged as far as they have come.
+    let _ = context.world.timeout(SAMPLE_TIMEOUT, further).await;
+    sample
+}
+
+/// Returns the size of the lines.
+fn add_keys(sample: &mut KeySample, lines: &[Bytes]) -> usize {
+    let records = lines.iter().filter_map(|line| json::read(line).ok());
+    let keys = records.filter_map(|(record, partition)| record.key.filter(|key| !key.is_empty()).zip(partition));
+    for key in keys {
+        if sample.len() == SAMPLE_KEYS_MAX {
+            break;
+        }
+        sample.insert(key);
+    }
+    lines.iter().map(|line| line.len() + 1).sum()
+}
+
 /// The settings of a producer that sends at once, in batches that the topic accepts.
 pub(super) async fn settings(
     cluster: &mut TopicClient,
@@ -137,6 +171,11 @@ async fn write_all(
     let mut rounds = lines::read_stdin(&context.world, writer.input.command.raw);
     if let Some(rows) = &mut writer.input.csv {
         rows.find_separator(&mut rounds).await?;
+    }
+    let command = writer.input.command;
+    let is_export = command.repartition && command.format == ProduceFormat::Json;
+    if is_export && writer.router.placement.evidence == PlacementEvidence::NoKeys {
+        writer.router.placement = KeyPlacement::inherited_from_export(&sample_export(context, &mut rounds).await);
     }
     let mut line_number = 0;
     loop {

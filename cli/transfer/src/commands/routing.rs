@@ -7,7 +7,7 @@ use odradek_terminal::output;
 
 pub struct KeyRouter {
     topic: String,
-    placement: KeyPlacement,
+    pub placement: KeyPlacement,
     has_noted: bool,
     kept: KeptPartitions,
 }
@@ -52,7 +52,7 @@ impl KeyRouter {
 
     /// Warns if the kept partitions are not those of the topic's producers, and returns whether it did.
     pub fn warn_of_strays(&self, remedy: &str) -> bool {
-        let KeyPlacement { partitioner, evidence } = self.placement;
+        let KeyPlacement { partitioner, evidence, .. } = self.placement;
         let strays = KeyPartitioner::ALL.into_iter().zip(self.kept.strays).find(|(one, _)| *one == partitioner);
         let strays = strays.map_or(0, |(_, strays)| strays);
         let is_due = evidence == PlacementEvidence::Consistent && strays > 0;

@@ -3,6 +3,7 @@
 //! No API reports a producer's partitioner, or that a topic has grown. A sample of the records shows both.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,24 +24,32 @@ const LIMITS: FetchLimits = FetchLimits { bytes_max: 1 << 20, partition_bytes_ma
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A sample proves a partitioner if keys in random partitions would fit it at most once in so many topics.
 const ODDS_MIN: usize = 1000;
+/// The highest partition count that is tried if the count at the time of writing is unknown.
+const FORMER_COUNT_MAX: usize = 256;
 /// Kafka's number for permissions that a broker does not report.
 const NOT_REPORTED: i32 = i32::MIN;
 
 /// Distinct keys, each with a partition that it was found in.
-type KeySample = BTreeSet<(Bytes, i32)>;
+pub type KeySample = BTreeSet<(Bytes, i32)>;
 
 /// The partitioner that a writer should use for a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPlacement {
     pub partitioner: KeyPartitioner,
     pub evidence: PlacementEvidence,
+    /// The keys rule out that the partitioner fits them by chance.
+    is_proven: bool,
 }
 
 /// What a sample of a topic's records shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlacementEvidence {
-    /// There are no keys to follow, or there is only one partition.
+    /// There is only one partition, or the partitioner is known from the user or from the records' origin.
+    NotNeeded,
+    /// There are no keys to follow.
     NoKeys,
+    /// There are too few keys to be sure, and reason to doubt Java's partitioner: it does not fit, or the records come from elsewhere.
+    Guessed,
     /// All keys are where the partitioner puts them.
     Consistent,
     /// Some keys are elsewhere: the topic has grown, or its producers place keys in different or unknown ways.
@@ -50,15 +59,22 @@ pub enum PlacementEvidence {
 }
 
 impl KeyPlacement {
+    /// For records from an origin of which nothing is known.
+    pub const UNKNOWN: Self = Self::unproven(KeyPartitioner::Murmur2, PlacementEvidence::Guessed);
+
+    const fn unproven(partitioner: KeyPartitioner, evidence: PlacementEvidence) -> Self {
+        Self { partitioner, evidence, is_proven: false }
+    }
+
     /// Samples the oldest and the newest records of a topic. Without evidence for another partitioner, the result is Java's.
     pub async fn detect(topic: &TopicClient) -> Self {
         let count = topic.partitions.len();
         if count <= 1 {
-            return Self::judge(&KeySample::new(), &KeySample::new(), count);
+            return Self::unproven(KeyPartitioner::Murmur2, PlacementEvidence::NotNeeded);
         }
         let world = &topic.brokers.world;
         let Ok(Ok(Some((mut consumer, logs, newest)))) = world.timeout(SAMPLE_TIMEOUT, newest_keys(topic)).await else {
-            return Self { partitioner: KeyPartitioner::Murmur2, evidence: PlacementEvidence::Unreadable };
+            return Self::unproven(KeyPartitioner::Murmur2, PlacementEvidence::Unreadable);
         };
         let ranges = first_offsets(&logs);
         // The oldest records may be slow to read, as in an object store. The newest are enough to choose.
@@ -69,22 +85,61 @@ impl KeyPlacement {
     /// The partitioner that the user has chosen, or else the detected one.
     pub async fn chosen_or_detected(chosen: Option<KeyPartitioner>, topic: &TopicClient) -> Self {
         match chosen {
-            Some(partitioner) => Self { partitioner, evidence: PlacementEvidence::NoKeys },
+            Some(partitioner) => Self::unproven(partitioner, PlacementEvidence::NotNeeded),
             None => Self::detect(topic).await,
         }
     }
 
+    /// For a topic without keys that gets the records of `source`, whose producers are likely to follow.
+    pub async fn inherited_from(source: &TopicClient) -> Self {
+        Self::detect(source).await.inherited()
+    }
+
+    /// Like [`Self::inherited_from`], for an export. Its partitions show only the least partition count of its topic.
+    pub fn inherited_from_export(sample: &KeySample) -> Self {
+        let count = sample.iter().map(|(_, partition)| usize::try_from(*partition).unwrap_or(0) + 1).max().unwrap_or(1);
+        let mut origin = Self::judge(sample, sample, count);
+        if !origin.is_proven
+            && let Some(partitioner) =
+                KeyPartitioner::ALL.into_iter().find(|one| is_proven_by_any(*one, sample, 2..FORMER_COUNT_MAX + 1))
+        {
+            origin = Self { partitioner, is_proven: true, ..origin };
+        }
+        origin.inherited()
+    }
+
+    fn inherited(self) -> Self {
+        let evidence = if self.is_proven { PlacementEvidence::NotNeeded } else { PlacementEvidence::Guessed };
+        Self { evidence, ..self }
+    }
+
     fn judge(oldest: &KeySample, newest: &KeySample, count: usize) -> Self {
         let all: KeySample = oldest.union(newest).cloned().collect();
+        if all.is_empty() {
+            return Self::unproven(KeyPartitioner::Murmur2, PlacementEvidence::NoKeys);
+        }
+        // For each partitioner, the keys that only a former partition count can explain. Java's comes first, and wins a tie.
+        let strays = KeyPartitioner::ALL.map(|one| (one, strays_of(one, &all, count)));
+        let former = 2..count.min(FORMER_COUNT_MAX + 1);
         // The newest records decide in a topic that has grown, or whose producers were replaced.
-        let proven = prevailing(newest, count).or_else(|| prevailing(&all, count));
-        let partitioner = proven.unwrap_or(KeyPartitioner::Murmur2);
-        let evidence = match fitting(partitioner, &all, count) {
-            _ if all.is_empty() => PlacementEvidence::NoKeys,
-            fitting if fitting == all.len() => PlacementEvidence::Consistent,
-            _ => PlacementEvidence::Inconsistent,
+        let proven = prevailing(newest, count).or_else(|| prevailing(&all, count)).or_else(|| {
+            strays.iter().find(|(one, keys)| is_proven_by_any(*one, keys, former.clone())).map(|(one, _)| *one)
+        });
+        let partitioner = proven.unwrap_or_else(|| {
+            let of_today = strays.iter().find(|(_, keys)| keys.is_empty());
+            let fitted = of_today.or_else(|| {
+                strays.iter().find(|(one, keys)| (1..former.end).any(|count| fitting(*one, keys, count) == keys.len()))
+            });
+            fitted.map_or(KeyPartitioner::Murmur2, |(one, _)| *one)
+        });
+        let evidence = if fitting(partitioner, &all, count) < all.len() {
+            PlacementEvidence::Inconsistent
+        } else if proven.is_some() || partitioner == KeyPartitioner::Murmur2 {
+            PlacementEvidence::Consistent
+        } else {
+            PlacementEvidence::Guessed
         };
-        Self { partitioner, evidence }
+        Self { partitioner, evidence, is_proven: proven.is_some() }
     }
 
     /// What the user should know before a record is placed by its key.
@@ -99,6 +154,10 @@ impl KeyPlacement {
                 "{topic} cannot be read to see how its producers place keys; keys are placed by {partitioner}, which \
                  may not be their way"
             )),
+            PlacementEvidence::Guessed => Some(format!(
+                "the existing keys do not prove how the producers of {topic} place keys; keys are placed by \
+                 {partitioner}, which is a guess"
+            )),
             _ => None,
         }
     }
@@ -108,13 +167,27 @@ fn fitting(partitioner: KeyPartitioner, sample: &KeySample, count: usize) -> usi
     sample.iter().filter(|(key, partition)| partitioner.partition_of(key, count) == *partition).count()
 }
 
-/// The partitioner that explains more keys than chance would. Each key that it does not explain cancels two that it does.
+fn strays_of(partitioner: KeyPartitioner, sample: &KeySample, count: usize) -> KeySample {
+    sample.iter().filter(|(key, partition)| partitioner.partition_of(key, count) != *partition).cloned().collect()
+}
+
+/// The odds against a fit by chance. Each key that the partitioner does not explain cancels two that it does.
+fn odds(partitioner: KeyPartitioner, sample: &KeySample, count: usize) -> usize {
+    let fits = fitting(partitioner, sample, count);
+    count.saturating_pow(fits.saturating_sub(2 * (sample.len() - fits)) as u32)
+}
+
+/// The partitioner that explains more keys than chance would.
 fn prevailing(sample: &KeySample, count: usize) -> Option<KeyPartitioner> {
     // The last of equals wins, which is Java's.
-    let candidates = KeyPartitioner::ALL.into_iter().rev().map(|one| (one, fitting(one, sample, count)));
-    let (best, fits) = candidates.max_by_key(|(_, fits)| *fits)?;
-    let lead = fits.saturating_sub(2 * (sample.len() - fits));
-    (count.saturating_pow(lead as u32) >= ODDS_MIN).then_some(best)
+    let best = KeyPartitioner::ALL.into_iter().rev().max_by_key(|one| fitting(*one, sample, count))?;
+    (odds(best, sample, count) >= ODDS_MIN).then_some(best)
+}
+
+/// Each count is another opportunity for a fit by chance, so it raises the odds that are required.
+fn is_proven_by_any(partitioner: KeyPartitioner, sample: &KeySample, mut counts: Range<usize>) -> bool {
+    let odds_min = ODDS_MIN * counts.len();
+    counts.any(|count| odds(partitioner, sample, count) >= odds_min)
 }
 
 /// Whether a key among the first records from a time on is not where Java's producer puts it. `false` if they cannot be read.
@@ -192,10 +265,8 @@ async fn keys(consumer: &mut Consumer, ranges: PartitionRanges) -> Result<KeySam
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
-
     use super::KeyPartitioner::{Crc32, Murmur2};
-    use super::PlacementEvidence::{Consistent, Inconsistent, NoKeys};
+    use super::PlacementEvidence::{Consistent, Guessed, Inconsistent, NoKeys, NotNeeded};
     use super::*;
 
     fn placed(partitioner: KeyPartitioner, keys: Range<u32>, count: usize) -> KeySample {
@@ -224,6 +295,30 @@ mod tests {
         mixed.extend(placed(Murmur2, 0..5, 6));
         assert_eq!(judged(&mixed, &mixed), (Crc32, Inconsistent));
         let few = placed(Crc32, 0..3, 6);
-        assert_eq!(judged(&few, &few), (Murmur2, Inconsistent));
+        assert_eq!(judged(&few, &few), (Crc32, Guessed));
+    }
+
+    #[test]
+    fn records_from_before_the_growth_prove_a_partitioner() {
+        for partitioner in KeyPartitioner::ALL {
+            let old = placed(partitioner, 0..30, 3);
+            assert_eq!(judged(&old, &old), (partitioner, Inconsistent));
+            assert_eq!(KeyPlacement::judge(&old, &old, 6).inherited().evidence, NotNeeded);
+        }
+    }
+
+    #[test]
+    fn an_export_shows_its_partitioner_even_by_its_first_partition() {
+        for partitioner in KeyPartitioner::ALL {
+            let mut first = placed(partitioner, 0..200, 6);
+            first.retain(|(_, partition)| *partition == 0);
+            for sample in [placed(partitioner, 0..30, 6), first] {
+                let found = KeyPlacement::inherited_from_export(&sample);
+                assert_eq!((found.partitioner, found.evidence), (partitioner, NotNeeded));
+            }
+        }
+        for sample in [KeySample::new(), placed(Crc32, 0..30, 1)] {
+            assert_eq!(KeyPlacement::inherited_from_export(&sample), KeyPlacement::UNKNOWN);
+        }
     }
 }

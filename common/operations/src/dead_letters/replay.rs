@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_client::error::ClientError;
-use odradek_client::kafka::placement::KeyPlacement;
+use odradek_client::kafka::placement::{KeyPlacement, PlacementEvidence};
 use odradek_client::kafka::producer::{IDEMPOTENT_IN_FLIGHT_MAX, Producer, ProducerRecord, ProducerSettings};
 use odradek_client::text::{time, units};
 use odradek_common::dead_letters::{REPLAY_HEADER, TransactionOutcome};
@@ -163,11 +163,18 @@ impl LetterReplay {
             self.confirm().await?;
         }
         let now = self.client.world.timestamp();
+        let client = self.client.clone();
         let target = self.target(&name).await?;
         let own = letter.origin.partition as usize;
         let mut note = None;
         let partition = match &record.key {
             Some(key) if name != letter.origin.topic || own >= target.partition_count => {
+                if target.placement.evidence == PlacementEvidence::NoKeys {
+                    target.placement = match find_topic(&client, &letter.origin.topic).await.ok().flatten() {
+                        Some(origin) => KeyPlacement::inherited_from(&origin).await,
+                        None => KeyPlacement::UNKNOWN,
+                    };
+                }
                 if !target.has_noted_placement {
                     note = target.placement.warning(&name);
                     target.has_noted_placement = note.is_some();

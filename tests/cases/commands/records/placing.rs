@@ -40,11 +40,38 @@ pub fn writers_follow_the_partitioner_of_a_topic(operator: &Operator) -> anyhow:
     operator.ok("odradek produce empty -K : --partitioner crc32 <tombstones")?;
     has_keys_together(operator, "empty", 120)?;
 
+    empty_targets_follow_the_origin_or_warn(operator)?;
+
     fill(operator, "as-wide", 4, "consistent_random")?;
     operator.ok("odradek topic copy of-java as-wide --partitioner crc32")?;
     has_keys_together(operator, "as-wide", 60)?;
     operator.mentions("odradek topic copy of-java as-wide", 0, "the producers of as-wide place keys by crc32, but ")?;
     operator.mentions("odradek produce as-wide -K : <tombstones", 0, "its producers place keys in different ways")
+}
+
+fn empty_targets_follow_the_origin_or_warn(operator: &Operator) -> anyhow::Result<()> {
+    fill(operator, "grown", 3, "consistent_random")?;
+    fill(operator, "single", 1, "consistent_random")?;
+    for topic in ["imported", "of-grown", "of-single", "from-single"] {
+        operator.create(topic, 9)?;
+    }
+    operator.ok("odradek consume grown -e -o json >of-crc32; odradek topic alter grown --partitions 6")?;
+    operator.prints("odradek produce imported --format json --repartition <of-crc32 >/dev/null", "")?;
+    operator.prints("odradek topic copy grown of-grown >/dev/null", "")?;
+    for topic in ["imported", "of-grown"] {
+        operator.ok(&format!("odradek produce {topic} -K : --partitioner crc32 <tombstones"))?;
+        has_keys_together(operator, topic, 60)?;
+    }
+    operator.mentions("odradek produce grown -K : <tombstones", 0, "keys are placed by crc32")?;
+    let import = "odradek consume single -e -o json | odradek produce from-single --format json --repartition";
+    for line in ["odradek topic copy single of-single", import] {
+        operator.mentions(line, 0, "murmur2, which is a guess; --partitioner")?;
+    }
+
+    operator.create("few", 3)?;
+    operator.ok("head -5 tombstones | odradek produce few -K : --partitioner crc32")?;
+    operator.mentions("odradek produce few -K : <tombstones", 0, "crc32, which is a guess")?;
+    has_keys_together(operator, "few", 35)
 }
 
 pub fn an_import_says_when_its_partitions_do_not_fit(operator: &Operator) -> anyhow::Result<()> {

@@ -34,6 +34,15 @@ pub fn separators_have_escapes_and_are_required(operator: &Operator) -> anyhow::
     operator.ok(r"(printf 'B;1,5\n'; sleep 0.2; printf 'C;2\n') | odradek produce prices --format csv")?;
     operator.ok(r"printf 'D\t3\r\n' | iconv -t UTF-16 | odradek produce prices --format csv")?;
     operator.mentions("echo 'E,x;y' | odradek produce prices --format csv", 0, "the comma is used")?;
+    for rows in [r"F;12,50;EUR\nG;13;EUR", r"F\t-1.200,5 kg\tx", "F|12,50", r"F;1,5;\r\nG;2,5;x\r\ntotal"] {
+        let line = format!(r"printf '{rows}\n' | odradek produce prices --format csv");
+        operator.mentions(&line, 1, "decimal marks; name the separator between key and value with --key-separator")?;
+    }
+    operator.create("commas", 1)?;
+    for rows in ["12,50", "a,x;y;z", "A-1,2|3", "t|1,2027-01-04", r"1,2;3;4\n2,5", r"sep=,\nt|1,5"] {
+        operator.prints(&format!(r"printf '{rows}\n' | odradek produce commas --format csv >/dev/null"), "")?;
+    }
+    operator.prints(r"odradek consume commas -e --format '%k\n'", "12 a A-1 t|1 1 2 t|1")?;
     operator.prints("odradek consume prices -e --format '<%k=%v>'", "<A-17=12,50><B=1,5><C=2><D=3><E=x;y>")?;
     operator.mentions(&format!("{rows} | odradek produce rows -K ,"), 0, "--format csv")
 }

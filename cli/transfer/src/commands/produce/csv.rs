@@ -7,6 +7,9 @@ use odradek_terminal::output;
 
 use super::lines::LineRounds;
 
+/// The lines that may look like rows with decimal commas before the file is refused.
+const DECIMAL_LINES_MAX: usize = 1000;
+
 pub struct CsvRows {
     reader: CsvReader,
     is_separator_given: bool,
@@ -27,9 +30,11 @@ impl CsvRows {
         }
         let mut search = SeparatorSearch::new(2..=2, |_| true);
         let mut are_commas_likely = true;
+        let mut decimals = DecimalCommas::default();
         let found = loop {
             let Some(lines) = rounds.look_ahead().await else { break search.finish() };
             are_commas_likely &= lines.iter().all(|line| begins_as_comma_row(line));
+            decimals.push(lines);
             if let Some(found) = lines.iter().find_map(|line| search.push(line).transpose()) {
                 break found;
             }
@@ -45,6 +50,13 @@ impl CsvRows {
                 return Err(ClientError::failed(message));
             }
         };
+        if separator == b',' {
+            while decimals.is_undecided() {
+                let Some(lines) = rounds.look_ahead().await else { break };
+                decimals.push(lines);
+            }
+            decimals.check()?;
+        }
         self.reader = CsvReader::new(separator, 2..=2);
         Ok(())
     }
@@ -68,6 +80,71 @@ impl CsvRows {
         }
         Ok(())
     }
+}
+
+/// Recognizes rows such as `A-17;12,50;EUR`. Only the comma divides them into two cells, but it is no separator.
+#[derive(Default)]
+struct DecimalCommas {
+    /// The other separators that divide all rows alike and leave commas only in numbers, each with its number of cells.
+    readings: Vec<(u8, usize, CsvReader)>,
+    lines: usize,
+    has_comma: bool,
+}
+
+impl DecimalCommas {
+    fn push(&mut self, lines: &[Bytes]) {
+        for line in lines.iter().filter(|line| !line.trim_ascii().is_empty()) {
+            if !self.is_undecided() {
+                return;
+            }
+            if self.lines == 0 {
+                for separator in [b';', b'\t', b'|'] {
+                    let unquoted = line.split(|byte| *byte == b'"').step_by(2).flatten();
+                    let cells = unquoted.filter(|byte| **byte == separator).count() + 1;
+                    if cells > 1 {
+                        self.readings.push((separator, cells, CsvReader::new(separator, cells..=cells)));
+                    }
+                }
+            }
+            self.lines += 1;
+            let has_comma = line.contains(&b',');
+            self.has_comma |= has_comma;
+            self.readings.retain_mut(|(_, _, reader)| match reader.push(line) {
+                Ok(row) => row.iter().flatten().all(|cell| !cell.contains(&b',') || is_decimal(cell)),
+                // A line such as `total` does not speak for the comma either.
+                Err(_) => !has_comma,
+            });
+        }
+    }
+
+    fn is_undecided(&self) -> bool {
+        self.lines == 0 || (!self.readings.is_empty() && self.lines < DECIMAL_LINES_MAX)
+    }
+
+    fn check(&self) -> Result<(), ClientError> {
+        match self.readings.first() {
+            Some((separator, cells, _)) if self.has_comma => Err(ClientError::failed(format!(
+                "standard input: the rows have {cells} cells by {:?}, and their commas look like decimal marks; \
+                 name the separator between key and value with --key-separator. Nothing was written",
+                char::from(*separator)
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether a cell is a number such as `12,50`, `-1.200,5 kg` or `1,5E+03`.
+fn is_decimal(cell: &[u8]) -> bool {
+    // The last is a currency sign in another encoding than UTF-8.
+    const SIGNS: [char; 7] = [' ', '\u{a0}', '%', '$', '€', '£', char::REPLACEMENT_CHARACTER];
+    let text = String::from_utf8_lossy(cell);
+    let number = text.trim_start_matches(|letter: char| SIGNS.contains(&letter) || matches!(letter, '+' | '-'));
+    let Some((whole, fraction)) = number.split_once(',') else { return false };
+    let unit = fraction.trim_start_matches(|letter: char| letter.is_ascii_digit());
+    whole.ends_with(|letter: char| letter.is_ascii_digit())
+        && whole.chars().all(|letter| letter.is_ascii_digit() || matches!(letter, '.' | ' ' | '\u{a0}' | '\u{202f}'))
+        && unit.len() < fraction.len()
+        && (unit.is_empty() || unit.starts_with(SIGNS) || unit.starts_with("E+") || unit.starts_with("E-"))
 }
 
 /// Whether the first separator of a line, if it has any, is a comma that is neither that of `12,50` nor that of `Doe, J`.

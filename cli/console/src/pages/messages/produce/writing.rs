@@ -235,6 +235,18 @@ fn placement_effect(v: &Visit, placement: KeyPlacement) -> Option<ActionEffect> 
             "The topic cannot be read to see how its producers place keys.",
             "无法读取该主题，不知其生产者如何分配键。",
         ),
+        PlacementEvidence::Guessed => v.t(
+            "The topic has too few keys to be sure how its producers place them.",
+            "该主题的键太少，无法确定其生产者如何分配键。",
+        ),
+        PlacementEvidence::NoKeys => {
+            let text = tr!(
+                v,
+                "The topic has no keys yet, so the key is placed by {partitioner}, as in Java. Other clients may differ.",
+                "该主题还没有键，因此与 Java 客户端一样按 {partitioner} 分配键。其他客户端可能不同。"
+            );
+            return Some(ActionEffect::plain(tag, text));
+        }
         _ if partitioner == KeyPartitioner::Murmur2 => return None,
         _ => {
             let text = tr!(
