@@ -97,6 +97,7 @@ fn a_replay_into_another_topic_follows_its_partitioner() {
         cli.ok("consume jobs --share g -n 12 --ack reject")?;
         letters(cli, "g", 12)?;
         cli.ok("topic create other -p 5")?;
+        cli.says("dlq replay g --to-topic other", 0, "murmur2, which is a guess")?;
         produce(cli, "other --partitioner crc32", keyed())?;
         cli.says("dlq replay g --to-topic other --execute", 0, "Replayed 12 records")?;
         let found = records(cli, "other")?;
