@@ -88,7 +88,7 @@ impl ContainerSettings {
         let names_zookeeper =
             settings.get(zookeeper::CONNECT).is_some() || names.any(|name| name == zookeeper::CONNECT);
         if settings.get("log.dirs").or(settings.get("log.dir")).is_none() {
-            let (dir, warning) = mounts::log_dir(&mounts::table(), names_zookeeper, mounts::is_formatted);
+            let (dir, warning) = mounts::log_dir(&mounts::table(), names_zookeeper, &mounts::formatted_dirs())?;
             settings.set("log.dirs", dir);
             settings.warnings.extend(warning);
         }

@@ -26,6 +26,8 @@ use super::{ContainerSources, StartError};
 /// The default of Kafka's image, so that its volumes and its other nodes match.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 const CLUSTER_ID_BYTES_MAX: usize = 255;
+/// In the image, `kafka-storage format` leaves its id here for storage that is not formatted yet.
+const REQUESTED_ID_FILE: &str = "/.odradek/cluster-id";
 /// The names of `CLUSTER_ID` in other images.
 pub const OTHER_ID_VARIABLES: [&str; 2] = ["KAFKA_KRAFT_CLUSTER_ID", "KAFKA_CLUSTER_ID"];
 
@@ -38,12 +40,14 @@ pub fn cluster_id(
     let mut dirs = node.controller.iter().chain(&node.broker).flat_map(|role| &role.dirs);
     let stored = dirs.find_map(|dir| Some(MetaProperties::read(&RealFs, dir).ok()??.cluster_id));
     let other = OTHER_ID_VARIABLES.into_iter().find_map(|name| Some((name, sources.variable(name)?)));
+    let requested = std::fs::read_to_string(REQUESTED_ID_FILE).unwrap_or_default();
     let id = match (sources.variable("CLUSTER_ID"), other, stored) {
         (Some(id), ..) => id.to_owned(),
         // Release 0.2.0 ignored the other names, and formatted with the default.
         (None, _, Some(stored)) if stored == DEFAULT_CLUSTER_ID => stored,
         (None, Some((_, id)), _) => id.to_owned(),
         (None, None, Some(stored)) if settings.is_single => stored,
+        (None, None, stored) if !requested.is_empty() => stored.unwrap_or_else(|| requested.clone()),
         (None, None, _) if settings.is_for_zookeeper => own_id(settings),
         (None, None, _) => DEFAULT_CLUSTER_ID.to_owned(),
     };
