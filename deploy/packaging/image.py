@@ -152,6 +152,8 @@ def program_files(release: Release) -> list[File]:
         *(File(f"usr/bin/{name}", release.program(name), 0o755) for name in PROGRAMS),
         # The entry point writes the node's address there, and `odradek` looks for it here. The root may be read-only.
         File(".odradek/env", link="/dev/shm/odradek.env"),
+        # `kafka-storage format` passes its id to the entry point.
+        File(".odradek/cluster-id", link="/dev/shm/odradek.cluster-id"),
         File("usr/share/doc/odradek/LICENSE", release.licence()),
         File("usr/share/doc/odradek/THIRD-PARTY-NOTICES", release.notices()),
     ]
