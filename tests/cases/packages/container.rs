@@ -129,7 +129,7 @@ fn a_secured_service_for_zookeeper_starts_and_enforces_its_acls() -> anyhow::Res
     let admin = login("admin", "a");
     let of_bob = format!("topic create bobs --if-not-exists {}", login("bob", "b"));
     service.until(&format!("topic create orders --if-not-exists {admin}"))?;
-    service.says(&format!("odradek -b {} {of_bob}", service.address), 1, "CREATE")?;
+    service.says(&format!("odradek -b {} {of_bob}", service.address), 1, "TOPIC_AUTHORIZATION_FAILED")?;
     service.until(&format!("acl grant bob --operation create,describe --topic bobs {admin}"))?;
     service.until(&of_bob)
 }
