@@ -123,7 +123,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "txn_index",
                 ],
             ),
-            ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "recovery", "segment", "txn_index"]),
+            ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "segment", "txn_index"]),
             (
                 "files",
                 &[
