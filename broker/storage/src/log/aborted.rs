@@ -106,11 +106,11 @@ impl Log {
         Err(mode.wait_for(&self.dir, ColdRange::of_comparison(self.dir.log_dir.id, compare)).into())
     }
 
-    /// Writes the checksums of the transaction indexes, unless their file has them.
-    pub(super) fn store_txn_checksums(&self) -> Result<(), StorageError> {
+    /// The content of the file with the checksums, if the log needs one.
+    fn txn_checksums(&self) -> Option<Vec<u8>> {
         let has_entries = self.segments.iter().any(|segment| segment.txn_index.has_entries());
         if !has_entries && self.size_bytes() < CHECKSUMS_FROM_LOG_BYTES {
-            return Ok(());
+            return None;
         }
         let mut bytes = Vec::new();
         for segment in self.segments.iter().filter(|segment| segment.size > 0) {
@@ -120,15 +120,25 @@ impl Log {
                 bytes.put_u32(checksum);
             }
         }
-        let dir = &self.dir;
-        let path = dir.path.join(CHECKSUMS_FILE);
-        if read_file(&*dir.fs, &path, CHECKSUMS_FILE_BYTES_MAX).unwrap_or_default() == bytes {
-            return Ok(());
-        }
-        match write_file_unsynced(&*dir.fs, &path, &bytes) {
+        Some(bytes)
+    }
+
+    /// Writes the checksums of the transaction indexes. It reads nothing, because a segment rolls on a thread that serves requests.
+    pub(super) fn store_txn_checksums(&self) -> Result<(), StorageError> {
+        let Some(bytes) = self.txn_checksums() else { return Ok(()) };
+        let path = self.dir.path.join(CHECKSUMS_FILE);
+        match write_file_unsynced(&*self.dir.fs, &path, &bytes) {
             Err(error) if is_full(&error) => Ok(()),
-            result => dir.guard("writing", || path, result),
+            result => self.dir.guard("writing", || path, result),
         }
+    }
+
+    /// Whether the file lacks the current checksums. A log that has not changed is closed without a write.
+    pub(super) fn has_unstored_txn_checksums(&self) -> bool {
+        self.txn_checksums().is_some_and(|bytes| {
+            let path = self.dir.path.join(CHECKSUMS_FILE);
+            read_file(&*self.dir.fs, &path, CHECKSUMS_FILE_BYTES_MAX).unwrap_or_default() != bytes
+        })
     }
 }
 

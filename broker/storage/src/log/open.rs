@@ -257,7 +257,9 @@ impl Log {
         active.close_indexes(&dir)?;
         active.trim(&dir)?;
         self.take_snapshot()?;
-        self.store_txn_checksums()?;
+        if self.has_unstored_txn_checksums() {
+            self.store_txn_checksums()?;
+        }
         self.flush_job_of_all(now)
     }
 }
