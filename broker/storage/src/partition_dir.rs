@@ -96,7 +96,9 @@ impl Default for PartitionDirState {
 }
 
 impl PartitionDir {
-    pub fn new(fs: Arc<dyn Fs>, path: PathBuf, log_dir: Arc<LogDir>) -> Self {
+    pub fn new(fs: Arc<dyn Fs>, mut path: PathBuf, log_dir: Arc<LogDir>) -> Self {
+        // Every idle partition keeps it.
+        path.shrink_to_fit();
         Self { fs, path, log_dir, tail: "", state: Arc::default() }
     }
 

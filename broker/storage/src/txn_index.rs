@@ -67,6 +67,10 @@ impl AbortedTxn {
     }
 }
 
+fn invalid() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the transaction index is corrupt")
+}
+
 fn checksum_of(entries: &[AbortedTxn]) -> u32 {
     entries.iter().fold(0, |checksum, txn| crc32c::crc32c_append(checksum, &txn.encode()))
 }
@@ -266,9 +270,17 @@ impl TxnIndex {
         }
     }
 
-    /// What the file has, for its checks. It fails with `InvalidData` if it is malformed or contradicts a known checksum.
+    /// As [`TxnIndex::read`], and it also fails if the file contradicts a known checksum.
     pub fn stored(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the transaction index is corrupt");
+        let entries = self.read(dir, mode)?;
+        match self.proof() {
+            Proof::Checksum(checksum) if checksum != checksum_of(&entries) => Err(invalid()),
+            _ => Ok(entries),
+        }
+    }
+
+    /// What the file has. It fails with `InvalidData` if it is malformed.
+    pub fn read(&self, dir: &PartitionDir, mode: ReadMode<'_>) -> io::Result<Vec<AbortedTxn>> {
         if self.bytes > FILE_BYTES_MAX {
             return Err(invalid());
         }
@@ -276,9 +288,6 @@ impl TxnIndex {
         if !bytes.is_empty() {
             let (file, _) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
             mode.reader(&file, FileRole::Index).read_exact_at(&mut bytes, 0)?;
-        }
-        if matches!(self.proof(), Proof::Checksum(checksum) if checksum != crc32c::crc32c(&bytes)) {
-            return Err(invalid());
         }
         bytes.chunks(ENTRY_BYTES).map(|entry| AbortedTxn::decode(entry).ok_or_else(invalid)).collect()
     }

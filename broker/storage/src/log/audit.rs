@@ -179,7 +179,8 @@ impl TransactionAudit {
             self.aborts.contains_key(&txn.last_offset)
                 || (!self.is_exact && (Offset(segment.base)..end).contains(&txn.last_offset))
         };
-        match segment.txn_index.stored(dir, ReadMode::Blocking) {
+        // The batches alone decide, because a stored checksum may be outdated.
+        match segment.txn_index.read(dir, ReadMode::Blocking) {
             Ok(entries) => self.is_covered_by(&entries) && entries.iter().all(is_explained),
             Err(error) => is_full(&error),
         }

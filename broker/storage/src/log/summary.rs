@@ -11,7 +11,8 @@
 //! checksums: of each segment's transaction index, i64 (-1: unknown)
 //! ```
 //!
-//! Releases up to 0.4.0 write no checksums, and ignore a summary that has them.
+//! The checksums are left out if all these indexes are known to be empty. Releases up to 0.4.0 write none, and ignore a summary that
+//! has them.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -75,8 +76,9 @@ impl Log {
             out.put_i64(entry.start.0);
         }
         out.extend(producer_snapshot::encode(&self.producers.producers));
-        for segment in &self.segments {
-            out.put_i64(segment.txn_index.checksum().map_or(-1, i64::from));
+        let checksums = self.segments.iter().map(|segment| segment.txn_index.checksum());
+        if checksums.clone().any(|checksum| checksum != Some(0)) {
+            checksums.for_each(|checksum| out.put_i64(checksum.map_or(-1, i64::from)));
         }
         Some(LogSummary(out.into()))
     }
@@ -106,16 +108,21 @@ impl Log {
         }
         epochs.is_as_stored();
         let mut producers = ProducerStates::new(producer_config, log_end.0);
-        let snapshot = producer_snapshot::decode(rest).or_else(|| {
+        let snapshot = if let Some(snapshot) = producer_snapshot::decode(rest) {
+            for segment in segments.iter_mut().filter(|segment| segment.txn_index.count() == 0) {
+                segment.txn_index.set_checksum(0);
+            }
+            snapshot
+        } else {
             let (snapshot, mut checksums) = rest.split_at_checked(rest.len().checked_sub(8 * segments.len())?)?;
             for segment in &mut segments {
                 if let Ok(checksum) = u32::try_from(checksums.try_get_i64().ok()?) {
                     segment.txn_index.set_checksum(checksum);
                 }
             }
-            producer_snapshot::decode(snapshot)
-        });
-        producers.load(snapshot?, log_end.0, now);
+            producer_snapshot::decode(snapshot)?
+        };
+        producers.load(snapshot, log_end.0, now);
 
         let dir = Arc::new(PartitionDir::new(location.fs.clone(), location.dir(), location.log_dir.clone()));
         let loader = Loader::of_parts(dir, config.clone(), segments, epochs, producers, now);
