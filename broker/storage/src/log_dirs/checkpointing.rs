@@ -46,7 +46,10 @@ impl LogDirs {
         dir.check()?;
         let mut unlisted = self.read_lines(dir, &dir.path.join(LOG_STARTS))?;
         logs.iter().for_each(|log| _ = unlisted.remove(&log.partition));
-        unlisted.retain(|partition, _| self.fs.exists(&dir.path.join(partition.to_string())).unwrap_or(true));
+        if !unlisted.is_empty() {
+            let present = self.present(dir)?;
+            unlisted.retain(|partition, _| present.contains(partition));
+        }
         let listed = logs.iter().filter_map(|log| Some((&log.partition, log.log_start?)));
         let lines = Vec::from_iter(listed.chain(unlisted.iter().map(|(partition, start)| (partition, *start))));
         self.replace_lines(dir, LOG_STARTS, &lines)
