@@ -583,7 +583,7 @@ impl ReplicaManager {
         self.repairs.marked()
     }
 
-    /// The replicas that a reassignment leaves as the only ones of their partitions.
+    /// The replicas that remain when a reassignment only removes others.
     pub fn last_replicas(&self) -> watch::Receiver<BTreeMap<TopicIdPartition, LastReplicaCheck>> {
         self.repairs.last_replicas()
     }
