@@ -24,8 +24,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use odradek_common::config::{
-    Assertion, ClientConfig, ClientSecurity, ConfigSources, JVM_VARIABLES, OAuthGrant, Properties, Property, SaslLogin,
-    TlsSettings, TokenSource, is_jvm_security_option, property_line,
+    Assertion, ClientConfig, ClientSecurity, ConfigSources, JVM_VARIABLES, OAuthGrant, Properties, Property,
+    SIGN_IN_PREFIX, SaslLogin, TlsSettings, TokenSource, is_jvm_security_option, property_line,
 };
 use odradek_common::fs::{Fs, read_file};
 use odradek_node::World;
@@ -67,6 +67,7 @@ impl SourceSettingsFile {
         let without_jvm = |name: &str| if JVM_VARIABLES.contains(&name) { None } else { variable(name) };
         let jvm_note = jvm_note(variable, path);
         let properties = Properties::parse(&text, &path.display().to_string()).map_err(invalid)?;
+        refuse_sign_in(&properties)?;
         let properties = properties.resolve(&ConfigSources { fs, variable: &without_jvm }).map_err(invalid)?;
         let (config, warnings) = ClientConfig::from_properties(&properties).map_err(|errors| match &jvm_note {
             Some(note) => invalid(format_args!("{errors}; {note}")),
@@ -103,6 +104,7 @@ impl SourceSettings {
         }
         let text = odradek_common::text::decode(packed).map_err(|error| invalid(format_args!("{PACK}: {error}")))?;
         let properties = Properties::parse(&text, PACK).map_err(invalid)?;
+        refuse_sign_in(&properties)?;
         let mut security = ClientConfig::from_properties(&properties).map_err(invalid)?.0.security;
         if let Some(SaslLogin::Kerberos(login)) = &mut security.sasl {
             login.cache = None;
@@ -162,6 +164,16 @@ fn invalid(error: impl fmt::Display) -> ClientError {
     ClientError::usage(error.to_string().replace('\n', "; "))
 }
 
+fn refuse_sign_in(properties: &Properties) -> Result<(), ClientError> {
+    if properties.entries().iter().any(|entry| entry.name.starts_with(SIGN_IN_PREFIX)) {
+        return Err(ClientError::usage(format!(
+            "a mirror cannot use a person's login, which the nodes do not have; remove {SIGN_IN_PREFIX}* from {PACK}, and give \
+             the mirror an account of its own, as with sasl.oauthbearer.token.endpoint.url"
+        )));
+    }
+    Ok(())
+}
+
 fn is_of_security(name: &str) -> bool {
     ["security.", "ssl.", "sasl."].iter().any(|prefix| name.starts_with(prefix))
 }
@@ -194,7 +206,7 @@ fn token_file(security: &ClientSecurity) -> Option<&Path> {
             Assertion::File(path) => Some(path),
             Assertion::Signed(_) => None,
         },
-        TokenSource::Unsecured { .. } => None,
+        TokenSource::SignIn | TokenSource::Unsecured { .. } => None,
     }
 }
 

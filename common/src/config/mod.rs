@@ -87,6 +87,7 @@ pub use security::{
 };
 pub use security::{CertificateDemand, TlsDuty};
 pub use security::{DependentLogins, UnusableSecurityConfig, is_security_config};
+pub use security::{SIGN_IN_PREFIX, SignInSettings};
 pub use share::{DELIVER_AFTER_HEADER, DELIVER_AT_HEADER, ShareConfig, ShareGroupSettings, ShareOffsetReset};
 pub use streams::{StreamsConfig, StreamsGroupSettings};
 pub use support::{ConfigOwner, Support, broker_support, documentation, topic_support};

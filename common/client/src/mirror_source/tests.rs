@@ -84,3 +84,12 @@ async fn a_node_lends_neither_its_files_nor_its_credentials() {
     assert!(source.dialers.brokers.is_plaintext() && source.dialers.controllers.is_plaintext());
     assert!(read_file(&*source.fs, own.path(), 1).is_err());
 }
+
+#[test]
+fn a_persons_login_is_refused() {
+    let text = format!("{OAUTH}odradek.login.issuer.url=https://idp\nodradek.login.client.id=cli");
+    for error in [pack(&text).err(), SourceSettings::decode(text.as_bytes()).err()] {
+        let message = error.expect("refused").message;
+        assert!(message.contains("remove odradek.login.*"), "{message}");
+    }
+}

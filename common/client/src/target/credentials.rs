@@ -6,7 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use odradek_common::config::{ClientConfig, ClientSecurity, ConfigSources, Properties, SaslLogin};
+use odradek_common::config::{ClientConfig, ClientSecurity, ConfigSources, Properties, SaslLogin, SignInSettings};
 use odradek_common::fs::Fs;
 
 use crate::error::ClientError;
@@ -21,6 +21,7 @@ pub struct ClientSettings {
     /// `bootstrap.servers`, with commas.
     pub bootstrap: Option<String>,
     pub security: ClientSecurity,
+    pub sign_in: Option<SignInSettings>,
 }
 
 impl ClientSettings {
@@ -33,7 +34,7 @@ impl ClientSettings {
         let properties = properties.resolve(&ConfigSources { fs, variable }).map_err(|errors| invalid(&errors))?;
         let (config, _) = ClientConfig::from_properties(&properties).map_err(|errors| invalid(&errors))?;
         let bootstrap = Some(config.bootstrap_servers.join(",")).filter(|list| !list.is_empty());
-        Ok(Self { path: path.to_owned(), bootstrap, security: config.security })
+        Ok(Self { path: path.to_owned(), bootstrap, security: config.security, sign_in: config.sign_in })
     }
 
     /// As `SASL_SSL`.

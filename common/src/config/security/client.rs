@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::kerberos::KerberosLogin;
-use super::oauth_login::{OAuthLogin, TokenSource, UNSECURED_LIFETIME};
-use super::sasl::{JAAS_CONFIG, SaslLogin, SaslMechanism};
+use super::oauth_login::{OAuthLogin, TOKEN_URL, TokenSource, UNSECURED_LIFETIME};
+use super::sasl::{JAAS_CONFIG, SaslLogin, SaslMechanism, entries_of};
 use super::scope::ConfigScope;
+use super::sign_in::SignInSettings;
 use super::tls::{KeyStoreSettings, StoreFormat, TlsSettings, TrustStoreSettings};
 use crate::config::definition::items;
 use crate::config::listener::SecurityProtocol;
@@ -27,6 +28,11 @@ impl ClientSecurity {
         self.sasl.is_some() || self.tls.as_ref().is_some_and(|tls| tls.key_store.is_some())
     }
 
+    /// Whether the client logs in with the tokens that `odradek login` has stored.
+    pub fn uses_stored_login(&self) -> bool {
+        matches!(&self.sasl, Some(SaslLogin::OAuthBearer(login)) if login.source == TokenSource::SignIn)
+    }
+
     pub fn protocol(&self) -> SecurityProtocol {
         SecurityProtocol::with(self.tls.is_some(), self.sasl.is_some())
     }
@@ -38,6 +44,7 @@ pub struct ClientConfig {
     /// `bootstrap.servers`, as written.
     pub bootstrap_servers: Vec<String>,
     pub security: ClientSecurity,
+    pub sign_in: Option<SignInSettings>,
 }
 
 impl ClientConfig {
@@ -49,9 +56,10 @@ impl ClientConfig {
             scope.refuse("security.protocol", problem);
             SecurityProtocol::Plaintext
         });
+        let sign_in = SignInSettings::read(scope);
         let security = ClientSecurity {
             tls: protocol.has_tls().then(|| tls(scope)),
-            sasl: protocol.has_sasl().then(|| login(scope)).flatten(),
+            sasl: protocol.has_sasl().then(|| login(scope, sign_in.is_some())).flatten(),
         };
         for (is_used, names) in [
             (protocol.has_tls(), ["ssl.truststore.location", "ssl.ca.location"]),
@@ -62,7 +70,7 @@ impl ClientConfig {
             }
         }
         let bootstrap_servers = items(servers.unwrap_or_default()).map(str::to_owned).collect();
-        reader.finish(Self { bootstrap_servers, security }, Vec::new())
+        reader.finish(Self { bootstrap_servers, security, sign_in }, Vec::new())
     }
 }
 
@@ -106,12 +114,20 @@ fn librdkafka_key_store(scope: &mut ConfigScope<'_, '_>) -> Option<KeyStoreSetti
     }
 }
 
-fn login(scope: &mut ConfigScope<'_, '_>) -> Option<SaslLogin> {
+fn login(scope: &mut ConfigScope<'_, '_>, has_issuer: bool) -> Option<SaslLogin> {
     let base = if scope.has_own("sasl.mechanisms") { "sasl.mechanisms" } else { "sasl.mechanism" };
     let name = scope.text(base);
     let mechanism = SaslMechanism::read(scope, base, name)?;
     if mechanism == SaslMechanism::Gssapi {
         return KerberosLogin::of_tool(scope, base).map(|login| SaslLogin::Kerberos(Box::new(login)));
+    }
+    // A console's file may have an account of its own at the token endpoint, and the issuer for its readers.
+    if mechanism == SaslMechanism::OAuthBearer && has_issuer && scope.text(TOKEN_URL).is_none() {
+        let entries = entries_of(scope, None, mechanism);
+        let extensions = entries.iter().flat_map(|entry| entry.prefixed("extension_"));
+        let extensions = extensions.map(|(name, value)| (name.to_owned(), value.expose().to_owned())).collect();
+        let login = OAuthLogin::new(scope, JAAS_CONFIG, TokenSource::SignIn, extensions)?;
+        return Some(SaslLogin::OAuthBearer(Box::new(login)));
     }
     if scope.has_own(JAAS_CONFIG) {
         return SaslLogin::read(scope, None, mechanism);

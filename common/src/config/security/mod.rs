@@ -14,6 +14,7 @@ mod oauth_login;
 pub(super) mod purposes;
 mod sasl;
 mod scope;
+mod sign_in;
 mod tls;
 mod unusable;
 
@@ -30,6 +31,7 @@ pub use oauth::{JwtSettings, OAuthHttp, OAuthUrl, UnsecuredJwtSettings};
 pub use oauth_login::{Assertion, LoginRefresh, OAuthGrant, OAuthLogin, SignedAssertion, TokenSource};
 pub use sasl::{MechanismSettings, SaslLogin, SaslMechanism, SaslServerSettings, SaslVerifier};
 use scope::ConfigScope;
+pub use sign_in::{SIGN_IN_PREFIX, SignInSettings};
 pub use tls::{ClientAuth, KeyStoreSettings, StoreFormat, TlsSettings, TlsVersion, TrustStoreSettings};
 pub use unusable::{DependentLogins, UnusableSecurityConfig, is_security_config};
 

@@ -12,7 +12,7 @@ use super::scope::ConfigScope;
 use crate::security::Secret;
 
 pub(super) const HANDLER: &str = "sasl.login.callback.handler.class";
-const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
+pub(super) const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
 const ASSERTION_KEY: &str = "sasl.oauthbearer.assertion.private.key.file";
@@ -60,6 +60,8 @@ pub enum TokenSource {
     },
     /// A file that holds the token.
     File(PathBuf),
+    /// The login that `odradek login` has stored. Only tools have it.
+    SignIn,
     Endpoint {
         url: String,
         grant: OAuthGrant,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use odradek_common::config::{LoginRefresh, OAuthGrant, OAuthLogin, TokenSource};
@@ -57,7 +57,7 @@ impl AccessTokens {
                 let endpoint = ProviderEndpoint::open(world, &format!("{name} token endpoint"), url, http).await;
                 Some(endpoint.context("sasl.oauthbearer.token.endpoint.url")?)
             }
-            TokenSource::File(_) | TokenSource::Unsecured { .. } => None,
+            TokenSource::File(_) | TokenSource::SignIn | TokenSource::Unsecured { .. } => None,
         };
         Ok(Self { settings: settings.clone(), endpoint, latest: Mutex::default() })
     }
@@ -69,6 +69,7 @@ impl AccessTokens {
     pub async fn login(&self, world: &World) -> anyhow::Result<ClientLogin> {
         let token = match &self.settings.source {
             TokenSource::File(path) => Secret::new(read_text(world, path).await?),
+            TokenSource::SignIn => bail!("this connection cannot use the login of `odradek login`"),
             TokenSource::Endpoint { grant, scope, .. } => self.of_provider(world, grant, scope.as_deref()).await?,
             TokenSource::Unsecured { strings, numbers, lists, lifetime, .. } => {
                 let claims = strings.iter().map(|(name, text)| (name.clone(), Value::from(text.as_str())));

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-use super::login::{self, LoginChannel, LoginSource};
+use super::login::{self, LoginChannel, LoginSource, TokenSupplier};
 use super::refusal::{ExplainingReader, explain_handshake};
 use super::{DialRefusal, RefusalKind};
 use crate::connection::TLS_ALERT_BYTE;
@@ -99,8 +99,17 @@ impl Dialer {
     /// takes passwords, else by SCRAM-SHA-512.
     pub fn for_user(&self, user: &str, password: Secret) -> Self {
         let source = LoginSource::of_user(self.login_source().as_deref(), user, password);
-        let tls = self.tls.clone().map(TlsConnector::without_certificate);
-        Self { tls, login: Some(Arc::new(Mutex::new(source))), ..self.clone() }
+        Self { login: Some(Arc::new(Mutex::new(source))), ..self.without_certificate() }
+    }
+
+    /// The same dialer, logging in by OAUTHBEARER with these tokens.
+    pub fn with_tokens(&self, supplier: Arc<dyn TokenSupplier>) -> Self {
+        let source = LoginSource::of_supplier(self.login_source().as_deref(), supplier);
+        Self { login: Some(Arc::new(Mutex::new(source))), ..self.clone() }
+    }
+
+    pub fn without_certificate(&self) -> Self {
+        Self { tls: self.tls.clone().map(TlsConnector::without_certificate), ..self.clone() }
     }
 
     pub fn is_plaintext(&self) -> bool {

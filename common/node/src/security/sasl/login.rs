@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use odradek_common::ErrorCode;
 use odradek_common::config::{SaslLogin, SaslMechanism};
 use odradek_common::security::{ScramMechanism, Secret};
@@ -28,6 +29,7 @@ use crate::world::{Socket, World};
 /// Distinguishes the responses of a login from those to other requests.
 pub(crate) const CORRELATION_ID: i32 = i32::MAX;
 const VERSION: i16 = 1;
+const CHECK_CREDENTIALS: &str = "check the credentials";
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Carries the requests of a login.
@@ -42,6 +44,18 @@ impl LoginChannel for Socket {
     }
 }
 
+/// The tokens of a person who has signed in at an identity provider. Only tools implement it.
+pub trait TokenSupplier: Send + Sync {
+    /// A token that has not expired. The future may be dropped at any time.
+    fn token(&self) -> BoxFuture<'_, anyhow::Result<Secret>>;
+
+    /// The longest time of [`Self::token`].
+    fn time_limit(&self) -> Duration;
+
+    /// What to check after a server has refused this token. It must not contain the token.
+    fn remedy(&self, token: &Secret) -> String;
+}
+
 /// A client's credentials, or the way to obtain them.
 pub(super) struct LoginSource {
     /// The dialer's name.
@@ -54,6 +68,7 @@ pub(super) struct LoginSource {
 enum Credentials {
     Password(ClientLogin),
     Tokens(Box<AccessTokens>),
+    Supplied(Arc<dyn TokenSupplier>),
     Kerberos(KerberosInitiator),
 }
 
@@ -63,6 +78,7 @@ impl LoginSource {
         let login = match &self.credentials {
             Credentials::Password(login) => login.clone(),
             Credentials::Tokens(tokens) => tokens.login(world).await?,
+            Credentials::Supplied(supplier) => self.bearer_login(supplier.token().await?),
             Credentials::Kerberos(_) => return Ok(None),
         };
         let basic = |user: &str, password: &Secret| STANDARD.encode(format!("{user}:{}", password.expose()));
@@ -103,11 +119,26 @@ impl LoginSource {
         Arc::new(Self { name: String::new(), settings: None, credentials: Credentials::Password(login) })
     }
 
+    /// OAUTHBEARER with these tokens, and with the SASL extensions of `original`.
+    pub fn of_supplier(original: Option<&Self>, supplier: Arc<dyn TokenSupplier>) -> Arc<Self> {
+        let settings = original.and_then(|original| original.settings.clone());
+        Arc::new(Self { name: String::new(), settings, credentials: Credentials::Supplied(supplier) })
+    }
+
+    fn bearer_login(&self, token: Secret) -> ClientLogin {
+        let extensions = match &self.settings {
+            Some(SaslLogin::OAuthBearer(login)) => login.extensions.clone(),
+            _ => Default::default(),
+        };
+        ClientLogin::Bearer { token, extensions: extensions.into_iter().collect() }
+    }
+
     /// The time that obtaining the credentials may take.
     pub fn time_limit(&self) -> Duration {
         match &self.credentials {
             Credentials::Password(_) => Duration::ZERO,
             Credentials::Tokens(tokens) => tokens.time_limit(),
+            Credentials::Supplied(supplier) => supplier.time_limit(),
             Credentials::Kerberos(_) => KerberosInitiator::TIMEOUT,
         }
     }
@@ -120,12 +151,18 @@ impl LoginSource {
         channel: &mut impl LoginChannel,
     ) -> io::Result<Option<Duration>> {
         match &self.credentials {
-            Credentials::Password(login) => log_in(world, login, channel).await,
+            Credentials::Password(login) => log_in(world, login, CHECK_CREDENTIALS, channel).await,
             Credentials::Tokens(tokens) => {
                 let login = tokens.login(world).await.map_err(|error| {
                     DialRefusal::new(RefusalKind::Login, format!("cannot obtain a token for OAUTHBEARER: {error:#}"))
                 })?;
-                log_in(world, &login, channel).await
+                log_in(world, &login, CHECK_CREDENTIALS, channel).await
+            }
+            Credentials::Supplied(supplier) => {
+                let token = supplier.token().await;
+                let token = token.map_err(|error| DialRefusal::new(RefusalKind::Login, format!("{error:#}")))?;
+                let remedy = supplier.remedy(&token);
+                log_in(world, &self.bearer_login(token), &remedy, channel).await
             }
             Credentials::Kerberos(initiator) => log_in_by_kerberos(world, initiator, host, channel).await,
         }
@@ -157,7 +194,12 @@ async fn log_in_by_kerberos(
     }
 }
 
-async fn log_in(world: &World, login: &ClientLogin, channel: &mut impl LoginChannel) -> io::Result<Option<Duration>> {
+async fn log_in(
+    world: &World,
+    login: &ClientLogin,
+    remedy: &str,
+    channel: &mut impl LoginChannel,
+) -> io::Result<Option<Duration>> {
     let mechanism = login.mechanism();
     let refused = |reason: &dyn std::fmt::Display| {
         let user = match login {
@@ -165,7 +207,7 @@ async fn log_in(world: &World, login: &ClientLogin, channel: &mut impl LoginChan
             ClientLogin::Scram(login) => format!(" as {:?}", login.user()),
             ClientLogin::Bearer { .. } => String::new(),
         };
-        let message = format!("authentication{user} with {mechanism} failed ({reason}): check the credentials");
+        let message = format!("authentication{user} with {mechanism} failed ({reason}): {remedy}");
         io::Error::from(DialRefusal::new(RefusalKind::Login, message))
     };
     check_handshake(mechanism, &handshake(channel, mechanism).await?)?;
