@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::rng::Rng;
+use odradek_common::security::UserGroups;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
 
@@ -130,6 +131,8 @@ impl SessionRequest {
 pub struct SessionReader {
     /// A session does not exist for other principals.
     pub principal: Arc<str>,
+    /// A re-authentication may change them.
+    pub groups: UserGroups,
     pub address: IpAddr,
     /// Differs after each change of the ACLs.
     pub acl_changes: u64,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use odradek_common::security::NodeKind;
+use odradek_common::security::{GROUPS_MAX, Identity, NodeKind, UserGroups};
 use odradek_common::{BrokerId, ErrorCode};
 use odradek_metadata::{Image, features};
 use odradek_wire::api_versions_request::ApiVersionsRequest;
@@ -30,12 +30,13 @@ impl Api {
         if response.error_code == ErrorCode::None.code()
             && let Some(field) = own::field(&request.unknown_tagged_fields, own::ON_BEHALF_OF)
         {
-            match self.act_for_operator(client, field) {
-                Ok(()) => {
-                    response.unknown_tagged_fields.push(RawTaggedField { tag: own::ON_BEHALF_OF, data: field.clone() })
-                }
-                Err(refusal) => return error(refusal),
+            let groups = own::field(&request.unknown_tagged_fields, own::ON_BEHALF_OF_GROUPS);
+            if let Err(refusal) = self.act_for_operator(client, field, groups.map_or(&[][..], |data| &data[..])) {
+                return error(refusal);
             }
+            let echoed = [(own::ON_BEHALF_OF, Some(field)), (own::ON_BEHALF_OF_GROUPS, groups)];
+            let echoed = echoed.into_iter().filter_map(|(tag, data)| Some(RawTaggedField { tag, data: data?.clone() }));
+            response.unknown_tagged_fields.extend(echoed);
         }
         response
     }
@@ -69,7 +70,7 @@ impl Api {
     }
 
     /// Gives the connection the rights of the operator whose admin call a controller relays. This cannot be undone.
-    fn act_for_operator(&self, client: &mut Client, field: &[u8]) -> Result<(), ErrorCode> {
+    fn act_for_operator(&self, client: &mut Client, field: &[u8], groups: &[u8]) -> Result<(), ErrorCode> {
         let context = &client.context;
         if context.is_for_operator || !self.authorizer.is_super_user(context) {
             tracing::warn!(
@@ -80,11 +81,12 @@ impl Api {
             return Err(ErrorCode::ClusterAuthorizationFailed);
         }
         let (address, principal) = own::on_behalf(field).ok_or(ErrorCode::InvalidRequest)?;
+        let groups = UserGroups::of_names(own::texts(groups, GROUPS_MAX).ok_or(ErrorCode::InvalidRequest)?);
         // Without an authorizer, every client counts as a super user here. It must not choose the principal of its forwarded
         // requests, which a controller with an authorizer would believe.
         let is_controller = context.identity.node.is_some_and(|node| node.kind == NodeKind::Controller);
         if self.config.security.authorizer.is_some() || is_controller {
-            client.act_for(principal, address);
+            client.act_for(Identity { groups, ..Identity::of_principal(principal) }, address);
         }
         Ok(())
     }

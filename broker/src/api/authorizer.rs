@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use odradek_common::config::BrokerConfig;
-use odradek_common::security::NodeName;
+use odradek_common::security::{NodeName, UserGroups};
 pub use odradek_common::security::{Operation, Resource};
 use odradek_metadata::acls::{AclPolicy, Caller};
 use odradek_node::metrics::Metric;
@@ -36,9 +36,12 @@ pub struct Authorizer {
 /// A number for each caller. No number is used twice, so a response never reaches a caller with other rights.
 #[derive(Default)]
 struct Audiences {
-    numbers: BTreeMap<(Arc<str>, Option<NodeName>, IpAddr), u64>,
+    numbers: BTreeMap<AudienceKey, u64>,
     last: u64,
 }
+
+/// All that a decision knows about a caller. Two tokens of one user may have different groups.
+type AudienceKey = (Arc<str>, Option<NodeName>, IpAddr, UserGroups);
 
 impl Authorizer {
     pub fn new(config: &BrokerConfig, cache: MetadataCache) -> Self {
@@ -74,7 +77,8 @@ impl Authorizer {
         if numbers.len() >= AUDIENCES_MAX {
             numbers.clear();
         }
-        let key = (context.identity.principal.clone(), context.identity.node, context.peer.ip());
+        let identity = &context.identity;
+        let key = (identity.principal.clone(), identity.node, context.peer.ip(), identity.groups.clone());
         *numbers.entry(key).or_insert_with(|| {
             *last += 1;
             *last

@@ -93,10 +93,10 @@ impl Client {
         }
     }
 
-    /// From now on, requests have the rights of this principal at this address.
-    pub(super) fn act_for(&mut self, principal: &str, address: IpAddr) {
+    /// From now on, requests have the rights of this operator at this address.
+    pub(super) fn act_for(&mut self, operator: Identity, address: IpAddr) {
         let context = self.change_caller();
-        context.identity = Identity::of_principal(principal);
+        context.identity = operator;
         (context.is_authenticated, context.is_for_operator) = (false, true);
         context.peer.set_ip(address);
     }

@@ -1,5 +1,5 @@
-//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics, traffic, mirrors and the schema
-//! registry.
+//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics, traffic, mirrors, the schema
+//! registry and the client's principals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,6 +190,13 @@ impl Api {
             let registered = Vec::from_iter(self.controllers().into_iter().map(|peer| peer.address));
             let data = format!("{}\n{}", configured.join(","), registered.join(",")).into();
             response.unknown_tagged_fields.push(RawTaggedField { tag: own::CONTROLLER_ADDRESSES, data });
+        }
+        if own::field(&request.unknown_tagged_fields, own::OWN_PRINCIPALS).is_some() {
+            let names = [&*context.identity.principal].into_iter().chain(context.identity.groups.names());
+            response.unknown_tagged_fields.push(own::texts_field(own::OWN_PRINCIPALS, names));
+            if image.are_groups_active() {
+                response.unknown_tagged_fields.push(own::numbers_field(own::GROUPS_ACTIVE, []));
+            }
         }
         if own::field(&request.unknown_tagged_fields, own::REGISTRY_URL).is_some()
             && let Some(url) = self.registry_url(&context.listener)

@@ -381,6 +381,7 @@ fn session_request(
         connection: context.connection,
         reader: SessionReader {
             principal: context.identity.principal.clone(),
+            groups: context.identity.groups.clone(),
             address: context.peer.ip(),
             acl_changes,
         },

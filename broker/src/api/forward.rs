@@ -153,6 +153,7 @@ impl Api {
         let identity = &context.identity;
         ForwardedContext {
             principal: identity.principal.to_string(),
+            groups: identity.groups.names().map(str::to_owned).collect(),
             client_id: context.client_id.to_string(),
             client_address: context.peer.ip().to_string(),
             listener: context.listener.to_string(),

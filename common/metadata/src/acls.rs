@@ -3,7 +3,8 @@
 //! [`AclIndex`] finds the ACLs of one caller and resource without a scan: by the kind of resource, the principal, the
 //! operation, the name and the address, in that order. [`AclPolicy`] adds the settings, and returns a [`Verdict`].
 //!
-//! A decision allocates nothing. Its time depends on the length of the name, and hardly on the number of ACLs.
+//! A decision allocates nothing. Its time depends on the length of the name, and hardly on the number of ACLs. A caller may have a
+//! thousand groups, so a decision starts from the few groups that the ACLs of its resource name.
 
 mod hosts;
 mod policy;
@@ -12,7 +13,9 @@ mod prefix_tree;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, ResourceKind};
+use odradek_common::security::{
+    AclBinding, AclPermission, Identity, Operation, PatternKind, ResourceKind, UserGroups, group_name,
+};
 
 use self::hosts::HostKey;
 pub use self::hosts::{InvalidRange, check_range, host_text};
@@ -31,6 +34,8 @@ const ANY_PRINCIPAL: &str = "User:*";
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct AclIndex {
     kinds: OrdMap<ResourceKind, Arc<KindAcls>>,
+    /// Whether the groups of a caller count: from `features::GROUP_ACL_RECORD_LEVEL` on.
+    pub are_groups_active: bool,
 }
 
 /// The ACLs of one kind of resource. Never empty.
@@ -40,7 +45,13 @@ struct KindAcls {
     principals: OrdMap<Arc<str>, Arc<Vec<OperationAcls>>>,
     /// The number of ACLs on each pattern, for `allow.everyone.if.no.acl.found`.
     counts: Patterns<usize>,
+    /// The groups in `principals` that have ACLs on each pattern.
+    groups: Patterns<NamedGroups>,
 }
+
+/// The principals of groups, sorted, each with the number of its ACLs. Never empty.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+struct NamedGroups(Arc<Vec<(Arc<str>, usize)>>);
 
 /// The ACLs of one principal that allow, or deny, one operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,6 +88,9 @@ impl AclIndex {
         *kind.counts.of_mut(acl.pattern).entry(name).get_or_insert(0) += 1;
         // An ACL with any other host matches no caller. It still closes its resource.
         let Some(host) = HostKey::of_acl(&acl.host) else { return };
+        if group_name(&acl.principal).is_some() {
+            kind.groups.of_mut(acl.pattern).entry(name).get_or_insert_default().add(&acl.principal);
+        }
         let operations = Arc::make_mut(kind.principals.entry(acl.principal.clone()).or_default());
         let at = position(operations, acl).unwrap_or_else(|at| {
             let permission = acl.permission;
@@ -110,6 +124,11 @@ impl KindAcls {
         let Some(host) = HostKey::of_acl(&acl.host) else { return };
         let Some(operations) = self.principals.get_mut(&acl.principal).map(Arc::make_mut) else { return };
         let Ok(at) = position(operations, acl) else { return };
+        if group_name(&acl.principal).is_some() {
+            self.groups
+                .of_mut(acl.pattern)
+                .retain_at(acl.resource_name.as_bytes(), |named| named.remove(&acl.principal));
+        }
         operations[at].patterns.of_mut(acl.pattern).retain_at(acl.resource_name.as_bytes(), |pattern| {
             pattern.hosts.retain_at(host.as_bytes(), decrement);
             !pattern.hosts.is_empty()
@@ -122,13 +141,81 @@ impl KindAcls {
         }
     }
 
-    /// The ACLs of this principal and those of everybody, each with its principal.
-    fn of_principal<'a>(
+    /// The ACLs of these principals, each with its principal.
+    fn of_principals<'a, 'p>(
         &'a self,
-        principal: &str,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a OperationAcls)> + Clone + use<'a> {
-        let found = [principal, ANY_PRINCIPAL].map(|principal| self.principals.get_key_value(principal));
-        found.into_iter().flatten().flat_map(|(principal, all)| all.iter().map(move |acls| (principal, acls)))
+        principals: impl Iterator<Item = &'p str>,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a OperationAcls)> {
+        let found = principals.filter_map(|principal| self.principals.get_key_value(principal));
+        found.flat_map(|(principal, all)| all.iter().map(move |acls| (principal, acls)))
+    }
+
+    /// The caller's principals that may have an ACL for the resource of this name. A group may be repeated.
+    fn principals_at<'a>(&'a self, caller: CallerPrincipals<'a>, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let groups = caller
+            .groups
+            .into_iter()
+            .flat_map(move |own| self.groups.matching(name).flat_map(move |(_, named)| named.among(own)));
+        caller.users().chain(groups)
+    }
+}
+
+/// The principals by which ACLs can name one caller.
+#[derive(Clone, Copy)]
+struct CallerPrincipals<'a> {
+    own: Option<&'a str>,
+    /// `None` without groups that count.
+    groups: Option<&'a UserGroups>,
+}
+
+impl<'a> CallerPrincipals<'a> {
+    fn of(identity: &'a Identity, index: &AclIndex) -> Self {
+        // The owner of a delegation token may have any type, and is still no member of a group.
+        let poses_as_group = index.are_groups_active && group_name(&identity.principal).is_some();
+        Self {
+            own: (!poses_as_group).then_some(&*identity.principal),
+            groups: (index.are_groups_active && !identity.groups.is_empty()).then_some(&identity.groups),
+        }
+    }
+
+    fn users(self) -> impl Iterator<Item = &'a str> {
+        self.own.into_iter().chain([ANY_PRINCIPAL])
+    }
+
+    fn all(self) -> impl Iterator<Item = &'a str> {
+        self.users().chain(self.groups.into_iter().flat_map(|groups| groups.iter()))
+    }
+}
+
+impl NamedGroups {
+    fn position(&self, group: &str) -> Result<usize, usize> {
+        self.0.binary_search_by(|(named, _)| (**named).cmp(group))
+    }
+
+    fn add(&mut self, group: &Arc<str>) {
+        match self.position(group) {
+            Ok(at) => Arc::make_mut(&mut self.0)[at].1 += 1,
+            Err(at) => Arc::make_mut(&mut self.0).insert(at, (group.clone(), 1)),
+        }
+    }
+
+    /// Returns whether any group remains.
+    fn remove(&mut self, group: &str) -> bool {
+        if let Ok(at) = self.position(group) {
+            let all = Arc::make_mut(&mut self.0);
+            if !decrement(&mut all[at].1) {
+                all.remove(at);
+            }
+        }
+        !self.0.is_empty()
+    }
+
+    /// The groups that are in both sets. Only the smaller one is walked.
+    fn among<'a>(&'a self, own: &'a UserGroups) -> impl Iterator<Item = &'a str> {
+        let (named_walked, own_walked) = if self.0.len() <= own.len() { (usize::MAX, 0) } else { (0, usize::MAX) };
+        let named =
+            self.0.iter().take(named_walked).map(|(group, _)| &**group).filter(move |group| own.contains(group));
+        named.chain(own.iter().take(own_walked).filter(move |group| self.position(group).is_ok()))
     }
 }
 

@@ -34,8 +34,10 @@ pub const MIRROR_RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
 pub const LOSS_RECORD_LEVEL: i16 = 4;
 /// The same level adds the balancer's holds, and the goals of its moves.
 pub const BALANCE_RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
+/// The level from which the groups of a caller count in ACLs. It adds no record, but older nodes would overlook a group's DENY.
+pub const GROUP_ACL_RECORD_LEVEL: i16 = 5;
 /// The highest level of records that this version reads.
-pub const RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
+pub const RECORD_LEVEL: i16 = GROUP_ACL_RECORD_LEVEL;
 
 /// The only level of `metadata.version` that release 0.1.0 supports.
 pub const FIRST_METADATA_VERSION: i16 = 30;

@@ -333,6 +333,9 @@ impl Image {
         } else {
             features.insert(record.name.clone(), level);
         }
+        if record.name == crate::features::RECORDS {
+            self.set_groups_active(level >= crate::features::GROUP_ACL_RECORD_LEVEL);
+        }
         Ok(())
     }
 

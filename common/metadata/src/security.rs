@@ -119,9 +119,14 @@ impl Image {
         self.security.acl_ids.get(binding).copied()
     }
 
-    /// A hash of all ACLs; 0 without any. A cached permission is valid while it stays the same.
+    /// Whether the groups of a caller count in ACLs.
+    pub fn are_groups_active(&self) -> bool {
+        self.security.acl_index.are_groups_active
+    }
+
+    /// A hash of all ACLs, and of whether groups count in them; 0 without any ACL. A cached permission is valid while it stays the same.
     pub fn acls_version(&self) -> u64 {
-        self.security.acls_version
+        self.security.acls_version ^ u64::from(self.are_groups_active() && !self.security.acls.is_empty())
     }
 
     pub fn has_same_acls(&self, other: &Self) -> bool {

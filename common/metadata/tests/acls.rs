@@ -13,7 +13,9 @@ use std::time::Instant;
 
 use odradek_common::security::AclPermission::{Allow, Deny};
 use odradek_common::security::PatternKind::{Literal, Prefixed};
-use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, PatternKind, Resource, ResourceKind};
+use odradek_common::security::{
+    AclBinding, AclPermission, Identity, Operation, PatternKind, Resource, ResourceKind, UserGroups,
+};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -90,7 +92,8 @@ const NAMES: [&str; 9] = ["a", "ab", "abb", "abc", "ac", "b", "ba", "*", "hard"]
 
 struct Model<'a> {
     acls: &'a [AclBinding],
-    principal: &'a str,
+    /// Those that name the caller, besides `User:*`.
+    principals: Vec<&'a str>,
     /// An index into `ADDRESSES`.
     address: usize,
     is_open: bool,
@@ -98,7 +101,7 @@ struct Model<'a> {
 
 impl Model<'_> {
     fn concerns(&self, acl: &AclBinding) -> bool {
-        [self.principal, "User:*"].contains(&&*acl.principal)
+        (*acl.principal == *"User:*" || self.principals.contains(&&*acl.principal))
             && HOSTS.iter().any(|(host, matched)| **host == *acl.host && matched[self.address])
     }
 
@@ -141,7 +144,7 @@ impl Model<'_> {
 
 fn any_acl() -> impl Strategy<Value = AclBinding> {
     let kinds = select(&[ResourceKind::Topic, ResourceKind::Topic, ResourceKind::Topic, ResourceKind::Group][..]);
-    let principals = select(&["User:alice", "User:*", "User:bob", "Group:*"][..]);
+    let principals = select(&["User:alice", "User:*", "User:bob", "Group:*", "Group:a", "Group:b", "Group:c"][..]);
     let operations = prop_oneof![Just(Operation::Write), select(Operation::ALL)];
     let entry = (select(&[Allow, Allow, Deny][..]), principals, select(&HOSTS[..]), operations);
     (kinds, select(PatternKind::ALL), select(&NAMES[..]), entry).prop_map(
@@ -157,7 +160,9 @@ proptest! {
     #[test]
     fn decisions_agree_with_a_scan_of_all_acls(
         toggled in prop::collection::vec((any_acl(), any::<bool>()), 0..40),
-        principal in select(&["User:alice", "Group:alice"][..]),
+        principal in select(&["User:alice", "Group:alice", "Group:a"][..]),
+        groups in prop::sample::subsequence(vec!["Group:a", "Group:b", "Group:bob"], 0..=3),
+        are_groups_active in prop::bool::weighted(0.8),
         at in 0..ADDRESSES.len(),
         is_open in any::<bool>(),
     ) {
@@ -169,9 +174,14 @@ proptest! {
         prop_assert_eq!(&index, &index_of(&acls), "the history leaves no trace");
         prop_assert_eq!(&before, &index_of(toggled.keys()), "a clone does not change");
 
-        let model = Model { acls: &acls, principal, address: at, is_open };
+        index.are_groups_active = are_groups_active;
+        let mut principals = if are_groups_active { groups.clone() } else { Vec::new() };
+        principals.extend((!are_groups_active || principal.starts_with("User:")).then_some(principal));
+        let model = Model { acls: &acls, principals, address: at, is_open };
+        let groups = UserGroups::of_names(groups.iter().map(|group| &group["Group:".len()..]));
+        let identity = Identity { groups, ..Identity::of_principal(principal) };
         let policy = AclPolicy { is_open_without_acls: is_open, ..AclPolicy::default() };
-        let caller = Caller { identity: &Identity::of_principal(principal), address: address(ADDRESSES[at]) };
+        let caller = Caller { identity: &identity, address: address(ADDRESSES[at]) };
         for name in NAMES.into_iter().chain(["", "abcd", "c"]) {
             for resource in [Resource::Topic(name), Resource::Group(name)] {
                 for operation in resource.kind().operations() {
@@ -182,6 +192,26 @@ proptest! {
         }
         prop_assert_eq!(policy.may_write_some_topic(&index, caller), model.may_write_some_topic());
     }
+}
+
+#[test]
+fn a_decision_for_many_groups_allocates_nothing() {
+    let team = |number| format!("team-{number}");
+    let acls = (0..500).map(|number| {
+        acl(Allow, &format!("Group:{}", team(number)), "*", Operation::Write, &format!("{}....", team(number)))
+    });
+    let mut index = index_of(&Vec::from_iter(acls));
+    index.insert(&acl(Deny, "Group:team-3", "*", Operation::All, "team-7.secret"));
+    index.are_groups_active = true;
+    let identity = Identity { groups: UserGroups::of_names((0..200).map(team)), ..Identity::of_user("alice") };
+    let caller = Caller { identity: &identity, address: address("::1") };
+    let policy = AclPolicy::default();
+    let allows = |topic| policy.decide(&index, caller, Operation::Write, Resource::Topic(topic)).is_allowed();
+    let bytes = allocated_bytes(|| {
+        assert_eq!(["team-7.orders", "team-7.secret", "team-200.orders"].map(allows), [true, false, false]);
+        assert!(policy.may_write_some_topic(&index, caller));
+    });
+    assert_eq!(bytes, 0);
 }
 
 #[test]

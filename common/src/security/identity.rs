@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::UserGroups;
 use crate::config::AddressError;
 
 /// The principal of a connection without authentication.
@@ -17,6 +18,8 @@ pub const ANONYMOUS: &str = "User:ANONYMOUS";
 pub struct Identity {
     /// As `User:alice`.
     pub principal: Arc<str>,
+    /// Empty unless the caller logged in with a bearer token that names groups.
+    pub groups: UserGroups,
     /// The node that the caller's certificate names. Set only with `odradek.node.certificates=true`.
     pub node: Option<NodeName>,
     /// The caller logged in with a delegation token of this principal.
@@ -34,7 +37,7 @@ impl Identity {
     }
 
     pub fn of_principal(principal: &str) -> Self {
-        Self { principal: principal.into(), node: None, is_by_token: false }
+        Self { principal: principal.into(), groups: UserGroups::default(), node: None, is_by_token: false }
     }
 
     /// The principal without its type. Quotas are assigned by this name.

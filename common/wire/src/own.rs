@@ -43,6 +43,13 @@ pub const CONTROLLER_ADDRESSES: u32 = 10_060;
 /// In ApiVersions, from a super user to a broker: the operator for whom the connection acts from now on, as the UTF-8 text
 /// `ADDRESS PRINCIPAL`. A broker that agrees returns the same field.
 pub const ON_BEHALF_OF: u32 = 10_007;
+/// Beside [`ON_BEHALF_OF`], and returned in the same way: the names of that operator's groups, as [`texts_field`] writes them.
+pub const ON_BEHALF_OF_GROUPS: u32 = 10_008;
+/// In DescribeCluster, to a broker. The response has the client's principal and then the names of its groups, as [`texts_field`]
+/// writes them.
+pub const OWN_PRINCIPALS: u32 = 10_009;
+/// In the response to [`OWN_PRINCIPALS`], without content: the cluster's record level lets groups count in ACLs.
+pub const GROUPS_ACTIVE: u32 = 10_015;
 /// In a record of `__transaction_state`: the previous producer epoch, one number, if the same producer was assigned the
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
@@ -179,6 +186,28 @@ pub fn on_behalf(field: &[u8]) -> Option<(IpAddr, &str)> {
     Some((address.parse().ok()?, principal)).filter(|_| principal.contains(':'))
 }
 
+/// Creates a field with UTF-8 texts, each after its length as a big-endian `u32`.
+pub fn texts_field<'a>(tag: u32, texts: impl IntoIterator<Item = &'a str>) -> RawTaggedField {
+    let mut data = BytesMut::new();
+    for text in texts {
+        data.put_u32(text.len() as u32);
+        data.put_slice(text.as_bytes());
+    }
+    RawTaggedField { tag, data: data.freeze() }
+}
+
+/// Decodes the texts of a field. `None` if one is malformed, or if there are more than `count_max`.
+pub fn texts(mut field: &[u8], count_max: usize) -> Option<Vec<&str>> {
+    let mut texts = Vec::new();
+    while !field.is_empty() && texts.len() < count_max {
+        let (length, rest) = field.split_first_chunk()?;
+        let (text, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        texts.push(str::from_utf8(text).ok()?);
+        field = rest;
+    }
+    field.is_empty().then_some(texts)
+}
+
 /// Creates the request's field [`SHARE_DELAYS`].
 pub fn share_delays_field<'a>(groups: impl IntoIterator<Item = (&'a str, i64)>) -> RawTaggedField {
     let mut data = BytesMut::new();
@@ -236,6 +265,17 @@ mod tests {
         for wrong in [&b""[..], b"User:alice", b"host User:alice", b"::1 alice", b"::1 User:\xff"] {
             assert_eq!(on_behalf(wrong), None, "{wrong:?}");
         }
+    }
+
+    #[test]
+    fn texts_are_decoded_whole_or_not_at_all() {
+        let field = texts_field(ON_BEHALF_OF_GROUPS, ["a b", "", "é"]).data;
+        assert_eq!(field, b"\0\0\0\x03a b\0\0\0\0\0\0\0\x02\xc3\xa9"[..]);
+        assert_eq!(texts(&field, 3), Some(vec!["a b", "", "é"]));
+        assert_eq!(texts(&field, 2), None);
+        let whole = Vec::from_iter((0..field.len()).filter(|end| texts(&field[..*end], 3).is_some()));
+        assert_eq!(whole, [0, 7, 11]);
+        assert_eq!(texts(b"\0\0\0\x01\xff", 3), None);
     }
 
     #[test]

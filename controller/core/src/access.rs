@@ -13,7 +13,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::api_error::ApiError;
 use odradek_common::dead_letters::GROUP_TOPIC_CONFIG;
-use odradek_common::security::{Identity, Operation, Resource, ResourceKind};
+use odradek_common::security::{Identity, Operation, Resource, ResourceKind, UserGroups};
 use odradek_metadata::acls::{AclPolicy, Caller, Denial, ForwardedSender, Verdict};
 use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, ResourceType};
@@ -76,6 +76,7 @@ impl Access {
         let Some(sender) = sender else { return Self::new(policy, Identity::anonymous(), unknown) };
         let identity = Identity {
             principal: sender.principal.as_str().into(),
+            groups: UserGroups::of_names(&sender.groups),
             node: sender.node.parse().ok(),
             is_by_token: sender.is_by_token,
         };

@@ -71,9 +71,10 @@ impl<C: SessionCell> FetchContext<C> {
             let before = (session.connection, session.partitions.len());
             session.connection = request.connection;
             if session.reader != request.reader || session.is_privileged != request.is_follower {
-                session.reader = request.reader;
                 session.is_set_complete = false;
             }
+            // Also an equal one: the next request then shares its groups, which spares their comparison.
+            session.reader = request.reader;
             let (named, forgotten) = session.update(each_once(request.partitions), &request.forgotten);
             if session.partitions.is_empty() {
                 *open = None;

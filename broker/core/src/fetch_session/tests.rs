@@ -28,7 +28,12 @@ fn wanted(partition: i32, offset: i64) -> RequestedPartition {
 }
 
 fn reader(principal: &str, acl_changes: u64) -> SessionReader {
-    SessionReader { principal: principal.into(), address: [127, 0, 0, 1].into(), acl_changes }
+    SessionReader {
+        principal: principal.into(),
+        groups: Default::default(),
+        address: [127, 0, 0, 1].into(),
+        acl_changes,
+    }
 }
 
 fn request(session_id: i32, session_epoch: i32, partitions: Vec<RequestedPartition>) -> SessionRequest {

@@ -132,7 +132,12 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
         uses_topic_ids: true,
         is_follower: true,
         connection,
-        reader: SessionReader { principal: "User:broker".into(), address: [127, 0, 0, 1].into(), acl_changes: 0 },
+        reader: SessionReader {
+            principal: "User:broker".into(),
+            groups: Default::default(),
+            address: [127, 0, 0, 1].into(),
+            acl_changes: 0,
+        },
         partitions: request
             .topics
             .iter()

@@ -479,6 +479,7 @@ impl LivenessStream {
             whole_last_replicas,
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
+            groups_claims: Vec::new(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),

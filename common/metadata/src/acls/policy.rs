@@ -5,6 +5,8 @@
 //! 3. A matching ALLOW permits. READ, WRITE, DELETE and ALTER imply DESCRIBE, and ALTER_CONFIGS implies DESCRIBE_CONFIGS.
 //! 4. A resource that no ACL of any principal matches is open with `allow.everyone.if.no.acl.found`. All others are closed.
 //!
+//! An ACL matches by the caller's own principal, by `User:*`, or by one of its groups. All three have the same rank.
+//!
 //! The certificates of nodes have their rights before the second rule, so that no ACL can stop replication.
 
 use std::collections::BTreeSet;
@@ -17,7 +19,7 @@ use odradek_common::security::{
 };
 
 use super::hosts::{HostKey, range_text};
-use super::{ANY_NAME, AclIndex, KindAcls, OperationAcls, PatternAcls};
+use super::{ANY_NAME, AclIndex, CallerPrincipals, KindAcls, OperationAcls, PatternAcls};
 
 /// The subject of a decision.
 #[derive(Clone, Copy, Debug)]
@@ -91,8 +93,9 @@ impl AclPolicy {
         if caller.identity.node.is_some_and(|node| node.kind == NodeKind::Broker) && brokers_need(operation, resource) {
             return Verdict::Broker;
         }
+        let principals = CallerPrincipals::of(caller.identity, acls);
         let acls = acls.of_kind(resource.kind());
-        if let Some(acl) = acls.and_then(|acls| deciding_acl(acls, caller, operation, resource)) {
+        if let Some(acl) = acls.and_then(|acls| deciding_acl(acls, principals, caller.address, operation, resource)) {
             return Verdict::Acl(acl);
         }
         let has_no_acl = || acls.is_none_or(|acls| acls.counts.matching(resource.name()).next().is_none());
@@ -105,17 +108,20 @@ impl AclPolicy {
         if self.decide(acls, caller, Operation::Write, Resource::Topic("hardcode")).is_allowed() {
             return true;
         }
+        let principals = CallerPrincipals::of(caller.identity, acls);
         let Some(acls) = acls.of_kind(ResourceKind::Topic) else { return false };
         let address = HostKey::of_address(caller.address);
-        let of_caller = acls.of_principal(&caller.identity.principal).map(|(_, acls)| acls);
-        let with = |permission| {
-            of_caller.clone().filter(move |acls| acls.permission == permission && acls.covers(Operation::Write))
-        };
+        let is_about_writes =
+            |acls: &OperationAcls, permission| acls.permission == permission && acls.covers(Operation::Write);
         let is_for_host = |(_, acls): &(PatternKind, &PatternAcls)| acls.range_of(&address).is_some();
-        let allowed = with(AclPermission::Allow).flat_map(|acls| acls.patterns.all()).filter(is_for_host);
+        let grants =
+            acls.of_principals(principals.all()).filter(|(_, acls)| is_about_writes(acls, AclPermission::Allow));
+        let allowed = grants.flat_map(|(_, acls)| acls.patterns.all()).filter(is_for_host);
         let mut patterns = allowed.map(|(pattern, acls)| (pattern, &*acls.name));
         patterns.any(|allowed| {
-            let denied = with(AclPermission::Deny).flat_map(|acls| acls.patterns.matching(allowed.1));
+            let of_caller = acls.of_principals(acls.principals_at(principals, allowed.1));
+            let denials = of_caller.filter(|(_, acls)| is_about_writes(acls, AclPermission::Deny));
+            let denied = denials.flat_map(|(_, acls)| acls.patterns.matching(allowed.1));
             !denied.filter(is_for_host).any(|(pattern, acls)| cancels((pattern, &acls.name), allowed))
         })
     }
@@ -133,31 +139,36 @@ fn brokers_need(operation: Operation, resource: Resource<'_>) -> bool {
 
 fn deciding_acl<'a>(
     acls: &'a KindAcls,
-    caller: Caller<'_>,
+    principals: CallerPrincipals<'_>,
+    address: IpAddr,
     operation: Operation,
     resource: Resource<'_>,
 ) -> Option<MatchedAcl<'a>> {
-    let address = HostKey::of_address(caller.address);
-    let of_caller = acls.of_principal(&caller.identity.principal);
-    let first = |permission| {
-        let mut relevant =
-            of_caller.clone().filter(|(_, acls)| acls.permission == permission && acls.covers(operation));
-        relevant.find_map(|(principal, acls)| {
-            acls.patterns.matching(resource.name()).find_map(|(pattern, found)| {
-                Some(MatchedAcl {
-                    host_key_length: found.range_of(&address)?,
-                    kind: resource.kind(),
-                    name: &found.name,
-                    pattern,
-                    principal,
-                    address: caller.address,
-                    operation: acls.operation,
-                    permission,
-                })
+    let host = HostKey::of_address(address);
+    let mut grant = None;
+    for (principal, of_operation) in acls.of_principals(acls.principals_at(principals, resource.name())) {
+        let is_denial = of_operation.permission == AclPermission::Deny;
+        if !of_operation.covers(operation) || (grant.is_some() && !is_denial) {
+            continue;
+        }
+        let matched = of_operation.patterns.matching(resource.name()).find_map(|(pattern, found)| {
+            Some(MatchedAcl {
+                host_key_length: found.range_of(&host)?,
+                kind: resource.kind(),
+                name: &found.name,
+                pattern,
+                principal,
+                address,
+                operation: of_operation.operation,
+                permission: of_operation.permission,
             })
-        })
-    };
-    first(AclPermission::Deny).or_else(|| first(AclPermission::Allow))
+        });
+        if is_denial && matched.is_some() {
+            return matched;
+        }
+        grant = grant.or(matched);
+    }
+    grant
 }
 
 /// Whether a denied pattern, which matches the name of an allowed pattern, also matches all other names of that pattern.

@@ -27,6 +27,10 @@ impl Image {
         tables.is_in_use = true;
         Ok(())
     }
+
+    pub(crate) fn set_groups_active(&mut self, are_active: bool) {
+        Arc::make_mut(&mut self.security).acl_index.are_groups_active = are_active;
+    }
 }
 
 impl SecurityTables {

@@ -241,7 +241,7 @@ impl AuditLine {
     }
 
     fn identity(self, identity: &Identity) -> Self {
-        let mut line = self.text("principal", &identity.principal);
+        let mut line = self.text("principal", &identity.principal).list("groups", identity.groups.names());
         if identity.is_by_token {
             line.0 += r#","by_token":true"#;
         }

@@ -88,6 +88,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
         refused: api.steward.refusals.recent(world.instant()),
         node_conditions: quorum::node_conditions(world, node),
+        groups_claims: Vec::new(),
         remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
         remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),
         remote_backup_timestamp_ms: node.view.image().last_backup_at().map_or(0, |time| time.0),
