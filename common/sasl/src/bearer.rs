@@ -2,6 +2,7 @@
 //!
 //! A server responds to a bad token with a status in JSON. The client acknowledges the status, and the login then fails.
 
+mod groups;
 mod jwt;
 mod keys;
 #[cfg(test)]

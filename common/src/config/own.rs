@@ -547,6 +547,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "How long a deleted topic can be restored. A broker removes its records earlier if the disk needs the space. 0 \
          removes them with the topic. The controllers read it from their file, or from the dynamic configs of all brokers.",
     ),
+    own(
+        "sasl.oauthbearer.groups.claim.name",
+        ConfigType::String,
+        "",
+        "",
+        "The claim of an OAuth token that lists the user's groups, which ACLs name as Group:NAME. A leading / makes it a \
+         JSON pointer, as in /realm_access/roles. If empty, users have no groups.",
+    ),
     of_dialing(
         "ssl.client.key.password",
         ConfigType::Password,

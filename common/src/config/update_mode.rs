@@ -200,9 +200,12 @@ pub fn update_mode(name: &str) -> Option<UpdateMode> {
 
 /// Security configs that only the file can set, also for a single listener. With the first ones, a client could make the broker
 /// send its secrets or a file to any host. The next ones restrict dynamic changes. Revocation lists must apply from the
-/// first connection on.
+/// first connection on. The claim with the groups decides whom ACLs match.
 fn is_fixed(name: &str) -> bool {
-    name.ends_with(".url") || name.ends_with(".file") || name.starts_with("ssl.allow.") || name == "ssl.crl.location"
+    name.ends_with(".url")
+        || name.ends_with(".file")
+        || name.starts_with("ssl.allow.")
+        || matches!(name, "ssl.crl.location" | "sasl.oauthbearer.groups.claim.name")
 }
 
 /// As `broker_definition`, including the configs that can only be set in the metadata, and those with a prefix.

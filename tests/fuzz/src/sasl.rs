@@ -87,6 +87,7 @@ pub fn jwt(data: &[u8]) {
     let rules = UnsecuredRules {
         subject_claim: "sub".into(),
         scope_claim: "scope".into(),
+        groups_claim: Some("/a/groups".into()),
         required_scopes: vec!["s".into()],
         clock_skew: Duration::from_secs(1),
     };
@@ -115,6 +116,7 @@ fn assert_refused(jwt: &Jwt<'_>, keys: &KeySet) {
         clock_skew: Duration::ZERO,
         subject_claim: "sub".into(),
         scope_claim: "scope".into(),
+        groups_claim: None,
     };
     assert!(jwt.verify(keys, &rules, Timestamp(1000)).is_err(), "a token without a valid signature");
 }

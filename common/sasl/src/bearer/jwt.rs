@@ -1,15 +1,20 @@
 //! JSON Web Tokens (RFC 7519), and the checks of Kafka's `BrokerJwtValidator`.
+//!
+//! The claims are checked here, because `jsonwebtoken` reads the system's clock for that, and knows no unsigned tokens.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, AlgorithmFamily};
+use odradek_common::security::UserGroups;
 use odradek_common::time::Timestamp;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use super::keys::{Algorithm, KeySet};
+use super::groups::groups_in;
+use super::keys::KeySet;
 
 /// Longer tokens are refused before they are decoded.
 const TOKEN_BYTES_MAX: usize = 1 << 20;
@@ -18,6 +23,7 @@ const TOKEN_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bearer {
     pub user: String,
+    pub groups: UserGroups,
     /// The token's expiry. For a token that is valid only by the allowed clock skew, the end of that allowance.
     pub expires_at: Timestamp,
 }
@@ -31,6 +37,10 @@ pub struct BearerRefusal {
 }
 
 impl BearerRefusal {
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), required_scope: None }
+    }
+
     /// The server's response, in Kafka's spelling.
     pub fn status(&self) -> String {
         match &self.required_scope {
@@ -41,7 +51,7 @@ impl BearerRefusal {
 }
 
 pub(super) fn refusal(reason: impl Into<String>) -> BearerRefusal {
-    BearerRefusal { reason: reason.into(), required_scope: None }
+    BearerRefusal::new(reason)
 }
 
 /// The requirements for signed tokens.
@@ -54,12 +64,15 @@ pub struct SignedRules {
     pub clock_skew: Duration,
     pub subject_claim: String,
     pub scope_claim: String,
+    /// `None`: holders have no groups.
+    pub groups_claim: Option<String>,
 }
 
 /// A decoded token. Nothing in it is verified.
 pub struct Jwt<'a> {
     header: Map<String, Value>,
-    claims: Map<String, Value>,
+    /// Invariant: an object.
+    pub(super) claims: Value,
     signed: &'a str,
     pub(super) signature: Vec<u8>,
 }
@@ -73,10 +86,11 @@ impl<'a> Jwt<'a> {
     }
 
     fn of_text(token: &'a str) -> Option<Self> {
-        let object = |part| serde_json::from_slice(&decode(part)?).ok();
+        let object = |part| serde_json::from_slice::<Map<String, Value>>(&decode(part)?).ok();
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        Some(Self { header: object(header)?, claims: object(claims)?, signed, signature: decode(signature)? })
+        let claims = Value::Object(object(claims)?);
+        Some(Self { header: object(header)?, claims, signed, signature: decode(signature)? })
     }
 
     pub fn key_id(&self) -> Option<&str> {
@@ -112,26 +126,37 @@ impl<'a> Jwt<'a> {
                 )));
             }
         }
-        let mut scopes = BTreeSet::new();
-        if self.texts(&rules.scope_claim)?.iter().any(|scope| scope.trim().is_empty() || !scopes.insert(scope.trim())) {
-            return Err(refusal(format!("the claim `{}` has an empty or repeated value", rules.scope_claim)));
+        self.check_scopes(&rules.scope_claim)?;
+        let user = self.user(&rules.subject_claim)?.trim().to_owned();
+        Ok(Bearer { user, groups: groups_in(&self.claims, rules.groups_claim.as_deref())?, expires_at })
+    }
+
+    fn check_scopes(&self, claim: &str) -> Result<(), BearerRefusal> {
+        // Keycloak writes an empty text for a token without scopes.
+        if self.text(claim).is_some() {
+            return Ok(());
         }
-        Ok(Bearer { user: self.user(&rules.subject_claim)?.trim().to_owned(), expires_at })
+        let mut scopes = BTreeSet::new();
+        if self.texts(claim)?.iter().any(|scope| scope.trim().is_empty() || !scopes.insert(scope.trim())) {
+            return Err(refusal(format!("the claim `{claim}` has an empty or repeated value")));
+        }
+        Ok(())
     }
 
     fn check_signature(&self, keys: &KeySet) -> Result<(), BearerRefusal> {
-        if Algorithm::named(self.algorithm()).is_none() {
+        let algorithm = self.algorithm().parse::<Algorithm>().ok();
+        let Some(algorithm) = algorithm.filter(|algorithm| algorithm.family() != AlgorithmFamily::Hmac) else {
             return Err(refusal(
                 "the token's algorithm is none of RS256 to RS512, PS256 to PS512, ES256, ES384, EdDSA",
             ));
-        }
+        };
         if self.header.contains_key("crit") {
             return Err(refusal("the token has critical headers"));
         }
         if self.key_id().is_some_and(|id| !keys.has_key(id)) {
             return Err(refusal("the JWKS has no key with the token's `kid`"));
         }
-        if !keys.verifies(self.key_id(), self.algorithm(), self.signed.as_bytes(), &self.signature) {
+        if !keys.verifies(self.key_id(), algorithm, self.signed.as_bytes(), &self.signature) {
             return Err(refusal("the token's signature is wrong"));
         }
         Ok(())
@@ -159,14 +184,8 @@ impl<'a> Jwt<'a> {
         self.claims.get(claim)?.as_str()
     }
 
-    /// Reads a claim that is absent, a text or a list of texts.
     pub(super) fn texts(&self, claim: &str) -> Result<Vec<&str>, BearerRefusal> {
-        let texts = match self.claims.get(claim) {
-            None | Some(Value::Null) => Some(Vec::new()),
-            Some(Value::Array(values)) => values.iter().map(Value::as_str).collect(),
-            Some(value) => value.as_str().map(|text| vec![text]),
-        };
-        texts.ok_or_else(|| refusal(format!("the claim `{claim}` is neither a text nor a list of texts")))
+        texts_in(self.claims.get(claim), claim)
     }
 
     pub(super) fn time(&self, claim: &str) -> Result<Option<Timestamp>, BearerRefusal> {
@@ -177,6 +196,16 @@ impl<'a> Jwt<'a> {
             _ => Err(refusal(format!("the claim `{claim}` is not a time in seconds"))),
         }
     }
+}
+
+/// Reads a claim that is absent, a text or a list of texts.
+pub(super) fn texts_in<'a>(value: Option<&'a Value>, claim: &str) -> Result<Vec<&'a str>, BearerRefusal> {
+    let texts = match value {
+        None | Some(Value::Null) => Some(Vec::new()),
+        Some(Value::Array(values)) => values.iter().map(Value::as_str).collect(),
+        Some(value) => value.as_str().map(|text| vec![text]),
+    };
+    texts.ok_or_else(|| refusal(format!("the claim `{claim}` is neither a text nor a list of texts")))
 }
 
 pub(super) fn later(time: Timestamp, by: Duration) -> Timestamp {

@@ -1,9 +1,12 @@
-//! An identity provider's public keys (JWKS, RFC 7517), and the signatures that they verify (RFC 7518, RFC 8037).
+//! An identity provider's public keys (JWKS, RFC 7517). The crate `jsonwebtoken` reads them, and verifies signatures.
 //!
-//! Only asymmetric algorithms exist here, and each is bound to its kind of key. A token therefore cannot choose `none`, or an
-//! HMAC with a public key as the secret.
+//! A key has only the asymmetric algorithms of its kind. A token therefore cannot choose `none`, or an HMAC with a public key
+//! as the secret.
 
-use aws_lc_rs::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, crypto};
 use serde_json::Value;
 
 use super::jwt::decode;
@@ -13,43 +16,14 @@ use crate::SaslError;
 const TRIED_KEYS_MAX: usize = 8;
 
 /// The keys for signatures.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct KeySet(Vec<PublicKey>);
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 struct PublicKey {
-    id: Option<String>,
-    algorithm: Option<String>,
-    material: KeyMaterial,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum KeyMaterial {
-    Rsa { modulus: Vec<u8>, exponent: Vec<u8> },
-    Point { curve: &'static str, bytes: Vec<u8> },
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Algorithm {
-    Rsa(&'static RsaParameters),
-    Curve(&'static str, &'static dyn VerificationAlgorithm),
-}
-
-impl Algorithm {
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "RS256" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA256),
-            "PS384" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA384),
-            "PS512" => Self::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
-            "ES256" => Self::Curve("P-256", &signature::ECDSA_P256_SHA256_FIXED),
-            "ES384" => Self::Curve("P-384", &signature::ECDSA_P384_SHA384_FIXED),
-            "EdDSA" => Self::Curve("Ed25519", &signature::ED25519),
-            _ => return None,
-        })
-    }
+    jwk: Jwk,
+    algorithms: Vec<Algorithm>,
+    material: DecodingKey,
 }
 
 impl KeySet {
@@ -73,56 +47,71 @@ impl KeySet {
     }
 
     pub fn has_key(&self, id: &str) -> bool {
-        self.0.iter().any(|key| key.id.as_deref() == Some(id))
+        self.0.iter().any(|key| key.id() == Some(id))
     }
 
-    pub(super) fn verifies(&self, key_id: Option<&str>, algorithm_name: &str, signed: &[u8], signature: &[u8]) -> bool {
-        let Some(algorithm) = Algorithm::named(algorithm_name) else { return false };
-        let keys = self.0.iter().filter(|key| key_id.is_none() || key.id.as_deref() == key_id);
-        let keys = keys.filter(|key| key.algorithm.as_deref().is_none_or(|name| name == algorithm_name));
-        let outcomes = keys.filter_map(|key| match (&key.material, algorithm) {
-            (KeyMaterial::Rsa { modulus, exponent }, Algorithm::Rsa(parameters)) => {
-                Some(RsaPublicKeyComponents { n: modulus, e: exponent }.verify(parameters, signed, signature))
-            }
-            (KeyMaterial::Point { curve, bytes }, Algorithm::Curve(needed, verifier)) if *curve == needed => {
-                Some(UnparsedPublicKey::new(verifier, bytes).verify(signed, signature))
-            }
-            _ => None,
-        });
-        outcomes.take(TRIED_KEYS_MAX).any(|outcome| outcome.is_ok())
+    pub(super) fn verifies(&self, key_id: Option<&str>, algorithm: Algorithm, signed: &[u8], signature: &[u8]) -> bool {
+        let signature = URL_SAFE_NO_PAD.encode(signature);
+        let keys = self.0.iter().filter(|key| key_id.is_none() || key.id() == key_id);
+        let mut keys = keys.filter(|key| key.algorithms.contains(&algorithm)).take(TRIED_KEYS_MAX);
+        keys.any(|key| crypto::verify(&signature, signed, &key.material, algorithm).unwrap_or(false))
     }
 }
 
 impl PublicKey {
     fn of_json(key: &Value) -> Option<Self> {
-        let text = |name: &str| key.get(name).and_then(Value::as_str);
-        // Some providers write numbers with a sign byte, and others without leading zeros.
-        let number = |name: &str| Some(decode(text(name)?)?.into_iter().skip_while(|byte| *byte == 0).collect());
-        let point = |curve, width: usize| {
-            let mut bytes = vec![4];
-            for name in ["x", "y"] {
-                let coordinate: Vec<u8> = number(name)?;
-                bytes.resize(bytes.len() + width.checked_sub(coordinate.len())?, 0);
-                bytes.extend(coordinate);
-            }
-            Some(KeyMaterial::Point { curve, bytes })
-        };
-        let operations = key.get("key_ops").and_then(Value::as_array);
-        if text("use").is_some_and(|purpose| purpose != "sig")
-            || operations.is_some_and(|operations| operations.iter().all(|operation| operation != "verify"))
+        let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
+        let common = &jwk.common;
+        if common.public_key_use.as_ref().is_some_and(|purpose| *purpose != PublicKeyUse::Signature)
+            || common.key_operations.as_ref().is_some_and(|operations| !operations.contains(&KeyOperations::Verify))
         {
             return None;
         }
-        let material = match (text("kty")?, text("crv")) {
-            ("RSA", _) => KeyMaterial::Rsa {
-                modulus: number("n").filter(|modulus: &Vec<u8>| (256..=1024).contains(&modulus.len()))?,
-                exponent: number("e")?,
-            },
-            ("EC", Some("P-256")) => point("P-256", 32)?,
-            ("EC", Some("P-384")) => point("P-384", 48)?,
-            ("OKP", Some("Ed25519")) => KeyMaterial::Point { curve: "Ed25519", bytes: decode(text("x")?)? },
-            _ => return None,
-        };
-        Some(Self { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material })
+        let (mut algorithms, material) = material_of(&jwk.algorithm)?;
+        algorithms.retain(|algorithm| common.key_algorithm.is_none_or(|only| only == KeyAlgorithm::from(*algorithm)));
+        (!algorithms.is_empty()).then_some(Self { jwk, algorithms, material })
     }
+
+    fn id(&self) -> Option<&str> {
+        self.jwk.common.key_id.as_deref()
+    }
+}
+
+impl PartialEq for PublicKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.jwk == other.jwk
+    }
+}
+
+/// `DecodingKey::from_jwk` would take secret keys, and would not take the numbers of all providers.
+fn material_of(parameters: &AlgorithmParameters) -> Option<(Vec<Algorithm>, DecodingKey)> {
+    match parameters {
+        AlgorithmParameters::RSA(key) => {
+            let modulus = number(&key.n).filter(|modulus| (256..=1024).contains(&modulus.len()))?;
+            let material = DecodingKey::from_rsa_raw_components(&modulus, &number(&key.e)?);
+            Some((AlgorithmFamily::Rsa.algorithms().to_vec(), material))
+        }
+        AlgorithmParameters::EllipticCurve(key) => {
+            let (algorithm, width) = match key.curve {
+                EllipticCurve::P256 => (Algorithm::ES256, 32_usize),
+                EllipticCurve::P384 => (Algorithm::ES384, 48),
+                _ => return None,
+            };
+            let mut point = vec![4];
+            for coordinate in [number(&key.x)?, number(&key.y)?] {
+                point.resize(point.len() + width.checked_sub(coordinate.len())?, 0);
+                point.extend(coordinate);
+            }
+            Some((vec![algorithm], DecodingKey::from_ec_der(&point)))
+        }
+        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+            Some((vec![Algorithm::EdDSA], DecodingKey::from_ed_der(&decode(&key.x)?)))
+        }
+        _ => None,
+    }
+}
+
+/// Some providers write numbers with a sign byte, and others without leading zeros.
+fn number(text: &str) -> Option<Vec<u8>> {
+    Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

@@ -6,6 +6,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair, RsaPublicKeyComponents};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use odradek_common::security::UserGroups;
 use odradek_common::time::Timestamp;
 use serde_json::{Value, json};
 
@@ -60,13 +61,22 @@ fn claims(changes: Value) -> Value {
     claims
 }
 
+fn alice(expires_at: i64) -> Bearer {
+    Bearer { user: "alice".into(), groups: UserGroups::default(), expires_at: Timestamp(expires_at) }
+}
+
 fn verify(key: &Value, token: &str) -> Result<Bearer, String> {
+    verify_with(key, token, None)
+}
+
+fn verify_with(key: &Value, token: &str, groups_claim: Option<&str>) -> Result<Bearer, String> {
     let rules = SignedRules {
         issuer: Some("idp".into()),
         audiences: vec!["other".into(), "kafka".into()],
         clock_skew: Duration::from_secs(30),
         subject_claim: "sub".into(),
         scope_claim: "scope".into(),
+        groups_claim: groups_claim.map(str::to_owned),
     };
     let keys = json!({"keys": [{"kty": "oct", "kid": "one", "k": "c2VjcmV0"}, key]}).to_string();
     let keys = KeySet::parse(keys.as_bytes()).map_err(|error| error.to_string())?;
@@ -78,7 +88,7 @@ fn each_algorithm_verifies_its_own_claims_only() {
     for algorithm in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"] {
         for header in [json!({"alg": algorithm, "kid": "one"}), json!({"alg": algorithm})] {
             let (key, token) = signed(&header, &claims(json!({})));
-            assert_eq!(verify(&key, &token), Ok(Bearer { user: "alice".into(), expires_at: Timestamp(2_000_000) }));
+            assert_eq!(verify(&key, &token), Ok(alice(2_000_000)));
             let parts: Vec<&str> = token.split('.').collect();
             let changed = format!("{}.{}.{}", parts[0], encode(claims(json!({"sub": "admin"})).to_string()), parts[2]);
             assert_eq!(verify(&key, &changed).unwrap_err(), "the token's signature is wrong");
@@ -120,6 +130,8 @@ fn a_token_cannot_choose_its_verification() {
 fn claims_are_checked_as_by_kafka() {
     for (changes, expected) in [
         (json!({"aud": ["x", "kafka"], "scope": ["a", "b"], "nbf": 1030}), Ok(2_000_000)),
+        (json!({"scope": ""}), Ok(2_000_000)),
+        (json!({"groups": 1, "hasgroups": true}), Ok(2_000_000)),
         (json!({"exp": 971}), Ok(1_001_000)),
         (json!({"exp": 1e300}), Ok(i64::MAX)),
         (json!({"exp": 970}), Err("expired")),
@@ -134,6 +146,7 @@ fn claims_are_checked_as_by_kafka() {
         (json!({"sub": " "}), Err("no user")),
         (json!({"sub": 1}), Err("no user")),
         (json!({"scope": ["a", "a "]}), Err("repeated")),
+        (json!({"scope": 1}), Err("neither a text")),
     ] {
         let (key, token) = signed(&json!({"alg": "EdDSA"}), &claims(changes.clone()));
         match (verify(&key, &token), expected) {
@@ -145,17 +158,51 @@ fn claims_are_checked_as_by_kafka() {
 }
 
 #[test]
+fn groups_are_taken_whole_or_not_at_all() {
+    let many = |count: usize| Vec::from_iter((0..count).map(|number| number.to_string()));
+    let most = many(1000);
+    let most = Vec::from_iter(most.iter().map(String::as_str));
+    for (claim, changes, expected) in [
+        ("groups", json!({}), Ok(vec![])),
+        ("groups", json!({"groups": null, "hasgroups": false}), Ok(vec![])),
+        ("groups", json!({"groups": ["b", "/a/c", "b", "B", " b", ""]}), Ok(vec![" b", "/a/c", "B", "b"])),
+        ("groups", json!({"groups": "a, b"}), Ok(vec!["a, b"])),
+        ("groups", json!({"groups": ([many(1000), many(5)].concat())}), Ok(most)),
+        ("/realm/roles", json!({"realm": {"roles": ["a"]}}), Ok(vec!["a"])),
+        ("realm.roles", json!({"realm": {"roles": ["a"]}, "realm.roles": "b"}), Ok(vec!["b"])),
+        ("https://x/groups", json!({"https://x/groups": ["a"]}), Ok(vec!["a"])),
+        ("roles", json!({"roles": ["a"], "hasgroups": true, "_claim_names": {"groups": "s"}}), Ok(vec!["a"])),
+        ("groups", json!({"_claim_names": {"address": "s"}}), Ok(vec![])),
+        ("groups", json!({"groups": many(1001)}), Err("1001 groups")),
+        ("groups", json!({"groups": ["a", 1]}), Err("neither a text")),
+        ("groups", json!({"groups": {"a": true}}), Err("neither a text")),
+        ("groups", json!({"hasgroups": true}), Err("left the groups out")),
+        ("groups", json!({"groups": ["a"], "_claim_names": {"groups": "s"}}), Err("left the groups out")),
+        ("roles", json!({"_claim_names": {"groups": "s"}}), Err("left the groups out")),
+        ("/a~1b/roles", json!({"_claim_names": {"a/b": "s"}}), Err("left the groups out")),
+    ] {
+        let (key, token) = signed(&json!({"alg": "EdDSA"}), &claims(changes.clone()));
+        match (verify_with(&key, &token, Some(claim)), expected) {
+            (Ok(bearer), Ok(names)) => assert_eq!(bearer.groups, UserGroups::of_names(names), "{changes}"),
+            (Err(reason), Err(part)) => assert!(reason.contains(part), "{changes}: {reason}"),
+            (outcome, _) => panic!("{changes}: {outcome:?}"),
+        }
+    }
+}
+
+#[test]
 fn unsecured_tokens_need_their_scope_and_no_signature() {
     let rules = UnsecuredRules {
         subject_claim: "sub".into(),
         scope_claim: "scope".into(),
+        groups_claim: None,
         required_scopes: vec!["a".into(), "b".into()],
         clock_skew: Duration::ZERO,
     };
     let accept = |token: &str, now| Jwt::parse(token).unwrap().accept_unsecured(&rules, now);
     let token = |claims: Value| unsecured_token(claims.as_object().unwrap().clone(), NOW, Duration::from_secs(1));
     let good = token(json!({"sub": "alice", "scope": ["b", "a"]}));
-    assert_eq!(accept(good.expose(), NOW), Ok(Bearer { user: "alice".into(), expires_at: Timestamp(1_001_000) }));
+    assert_eq!(accept(good.expose(), NOW), Ok(alice(1_001_000)));
     for now in [NOW.0 - 1, NOW.0 + 1000] {
         assert_eq!(accept(good.expose(), Timestamp(now)).unwrap_err().status(), r#"{"status":"invalid_token"}"#);
     }

@@ -8,6 +8,7 @@ use odradek_common::security::Secret;
 use odradek_common::time::Timestamp;
 use serde_json::{Map, Value};
 
+use super::groups::groups_in;
 use super::jwt::{Bearer, BearerRefusal, Jwt, later, refusal};
 
 /// The options `unsecuredValidator...` of a JAAS entry.
@@ -15,6 +16,7 @@ use super::jwt::{Bearer, BearerRefusal, Jwt, later, refusal};
 pub struct UnsecuredRules {
     pub subject_claim: String,
     pub scope_claim: String,
+    pub groups_claim: Option<String>,
     pub required_scopes: Vec<String>,
     pub clock_skew: Duration,
 }
@@ -33,7 +35,7 @@ impl Jwt<'_> {
         }
         let scopes = self.texts(&rules.scope_claim)?;
         match rules.required_scopes.iter().find(|required| scopes.iter().all(|scope| scope.trim() != *required)) {
-            None => Ok(Bearer { user, expires_at }),
+            None => Ok(Bearer { user, groups: groups_in(&self.claims, rules.groups_claim.as_deref())?, expires_at }),
             Some(missing) => Err(BearerRefusal {
                 reason: format!("the token lacks the scope `{missing}`"),
                 required_scope: Some(format!("[{}]", rules.required_scopes.join(", "))),

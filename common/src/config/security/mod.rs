@@ -15,6 +15,7 @@ pub(super) mod purposes;
 mod sasl;
 mod scope;
 mod sign_in;
+mod strimzi;
 mod tls;
 mod unusable;
 

@@ -9,11 +9,15 @@ use super::jaas::JaasEntry;
 use super::jvm::TlsUser;
 use super::sasl::{ENABLED_MECHANISMS, JAAS_CONFIG, SaslMechanism, SaslVerifier, refuse_entry};
 use super::scope::ConfigScope;
+use super::strimzi;
 use super::tls::TlsSettings;
 use crate::config::properties::Properties;
 use crate::config::reader::ConfigReader;
 
 const HANDLER: &str = "sasl.server.callback.handler.class";
+/// The JAAS option with the key that Confluent's handler verifies tokens with.
+const CONFLUENT_KEY: &str = "publicKeyPath";
+const GROUPS_CLAIM: &str = "sasl.oauthbearer.groups.claim.name";
 const JWKS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 /// The place of keys or tokens.
@@ -52,6 +56,8 @@ pub struct JwtSettings {
     pub clock_skew: Duration,
     pub subject_claim: String,
     pub scope_claim: String,
+    /// `None`: users have no groups.
+    pub groups_claim: Option<String>,
 }
 
 /// The check of tokens without a signature, from the JAAS options `unsecuredValidator*`.
@@ -59,13 +65,14 @@ pub struct JwtSettings {
 pub struct UnsecuredJwtSettings {
     pub principal_claim: String,
     pub scope_claim: String,
+    pub groups_claim: Option<String>,
     pub required_scope: Vec<String>,
     pub clock_skew: Duration,
 }
 
 /// Kafka verifies signatures only if the handler is named. Here the URL of the keys is enough, because whoever sets it expects
 /// that check.
-pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> SaslVerifier {
+pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -> SaslVerifier {
     const UNSECURED: &str = "OAuthBearerUnsecuredValidatorCallbackHandler";
     let known = [
         "OAuthBearerValidatorCallbackHandler",
@@ -75,7 +82,15 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry
     let instead = format!("use {KAFKA_OAUTH}OAuthBearerValidatorCallbackHandler with {JWKS_URL}");
     let is_named = scope.text(HANDLER).is_some();
     let handler = scope.class(HANDLER, KAFKA_OAUTH, &known, &instead);
-    if handler == Some(UNSECURED) || (!is_named && scope.text(JWKS_URL).is_none()) {
+    let entry = entries.first();
+    let has_keys = scope.text(JWKS_URL).is_some();
+    if has_keys || handler == Some(UNSECURED) {
+        strimzi::warn_of_options(scope, entries);
+    } else if !strimzi::refuse_options(scope, entries) && entry.is_some_and(|it| it.option(CONFLUENT_KEY).is_some()) {
+        let problem = format!("Confluent's option {CONFLUENT_KEY} is not supported: replace it with {JWKS_URL}");
+        scope.refuse(JAAS_CONFIG, problem);
+    }
+    if handler == Some(UNSECURED) || (!is_named && !has_keys) {
         return SaslVerifier::UnsecuredJwt(unsecured(scope, entry));
     }
     let validator = "sasl.oauthbearer.jwt.validator.class";
@@ -103,6 +118,7 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry
         clock_skew: scope.value("sasl.oauthbearer.clock.skew.seconds"),
         subject_claim: claim_name(scope, "sasl.oauthbearer.sub.claim.name"),
         scope_claim: claim_name(scope, "sasl.oauthbearer.scope.claim.name"),
+        groups_claim: scope.string(GROUPS_CLAIM),
     };
     if settings.refresh.is_zero() {
         scope.refuse("sasl.oauthbearer.jwks.endpoint.refresh.ms", "must be at least 1");
@@ -157,6 +173,7 @@ fn unsecured(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> Unse
     UnsecuredJwtSettings {
         principal_claim: option("unsecuredValidatorPrincipalClaimName").unwrap_or("sub").to_owned(),
         scope_claim: option("unsecuredValidatorScopeClaimName").unwrap_or("scope").to_owned(),
+        groups_claim: scope.string(GROUPS_CLAIM),
         required_scope: required_scope.map(str::to_owned).collect(),
         clock_skew: Duration::from_millis(skew_ms),
     }

@@ -13,6 +13,7 @@ use super::kerberos::{KerberosLogin, KerberosService};
 use super::oauth::{self, JwtSettings, UnsecuredJwtSettings};
 use super::oauth_login::OAuthLogin;
 use super::scope::ConfigScope;
+use super::strimzi;
 use crate::security::{ScramMechanism, Secret};
 
 pub(super) const JAAS_CONFIG: &str = "sasl.jaas.config";
@@ -115,6 +116,15 @@ impl SaslVerifier {
             Self::Kerberos(_) => SaslMechanism::Gssapi,
         }
     }
+
+    /// `sasl.oauthbearer.groups.claim.name`, if this mechanism has one.
+    pub fn groups_claim(&self) -> Option<&str> {
+        match self {
+            Self::Jwt(settings) => settings.groups_claim.as_deref(),
+            Self::UnsecuredJwt(settings) => settings.groups_claim.as_deref(),
+            Self::Plain { .. } | Self::Scram(_) | Self::Kerberos(_) => None,
+        }
+    }
 }
 
 /// The credentials of a client.
@@ -171,7 +181,7 @@ fn verifier(scope: &mut ConfigScope<'_, '_>, listener: &str, mechanism: SaslMech
     let has_handler = scope.has_own(HANDLER);
     Some(match mechanism {
         SaslMechanism::Gssapi => SaslVerifier::Kerberos(Box::new(KerberosService::read(scope, listener)?)),
-        SaslMechanism::OAuthBearer => oauth::verifier(scope, entries.first()),
+        SaslMechanism::OAuthBearer => oauth::verifier(scope, &entries),
         SaslMechanism::Scram(mechanism) => {
             if has_handler {
                 scope.class(HANDLER, KAFKA_SECURITY, &["scram.internals.ScramServerCallbackHandler"], instead);
@@ -185,6 +195,8 @@ fn verifier(scope: &mut ConfigScope<'_, '_>, listener: &str, mechanism: SaslMech
             if entries.is_empty() {
                 refuse_entry(scope, mechanism, "user_NAME=\"PASSWORD\"");
             }
+            // Strimzi takes tokens, or a client's secret, as passwords. Here only the listed users can log in.
+            strimzi::warn_of_options(scope, &entries);
             // The first entry that has a user counts.
             let users = entries.iter().rev().flat_map(|entry| entry.prefixed("user_"));
             SaslVerifier::Plain { users: users.map(|(user, password)| (user.to_owned(), password.clone())).collect() }
@@ -301,7 +313,11 @@ impl SaslLogin {
         entries.sort_by_key(|entry| entry.module != mechanism.login_module());
         if mechanism == SaslMechanism::OAuthBearer {
             let entry = entries.first().filter(|entry| entry.module == mechanism.login_module());
-            return OAuthLogin::read(scope, entry).map(|login| Self::OAuthBearer(Box::new(login)));
+            let login = OAuthLogin::read(scope, entry);
+            if login.is_none() {
+                strimzi::refuse_options(scope, &entries);
+            }
+            return login.map(|login| Self::OAuthBearer(Box::new(login)));
         }
         if scope.has_own(super::oauth_login::HANDLER) {
             let instead = "write username and password into the JAAS entry, or take them from a config provider";

@@ -206,6 +206,55 @@ fn kafkas_own_classes_are_accepted() {
 }
 
 #[test]
+fn options_of_other_validators_never_lead_to_unsigned_tokens() {
+    let with = |options: &str| {
+        format!(
+            "sasl.enabled.mechanisms=OAUTHBEARER\nlistener.name.c.oauthbearer.sasl.jaas.config={OAUTH} {options};\n"
+        )
+    };
+    let strimzi = with(
+        "unsecuredLoginStringClaim_sub=x oauth.jwks.endpoint.uri=\"https://idp\" oauth.client.secret=s3cret \
+         oauth.custom.claim.check=\"@.a\"",
+    );
+    let advice = "remove oauth.custom.claim.check, which has no counterpart; \
+                  replace oauth.jwks.endpoint.uri with sasl.oauthbearer.jwks.endpoint.url";
+    let error = broker("SASL_PLAINTEXT", &strimzi).expect_err("unsigned tokens");
+    assert!(error.contains(advice) && !error.contains("s3cret"), "{error}");
+    let error = broker("SASL_PLAINTEXT", &with("publicKeyPath=k")).expect_err("unsigned tokens");
+    assert!(error.contains("publicKeyPath is not supported: replace it with sasl.oauthbearer.jwks"), "{error}");
+
+    // These files verify tokens, or ask for unsigned ones by name.
+    let handler = format!(
+        "listener.name.c.oauthbearer.sasl.server.callback.handler.class=\
+         {KAFKA_OAUTH}internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler"
+    );
+    for more in [JWKS, handler.as_str()] {
+        let (_, warnings) = broker("SASL_PLAINTEXT", &format!("{strimzi}{more}")).expect(more);
+        assert!(warnings.contains("have no effect") && warnings.contains(advice), "{warnings}");
+    }
+
+    let text =
+        format!("security.protocol=SASL_SSL\nsasl.mechanism=OAUTHBEARER\nsasl.jaas.config={OAUTH} oauth.client.id=a;");
+    let error = client(&text).expect_err("no token");
+    assert!(error.contains("replace oauth.client.id with sasl.oauthbearer.client.credentials.client.id"), "{error}");
+}
+
+#[test]
+fn the_claim_with_groups_is_set_only_in_files() {
+    let name = "sasl.oauthbearer.groups.claim.name";
+    let own = format!("listener.name.c.oauthbearer.{name}");
+    let claim = |more: &str| {
+        verifier(&format!("sasl.enabled.mechanisms=OAUTHBEARER\n{JWKS}{more}")).groups_claim().map(str::to_owned)
+    };
+    assert_eq!(claim(""), None);
+    assert_eq!(claim(&format!("{name}=a\n{own}=/b/c")).as_deref(), Some("/b/c"));
+    assert_eq!(claim(&format!("{name}=a\n{own}=")), None);
+    for name in [name, own.as_str()] {
+        assert_eq!(crate::config::update_mode(name), Some(crate::config::UpdateMode::ReadOnly), "{name}");
+    }
+}
+
+#[test]
 fn tokens_are_unsigned_only_without_keys_and_with_a_warning() {
     let unsecured = format!(
         "sasl.enabled.mechanisms=OAUTHBEARER\n\

@@ -1,13 +1,15 @@
 //! An identity provider's keys, from a file or a URL.
 //!
 //! The keys are loaded again periodically, and when a token names an unknown one. After a failure the last good keys stay in use.
+//! A node starts without the keys of a URL, because the provider's outage would otherwise take the quorum with it. It then
+//! withholds OAUTHBEARER, and retries.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::Context;
-use odradek_common::config::{JwtSettings, OAuthUrl};
+use anyhow::{Context, anyhow};
+use odradek_common::config::{JwtSettings, OAuthHttp, OAuthUrl};
 use odradek_common::time::Instant;
 use odradek_sasl::bearer::KeySet;
 use parking_lot::Mutex;
@@ -22,13 +24,19 @@ const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_secs(5);
 const REFRESH_MIN: Duration = Duration::from_millis(100);
 /// Bounds the interval for a file, and after a failure.
 const REFRESH_SOON: Duration = Duration::from_secs(30);
+/// The interval while there are no keys.
+const MISSING_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a silent provider delays the start of a listener.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct ProviderKeys {
     world: World,
     listener: String,
     source: KeySource,
-    /// The keys, and the start of the request that returned them.
-    latest: Mutex<(Arc<KeySet>, Instant)>,
+    /// The settings that `source` and the refresh follow.
+    origin: (OAuthUrl, OAuthHttp, Duration),
+    /// The keys, and the start of the request that returned them. `None` until the first success.
+    latest: Mutex<Option<(Arc<KeySet>, Instant)>>,
     /// The end of the latest request for an unknown key. Logins with that key wait for the lock.
     asked_at: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -55,7 +63,7 @@ impl KeySource {
 }
 
 impl ProviderKeys {
-    /// Loads the keys, and starts their refresh, which ends with the last reference.
+    /// Loads the keys, and starts their refresh, which ends with the last reference. Fails only for this machine's files.
     pub async fn start(world: &World, listener: &str, settings: &JwtSettings) -> anyhow::Result<Arc<Self>> {
         let (source, interval) = match &settings.jwks {
             OAuthUrl::File(path) => (KeySource::File(path.clone()), settings.refresh.min(REFRESH_SOON)),
@@ -64,16 +72,38 @@ impl ProviderKeys {
                 (KeySource::Endpoint(Box::new(endpoint)), settings.refresh)
             }
         };
-        let latest = Mutex::new((source.load(world, true).await?, world.instant()));
-        let keys =
-            Arc::new(Self { world: world.clone(), listener: listener.into(), source, latest, asked_at: None.into() });
+        let first = match &source {
+            KeySource::File(_) => Ok(source.load(world, false).await?),
+            KeySource::Endpoint(endpoint) => {
+                let loaded = world.timeout(START_TIMEOUT, Box::pin(source.load(world, false))).await;
+                loaded.unwrap_or_else(|_| Err(anyhow!("{} has not responded yet", endpoint.url)))
+            }
+        };
+        let first = first.inspect_err(|error| report_missing(listener, error)).ok();
+        let keys = Arc::new(Self {
+            world: world.clone(),
+            listener: listener.into(),
+            source,
+            origin: origin_of(settings),
+            latest: Mutex::new(first.map(|keys| (keys, world.instant()))),
+            asked_at: None.into(),
+        });
         world.spawn("refresh of a JWKS", keep_fresh(world.clone(), Arc::downgrade(&keys), interval.max(REFRESH_MIN)));
         Ok(keys)
     }
 
-    /// Returns the keys for a token with this `kid`.
-    pub async fn for_key(&self, id: Option<&str>) -> Arc<KeySet> {
-        let is_unknown = || id.is_some_and(|id| !self.keys().has_key(id));
+    /// Whether these settings name the same keys.
+    pub fn are_of(&self, settings: &JwtSettings) -> bool {
+        self.origin == origin_of(settings)
+    }
+
+    pub fn are_missing(&self) -> bool {
+        self.latest.lock().is_none()
+    }
+
+    /// Returns the keys for a token with this `kid`, or `None` while they are missing.
+    pub async fn for_key(&self, id: Option<&str>) -> Option<Arc<KeySet>> {
+        let is_unknown = || id.zip(self.keys()).is_some_and(|(id, keys)| !keys.has_key(id));
         if is_unknown() {
             let mut asked_at = self.asked_at.lock().await;
             let now = self.world.instant();
@@ -87,8 +117,8 @@ impl ProviderKeys {
         self.keys()
     }
 
-    fn keys(&self) -> Arc<KeySet> {
-        self.latest.lock().0.clone()
+    fn keys(&self) -> Option<Arc<KeySet>> {
+        self.latest.lock().as_ref().map(|(keys, _)| keys.clone())
     }
 
     /// Returns whether it succeeded.
@@ -97,6 +127,10 @@ impl ProviderKeys {
         let start = self.world.instant();
         let keys = match Box::pin(self.source.load(&self.world, may_retry)).await {
             Ok(keys) => keys,
+            Err(error) if self.are_missing() => {
+                report_missing(listener, &error);
+                return false;
+            }
             Err(error) => {
                 tracing::warn!(
                     event = "sasl.jwks_failed", ongoing = listener, listener, error = %format_args!("{error:#}"),
@@ -107,10 +141,11 @@ impl ProviderKeys {
             }
         };
         log::ended("sasl.jwks_failed", listener, "the identity provider's keys are loaded again");
+        log::ended("sasl.jwks_missing", listener, "the identity provider's keys are loaded: tokens are accepted");
         let mut latest = self.latest.lock();
         // A slow response must not undo a later one.
-        if start >= latest.1 {
-            if keys != latest.0 {
+        if latest.as_ref().is_none_or(|(_, at)| start >= *at) {
+            if latest.as_ref().is_some_and(|(former, _)| keys != *former) {
                 tracing::info!(
                     event = "sasl.jwks_changed",
                     listener,
@@ -118,7 +153,7 @@ impl ProviderKeys {
                     "the identity provider has new keys"
                 );
             }
-            *latest = (keys, start);
+            *latest = Some((keys, start));
         }
         true
     }
@@ -126,15 +161,34 @@ impl ProviderKeys {
 
 impl Drop for ProviderKeys {
     fn drop(&mut self) {
-        log::ended("sasl.jwks_failed", &self.listener, "the listener no longer uses these keys");
+        let event = if self.are_missing() { "sasl.jwks_missing" } else { "sasl.jwks_failed" };
+        log::ended(event, &self.listener, "the listener no longer uses these keys");
     }
+}
+
+fn origin_of(settings: &JwtSettings) -> (OAuthUrl, OAuthHttp, Duration) {
+    (settings.jwks.clone(), settings.http.clone(), settings.refresh)
+}
+
+fn report_missing(listener: &str, error: &anyhow::Error) {
+    tracing::error!(
+        event = "sasl.jwks_missing", ongoing = listener, listener, error = %format_args!("{error:#}"),
+        remedy = "check the identity provider and sasl.oauthbearer.jwks.endpoint.url; the node retries by itself",
+        "cannot load the identity provider's keys: the listener {listener} accepts no OAuth tokens"
+    );
 }
 
 async fn keep_fresh(world: World, keys: Weak<ProviderKeys>, interval: Duration) {
     let mut is_fresh = true;
     loop {
-        world.sleep(if is_fresh { interval } else { interval.min(REFRESH_SOON) }).await;
+        let are_missing = keys.upgrade().is_some_and(|keys| keys.are_missing());
+        let limit = match (are_missing, is_fresh) {
+            (true, _) => MISSING_INTERVAL,
+            (false, false) => REFRESH_SOON,
+            (false, true) => interval,
+        };
+        world.sleep(interval.min(limit)).await;
         let Some(keys) = keys.upgrade() else { return };
-        is_fresh = keys.refresh(true).await;
+        is_fresh = keys.refresh(!are_missing).await;
     }
 }

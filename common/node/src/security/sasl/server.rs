@@ -12,8 +12,9 @@ use odradek_sasl::{SaslError, are_equal, token};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use super::jwks::ProviderKeys;
 use super::leases::{self, SessionLease};
-use super::verifier::Verifier;
+use super::verifier::{KEYS_MISSING, Verifier};
 use super::{AuthenticationCounters, ImageSource, SaslSession};
 use crate::world::World;
 
@@ -48,21 +49,30 @@ pub(super) struct Mechanism {
 }
 
 impl MechanismOffer {
-    async fn start(world: &World, listener: &str, settings: &SaslServerSettings) -> anyhow::Result<Arc<Self>> {
+    async fn start(
+        world: &World,
+        listener: &str,
+        settings: &SaslServerSettings,
+        former_keys: Option<&Arc<ProviderKeys>>,
+    ) -> anyhow::Result<Arc<Self>> {
         let mut mechanisms = Vec::new();
         for mechanism in &settings.mechanisms {
             mechanisms.push(Arc::new(Mechanism {
                 name: mechanism.verifier.mechanism().name(),
-                verifier: Verifier::start(world, listener, &mechanism.verifier).await?,
+                verifier: Verifier::start(world, listener, &mechanism.verifier, former_keys).await?,
                 session_max: mechanism.reauth_max,
             }));
         }
         Ok(Arc::new(Self { settings: settings.clone(), mechanisms }))
     }
+
+    fn provider_keys(&self) -> Option<&Arc<ProviderKeys>> {
+        self.mechanisms.iter().find_map(|mechanism| mechanism.verifier.provider_keys())
+    }
 }
 
 impl SaslServer {
-    /// Fails if the keys of an identity provider cannot be loaded.
+    /// Fails if a file of a mechanism is unusable. While the identity provider is away, OAUTHBEARER is withheld.
     pub async fn start(
         world: &World,
         listener: &str,
@@ -74,7 +84,7 @@ impl SaslServer {
             world: world.clone(),
             listener: listener.to_owned(),
             failure_delay: security.failed_authentication_delay,
-            offer: Mutex::new(MechanismOffer::start(world, listener, settings).await?),
+            offer: Mutex::new(MechanismOffer::start(world, listener, settings, None).await?),
             images,
             token_key: security.tokens.secret_key.clone(),
             token_credentials: Mutex::default(),
@@ -98,7 +108,16 @@ impl SaslServer {
     }
 
     pub(super) fn is_withheld(&self, mechanism: &str) -> bool {
-        self.withheld.lock().iter().any(|withheld| withheld.name() == mechanism)
+        self.why_withheld(mechanism).is_some()
+    }
+
+    /// Returns the reason for which logins by a mechanism must be retried later, if there is one.
+    pub(super) fn why_withheld(&self, mechanism: &str) -> Option<&'static str> {
+        if self.withheld.lock().iter().any(|withheld| withheld.name() == mechanism) {
+            return Some("the settings of the mechanism are not applied");
+        }
+        let is_bearer = mechanism == SaslMechanism::OAuthBearer.name();
+        (is_bearer && self.offer().provider_keys().is_some_and(|keys| keys.are_missing())).then_some(KEYS_MISSING)
     }
 
     /// Watches the credential of a login.
@@ -110,8 +129,9 @@ impl SaslServer {
 
     /// Applies other settings to later logins. After an error the previous ones stay in force.
     pub async fn replace(&self, settings: &SaslServerSettings) -> anyhow::Result<()> {
-        if self.offer().settings != *settings {
-            let offer = MechanismOffer::start(&self.world, &self.listener, settings).await?;
+        let former = self.offer();
+        if former.settings != *settings {
+            let offer = MechanismOffer::start(&self.world, &self.listener, settings, former.provider_keys()).await?;
             *self.offer.lock() = offer;
         }
         Ok(())

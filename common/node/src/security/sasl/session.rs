@@ -254,9 +254,9 @@ impl SaslSession {
             return self.fail(&reason, Vec::new()).await;
         };
         self.named_mechanism = handshake.mechanism.chars().take(32).collect();
-        if self.server.is_withheld(&handshake.mechanism) {
+        if let Some(reason) = self.server.why_withheld(&handshake.mechanism) {
             // No response: clients give up after an error, and retry after a disconnect. The node logs the condition.
-            self.audited(&self.named_mechanism).refused("", "the settings of the mechanism are not applied");
+            self.audited(&self.named_mechanism).refused("", reason);
             return self.close(Vec::new()).await;
         }
         let offer = self.server.offer();

@@ -18,6 +18,8 @@ use super::leases::ProvedCredential;
 use super::server::SaslServer;
 use crate::world::World;
 
+pub(super) const KEYS_MISSING: &str = "the node cannot load the identity provider's keys";
+
 /// A mechanism with the listener's settings for it.
 pub(super) enum Verifier {
     Plain(BTreeMap<String, Secret>),
@@ -47,7 +49,7 @@ impl From<KerberosStep> for Verdict {
         match step {
             KerberosStep::Challenge(exchange, response) => Self::Negotiating(exchange, response),
             // As in Kafka, a session outlasts its ticket.
-            KerberosStep::Accepted(user) => Self::Accepted(Caller::of_user(&user, None), Vec::new()),
+            KerberosStep::Accepted(user) => Self::Accepted(Caller::of_user(&user), Vec::new()),
         }
     }
 }
@@ -60,7 +62,13 @@ pub(super) struct AwaitedProof {
 }
 
 impl Verifier {
-    pub async fn start(world: &World, listener: &str, settings: &SaslVerifier) -> anyhow::Result<Self> {
+    /// `former` are the listener's keys so far. They are kept if they fit, as the provider may be away.
+    pub async fn start(
+        world: &World,
+        listener: &str,
+        settings: &SaslVerifier,
+        former: Option<&Arc<ProviderKeys>>,
+    ) -> anyhow::Result<Self> {
         Ok(match settings {
             SaslVerifier::Plain { users } => Self::Plain(users.clone()),
             SaslVerifier::Scram(mechanism) => Self::Scram(*mechanism),
@@ -68,15 +76,19 @@ impl Verifier {
                 Self::Kerberos(KerberosAcceptor::start(world, listener, settings).await?)
             }
             SaslVerifier::Jwt(settings) => {
-                let keys = ProviderKeys::start(world, listener, settings).await.with_context(|| {
-                    format!("listener {listener} cannot load the keys of sasl.oauthbearer.jwks.endpoint.url")
-                })?;
+                let keys = match former.filter(|keys| keys.are_of(settings)) {
+                    Some(keys) => keys.clone(),
+                    None => ProviderKeys::start(world, listener, settings).await.with_context(|| {
+                        format!("listener {listener} cannot load the keys of sasl.oauthbearer.jwks.endpoint.url")
+                    })?,
+                };
                 let rules = SignedRules {
                     issuer: settings.issuer.clone(),
                     audiences: settings.audiences.clone(),
                     clock_skew: settings.clock_skew,
                     subject_claim: settings.subject_claim.clone(),
                     scope_claim: settings.scope_claim.clone(),
+                    groups_claim: settings.groups_claim.clone(),
                 };
                 Self::Signed(keys, rules)
             }
@@ -91,11 +103,19 @@ impl Verifier {
                 Self::Unsecured(UnsecuredRules {
                     subject_claim: settings.principal_claim.clone(),
                     scope_claim: settings.scope_claim.clone(),
+                    groups_claim: settings.groups_claim.clone(),
                     required_scopes: settings.required_scope.clone(),
                     clock_skew: settings.clock_skew,
                 })
             }
         })
+    }
+
+    pub fn provider_keys(&self) -> Option<&Arc<ProviderKeys>> {
+        match self {
+            Self::Signed(keys, _) => Some(keys),
+            _ => None,
+        }
     }
 
     pub fn takes_tokens(&self) -> bool {
@@ -110,7 +130,7 @@ impl Verifier {
                 message.user.clone_into(user);
                 message.verify(users.get(message.user))?;
                 let credential = ProvedCredential::Plain(users.get(message.user).cloned().unwrap_or_default());
-                Ok(Verdict::Accepted(Caller { credential, ..Caller::of_user(message.user, None) }, Vec::new()))
+                Ok(Verdict::Accepted(Caller { credential, ..Caller::of_user(message.user) }, Vec::new()))
             }
             Self::Scram(mechanism) => {
                 let greeting = ScramGreeting::parse(message)?;
@@ -118,41 +138,39 @@ impl Verifier {
                 AwaitedProof::challenge(server, *mechanism, greeting).await
             }
             Self::Kerberos(acceptor) => acceptor.begin(message, user).await.map(Verdict::from),
-            Self::Signed(keys, rules) => {
+            Self::Signed(..) | Self::Unsecured(_) => {
                 let message = BearerMessage::parse(message)?;
-                // The decoded token is not kept during a request for keys.
-                let key_id = Jwt::parse(message.token).ok().and_then(|jwt| jwt.key_id().map(str::to_owned));
-                let keys = keys.for_key(key_id.as_deref()).await;
-                let now = server.world.timestamp();
-                judge_bearer(&message, Jwt::parse(message.token).and_then(|jwt| jwt.verify(&keys, rules, now)), user)
-            }
-            Self::Unsecured(rules) => {
-                let message = BearerMessage::parse(message)?;
-                let now = server.world.timestamp();
-                judge_bearer(&message, Jwt::parse(message.token).and_then(|jwt| jwt.accept_unsecured(rules, now)), user)
+                let caller = match self.check_token(&server.world, message.token).await {
+                    Ok(caller) => caller,
+                    Err(refusal) => return Ok(Verdict::TokenRefused(refusal)),
+                };
+                caller.identity.name().clone_into(user);
+                message.check_authorization(user)?;
+                Ok(Verdict::Accepted(caller, Vec::new()))
             }
         }
     }
-}
 
-fn judge_bearer(
-    message: &BearerMessage<'_>,
-    bearer: Result<Bearer, BearerRefusal>,
-    user: &mut String,
-) -> Result<Verdict, SaslError> {
-    match bearer {
-        Ok(bearer) => {
-            *user = bearer.user;
-            message.check_authorization(user)?;
-            Ok(Verdict::Accepted(Caller::of_user(user, Some(bearer.expires_at)), Vec::new()))
-        }
-        Err(refusal) => Ok(Verdict::TokenRefused(refusal)),
+    /// Verifies a bearer token, from SASL or from a header of HTTP.
+    pub async fn check_token(&self, world: &World, token: &str) -> Result<Caller, BearerRefusal> {
+        let Bearer { user, groups, expires_at } = match self {
+            Self::Signed(keys, rules) => {
+                // The decoded token is not kept during a request for keys.
+                let key_id = Jwt::parse(token)?.key_id().map(str::to_owned);
+                let keys = keys.for_key(key_id.as_deref()).await.ok_or_else(|| BearerRefusal::new(KEYS_MISSING))?;
+                Jwt::parse(token)?.verify(&keys, rules, world.timestamp())?
+            }
+            Self::Unsecured(rules) => Jwt::parse(token)?.accept_unsecured(rules, world.timestamp())?,
+            _ => return Err(BearerRefusal::new("the mechanism takes no tokens")),
+        };
+        let identity = Identity { groups, ..Identity::of_user(&user) };
+        Ok(Caller { identity, credential_expires_at: Some(expires_at), credential: ProvedCredential::External })
     }
 }
 
 impl Caller {
-    fn of_user(user: &str, credential_expires_at: Option<Timestamp>) -> Self {
-        Self { identity: Identity::of_user(user), credential_expires_at, credential: ProvedCredential::External }
+    fn of_user(user: &str) -> Self {
+        Self { identity: Identity::of_user(user), credential_expires_at: None, credential: ProvedCredential::External }
     }
 
     pub fn of_token(server: &SaslServer, id: &str) -> Result<Self, SaslError> {
@@ -194,7 +212,7 @@ impl AwaitedProof {
         } else if let Some(now) = image.scram_credential(user, self.mechanism)
             && **now == *self.challenge.credential()
         {
-            Caller { credential: ProvedCredential::Scram(self.mechanism, now.clone()), ..Caller::of_user(user, None) }
+            Caller { credential: ProvedCredential::Scram(self.mechanism, now.clone()), ..Caller::of_user(user) }
         } else {
             return Err(SaslError::hidden("the credential was changed during authentication"));
         };
