@@ -153,10 +153,26 @@ def idle(sides: list[Side], names: list[str], rounds: int) -> Iterator[tuple[str
             yield names[0], side, number, {"idle_cores": sum(cores.values()), **parts}
 
 
+def idle_memory(sides: list[Side], names: list[str], rounds: int) -> Iterator[tuple[str, Side, int, Figures]]:
+    """Each round adds its traffic to that of the former ones."""
+    for side in sides:
+        for number in range(rounds):
+            topic = ["--topic", f"traffic-{number}", "--connections", 3, "--seconds", 300]
+            side.sat("produce", *topic, *REPLICATED, "--bytes", GIB, seconds=300)
+            side.sat("fetch", *topic, "--once", 1, seconds=300)
+            time.sleep(side.options.seconds or 10)
+            mib = {node: resident for node, (_, resident) in usage(side.cluster.pids()).items()}
+            roles = ("controller", "broker")
+            parts = {f"idle_{role}_mib": max(mib[node] for node in mib if node.startswith(role)) for role in roles}
+            yield names[0], side, number, {"idle_mib": max(parts.values()), **parts}
+            side.delete(f"traffic-{number}")
+
+
 CORES = Phase("cores", 1, Variant(cores=2, prepare=secure.add_tls), twin=Variant(cores=1, prepare=secure.add_tls))
 THREADS = Phase("threads", 3, Variant(("odradek.network.threads=16",)), twin=Variant(("odradek.network.threads=1",)))
 RACKS = Phase("racks", 3, Variant((SELECTOR,), prepare=assign_racks))
 IDLE = Phase("idle", 3, controllers=3, has_console=True, is_in_turn=True)
+MEMORY = Phase("memory", 3, controllers=3, is_in_turn=True)
 
 
 def own_load(name: str, about: str, phase: Phase, run: Callable[[Side, str, float], Figures], weight: float) -> Load:
@@ -174,4 +190,13 @@ LOADS = [
         "follower", f"{FOLLOWER_RATE} records a second, from due to a consumer at a follower", RACKS, at_follower, 0.5
     ),
     Load("idle/cluster", "3 + 3 nodes and the console", IDLE, series=idle, is_standard=True, has_kafka=False),
+    Load(
+        "idle/memory",
+        "3 + 3 nodes after 1 GiB with RF 3 was produced and consumed",
+        MEMORY,
+        series=idle_memory,
+        is_standard=True,
+        has_kafka=False,
+        overhead=15,
+    ),
 ]

@@ -1,5 +1,6 @@
 """What `compare` prints and draws of a run: tables as text or Markdown, and a chart as SVG. It knows the run's JSON alone."""
 
+import copy
 import math
 from html import escape
 from statistics import mean, median
@@ -41,6 +42,19 @@ COLUMNS = {
     "idle_controller": ("% of a core, controllers", 100, 2),
     "idle_broker": ("% of a core, brokers", 100, 2),
     "idle_console": ("% of a core, console", 100, 2),
+    "idle_mib": ("RSS of the largest node, MiB", 1, 1),
+    "idle_controller_mib": ("RSS of the largest controller, MiB", 1, 1),
+    "idle_broker_mib": ("RSS of the largest broker, MiB", 1, 1),
+    "p99_over_rest": ("p99 over that at rest", 1, 2),
+    "p99_more_us": ("p99 ms more than at rest", 1e-3, 2),
+    "background_mib_s": ("MiB/s of the background work", 1, 1),
+    "repetitions": ("repetitions of that work", 1, 0),
+    "paused_share": ("% of the time that the host paused", 100, 2),
+    "longest_pause_us": ("the host's longest pause, ms", 1e-3, 1),
+    "create_s": ("s to create the partitions", 1, 1),
+    "create_s_over_few": ("creation, over that of a tenth", 1, 1),
+    "full_isrs_s": ("s from a start after kill -9 to full ISRs", 1, 2),
+    "full_isrs_s_over_few": ("full ISRs after kill -9, over that with a tenth", 1, 1),
     "join_cpu_s": ("CPU-s", 1, 2),
     "join_s": ("s until all", 1, 2),
     "connection_kib": ("KiB/connection", 1, 1),
@@ -57,18 +71,29 @@ LATENCIES = ("p50_us", "p99_us", "p999_us", "worst_us")
 # At full speed both sides have equally many requests in flight, and these loads compare how long the slowest of them wait.
 TAILS_AT_FULL_SPEED = ("produce/64k/p6/all/rf1", "produce/64k/p6/all/rf3")
 # These figures describe the conditions of a round.
-WITHOUT_RATIO = ("round_trip_us", "deleted_share", "relay_cores", "free_cores")
+WITHOUT_RATIO = ("round_trip_us", "deleted_share", "relay_cores", "free_cores", "p99_more_us", "repetitions", "paused_share",
+                 "longest_pause_us")
 STEADY = {"steady/sat": "sat", "steady/java": "Java", "steady/librdkafka": "librdkafka"}
 
 # What is to be reached: what it says, load, figure, what the figure is divided by, and the bound. The divisor is Kafka's figure of
-# the same round, the floor's, or nothing: then it is a function that sums the rounds up.
-KAFKA, FLOOR = "Kafka's", "the floor's"
+# the same round, another build's, the floor's, or nothing: then it is a function that sums the rounds up.
+KAFKA, OTHER_BUILD, FLOOR = "Kafka's", "the other build's", "the floor's"
+# The bound of each background load's p99 over that at rest.
+BACKGROUND_BOUNDS = {"move/15": 1.3, "move/default": 2, "tiered/upload": 3, "tiered/read": 3, "catch-up": 2, "compaction": 2, "replay": 2,
+                     "partitions/many": 1.5}
+# These loads reach their target also if their p99 is at most so much more than at rest.
+P99_MORE_US_MAX = {"background/tiered/upload": 2_000, "background/tiered/read": 2_000}
 AT_MOST, AT_LEAST = "<=", ">="
 TARGETS = [
-    *((f"the steady load, {producer}", load, name, KAFKA, AT_MOST, 1 / 3)
+    *((f"the steady load, {producer}", load, name, KAFKA, AT_MOST, 0.3 if name == "cpu_s_per_gib" else 1 / 3)
       for load, producer in STEADY.items() for name in ("cpu_s_per_gib", "p99_us", "p999_us")),
     # The other producers wait 5 ms for a batch to fill.
     ("the steady load, sat", "steady/sat", "p99_over_delay_us", median, AT_MOST, 3_000),
+    *((f"a live load, {load}", f"background/{load}", "p99_over_rest", median, AT_MOST, bound) for load, bound in BACKGROUND_BOUNDS.items()),
+    *((f"background work, {load}", f"background/{load}", "background_mib_s", OTHER_BUILD, AT_LEAST, 0.8) for load in BACKGROUND_BOUNDS),
+    *(("ten times the partitions", "background/partitions/many", name, median, AT_MOST, 11)
+      for name in ("create_s_over_few", "full_isrs_s_over_few")),
+    ("an idle cluster after 1 GiB of traffic", "idle/memory", "idle_mib", median, AT_MOST, 24),
     ("four consumers from memory", "fetch/hot/4", "mib_s", KAFKA, AT_LEAST, 1.1),
     ("the first replay from the disk", "fetch/replay", "first_mib_s", KAFKA, AT_LEAST, 1),
     *((f"64 KiB at full speed, RF {load[-1]}", load, name, KAFKA, AT_MOST, 1)
@@ -131,7 +156,7 @@ FLAT_MAX = 1.1
 
 
 def fraction(bound):
-    return f"1/{round(1 / bound)}" if bound < 0.4 else f"{bound:g}"
+    return f"1/{round(1 / bound)}" if bound < 0.4 and math.isclose(1 / bound, round(1 / bound)) else f"{bound:g}"
 
 
 def figure(name, value):
@@ -156,6 +181,37 @@ def middle(run, load, side, name):
     """The median over the rounds without errors; None where there is none."""
     values = values_of(run, load, side, name)
     return median(values) if values else None
+
+
+def as_other_build(run):
+    """A run with Odradek's figures in the place of the peer's, and no others."""
+    loads = {load: {"odradek": [], "peer": sides["odradek"]} for load, sides in run["loads"].items()}
+    peer = {"name": "other build", "build": run["build"]}
+    return run | {"peer": peer, "loads": loads, "floors": {}, "peak_mib": {}, "peaks_by_round": {}, "resident": [], "syscalls": {}}
+
+
+def merged(runs):
+    """Several runs as one. The last run that measured a load on a side gives its figures."""
+    whole = copy.deepcopy(runs[0])
+    for run in runs[1:]:
+        for load, sides in run["loads"].items():
+            whole["loads"][load] = whole["loads"].get(load, sides) | {side: rounds for side, rounds in sides.items() if rounds}
+        for side, peaks in run["peak_mib"].items():
+            whole["peak_mib"].setdefault(side, {}).update(peaks)
+        whole["peaks_by_round"] |= {phase: rounds for phase, rounds in run["peaks_by_round"].items() if "odradek" in rounds[0]}
+        for name in ("floors", "syscalls"):
+            whole[name] |= run[name]
+        for name in ("rounds", "minutes_by_phase"):
+            whole[name] = run[name] | whole[name]
+        for name in ("discarded", "warm_ups", "site"):
+            whole[name] += [each for each in run[name] if each not in whole[name]]
+        whole["resident"] += [[whole["took_s"] + at, *mib] for at, *mib in run["resident"]]
+        whole["took_s"] += run["took_s"]
+        whole["seconds"] = min(whole["seconds"], run["seconds"])
+        whole["command"] += f"; {run['command']}"
+        if run["peer"]["name"] != "none":
+            whole["peer"] = run["peer"]
+    return whole
 
 
 def has_kafka(run):
@@ -196,16 +252,21 @@ def targets(run):
     rows = []
     for what, load, name, divisor, relation, bound in TARGETS:
         values = values_of(run, load, "odradek", name)
-        if not values or (divisor == KAFKA and not has_kafka(run)):
+        if not values or (divisor == KAFKA and not has_kafka(run)) or (divisor == OTHER_BUILD and "build" not in run["peer"]):
             continue
         heading = COLUMNS[name][0]
-        if divisor in (KAFKA, FLOOR):
-            values = ratios_of(run, load, name, "peer" if divisor == KAFKA else FLOOR)
+        if divisor in (KAFKA, OTHER_BUILD, FLOOR):
+            values = ratios_of(run, load, name, FLOOR if divisor == FLOOR else "peer")
             heading, summary, text, limit = f"{heading}, over {divisor}", median, ratio_text, fraction(bound)
         else:
             values = [one[name] for one in rounds_of(run, load, "odradek") if name in one and "flaw" not in one]
             summary, text, limit = divisor, lambda value: figure(name, value), figure(name, bound)
         good = None if not values else summary(values) <= bound if relation == AT_MOST else summary(values) >= bound
+        if name == "p99_over_rest" and values and load in P99_MORE_US_MAX:
+            more = middle(run, load, "odradek", "p99_more_us")
+            heading += f" ({figure('p99_more_us', more)} ms more)"
+            limit += f", or {figure('p99_more_us', P99_MORE_US_MAX[load])} ms more"
+            good = good or more <= P99_MORE_US_MAX[load]
         rows.append((what, heading, with_spread(values, text, summary), f"{relation} {limit}", good))
     return rows + memory(run)
 
@@ -328,11 +389,11 @@ def remarks(run):
     return "\n".join(out) or "No round was discarded, cut short or left without a ratio."
 
 
-def page(run, markdown):
+def page(run, markdown, background):
     table = markdown_table if markdown else text_table
     failovers = [failover_table(run, load) for load in run["loads"] if load.startswith("failover") and rounds_of(run, load, "odradek")]
     tables = [*([steady_table(run)] if steady_loads(run) else []), target_table(run), load_table(run), *failovers]
-    return "\n\n".join([opening(run, markdown), *map(table, tables), remarks(run)]) + "\n"
+    return "\n\n".join([opening(run, markdown), *filter(None, [background.strip()]), *map(table, tables), remarks(run)]) + "\n"
 
 
 # ---- the chart -------------------------------------------------------------------------------------------------------

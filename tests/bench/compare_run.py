@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import compare_background as background
 import compare_queues as queues
 import compare_report as report
 import compare_secure as secure
@@ -113,7 +114,8 @@ class Comparison:
 
     def side_names(self, loads: list[Load]) -> list[str]:
         has_peer = self.options.against or (self.options.peer and any(load.has_kafka for load in loads))
-        return list(report.SIDES if has_peer else report.SIDES[:1])
+        takes_part = (not self.options.peer_alone, has_peer)
+        return [name for name, does in zip(report.SIDES, takes_part, strict=True) if does]
 
     def loads_of(self, phase: Phase) -> list[Load]:
         return [load for load in self.chosen if load.phase == phase]
@@ -232,9 +234,10 @@ class Comparison:
             secure.warm_up(side, self.until_steady)
         elif side.phase == queues.PHASE:
             queues.warm_up(side, self.until_steady)
-        elif side.is_kafka and side.phase == steady.PHASE:
+        elif side.is_kafka and side.phase in (steady.PHASE, background.PHASE):
             begun = time.monotonic()
-            is_steady = steady.warm_up(side, [load.name for load in self.loads_of(side.phase)], WARM_COMPILER_MAX)
+            producers = [load.name for load in self.loads_of(side.phase) if load.name in steady.PRODUCERS]
+            is_steady = steady.warm_up(side, producers, WARM_COMPILER_MAX)
             self.keep_warm_up(side, "all producers", is_steady, begun)
         elif side.is_kafka and not side.phase.is_in_turn:
             rf = side.phase.brokers
@@ -282,7 +285,7 @@ class Comparison:
                 self.save()
             self.run["rounds"][phase.name] = number + 1
             self.run["minutes_by_phase"][phase.name] = (time.monotonic() - begun) / 60
-        if any(load.name == "fetch/hot/1" for load in loads):
+        if any(load.name == "fetch/hot/1" for load in loads) and not sides[0].is_kafka:
             self.trace_fetch(sides[0])
         for series in dict.fromkeys(load.series for load in loads if load.series):
             own = [load for load in loads if load.series == series]

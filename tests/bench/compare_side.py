@@ -16,6 +16,7 @@ from typing import Any
 
 from clusters import Cluster, Failed, Figures, Peer, has_ended, stat_fields, usage
 from network import Network
+from slow_store import SlowProxy
 
 GIB = 1 << 30
 # What one run may write, all replicas together. With the topics that stay, the benchmark needs 20 GiB of disk.
@@ -79,6 +80,7 @@ class Site:
     helpers: dict[str, int] = field(default_factory=dict)
     # Sentences for the report.
     facts: list[str] = field(default_factory=list)
+    store: SlowProxy | None = None
 
 
 class Side:
@@ -96,6 +98,8 @@ class Side:
         self.twin: Side | None = None
         # All clusters that run now, with this one.
         self.neighbours = [self]
+        # The figures of the live load without background work, by round.
+        self.at_rest: dict[int, Figures] = {}
 
     def brokers(self) -> dict[str, int]:
         return {node: pid for node, pid in self.cluster.pids().items() if node.startswith("broker-")}

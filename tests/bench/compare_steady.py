@@ -94,6 +94,14 @@ def next_line(watcher: "subprocess.Popen[str]") -> str:
     return line
 
 
+def last_figures(watcher: "subprocess.Popen[str]") -> Figures:
+    """Waits for the end of `sat watch`."""
+    while not (line := next_line(watcher)).startswith("{"):
+        pass
+    found: Figures = json.loads(line)
+    return found
+
+
 def consumers(
     side: Side, topic: str, records: int, skipped: int, stack: contextlib.ExitStack
 ) -> "subprocess.Popen[str]":
@@ -111,7 +119,7 @@ def watched(side: Side, topic: str, command: list[Any], records: int, skipped: i
         next_line(watcher)
         cpu, helpers = side.cpu(), usage(side.site.helpers)
         compilers, idle = side.compiler_cpu(), idle_seconds()
-        found: Figures = json.loads(next_line(watcher))
+        found = last_figures(watcher)
         cpu, seconds = side.cpu() - cpu, max(found["seconds"], 0.01)
         found |= {"broker_cores": cpu / seconds, "free_cores": (idle_seconds() - idle) / seconds}
         for name, (used, _) in usage(side.site.helpers).items():

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -19,6 +20,10 @@ BUCKET, KEY_ID, SECRET = "odradek", "bench", "bench-secret"
 PARTS = ("s3", "filer", "master", "volume")
 START_SECONDS = 90
 PIECE_BYTES = MIB // 4
+DELAY_SECONDS, CONNECTION_BYTES_PER_SECOND = 0.05, 80 * MIB
+# The words before a command that is to get only the processors which other processes of its session leave idle.
+IDLE_PRIORITY = ("chrt", "--idle", "0")
+MEMORY = "/dev/shm"
 
 
 def yield_to_others() -> None:
@@ -29,10 +34,10 @@ def yield_to_others() -> None:
 class SlowProxy:
     """Forwards HTTP/1.1 without pipelining, so a request begins with the client's first bytes after a response."""
 
-    def __init__(self, port: int, delay_seconds: float, bytes_per_second: float) -> None:
+    def __init__(self, port: int) -> None:
         self.port = port
-        self.delay_seconds = delay_seconds
-        self.bytes_per_second = bytes_per_second
+        self.uploaded_bytes = 0
+        self.downloaded_bytes = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
         # The method of each request so far.
         self.methods: list[bytes] = []
@@ -65,47 +70,58 @@ class SlowProxy:
                 elif is_answered.is_set():
                     is_answered.clear()
                     self.methods.append(bytes(buffer[:8]).split(b" ")[0])
-                    time.sleep(self.delay_seconds)
+                    time.sleep(DELAY_SECONDS)
                 # A late wake-up is made up for, but a pause earns no more than one piece.
-                earliest = time.monotonic() - PIECE_BYTES / self.bytes_per_second
-                free_at = max(free_at, earliest) + count / self.bytes_per_second
+                earliest = time.monotonic() - PIECE_BYTES / CONNECTION_BYTES_PER_SECOND
+                free_at = max(free_at, earliest) + count / CONNECTION_BYTES_PER_SECOND
                 time.sleep(max(0.0, free_at - time.monotonic()))
                 sink.sendall(buffer[:count])
+                if is_request:
+                    self.uploaded_bytes += count
+                else:
+                    self.downloaded_bytes += count
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
 
-    def settings(self) -> list[str]:
+    def settings(self, prefix: str) -> list[str]:
         """The configs of a broker that uses the store through this proxy."""
         return [
             "remote.log.storage.system.enable=true",
-            f"odradek.remote.url=s3://{BUCKET}/bench",
+            f"odradek.remote.url=s3://{BUCKET}/{prefix}",
             f"odradek.remote.endpoint=http://127.0.0.1:{self.listener.getsockname()[1]}",
             f"odradek.remote.access.key.id={KEY_ID}",
             f"odradek.remote.secret.key={SECRET}",
         ]
 
 
-@contextlib.contextmanager
-def seaweed() -> Iterator[int]:
-    """Installs and starts the server. Yields its port for S3 when the bucket accepts writes."""
+def install() -> None:
     run([ROOT / "tests/interop/install", "seaweedfs"])
+
+
+@contextlib.contextmanager
+def seaweed(expected_bytes: int) -> Iterator[tuple[int, int]]:
+    """Starts the server, with its files in memory if they fit. Yields its port for S3 and its pid when the bucket accepts writes."""
+    parent = MEMORY if os.path.isdir(MEMORY) and shutil.disk_usage(MEMORY).free > expected_bytes else None
     names = [f"{part}.port{suffix}" for part in PARTS for suffix in ("", ".grpc")]
     with contextlib.ExitStack() as held:
         ports = {name: held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
     user = {"name": KEY_ID, "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin"]}
     words = [
-        *("chrt", "--idle", "0"),
+        *IDLE_PRIORITY,
         str(ROOT / "tests/interop/seaweedfs/run"),
         *("-master.volumeSizeLimitMB=1024", "-volume.max=256"),
         *(f"-{name}={port}" for name, port in ports.items()),
     ]
-    with tempfile.TemporaryDirectory(prefix="odradek-seaweed-") as home, open(Path(home, "log"), "w") as log:
+    with (
+        tempfile.TemporaryDirectory(prefix="odradek-seaweed-", dir=parent) as home,
+        open(Path(home, "log"), "w") as log,
+    ):
         Path(home, "users.json").write_text(json.dumps({"identities": [user]}))
         with subprocess.Popen(words, cwd=home, stdout=log, stderr=log) as server:
             try:
                 if not is_writable(ports):
                     sys.exit(f"SeaweedFS accepts no write:\n{Path(log.name).read_text()}")
-                yield ports["s3.port"]
+                yield ports["s3.port"], server.pid
             finally:
                 server.kill()
                 # No option moves these sockets.
