@@ -3,6 +3,7 @@
 mod dialogues;
 mod oauth;
 pub mod provider;
+mod tokens;
 
 use std::time::Duration;
 

@@ -49,12 +49,16 @@ fn from_url(url: &str) -> String {
 }
 
 fn with_key(cluster: &Cluster, protocol: SecurityProtocol, key: u8) -> anyhow::Result<()> {
+    with_token(cluster, protocol, &token(key))
+}
+
+pub(super) fn with_token(cluster: &Cluster, protocol: SecurityProtocol, token: &str) -> anyhow::Result<()> {
     let file = cluster.scratch("tokens")?.join("token");
-    std::fs::write(&file, format!("\u{feff}{}\r\n", token(key)))?;
+    std::fs::write(&file, format!("\u{feff}{token}\r\n"))?;
     connect(cluster, protocol, &from_url(&format!("file:{}", file.display())), 1)
 }
 
-fn ensure_invalid(outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+pub(super) fn ensure_invalid(outcome: anyhow::Result<()>) -> anyhow::Result<()> {
     ensure_refused(outcome, RefusalKind::Login, "invalid_token")
 }
 

@@ -101,8 +101,16 @@ pub fn key_set(id: u8) -> Value {
 
 /// A token of an hour for `alice`, signed by the key of this number.
 pub fn token(id: u8) -> String {
+    token_with(id, &json!({}))
+}
+
+/// As [`token`], with further or other claims.
+pub fn token_with(id: u8, changes: &Value) -> String {
     let now = now_ms() / 1000;
-    let claims = json!({"iss": ISSUER, "aud": "kafka", "sub": "alice", "iat": now, "exp": now + 3600});
+    let mut claims = json!({"iss": ISSUER, "aud": "kafka", "sub": "alice", "iat": now, "exp": now + 3600});
+    for (name, value) in changes.as_object().into_iter().flatten() {
+        claims[name] = value.clone();
+    }
     let parts = [json!({"alg": "EdDSA", "kid": id.to_string()}), claims];
     let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{text}.{}", URL_SAFE_NO_PAD.encode(key(id).sign(text.as_bytes())))
