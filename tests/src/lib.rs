@@ -30,6 +30,7 @@ pub mod http;
 pub mod install;
 pub mod java;
 pub mod kafka;
+pub mod keycloak;
 mod permit;
 mod ports;
 pub mod preload;

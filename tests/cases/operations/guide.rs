@@ -16,6 +16,7 @@
 mod page;
 mod reader;
 mod securing;
+mod teams;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -87,8 +88,8 @@ pages! {
 }
 
 /// The tests of the frameworks run the first two pages, those of the log check the third, those of `cli/filter` run the fourth,
-/// and [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last three.
-const RUN_ELSEWHERE: [&str; 13] = [
+/// and [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last four.
+const RUN_ELSEWHERE: [&str; 14] = [
     "integrations.md",
     "connect.md",
     "troubleshooting.md",
@@ -102,6 +103,7 @@ const RUN_ELSEWHERE: [&str; 13] = [
     "kerberos.md",
     "disasters.md",
     "upgrading.md",
+    "teams.md",
 ];
 
 /// The cases in `packages` run these.
