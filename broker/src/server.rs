@@ -253,6 +253,7 @@ async fn join(
     let incarnation = Incarnation { broker_id: config.node_id, broker_epoch: epoch, incarnation };
     let pace = HeartbeatPace::new(config.life.heartbeat_interval, is_for_development);
     let liveness = Liveness::start(world, &controller, incarnation, pace, &cache, controller_state, &replicas);
+    liveness.set_groups_claims(odradek_node::security::authorizer::groups_claims(&config.security));
     let lag_interval = config.groups.lag_interval;
     let lag = (!lag_interval.is_zero()).then(|| {
         let watch = LagWatch {

@@ -181,6 +181,8 @@ pub enum Command {
     /// Grant, deny, revoke and check ACLs.
     #[command(subcommand, aliases = ["acls"])]
     Acl(AclCommand),
+    /// Show the user and the groups that the brokers see for this command's credentials.
+    Whoami,
     /// Manage quotas for users, client ids and IP addresses.
     #[command(subcommand, aliases = ["quotas"])]
     Quota(QuotaCommand),

@@ -3,6 +3,8 @@
 //! Brokers report theirs in each heartbeat, and controllers when they ask each other for the quorum. So the way also works for a
 //! broker whose listeners refuse all logins. Nothing is stored or decided: a report counts until the next one, or until it is old.
 
+mod claims;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use odradek_common::time::Instant;
 use odradek_node::log::{self, NODE_CONDITIONS_MAX};
 use odradek_proto::admin::NodeCondition;
 use parking_lot::Mutex;
+
+pub use self::claims::ReportedClaims;
 
 /// Controllers report every 4 s, and brokers more often.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);

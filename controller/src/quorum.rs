@@ -66,7 +66,12 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
 /// The security settings that nodes cannot honour, as far as this controller has heard of them.
 pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
     let own_id = node.raft.server_metrics().borrow_watched().id;
-    node.view.activity().node_conditions.all(number(own_id).0, world.instant())
+    let own_id = number(own_id).0;
+    let activity = node.view.activity();
+    let are_groups_active = node.view.image().are_groups_active();
+    let mut conditions = activity.node_conditions.all(own_id, world.instant());
+    conditions.extend(activity.groups_claims.conditions(own_id, are_groups_active, world.instant(), world.timestamp()));
+    conditions
 }
 
 fn number(id: NodeId) -> ControllerId {

@@ -17,12 +17,12 @@ use odradek_common::security::{Identity, NodeName};
 use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::metrics::Metric;
-use odradek_node::security::authorizer::Authorizer;
+use odradek_node::security::authorizer::{Authorizer, groups_claims};
 use odradek_node::security::sasl::{
-    AuthenticationCounters, Dialer, ImageSource, PasswordChecker, SaslServer, authentication_metrics,
+    AuthenticationCounters, Dialer, HttpLogins, ImageSource, SaslServer, authentication_metrics,
 };
 use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
-use odradek_proto::admin::NodeCondition;
+use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
 use self::probation::Probation;
@@ -92,7 +92,7 @@ pub struct ControllerSecurity {
     /// Present on every listener with TLS.
     pub sasl: Option<Arc<SaslServer>>,
     /// Present with `sasl`.
-    pub passwords: Option<Arc<PasswordChecker>>,
+    pub http_logins: Option<HttpLogins>,
     pub authorizer: Authorizer,
     pub route: Arc<BrokerRoute>,
     /// They differ from those for controllers.
@@ -122,6 +122,7 @@ impl ControllerSecurity {
         bootstrap: Option<Image>,
     ) -> anyhow::Result<Arc<Self>> {
         let listener = own_listener(config)?;
+        *view.activity().groups_claims.own.lock() = groups_claims(config);
         let applied = view.clone();
         let bootstrap = Arc::new(bootstrap.unwrap_or_default());
         let images: ImageSource = Arc::new(move || match applied.image() {
@@ -146,7 +147,7 @@ impl ControllerSecurity {
             demands: ListenerDemands::of(listener.protocol, config),
             has_node_certificates: config.has_node_certificates,
             tls,
-            passwords: sasl.clone().map(PasswordChecker::new),
+            http_logins: sasl.clone().map(HttpLogins::new),
             sasl,
             authorizer: Authorizer::new(config.authorizer.as_ref()),
             route: Arc::new(BrokerRoute {
@@ -182,8 +183,9 @@ impl ControllerSecurity {
         while self.image().acls_version() == known.acls_version() && progress.changed().await.is_ok() {}
     }
 
-    /// Takes in the conditions that a broker has reported.
-    pub fn report_conditions(&self, node: NodeName, conditions: Vec<NodeCondition>) {
+    /// Takes in the conditions and the claims that a broker has reported.
+    pub fn report_conditions(&self, node: NodeName, conditions: Vec<NodeCondition>, claims: Vec<GroupsClaim>) {
+        self.view.activity().groups_claims.report(node, claims, self.world.instant(), self.world.timestamp());
         self.view.activity().node_conditions.report(node, conditions, self.world.instant());
     }
 
@@ -209,12 +211,12 @@ impl ControllerSecurity {
 pub struct PortConnection {
     pub peer: SocketAddr,
     pub has_tls: bool,
-    /// `None`: each call has to carry a password.
+    /// `None`: each call has to carry a password or a token.
     pub identity: Option<Identity>,
     /// `None` on an open listener.
     pub probation: Option<Arc<Probation>>,
-    /// The principal of the last call with a password. The audit trail has a login only when it changes.
-    pub last_by_password: Mutex<Option<Arc<str>>>,
+    /// The caller of the last call with a password or a token. The audit trail has a login only when it changes.
+    pub last_by_header: Mutex<Option<Identity>>,
 }
 
 fn own_listener(config: &SecurityConfig) -> anyhow::Result<&ListenerSecurity> {

@@ -40,6 +40,8 @@ pub const LOGGERS: &str = include_str!(concat!(env!("OUT_DIR"), "/loggers.txt"))
 /// A dead peer's connection is closed after both together. The detection of dead brokers does not wait for it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A bearer token with many groups is large.
+const HEADERS_BYTES_MAX: u32 = 64 * 1024;
 /// The interval of the check whether a snapshot is due.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -168,6 +170,7 @@ impl Front {
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .http2_max_header_list_size(HEADERS_BYTES_MAX)
             .serve_with_incoming(
                 Gate::new(self.routes(&steward, &handle, &admin)?, security, node.witness.clone()),
                 incoming,

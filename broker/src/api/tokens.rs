@@ -30,7 +30,10 @@ impl Api {
         let refusal = |error: ErrorCode| {
             HandlerOutcome::Done(DescribeDelegationTokenResponse { error_code: error.code(), ..Default::default() })
         };
-        if !context.is_authenticated || context.identity.is_by_token {
+        let image = self.cache.image();
+        // The response has the HMACs, with which a member could log in without its groups, and so escape their denials.
+        let has_groups = image.are_groups_active() && !context.identity.groups.is_empty();
+        if !context.is_authenticated || context.identity.is_by_token || has_groups {
             return refusal(ErrorCode::DelegationTokenRequestNotAllowed);
         }
         let Some(key) = &self.config.security.tokens.secret_key else {
@@ -48,7 +51,6 @@ impl Api {
                 || self.allows(&context, Operation::Describe, Resource::DelegationToken(&token.id))
                 || self.allows(&context, Operation::DescribeTokens, Resource::User(&token.owner))
         };
-        let image = self.cache.image();
         let tokens = image.delegation_tokens().filter(|token| is_wanted(token) && is_visible(token));
         let tokens = tokens.map(|token| describe(token, key, version)).collect();
         HandlerOutcome::Done(DescribeDelegationTokenResponse { tokens, ..Default::default() })

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
-use odradek_client::access::rights::{AccessInputError, AclRights, ResourcePattern, host, principal};
+use odradek_client::access::rights::{
+    AccessInputError, AclRights, ResourcePattern, group, host, principal, stored_principal,
+};
 use odradek_common::security::{PatternKind, Resource, ResourceKind};
 
 #[derive(Debug, Subcommand)]
@@ -20,11 +22,13 @@ Examples:
 Examples:
   odradek acl grant alice --producer --topic orders
   odradek acl grant bob --consumer --topic 'orders*' --group billing
+  odradek acl grant Group:payments --producer --topic 'payments.*'
   odradek acl grant alice --transactional --topic orders --transactional-id 'shop-*'
   odradek acl grant alice --operation create,delete --topic 'test-*' --host 10.0.0.0/8
 
 A final * makes a name a prefix, and * alone means all. READ, WRITE, DELETE and ALTER include DESCRIBE, and ALTER_CONFIGS includes
-DESCRIBE_CONFIGS. Unlike kafka-acls, --producer does not allow the creation of topics.")]
+DESCRIBE_CONFIGS. Unlike kafka-acls, --producer does not allow the creation of topics. Group:NAME stands for the users
+whose OAuth token names that group, whereas --group is a consumer group.")]
     Grant(AclChangeArgs),
     /// Deny a role or individual operations, overriding any ACL that allows them. Super users are not affected.
     #[command(after_help = "\
@@ -44,16 +48,17 @@ Only ACLs with exactly these names are removed. The exit code is 4 if there is n
     #[command(aliases = ["why", "can", "explain"], after_help = "\
 Examples:
   odradek acl check alice --producer --topic orders
+  odradek acl check alice --member-of payments --producer --topic payments.orders
   odradek acl check bob --operation delete --group billing --host 10.1.2.3
 
-The exit code is 0 if everything is allowed, and 1 if not.")]
+The cluster stores no members, so only the groups of --member-of count. The exit code is 0 if everything is allowed, and 1 if not.")]
     Check(AclCheckArgs),
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct AclListArgs {
-    /// A user's name, or a principal such as User:CN=alice.
-    #[arg(value_name = "USER", value_parser = principal)]
+    /// A user's name, or a principal such as User:CN=alice or Group:payments.
+    #[arg(value_name = "USER", value_parser = stored_principal)]
     pub principal: Option<String>,
     #[command(flatten)]
     pub resources: AclResources,
@@ -61,7 +66,7 @@ pub struct AclListArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct AclChangeArgs {
-    /// A user's name, a principal such as User:CN=alice, or * for all users.
+    /// A user's name, a principal such as User:CN=alice or Group:payments, or * for all users.
     #[arg(value_name = "USER", value_parser = principal)]
     pub principal: String,
     /// Only from this address, or from a range such as 10.0.0.0/8. Can be repeated.
@@ -81,8 +86,8 @@ pub struct AclChangeArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct AclRevokeArgs {
-    /// A user's name, a principal such as User:CN=alice, or * for the ACLs that name all users.
-    #[arg(value_name = "USER", value_parser = principal)]
+    /// A user's name, a principal such as User:CN=alice or Group:payments, or * for the ACLs that name all users.
+    #[arg(value_name = "USER", value_parser = stored_principal)]
     pub principal: String,
     /// Only the ACLs for this address or range. Can be repeated.
     #[arg(long, value_name = "ADDRESS", value_parser = host)]
@@ -107,9 +112,12 @@ pub struct AclRevokeArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct AclCheckArgs {
-    /// A user's name, or a principal such as User:CN=alice.
-    #[arg(value_name = "USER", value_parser = principal)]
+    /// A user's name, a principal such as User:CN=alice, or Group:NAME for a member of that group.
+    #[arg(value_name = "USER", value_parser = stored_principal)]
     pub principal: String,
+    /// A group that the user's OAuth token names. Can be repeated.
+    #[arg(long, value_name = "NAME", value_parser = group)]
+    pub member_of: Vec<String>,
     /// The client's address. Default: one that no ACL names.
     #[arg(long, value_name = "ADDRESS")]
     pub host: Option<IpAddr>,

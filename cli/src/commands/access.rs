@@ -51,7 +51,7 @@ impl ClusterAccess {
             }
             Quorum(QuorumCommand::Recover(_)) | Schema(_) => return None,
             Console { .. } | Cert(_) | Dev(_) | Doctor(_) | Container(_) | Pod(_) | Manual(_) => return None,
-            User(_) | Acl(_) | Quota(_) | Token(_) => true,
+            User(_) | Acl(_) | Whoami | Quota(_) | Token(_) => true,
             Produce(_) | Consume(_) | Dlq(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,
             Topic(TopicCommand::Offsets { .. } | TopicCommand::Producers { .. } | TopicCommand::Copy(_)) => true,
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,

@@ -178,8 +178,11 @@ async fn create(
     if !rights::can_match(&command.principal) {
         let principal = &command.principal;
         output::note(&format!(
-            "warning: every authenticated principal has the type User, so {principal} applies to nobody; name each user"
+            "warning: every authenticated principal has the type User or Group, so {principal} applies to nobody"
         ));
+    }
+    if let Some(warning) = acls::dormant_groups_warning(brokers, &acls).await {
+        output::note(&format!("warning: {warning}"));
     }
     if let Some(near) = users::near(brokers, &command.principal).await {
         let name = command.principal.trim_start_matches("User:");

@@ -43,6 +43,7 @@ mod topic;
 mod txn;
 mod undo;
 mod user;
+mod whoami;
 
 use odradek_client::error::ClientError;
 pub use odradek_terminal::Context;
@@ -91,6 +92,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Cluster(command) => cluster::execute(context, command).await,
         Command::User(command) => user::execute(context, command).await,
         Command::Acl(command) => acl::execute(context, command).await,
+        Command::Whoami => whoami::execute(context).await,
         Command::Quota(command) => quota::execute(context, command).await,
         Command::Token(command) => token::execute(context, command).await,
         Command::Cert(command) => cert::execute(context, command).await,

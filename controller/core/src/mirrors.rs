@@ -89,6 +89,8 @@ pub enum MirrorNoteKind {
     /// A config of a topic.
     Config,
     Acl,
+    /// The groups whose ACLs are copied. Their members may be others here.
+    CopiedGroups,
     Quota,
 }
 

@@ -81,7 +81,7 @@ impl Decider {
     }
 
     fn new_token(&mut self, context: &mut Context<'_>, request: NewToken) -> Result<DelegationToken, ErrorCode> {
-        let requester = token_caller(context)?;
+        let requester = token_caller(context, &self.overlay)?;
         let NewToken { owner, renewers, lifetime_max_ms } = request;
         let owner = owner.unwrap_or_else(|| requester.clone());
         if owner != requester {
@@ -124,7 +124,7 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let renewed = token_caller(context).and_then(|caller| {
+        let renewed = token_caller(context, &self.overlay).and_then(|caller| {
             let token = self.find_token(hmac)?;
             check_alive(&token, now)?;
             check_renewer(&token, &caller)?;
@@ -145,7 +145,7 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let expired = token_caller(context).and_then(|caller| {
+        let expired = token_caller(context, &self.overlay).and_then(|caller| {
             let token = self.find_token(hmac)?;
             check_renewer(&token, &caller)?;
             if period_ms < 0 {
@@ -200,10 +200,12 @@ impl Draft {
     }
 }
 
-/// The principal of a caller that may manage tokens: it has logged in, and not with a token.
-fn token_caller(context: &Context<'_>) -> Result<Arc<str>, ErrorCode> {
+/// The principal of a caller that may manage tokens: it has logged in, and not with a token. A token has no groups, so a
+/// member of one would escape its denials.
+fn token_caller(context: &Context<'_>, image: &Image) -> Result<Arc<str>, ErrorCode> {
     let identity =
         context.access.identity().filter(|identity| context.access.is_authenticated() && !identity.is_by_token);
+    let identity = identity.filter(|identity| identity.groups.is_empty() || !image.are_groups_active());
     identity.map(|identity| identity.principal.clone()).ok_or(ErrorCode::DelegationTokenRequestNotAllowed)
 }
 

@@ -1,9 +1,9 @@
 //! Authenticates each gRPC call, and checks its entry in `permissions` before the handler runs.
 //!
-//! The caller is the connection's peer, unless the call carries a password in `authorization: Basic`. A handler takes the
+//! The caller is the connection's peer, unless the call carries `authorization: Basic` or `Bearer`. A handler takes the
 //! resulting [`CallGrant`] from its request, for the checks that depend on the request's content.
 //!
-//! A password is a login for one call. That call ends with its credential, and after `connections.max.reauth.ms`.
+//! That header is a login for one call. That call ends with its credential, and after `connections.max.reauth.ms`.
 //!
 //! A controller on a copy of its directory serves only other controllers. Brokers and operators then try the next address.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, Either, Shared};
+use futures::future::{BoxFuture, Either, OptionFuture, Shared};
 use odradek_client::relay::CallRights;
 use odradek_client::relay::status::status;
 use odradek_common::ErrorCode;
@@ -23,7 +23,7 @@ use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::log::audit;
 use odradek_node::log::audit::AuditedLogin;
-use odradek_node::security::sasl::{PasswordLogin, PasswordRefusal, Revocation};
+use odradek_node::security::sasl::{HeaderLogin, HttpLoginRefusal, HttpLogins, PasswordRefusal, Revocation};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::header::AUTHORIZATION;
@@ -57,7 +57,7 @@ pub struct CallGrant {
     /// The connection has TLS, or does not leave this machine.
     pub is_private: bool,
     permission: Permission,
-    /// Only for a call with a password. Any other login ends with its connection.
+    /// Only for a call with a password or a token. Any other login ends with its connection.
     login_end: Option<LoginEnd>,
 }
 
@@ -65,23 +65,20 @@ pub struct CallGrant {
 type LoginEnd = Shared<BoxFuture<'static, Status>>;
 
 /// A repetition of the call is a new login, which shows whether the password is still right. So only a deletion is final.
-fn end_of(world: &World, login: PasswordLogin) -> LoginEnd {
-    let PasswordLogin { lease, expires_at, .. } = login;
+fn end_of(world: &World, login: HeaderLogin) -> LoginEnd {
+    let HeaderLogin { lease, expires_at, token_expires_at, .. } = login;
     let clock = world.clock.clone();
     let end = async move {
-        let expiry = async {
-            match expires_at {
-                Some(expires_at) => clock.sleep_until(expires_at).await,
-                None => std::future::pending().await,
-            }
-        };
+        let expiry = OptionFuture::from(expires_at.map(|at| clock.sleep_until(at)));
+        let token_expiry = OptionFuture::from(token_expires_at.map(|at| clock.sleep_until(at)));
         let end = tokio::select! {
             biased;
             revocation = lease.revoked() => match revocation {
                 Revocation::UserDeleted => unauthenticated(&revocation.to_string()),
                 _ => Status::unavailable(format!("{revocation}; repeat the call with the present one")),
             },
-            () = expiry => Status::unavailable("the call has lasted for connections.max.reauth.ms; repeat it"),
+            Some(()) = token_expiry => unauthenticated("the token has expired; repeat the call with a new one"),
+            Some(()) = expiry => Status::unavailable("the call has lasted for connections.max.reauth.ms; repeat it"),
         };
         drop(lease);
         end
@@ -238,9 +235,9 @@ impl Gate {
             None if permission == Permission::Anybody => return Ok(()),
             None => {
                 let reason = if self.security.demands.needs_login {
-                    "this controller requires authentication: SASL, or `authorization: Basic` over TLS"
+                    "this controller requires authentication: SASL, or `authorization: Basic` or `Bearer` over TLS"
                 } else {
-                    "this controller requires a client certificate or authentication: SASL, or `authorization: Basic`"
+                    "this controller requires a client certificate or authentication: SASL, or `authorization: Basic` or `Bearer`"
                 };
                 tracing::warn!(
                     event = "listener.unauthenticated", recurring = "call", %peer, method, reason,
@@ -260,30 +257,32 @@ impl Gate {
             .check_first()
     }
 
-    async fn log_in(&self, connection: &PortConnection, header: &HeaderValue) -> Result<PasswordLogin, Status> {
+    async fn log_in(&self, connection: &PortConnection, header: &HeaderValue) -> Result<HeaderLogin, Status> {
         let peer = connection.peer;
-        let audited = AuditedLogin { listener: &self.security.listener, peer, mechanism: AuditedLogin::BASIC };
-        let Some(passwords) = self.security.passwords.as_ref().filter(|_| connection.has_tls) else {
-            let reason = "a password is accepted only over TLS; this one has travelled in the clear";
+        let audited =
+            AuditedLogin { listener: &self.security.listener, peer, mechanism: HttpLogins::scheme(header.as_bytes()) };
+        let Some(logins) = self.security.http_logins.as_ref().filter(|_| connection.has_tls) else {
+            let reason = "a token or a password is accepted only over TLS; this one has travelled in the clear";
             audited.refused("", reason);
             return Err(unauthenticated(reason));
         };
-        match passwords.check_basic(header.as_bytes(), peer).await {
+        match logins.check_call(header.as_bytes(), peer).await {
             Ok(login) => {
                 connection.probation.iter().for_each(|probation| probation.pass());
-                let principal = &login.identity.principal;
-                if connection.last_by_password.lock().replace(principal.clone()).as_ref() != Some(principal) {
+                if connection.last_by_header.lock().replace(login.identity.clone()).as_ref() != Some(&login.identity) {
                     audited.accepted(&login.identity);
                 }
                 Ok(login)
             }
-            Err(busy @ PasswordRefusal::Busy) => Err(Status::unavailable(busy.to_string())),
-            Err(PasswordRefusal::Wrong) if !self.security.has_metadata() => Err(no_metadata()),
+            Err(refusal) if refusal.is_transient() => Err(Status::unavailable(refusal.to_string())),
+            Err(HttpLoginRefusal::Password(PasswordRefusal::Wrong)) if !self.security.has_metadata() => {
+                Err(no_metadata())
+            }
             Err(refusal) => Err(unauthenticated(&refusal.to_string())),
         }
     }
 
-    async fn call_with_password(
+    async fn call_with_header(
         mut self,
         mut request: Request<Body>,
         connection: Arc<PortConnection>,
@@ -330,7 +329,7 @@ impl Service<Request<Body>> for Gate {
                 return refuse(Status::unavailable("this connection has made too many calls before authenticating"));
             }
             if let Some(header) = request.headers_mut().remove(AUTHORIZATION) {
-                return Either::Right(Box::pin(self.clone().call_with_password(request, connection, header)));
+                return Either::Right(Box::pin(self.clone().call_with_header(request, connection, header)));
             }
         }
         match self.admit(&mut request, None) {

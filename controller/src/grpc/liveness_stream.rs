@@ -167,7 +167,7 @@ impl LivenessStream {
             let continues = reply.is_ok();
             if continues {
                 let node = NodeName { kind: NodeKind::Broker, id: broker.0 };
-                security.report_conditions(node, request.node_conditions);
+                security.report_conditions(node, request.node_conditions, request.groups_claims);
             }
             Ok((liveness_response(reply, applied), continues))
         }))

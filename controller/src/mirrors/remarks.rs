@@ -34,6 +34,10 @@ impl MirrorRemarks {
                 MirrorNoteKind::Acl => {
                     self.notes.push(remark("acl", format!("ACL {subject} does not follow: {reason}"), ""))
                 }
+                MirrorNoteKind::CopiedGroups => {
+                    let remedy = "check that both clusters have the same identity provider and sasl.oauthbearer.groups.claim.name";
+                    self.notes.push(remark("acl", format!("the ACLs of {subject} are copied: {reason}"), remedy))
+                }
                 MirrorNoteKind::Quota => {
                     self.notes.push(remark("quota", format!("quota {subject} does not follow: {reason}"), ""))
                 }

@@ -81,7 +81,7 @@ impl<'a> PortConversation<'a> {
         let certified = tls_peer.unwrap_or_default().identity(security.has_node_certificates);
         let identity = security.demands.without_login(certified.clone());
         let connection =
-            PortConnection { peer: socket.peer, has_tls, identity, probation, last_by_password: Default::default() };
+            PortConnection { peer: socket.peer, has_tls, identity, probation, last_by_header: Default::default() };
         let mut this =
             Self { port, socket, connection, certified, session: None, revoked: None, permit: None, left_at: None };
         if has_tls {

@@ -13,7 +13,7 @@ use odradek_node::metrics::{Counter, Histogram};
 use odradek_proto::admin::BalanceStatus;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::conditions::ReportedConditions;
+use crate::conditions::{ReportedClaims, ReportedConditions};
 
 /// A broker with another history counts as such for this long after its last call. It calls several times a second.
 const DIVERGED_FOR: Duration = Duration::from_secs(5);
@@ -46,6 +46,7 @@ pub struct ControllerActivity {
     /// The [`Instant`] at which the last snapshot was written. 0 is the start of the process.
     pub snapshot_written_at: AtomicU64,
     pub node_conditions: ReportedConditions,
+    pub groups_claims: ReportedClaims,
     /// The result of the balancer's last round, while this controller is active.
     pub balance: Mutex<Option<BalanceStatus>>,
     /// The time of all its rounds.

@@ -23,9 +23,10 @@ use tokio::sync::watch;
 const CONNECTIONS_MAX: usize = 512;
 /// The time from the accepted connection to the proof.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// The gRPC calls and the bytes of HTTP/2 before the first right password. Later bytes wait in the kernel.
+/// The gRPC calls and the bytes of HTTP/2 before the first right password or token. The largest header fits. Later bytes wait in
+/// the kernel.
 const CALLS_MAX: usize = 32;
-const BYTES_MAX: usize = 32 * 1024;
+const BYTES_MAX: usize = 80 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProbationStage {

@@ -239,7 +239,7 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         cluster.start_all()?;
         cluster.wait_served()?;
         compare().context("after the second start")?;
-        if released.is_none() && !has_ledger {
+        if released.is_none() {
             upgrade_features(cluster, &expected)?;
         }
         continue_clients(cluster, kind)?;
@@ -279,8 +279,9 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
 fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     let mirror = format!("mirror create m --source {} --topics *", cluster.bootstrap());
-    let mut too_early = vec!["loss list"];
-    if !expected.contains("feature odradek.metadata.records 3\n") {
+    let is_at = |level: i16| expected.contains(&format!("feature odradek.metadata.records {level}\n"));
+    let mut too_early = Vec::from_iter((!is_at(4)).then_some("loss list"));
+    if !is_at(3) && !is_at(4) {
         too_early.extend([
             &mirror,
             "topic create tiered --config remote.storage.enable=true",
@@ -299,7 +300,7 @@ fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
         for level in [
             "kraft.version 1",
             "metadata.version 33",
-            "odradek.metadata.records 4",
+            "odradek.metadata.records 5",
             "share.version 2",
             "streams.version 1",
         ] {

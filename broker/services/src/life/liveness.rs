@@ -21,6 +21,7 @@ use odradek_metadata::Image;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::{BoxFuture, TaskHandle};
 use odradek_node::{Backoff, World, grpc, log};
+use odradek_proto::admin::GroupsClaim;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_proto::broker::{LivenessRequest, LivenessResponse, SilentPeer, SoleCopy};
 use tokio::sync::{mpsc, watch};
@@ -78,13 +79,14 @@ pub struct Liveness {
 }
 
 /// The part of a heartbeat that the rest of the broker sets.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 struct HeartbeatReport {
     wants_shutdown: bool,
     /// `None` until the broker has stopped leading.
     sole_copies: Option<Vec<TopicIdPartition>>,
     offline_log_dirs: Vec<Uuid>,
     full_log_dirs: Vec<Uuid>,
+    groups_claims: Vec<GroupsClaim>,
 }
 
 /// One life of a broker process.
@@ -132,6 +134,14 @@ impl Liveness {
         };
         let task = world.spawn_isolated("liveness", stream.run());
         Self { status, report, task }
+    }
+
+    /// The next regular heartbeat carries them, for the comparison with those of other nodes.
+    pub fn set_groups_claims(&self, claims: Vec<GroupsClaim>) {
+        self.report.send_if_modified(|report| {
+            report.groups_claims = claims;
+            false
+        });
     }
 
     pub fn status(&self) -> watch::Receiver<LifeStatus> {
@@ -479,7 +489,7 @@ impl LivenessStream {
             whole_last_replicas,
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
-            groups_claims: Vec::new(),
+            groups_claims: report.groups_claims.clone(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),

@@ -119,6 +119,13 @@ fn principal(v: &Reader, principal: &str) -> Markup {
     }
 }
 
+fn groups_dormant(v: &Reader) -> Markup {
+    ui::message(v.t(
+        "The ACLs of groups have no effect in this cluster. Odradek needs `odradek quorum features upgrade` for them.",
+        "用户组的 ACL 在此集群中不起作用。Odradek 需要先执行 `odradek quorum features upgrade`。",
+    ))
+}
+
 fn kind_name(v: &Reader, kind: ResourceKind) -> &'static str {
     match kind {
         ResourceKind::Topic => v.t("topic", "主题"),

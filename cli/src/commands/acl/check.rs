@@ -2,6 +2,7 @@
 
 use odradek_client::access::{messages, rights};
 use odradek_client::error::ClientError;
+use odradek_common::security::group_name;
 use odradek_operations::cluster::BrokerClient;
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_proto::admin::{AccessDecision, AccessRule};
@@ -15,6 +16,8 @@ use crate::commands::Context;
 #[derive(Serialize)]
 struct AclCheckReport {
     principal: String,
+    /// The names of the groups that are counted.
+    member_of: Vec<String>,
     allowed: bool,
     decisions: Vec<AclDecision>,
     /// Facts that may change a decision, and that this command does not know.
@@ -36,17 +39,29 @@ struct AclDecision {
 pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: AclCheckArgs) -> Result<(), ClientError> {
     let wanted = Vec::from_iter(command.rights.expand(&command.resources.patterns()?)?);
     let Judged { outcome, are_settings_assumed } =
-        acls::explain(brokers, &command.principal, command.host, &wanted).await?;
+        acls::explain(brokers, &command.principal, &command.member_of, command.host, &wanted).await?;
     let mut caveats = Vec::new();
     if are_settings_assumed {
         caveats.push(format!("The broker does not reveal {SUPER_USERS} and {IS_OPEN}; their defaults are assumed."));
+    }
+    let has_groups = !command.member_of.is_empty() || group_name(&command.principal).is_some();
+    if has_groups && outcome.member_of.is_empty() {
+        caveats.push(
+            "No group is counted. Groups need Odradek's feature upgrade: `odradek quorum features upgrade`.".to_owned(),
+        );
+    }
+    if outcome.depends_on_groups {
+        caveats.push(
+            "Groups have ACLs on these resources; --member-of NAME includes those of the user's groups.".to_owned(),
+        );
     }
     if outcome.depends_on_host {
         caveats.push("Some ACLs apply only to certain addresses; --host ADDRESS includes them.".to_owned());
     }
     let decisions = Vec::from_iter(outcome.decisions.iter().filter_map(decision));
     let allowed = decisions.iter().all(|decision| decision.allowed);
-    let report = AclCheckReport { principal: command.principal, allowed, decisions, caveats };
+    let report =
+        AclCheckReport { principal: command.principal, member_of: outcome.member_of, allowed, decisions, caveats };
     output::print_verdict(context.output, &report, page)?;
     if allowed { Ok(()) } else { Err(output::reported()) }
 }

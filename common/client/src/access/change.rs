@@ -2,6 +2,8 @@
 //!
 //! A loss is found by the authorizer's own decision before and after the change. It is asked at each place where a decision can
 //! turn: at a removed grant, where a new denial meets a grant, and on a resource that its first ACL closes.
+//!
+//! Only the author's groups are known. Any other user is judged without groups, and a group by a member that has no other ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,8 +13,9 @@ use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse};
 
-use super::decision::UNNAMED_ADDRESS;
+use super::decision::{UNNAMED_ADDRESS, subject};
 use super::rights::{ResourcePattern, covers, resource};
+use super::selection::applies_to_caller;
 use super::{EVERYBODY, messages};
 
 const LOSSES_MAX: usize = 1_000;
@@ -100,13 +103,14 @@ impl AclChange {
         if self.policy.is_open_without_acls {
             places.extend(self.added.iter().map(|acl| (EVERYBODY, ResourcePattern::of(acl), "*")));
         }
-        let is_whole = self.add_denied_grants(all, &mut places);
-        // The author is one of everybody, and wants to read its own name.
+        let is_whole = self.add_denied_grants(all, author, &mut places);
+        // The author is one of everybody and of its groups, and wants to read its own name.
         if let Some(author) = author {
-            let shared = Vec::from_iter(places.iter().filter(|place| place.0 == EVERYBODY).cloned());
+            let is_shared = |principal: &str| principal == EVERYBODY || author.identity.groups.contains(principal);
+            let shared = Vec::from_iter(places.iter().filter(|place| is_shared(place.0)).cloned());
             places.extend(shared.into_iter().map(|(_, pattern, host)| (&*author.identity.principal, pattern, host)));
         }
-        let mut losses = places.into_iter().filter_map(|place| self.loss_at(place));
+        let mut losses = places.into_iter().filter_map(|place| self.loss_at(place, author));
         (losses.by_ref().take(LOSSES_MAX).collect(), !is_whole || losses.next().is_some())
     }
 
@@ -114,16 +118,22 @@ impl AclChange {
     fn add_denied_grants<'a>(
         &'a self,
         all: impl Iterator<Item = &'a AclBinding>,
+        author: Option<&'a AclAuthor>,
         places: &mut BTreeSet<AccessPlace<'a>>,
     ) -> bool {
         let denials = Vec::from_iter(self.added.iter().filter(|acl| acl.permission == AclPermission::Deny));
         let mut by_principal = BTreeMap::<&str, Vec<&AclBinding>>::new();
         denials.iter().for_each(|denial| by_principal.entry(&denial.principal).or_default().push(denial));
         let of = |principal: &str| by_principal.get(principal).map_or(&[][..], Vec::as_slice);
+        let is_own = |acl: &AclBinding| author.is_some_and(|author| applies_to_caller(acl, &author.identity));
+        let own_denials = Vec::from_iter(denials.iter().copied().filter(|denial| is_own(denial)));
         let mut comparisons = 0;
         for grant in all.take_while(|_| !denials.is_empty()).filter(|acl| acl.permission == AclPermission::Allow) {
             let is_shared = *grant.principal == *EVERYBODY;
-            let candidates = if is_shared { [&denials[..], &[]] } else { [of(&grant.principal), of(EVERYBODY)] };
+            // The denial of one of the author's principals meets the grants of its others.
+            let of_author = if is_own(grant) { &own_denials[..] } else { &[] };
+            let candidates =
+                if is_shared { [&denials[..], &[], &[]] } else { [of(&grant.principal), of(EVERYBODY), of_author] };
             for denial in candidates.into_iter().flatten().copied() {
                 comparisons += 1;
                 let Some(narrower) = narrower(grant, denial) else { continue };
@@ -138,8 +148,9 @@ impl AclChange {
         true
     }
 
-    fn loss_at(&self, (principal, pattern, host): AccessPlace<'_>) -> Option<AccessLoss> {
-        let identity = Identity::of_principal(principal);
+    fn loss_at(&self, (principal, pattern, host): AccessPlace<'_>, author: Option<&AclAuthor>) -> Option<AccessLoss> {
+        let own = author.filter(|author| *author.identity.principal == *principal);
+        let identity = own.map_or_else(|| subject(principal, &[]), |author| author.identity.clone());
         let caller = Caller { identity: &identity, address: address_in(host)? };
         let name = match pattern.pattern {
             PatternKind::Prefixed => pattern.name.clone() + UNNAMED,

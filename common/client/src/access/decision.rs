@@ -2,16 +2,28 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use odradek_common::security::{AclBinding, Operation};
+use odradek_common::security::{AclBinding, Identity, Operation, UserGroups, group_name};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
 use odradek_proto::admin::{AccessDecision, AccessRule};
 
-use super::messages;
 use super::rights::{AccessRight, resource};
-use super::selection::applies_to;
+use super::selection::applies_to_caller;
+use super::{EVERYBODY, messages};
 
 /// From the block that RFC 6666 reserves for discarded traffic, so no client has it.
 pub const UNNAMED_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
+
+/// A caller with this principal and the groups of these names. For a group it is a member that no ACL names itself.
+pub fn subject(principal: &str, member_of: &[String]) -> Identity {
+    let group = group_name(principal);
+    let groups = UserGroups::of_names(member_of.iter().map(String::as_str).chain(group));
+    Identity { groups, ..Identity::of_principal(if group.is_some() { EVERYBODY } else { principal }) }
+}
+
+/// The names of the caller's groups that [`decide`] counts.
+pub fn counted_groups(index: &AclIndex, caller: &Identity) -> Vec<String> {
+    if index.are_groups_active { caller.groups.names().map(str::to_owned).collect() } else { Vec::new() }
+}
 
 /// One decision for each right, and for each operation of ALL. The rights name single resources.
 pub fn decide(policy: &AclPolicy, index: &AclIndex, caller: Caller<'_>, wanted: &[AccessRight]) -> Vec<AccessDecision> {
@@ -35,13 +47,26 @@ pub fn decide(policy: &AclPolicy, index: &AclIndex, caller: Caller<'_>, wanted: 
     decisions
 }
 
+/// Whether the membership of a group may change one of the decisions for a caller without any.
+pub fn depends_on_groups<'a>(
+    mut all: impl Iterator<Item = &'a AclBinding>,
+    index: &AclIndex,
+    caller: &Identity,
+    wanted: &[AccessRight],
+) -> bool {
+    let is_relevant = |acl: &AclBinding| wanted.iter().any(|(pattern, _)| pattern.overlaps(acl));
+    index.are_groups_active
+        && caller.groups.is_empty()
+        && all.any(|acl| group_name(&acl.principal).is_some() && is_relevant(acl))
+}
+
 /// Whether the client's address may change one of the decisions.
 pub fn depends_on_host<'a>(
     mut all: impl Iterator<Item = &'a AclBinding>,
-    principal: &str,
+    caller: &Identity,
     wanted: &[AccessRight],
 ) -> bool {
     all.any(|acl| {
-        *acl.host != *"*" && applies_to(acl, principal) && wanted.iter().any(|(pattern, _)| pattern.overlaps(acl))
+        *acl.host != *"*" && applies_to_caller(acl, caller) && wanted.iter().any(|(pattern, _)| pattern.overlaps(acl))
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, Resource, ResourceKind};
+use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, Resource, ResourceKind, group_name};
 use odradek_metadata::acls::{InvalidRange, check_range, host_text};
 
 use crate::error::ClientError;
@@ -23,6 +23,10 @@ pub struct ResourcePattern {
 pub enum AccessInputError {
     #[error("it takes a user's name")]
     NoPrincipal,
+    #[error("it takes a group's name, as in Group:payments")]
+    NoGroup,
+    #[error("the name of a group has no wildcard; name each group, or use * for all users")]
+    GroupWildcard,
     #[error("it takes {}", words(Operation::ALL))]
     UnknownOperation,
     #[error("it takes an address, a range such as 10.0.0.0/8, or *; ACLs do not match names")]
@@ -289,20 +293,35 @@ fn words(operations: &[Operation]) -> String {
     Vec::from_iter(operations.iter().copied().map(word)).join(", ")
 }
 
-/// A name without a type such as `Group:` is a user's. Types begin with a capital, unlike the colons in `system:serviceaccount:a`.
+/// The principal of a new ACL. One with a wildcard in a group's name would match nobody, which is dangerous for a denial.
 pub fn principal(text: &str) -> Result<String, AccessInputError> {
+    let principal = stored_principal(text)?;
+    let has_wildcard = group_name(&principal).is_some_and(|name| name.ends_with('*'));
+    if has_wildcard { Err(AccessInputError::GroupWildcard) } else { Ok(principal) }
+}
+
+/// The name of a group, which may be given as its principal.
+pub fn group(text: &str) -> Result<String, AccessInputError> {
+    let name = group_name(text).unwrap_or(text);
+    if name.is_empty() { Err(AccessInputError::NoGroup) } else { Ok(name.to_owned()) }
+}
+
+/// A name without a type such as `Group:` is a user's. Types begin with a capital, unlike the colons in `system:serviceaccount:a`.
+pub fn stored_principal(text: &str) -> Result<String, AccessInputError> {
     let is_type = |word: &str| word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphabetic);
     let (kind, name) = match text.split_once(':') {
         Some((kind, name)) if kind.eq_ignore_ascii_case("user") => ("User", name),
+        Some((kind, "")) if kind.eq_ignore_ascii_case("group") => return Err(AccessInputError::NoGroup),
+        Some((kind, name)) if kind.eq_ignore_ascii_case("group") => ("Group", name),
         Some((kind, name)) if is_type(kind) => (kind, name),
         _ => ("User", text),
     };
     if name.is_empty() { Err(AccessInputError::NoPrincipal) } else { Ok(format!("{kind}:{name}")) }
 }
 
-/// Whether a login can have this principal. Other types, such as `Group`, need a custom authorizer of Apache Kafka.
+/// Whether a login can have this principal. Other types, such as `Role`, need a custom authorizer of Apache Kafka.
 pub fn can_match(principal: &str) -> bool {
-    principal.starts_with("User:")
+    principal.starts_with("User:") || group_name(principal).is_some()
 }
 
 pub fn operation(text: &str) -> Result<Operation, AccessInputError> {

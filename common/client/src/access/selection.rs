@@ -1,6 +1,6 @@
 //! Selects ACLs by their principal, their resources or a text, and divides them into pages.
 
-use odradek_common::security::{AclBinding, PatternKind, ResourceKind};
+use odradek_common::security::{AclBinding, Identity, PatternKind, ResourceKind};
 use odradek_proto::admin::{ListAclsRequest, ListAclsResponse};
 
 use super::rights::ResourcePattern;
@@ -28,6 +28,11 @@ impl AclSelection<'_> {
 
 pub fn applies_to(acl: &AclBinding, principal: &str) -> bool {
     *acl.principal == *principal || *acl.principal == *EVERYBODY
+}
+
+/// As [`applies_to`], and also for the ACLs of the caller's groups.
+pub fn applies_to_caller(acl: &AclBinding, caller: &Identity) -> bool {
+    applies_to(acl, &caller.principal) || caller.groups.contains(&acl.principal)
 }
 
 /// Ignores the case of ASCII letters, and allocates nothing.

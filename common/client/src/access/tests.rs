@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, ResourceKind, ScramMechanism};
+use odradek_common::security::{
+    AclBinding, AclPermission, Identity, Operation, ResourceKind, ScramMechanism, UserGroups,
+};
 use odradek_metadata::acls::{AclIndex, AclPolicy};
 use odradek_proto::admin::ListAclsRequest;
 
@@ -20,7 +22,7 @@ fn acls(lines: &str) -> BTreeSet<AclBinding> {
         let right = (pattern, rights::operation(words[2]).expect("an operation"));
         let permission = named(AclPermission::ALL, words[0]).expect("a permission");
         let host = words.get(5).unwrap_or(&"*").to_string();
-        rights::bindings(&[right].into(), &format!("User:{}", words[1]), &[host], permission)
+        rights::bindings(&[right].into(), &rights::principal(words[1]).expect("a principal"), &[host], permission)
     };
     lines.split(';').filter(|line| !line.is_empty()).flat_map(acl).collect()
 }
@@ -28,6 +30,7 @@ fn acls(lines: &str) -> BTreeSet<AclBinding> {
 fn change(present: &BTreeSet<AclBinding>, add: &str, remove: &str, is_open: bool) -> AclChange {
     let policy = AclPolicy { super_users: ["User:root".to_owned()].into(), is_open_without_acls: is_open };
     let mut index = AclIndex::default();
+    index.are_groups_active = true;
     present.iter().for_each(|acl| index.insert(acl));
     AclChange::new(&policy, &index, |acl| present.contains(acl), &acls(add), &acls(remove))
 }
@@ -83,6 +86,37 @@ fn only_force_takes_alter_on_the_cluster_from_the_author() {
         assert_eq!(change.outcome(Some(&by), false).is_err(), expected, "+{add} -{remove} {by:?}");
         assert_eq!(change.outcome(Some(&by), true).expect("forced").locks_out_caller, expected);
     }
+}
+
+#[test]
+fn losses_and_the_guard_count_the_groups_of_the_author() {
+    const OPS: &str = "ALLOW Group:ops alter CLUSTER kafka-cluster";
+    const OWN: &str = "ALLOW me alter CLUSTER kafka-cluster";
+    let mut by = author("me", "");
+    by.identity.groups = UserGroups::of_names(["ops", "dev"]);
+    let both = format!("{OPS};{OWN}");
+    for (present, add, remove, losers, locks_out) in [
+        (OPS, "", OPS, "Group:ops User:me", true),
+        (&*both, "", OPS, "Group:ops", false),
+        (&*both, "", OWN, "", false),
+        (OPS, "DENY Group:dev alter CLUSTER kafka-cluster", "", "User:me", true),
+        (OPS, "DENY Group:other alter CLUSTER kafka-cluster", "", "", false),
+        ("ALLOW Group:ops read TOPIC t", "DENY Group:dev read TOPIC *", "", "User:me", false),
+        ("ALLOW * read TOPIC t", "DENY Group:other read TOPIC *", "", "Group:other", false),
+    ] {
+        let present = acls(present);
+        let change = change(&present, add, remove, false);
+        let principals =
+            Vec::from_iter(change.losses(present.iter(), Some(&by)).0.into_iter().map(|loss| loss.principal));
+        assert_eq!((&*principals.join(" "), change.locks_out(&by)), (losers, locks_out), "+{add} -{remove}");
+    }
+}
+
+#[test]
+fn a_new_acl_of_a_group_has_no_wildcard() {
+    assert_eq!(rights::principal("group:/a b").as_deref(), Ok("Group:/a b"));
+    assert!(["Group:", "Group:*", "Group:team-*"].iter().all(|typed| rights::principal(typed).is_err()));
+    assert_eq!(rights::stored_principal("Group:*").as_deref(), Ok("Group:*"));
 }
 
 #[test]

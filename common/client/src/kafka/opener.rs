@@ -46,7 +46,8 @@ impl BrokerOpener {
             await_metadata(&mut link.connection).await?;
         }
         if let Some(operator) = self.operator.as_ref().filter(|operator| must_name(world, operator)) {
-            name_operator(&mut link.connection, operator).await?;
+            let do_groups_count = self.route.as_ref().is_none_or(|(_, image)| image().are_groups_active());
+            name_operator(&mut link.connection, operator, do_groups_count).await?;
         }
         Ok(link)
     }
@@ -102,17 +103,25 @@ fn must_name(world: &World, operator: &CallRights) -> bool {
     !(is_controller || is_open && operator.identity.is_anonymous())
 }
 
-/// Makes the broker check all later requests of this connection against the operator's rights.
-async fn name_operator(connection: &mut Connection, operator: &CallRights) -> Result<(), AttemptFailure> {
-    let field = own::on_behalf_field(operator.address, &operator.identity.principal);
+/// Makes the broker check all later requests of this connection against the operator's rights. Until groups count, a broker may be too
+/// old to confirm them.
+async fn name_operator(
+    connection: &mut Connection,
+    operator: &CallRights,
+    do_groups_count: bool,
+) -> Result<(), AttemptFailure> {
+    let groups = &operator.identity.groups;
+    let mut fields = vec![own::on_behalf_field(operator.address, &operator.identity.principal)];
+    fields.extend((!groups.is_empty()).then(|| own::texts_field(own::ON_BEHALF_OF_GROUPS, groups.names())));
     let request = ApiVersionsRequest {
         client_software_name: SERVER_CLIENT_ID.into(),
         client_software_version: env!("CARGO_PKG_VERSION").into(),
-        unknown_tagged_fields: vec![field.clone()],
+        unknown_tagged_fields: fields.clone(),
         ..Default::default()
     };
     let response = connection.call(TAGGED_API_VERSIONS, &request).await?;
-    let is_confirmed = own::field(&response.unknown_tagged_fields, own::ON_BEHALF_OF) == Some(&field.data);
+    let mut needed = fields.iter().filter(|field| field.tag == own::ON_BEHALF_OF || do_groups_count);
+    let is_confirmed = needed.all(|field| own::field(&response.unknown_tagged_fields, field.tag) == Some(&field.data));
     match ErrorCode::from_code(response.error_code) {
         // An older broker ignores the field, and checks no rights.
         ErrorCode::None if is_confirmed || operator.is_super_user() => Ok(()),

@@ -8,11 +8,12 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use odradek_common::config::AuthorizerSettings;
+use odradek_common::config::{AuthorizerSettings, SaslMechanism, SecurityConfig};
 use odradek_common::security::{Identity, Operation, Resource, ResourceKind};
 use odradek_metadata::Image;
 use odradek_metadata::acls::{AclPolicy, Verdict, host_text};
 pub use odradek_metadata::acls::{Caller, Denial};
+use odradek_proto::admin::GroupsClaim;
 
 use crate::log::audit;
 use crate::metrics::{Counter, Metric};
@@ -119,6 +120,16 @@ impl Authorizer {
     ) -> Option<Verdict<'a>> {
         Some(self.policy.as_ref()?.decide(image.acl_index(), caller, operation, resource))
     }
+}
+
+/// The claim for groups of each listener with OAUTHBEARER, for the comparison with other nodes.
+pub fn groups_claims(config: &SecurityConfig) -> Vec<GroupsClaim> {
+    let claims = config.listeners.iter().filter_map(|listener| {
+        let mut verifiers = listener.sasl.as_ref()?.mechanisms.iter().map(|mechanism| &mechanism.verifier);
+        let claim = verifiers.find(|verifier| verifier.mechanism() == SaslMechanism::OAuthBearer)?.groups_claim();
+        Some(GroupsClaim { listener: listener.name.clone(), claim: claim.unwrap_or_default().to_owned() })
+    });
+    claims.collect()
 }
 
 /// The operations of a resource's kind that `is_allowed` accepts, one bit each.

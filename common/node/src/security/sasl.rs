@@ -28,11 +28,11 @@ use odradek_metadata::Image;
 
 pub use self::counters::{AuthenticationCounters, authentication_metrics};
 pub use self::dialer::{Dialed, Dialer, Dialers, ROUND_TRIP_MAX};
-pub use self::http_logins::{HttpLoginRefusal, HttpLogins};
+pub use self::http_logins::{HeaderLogin, HttpLoginRefusal, HttpLogins};
 pub use self::leases::{Revocation, SessionLease};
 pub use self::login::TokenSupplier;
 pub(crate) use self::passwords::decode_basic;
-pub use self::passwords::{PasswordChecker, PasswordLogin, PasswordRefusal};
+pub use self::passwords::{PasswordChecker, PasswordRefusal};
 pub use self::refusal::{DialRefusal, RefusalKind};
 pub use self::server::SaslServer;
 pub use self::session::{SaslSession, SaslStep};

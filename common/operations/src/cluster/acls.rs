@@ -8,10 +8,13 @@ use odradek_client::access::change::{AclAuthor, AclChange};
 use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::access::{decision, messages, no_authorizer, selection};
 use odradek_client::admin::Admin;
-use odradek_client::error::ClientError;
+use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::refusal;
 use odradek_common::ErrorCode;
-use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, PatternKind, Resource, ResourceKind};
+use odradek_common::security::{
+    AclBinding, AclPermission, GROUPS_MAX, Identity, Operation, PatternKind, Resource, ResourceKind, UserGroups,
+    group_name,
+};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
 use odradek_node::diagnostics::NodeQuery;
 use odradek_proto::admin::{
@@ -28,6 +31,8 @@ use crate::cluster::identity::at_controllers;
 
 pub const SUPER_USERS: &str = "super.users";
 pub const IS_OPEN: &str = "allow.everyone.if.no.acl.found";
+pub const GROUPS_DORMANT: &str = "the ACLs of groups neither allow nor deny anything yet; upgrade all nodes, and then run \
+                                  `odradek quorum features upgrade`";
 /// The limit of a change at the controllers.
 pub const CHANGED_MAX: usize = 10_000;
 const VERSIONS: (i16, i16) = (1, 3);
@@ -41,6 +46,46 @@ pub struct Judged<T> {
     pub outcome: T,
     /// The broker has not revealed [`SUPER_USERS`] and [`IS_OPEN`], so their defaults were taken.
     pub are_settings_assumed: bool,
+}
+
+/// A client as a broker knows it.
+pub struct OwnPrincipals {
+    pub identity: Identity,
+    /// The cluster's record level lets groups count in ACLs.
+    pub are_groups_active: bool,
+}
+
+/// Needs no permission. `None` from Apache Kafka, and up to release 0.4.0.
+pub async fn own_principals(brokers: &mut BrokerClient) -> Result<Option<OwnPrincipals>, ClientError> {
+    let question = own::texts_field(own::OWN_PRINCIPALS, []);
+    let request = DescribeClusterRequest { unknown_tagged_fields: vec![question], ..Default::default() };
+    let fields = brokers.call((0, 2), &request).await?.unknown_tagged_fields;
+    let Some(field) = own::field(&fields, own::OWN_PRINCIPALS) else { return Ok(None) };
+    let names = own::texts(field, 1 + GROUPS_MAX).unwrap_or_default();
+    let (principal, groups) =
+        names.split_first().ok_or_else(|| ClientError::failed("the broker's list of principals is malformed"))?;
+    Ok(Some(OwnPrincipals {
+        identity: Identity { groups: UserGroups::of_names(groups), ..Identity::of_principal(principal) },
+        are_groups_active: own::field(&fields, own::GROUPS_ACTIVE).is_some(),
+    }))
+}
+
+/// The warning for ACLs that name a group in a cluster where groups do not count. `None` also if no broker responds.
+pub async fn dormant_groups_warning<'a>(
+    brokers: &mut BrokerClient,
+    acls: impl IntoIterator<Item = &'a AclBinding>,
+) -> Option<String> {
+    if acls.into_iter().all(|acl| group_name(&acl.principal).is_none()) {
+        return None;
+    }
+    match own_principals(brokers).await.ok()? {
+        Some(own) => (!own.are_groups_active).then(|| GROUPS_DORMANT.to_owned()),
+        None => Some(
+            "the ACLs of groups apply to nobody here: Odradek 0.4.0 and older ignore them, and Apache Kafka needs a custom \
+             authorizer"
+                .to_owned(),
+        ),
+    }
 }
 
 /// One page of the ACLs that a request selects.
@@ -69,7 +114,8 @@ pub async fn alter(
         None => {
             let lack = |error: ClientError| error.for_lack_of([on_cluster(Operation::Alter)]);
             let rules = BrokerRules::read(&mut brokers).await.map_err(lack)?;
-            let author = author(client);
+            let identity = rules.caller.clone().or_else(|| assumed_identity(client));
+            let author = identity.map(|identity| AclAuthor { identity, address: None });
             let change =
                 AclChange::new(&rules.policy, &rules.index, |acl| rules.all.contains(acl), additions, removals);
             let mut outcome = change.outcome(author.as_ref(), force).map_err(|error| refusal("ACLs", &error))?;
@@ -88,17 +134,17 @@ pub async fn alter(
     Ok(judged)
 }
 
-/// `None` for a certificate or a token, whose principal only the broker knows.
-fn author(client: &Client) -> Option<AclAuthor> {
+/// For a broker that does not name the caller. `None` for a certificate or a token.
+fn assumed_identity(client: &Client) -> Option<Identity> {
     let is_anonymous = client.client_settings().is_none_or(|settings| !settings.security.has_identity());
-    let identity = client.user().map(Identity::of_user).or(is_anonymous.then(Identity::anonymous))?;
-    Some(AclAuthor { identity, address: None })
+    client.user().map(Identity::of_user).or(is_anonymous.then(Identity::anonymous))
 }
 
-/// Decides whether a principal has these rights, and names the reasons.
+/// Decides whether a principal with the groups of these names has these rights, and names the reasons.
 pub async fn explain(
     brokers: &mut BrokerClient,
     principal: &str,
+    member_of: &[String],
     host: Option<IpAddr>,
     wanted: &[AccessRight],
 ) -> Result<Judged<DescribeAccessResponse>, ClientError> {
@@ -107,6 +153,7 @@ pub async fn explain(
     }
     let request = DescribeAccessRequest {
         principal: principal.to_owned(),
+        member_of: member_of.to_vec(),
         host: host.map(|host| host.to_string()).unwrap_or_default(),
         checks: wanted.iter().map(messages::of_right).collect(),
         ..Default::default()
@@ -115,12 +162,14 @@ pub async fn explain(
         return Ok(Judged { outcome, are_settings_assumed: false });
     }
     let rules = BrokerRules::read(brokers).await?;
-    let identity = Identity::of_principal(principal);
+    let identity = decision::subject(principal, member_of);
     let caller = Caller { identity: &identity, address: host.unwrap_or(decision::UNNAMED_ADDRESS) };
     let outcome = DescribeAccessResponse {
         principal: request.principal,
+        member_of: decision::counted_groups(&rules.index, &identity),
         decisions: decision::decide(&rules.policy, &rules.index, caller, wanted),
-        depends_on_host: host.is_none() && decision::depends_on_host(rules.all.iter(), principal, wanted),
+        depends_on_groups: decision::depends_on_groups(rules.all.iter(), &rules.index, &identity, wanted),
+        depends_on_host: host.is_none() && decision::depends_on_host(rules.all.iter(), &identity, wanted),
         ..Default::default()
     };
     Ok(Judged { outcome, are_settings_assumed: rules.is_assumed })
@@ -164,6 +213,8 @@ struct BrokerRules {
     index: AclIndex,
     policy: AclPolicy,
     is_assumed: bool,
+    /// `None` if the broker does not name it.
+    caller: Option<Identity>,
 }
 
 impl BrokerRules {
@@ -171,8 +222,15 @@ impl BrokerRules {
         let all = list(brokers).await?;
         let mut index = AclIndex::default();
         all.iter().for_each(|acl| index.insert(acl));
+        let own = match own_principals(brokers).await {
+            // Kafka before 2.8 has no DescribeCluster.
+            Err(error) if error.kind != ErrorKind::Unreachable => None,
+            own => own?,
+        };
+        index.are_groups_active = own.as_ref().is_some_and(|own| own.are_groups_active);
+        let caller = own.map(|own| own.identity);
         let policy = policy(brokers).await;
-        Ok(Self { all, index, is_assumed: policy.is_none(), policy: policy.unwrap_or_default() })
+        Ok(Self { all, index, is_assumed: policy.is_none(), policy: policy.unwrap_or_default(), caller })
     }
 }
 

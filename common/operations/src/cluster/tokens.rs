@@ -126,7 +126,7 @@ fn check(subject: &str, code: i16) -> Result<(), ClientError> {
         }
         ErrorCode::DelegationTokenRequestNotAllowed => {
             "this requires authentication with a password, a certificate or OAuth, not a delegation token or an \
-             anonymous connection"
+             anonymous connection; a login with groups is refused too, because a delegation token has none"
         }
         ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
         ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",

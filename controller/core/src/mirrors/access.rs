@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use odradek_common::api_error::ApiError;
-use odradek_common::security::{AclBinding, AclPermission, PatternKind, QuotaEntity, QuotaKey, ResourceKind};
+use odradek_common::security::{
+    AclBinding, AclPermission, PatternKind, QuotaEntity, QuotaKey, ResourceKind, group_name,
+};
 use odradek_metadata::mirrors::{Mirror, MirrorEntry, MirrorId};
 use odradek_metadata::proto::{RemoveAclRecord, record::Kind};
 use odradek_metadata::{Image, Topic, quota_entity};
@@ -23,6 +25,7 @@ use crate::decider::{Context, Decider, Decision, Draft};
 const RECORDS_MAX: usize = 4_000;
 /// Enough for 10,000 ACLs. Heartbeats wait for all decisions of one dry run.
 const REHEARSALS_MAX: usize = 6;
+const GROUPS_NAMED_MAX: usize = 7;
 const ANY_USER: &str = "User:*";
 
 /// All ACLs and quotas of a source. `None`: unknown, or not wanted.
@@ -77,6 +80,7 @@ impl Decider {
             for acl_id in Vec::from_iter(gone.take(RECORDS_MAX)) {
                 draft.push(MirrorEntry::Acl(*acl_id).removal(id));
             }
+            notes.extend(copied_groups(&draft.image, id));
             Ok(notes)
         })
     }
@@ -321,14 +325,28 @@ pub(super) fn covers_any(acl: &AclBinding, names: &BTreeSet<&str>) -> bool {
     next.is_some_and(|name| name.starts_with(prefix))
 }
 
-/// Whether both ACLs can apply to the same user and resource.
+/// Whether both ACLs can apply to the same user and resource. Anybody may be a member of a group.
 fn overlap(one: &AclBinding, other: &AclBinding) -> bool {
     let reaches = |wide: &AclBinding, narrow: &AclBinding| match prefix(wide) {
         Some(prefix) => narrow.resource_name.starts_with(prefix),
         None => wide.resource_name == narrow.resource_name,
     };
-    let share_user = one.principal == other.principal || [one, other].iter().any(|acl| *acl.principal == *ANY_USER);
+    let is_of_many = |acl: &AclBinding| *acl.principal == *ANY_USER || group_name(&acl.principal).is_some();
+    let share_user = one.principal == other.principal || is_of_many(one) || is_of_many(other);
     one.resource_kind == other.resource_kind && share_user && (reaches(one, other) || reaches(other, one))
+}
+
+fn copied_groups(image: &Image, id: MirrorId) -> Option<MirrorNote> {
+    let copied = image.mirror(id)?.entries.acls.iter().filter_map(|acl_id| image.acl(*acl_id));
+    let groups = BTreeSet::from_iter(copied.map(|acl| &*acl.principal).filter(|one| group_name(one).is_some()));
+    let mut names = Vec::from_iter(groups.iter().take(GROUPS_NAMED_MAX).map(|group| format!("{group:.100}")));
+    names.extend((groups.len() > names.len()).then(|| format!("and {} more", groups.len() - GROUPS_NAMED_MAX)));
+    let effect = if image.are_groups_active() {
+        "they apply to those whose tokens name these groups here"
+    } else {
+        "they neither allow nor deny anything here until `odradek quorum features upgrade`"
+    };
+    (!groups.is_empty()).then(|| MirrorNoteKind::CopiedGroups.note(names.join(", "), effect))
 }
 
 pub(super) fn acl_in_words(acl: &AclBinding) -> String {

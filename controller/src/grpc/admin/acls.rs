@@ -10,7 +10,7 @@ use odradek_client::access::decision::{self, UNNAMED_ADDRESS};
 use odradek_client::access::{messages, no_authorizer, rights, selection};
 use odradek_client::relay::status::{status_at, status_of_state};
 use odradek_common::ErrorCode;
-use odradek_common::security::{AclBinding, Identity, Operation, Resource};
+use odradek_common::security::{AclBinding, Operation, Resource};
 use odradek_metadata::Image;
 use odradek_metadata::acls::{AclPolicy, Caller};
 use odradek_proto::admin as proto;
@@ -87,7 +87,7 @@ pub async fn describe_access(
         (call.grant.rights.identity.clone(), Some(call.grant.rights.address))
     } else {
         call.authorize(Operation::Describe, Resource::Cluster)?;
-        (Identity::of_principal(&request.principal), request.host.parse().ok())
+        (decision::subject(&request.principal, &request.member_of), request.host.parse().ok())
     };
     let sees_acls = call.allows(Operation::Describe, Resource::Cluster);
     let image = call.image.clone();
@@ -98,10 +98,14 @@ pub async fn describe_access(
         if !sees_acls {
             decisions.iter_mut().for_each(|decision| decision.acl = None);
         }
+        let is_own = request.principal.is_empty();
         proto::DescribeAccessResponse {
-            principal: identity.principal.to_string(),
+            depends_on_groups: !is_own
+                && decision::depends_on_groups(all(&image), image.acl_index(), &identity, &wanted),
+            principal: if is_own { identity.principal.to_string() } else { request.principal },
+            member_of: decision::counted_groups(image.acl_index(), &identity),
             decisions,
-            depends_on_host: address.is_none() && decision::depends_on_host(all(&image), &identity.principal, &wanted),
+            depends_on_host: address.is_none() && decision::depends_on_host(all(&image), &identity, &wanted),
             ..Default::default()
         }
     };

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::conditions::ReportedClaims;
 use crate::decider::NotActive;
 use crate::raft::roster::QuorumRoster;
 use crate::raft::view::MetadataView;
@@ -99,7 +100,10 @@ impl PeerControllers {
         peer.last_heard_ms.store(self.world.timestamp().0, Ordering::Relaxed);
         let node = NodeName { kind: NodeKind::Controller, id };
         let own = view.node_conditions.iter().filter(|condition| condition.node == node.to_string());
-        self.view.activity().node_conditions.report(node, own.cloned(), self.world.instant());
+        let own = own.filter(|condition| !ReportedClaims::is_source_of(condition));
+        let activity = self.view.activity();
+        activity.node_conditions.report(node, own.cloned(), self.world.instant());
+        activity.groups_claims.report(node, view.groups_claims.clone(), self.world.instant(), self.world.timestamp());
         Ok(view)
     }
 

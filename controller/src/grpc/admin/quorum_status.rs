@@ -78,6 +78,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         last_fetch_timestamp_ms: broker.progress.last_fetch,
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });
+    let groups_claims = node.view.activity().groups_claims.own.lock().clone();
     proto::QuorumStatusResponse {
         cluster_id: api.cluster_id.to_string(),
         leader_id: known.leader.map_or(-1, |id| id.0),
@@ -88,7 +89,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
         refused: api.steward.refusals.recent(world.instant()),
         node_conditions: quorum::node_conditions(world, node),
-        groups_claims: Vec::new(),
+        groups_claims,
         remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
         remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),
         remote_backup_timestamp_ms: node.view.image().last_backup_at().map_or(0, |time| time.0),

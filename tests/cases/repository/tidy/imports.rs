@@ -221,7 +221,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("membership", &["decider", "quorum", "raft"]),
             ("mirrors", &["decider", "raft"]),
             ("balance", &["decider", "raft"]),
-            ("grpc", &["decider", "history", "membership", "mirrors", "quorum", "raft", "security"]),
+            ("grpc", &["conditions", "decider", "history", "membership", "mirrors", "quorum", "raft", "security"]),
             ("port", &["grpc", "membership", "raft", "security"]),
             (
                 "server",

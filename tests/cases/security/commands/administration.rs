@@ -69,7 +69,7 @@ fn acls(operator: &Operator) -> anyhow::Result<()> {
             ("topic create shop.orders", 0, "is created"),
             ("acl grant carl --producer --topic 'shop.*' --dry-run", 0, "did you mean carol?"),
             ("acl list carl", 0, "no ACL"),
-            ("acl deny Group:contractors --producer --topic shop.orders --dry-run", 0, "applies to nobody"),
+            ("acl deny Role:contractors --producer --topic shop.orders --dry-run", 0, "applies to nobody"),
             ("acl grant carol --producer --topic 'shop.*' --topic shop.orders", 0, "topic shop.*"),
             ("acl deny carol --producer --topic shop.orders --host 127.0.0.1", 0, "DENY"),
         ],

@@ -35,7 +35,7 @@ pub async fn list(v: &Visit) -> PageResult {
     let kind = kind.or((!resource_name.is_empty()).then_some(ResourceKind::Topic));
     let selection = ListAclsRequest {
         search: v.param("q").trim().to_owned(),
-        principal: rights::principal(v.param("user").trim()).unwrap_or_default(),
+        principal: rights::stored_principal(v.param("user").trim()).unwrap_or_default(),
         resource_type: kind.map(|kind| kind.to_string()).unwrap_or_default(),
         resource_name,
         ..Default::default()

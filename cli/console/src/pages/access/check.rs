@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AccessRight};
+use odradek_common::security::{GROUPS_MAX, group_name};
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_proto::admin::{AccessDecision, AccessRule, DescribeAccessResponse, ListAclsRequest};
 
@@ -13,6 +14,7 @@ use crate::prelude::*;
 
 struct AccessQuestion {
     principal: String,
+    member_of: Vec<String>,
     host: Option<IpAddr>,
     wanted: Vec<AccessRight>,
 }
@@ -25,13 +27,22 @@ impl AccessQuestion {
             let text = v.t("A check takes one name, without *.", "检查只接受单个名称，不能包含 *。");
             return Err(PageError::field(form::field_of(pattern.kind), text));
         }
-        Ok(Self { principal, host: v.parsed("host")?, wanted })
+        // The name of a group may contain commas and spaces.
+        let member_of = Vec::from_iter(v.param("member_of").lines().filter_map(|line| rights::group(line.trim()).ok()));
+        if member_of.len() > GROUPS_MAX {
+            return Err(PageError::field(
+                "member_of",
+                tr!(v, "Enter at most {GROUPS_MAX} groups.", "最多输入 {GROUPS_MAX} 个用户组。"),
+            ));
+        }
+        Ok(Self { principal, member_of, host: v.parsed("host")?, wanted })
     }
 
     fn commands(&self, v: &Visit) -> Vec<String> {
         let host = self.host.map(|host| format!("--host={host}"));
+        let groups = Vec::from_iter(self.member_of.iter().map(|group| format!("--member-of={group}")));
         let command = |words: Vec<String>| {
-            let flags = Vec::from_iter(words.iter().chain(&host).map(String::as_str));
+            let flags = Vec::from_iter(words.iter().chain(&groups).chain(&host).map(String::as_str));
             v.console.command_on(&["acl", "check"], &[rights::short_principal(&self.principal)], &flags)
         };
         rights::flag_words(&self.wanted).into_iter().map(command).collect()
@@ -57,7 +68,9 @@ pub async fn show(v: &Visit) -> PageResult {
         }
     };
     let Judged { outcome, are_settings_assumed } =
-        match acls::explain(&mut brokers, &question.principal, question.host, &question.wanted).await {
+        match acls::explain(&mut brokers, &question.principal, &question.member_of, question.host, &question.wanted)
+            .await
+        {
             Ok(judged) => judged,
             Err(error) => return unreadable(v, CHECK, error),
         };
@@ -70,6 +83,11 @@ pub async fn show(v: &Visit) -> PageResult {
         "Some ACLs apply only to certain addresses. Enter the client’s address to include them.",
         "部分 ACL 只适用于特定地址。请输入客户端地址以将其纳入判断。",
     );
+    let by_groups = v.t(
+        "Groups have ACLs on these resources. Enter the user’s groups to include them.",
+        "这些资源上有用户组的 ACL。请输入该用户所属的用户组以将其纳入判断。",
+    );
+    let has_groups = !question.member_of.is_empty() || group_name(&question.principal).is_some();
     let answer = html! {
         (table(v, &outcome))
         @for command in question.commands(v) { (ui::same(v, &command)) }
@@ -78,6 +96,8 @@ pub async fn show(v: &Visit) -> PageResult {
         (tabs(v, CHECK))
         @if are_settings_assumed { (ui::notice(Tone::Warn, ui::message(assumed))) }
         @if outcome.depends_on_host { (ui::notice(Tone::Warn, by_host)) }
+        @if outcome.depends_on_groups { (ui::notice(Tone::Warn, by_groups)) }
+        @if has_groups && outcome.member_of.is_empty() { (ui::notice(Tone::Warn, super::groups_dormant(v))) }
         section { (answer) }
         (ui::section(v.t("Another question", "再次检查"), "", fields(v)))
     }))
@@ -85,9 +105,11 @@ pub async fn show(v: &Visit) -> PageResult {
 
 fn fields(v: &Visit) -> Markup {
     let address = Field::text(v, "host", v.t("The client’s address", "客户端地址"));
+    let groups = Field::area(v, "member_of", v.t("Member of", "所属用户组"));
     html! {
         form action=(Url::new(CHECK)) {
             (form::user_field(v))
+            (groups.hint(v.t("The groups in the user’s OAuth token, one on each line.", "该用户 OAuth 令牌中的用户组，每行一个。")))
             (form::fields(v, v.t("Here and below: one name.", "此处及下方：单个名称。")))
             (address.placeholder(v.t("one that no ACL names", "未被任何 ACL 指定的地址")))
             (ui::submit(v.t("Check", "检查")))

@@ -151,8 +151,10 @@ impl Action for AddAcls {
         let title = v.t("Grant or deny access", "授权或拒绝访问");
         let permissions =
             [("allow", v.t("Grant", "授权")), ("deny", v.t("Deny, whatever is granted", "拒绝（优先于任何授权）"))];
-        let user_hint =
-            v.t("A name, a certificate’s subject, or * for everybody.", "用户名、证书主题，或用 * 表示所有人。");
+        let user_hint = v.t(
+            "A name, a certificate’s subject, Group:NAME for a group in OAuth tokens, or * for everybody.",
+            "用户名、证书主题、表示 OAuth 令牌中用户组的 Group:名称，或用 * 表示所有人。",
+        );
         let fields = html! {
             (form::user_field(v).hint(user_hint))
             (Field::select(v, "permission", v.t("Permission", "许可"), permissions))
@@ -189,12 +191,14 @@ impl Action for AddAcls {
         });
         let unmatched = (!rights::can_match(&principal)).then(|| {
             let text = v.t(
-                "Every authenticated principal has the type User, so this applies to nobody.",
-                "所有登录身份的类型都是 User，因此这不会对任何人生效。",
+                "Every authenticated principal has the type User or Group, so this applies to nobody.",
+                "所有登录身份的类型都是 User 或 Group，因此这不会对任何人生效。",
             );
             ActionEffect::warn(v.t("name", "名称"), text)
         });
-        Ok(plan.preview(v, &principal, headline).await?.effects(near).effects(unmatched))
+        let dormant = acls::dormant_groups_warning(&mut super::brokers(v).await?, &plan.acls).await;
+        let dormant = dormant.map(|_| ActionEffect::warn(v.t("name", "名称"), super::groups_dormant(v)));
+        Ok(plan.preview(v, &principal, headline).await?.effects(near).effects(unmatched).effects(dormant))
     }
 
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {

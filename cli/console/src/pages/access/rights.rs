@@ -15,7 +15,9 @@ const RESOURCE_FIELDS: [(ResourceKind, &str); 3] = [
 ];
 
 pub fn user_field(v: &Visit) -> Field<'_> {
-    Field::text(v, "user", v.t("User", "用户")).placeholder("alice").required()
+    Field::text(v, "user", v.t("User", "用户"))
+        .placeholder(v.t("alice, or Group:payments", "alice 或 Group:payments"))
+        .required()
 }
 
 /// `hint` stands below the first resource.
@@ -77,6 +79,12 @@ pub fn at_field(v: &Reader, error: AccessInputError) -> PageError {
     let fixed = |field, english: &str, chinese: &str| PageError::field(field, v.t(english, chinese));
     match error {
         NoPrincipal => fixed("user", "Enter a user’s name.", "请输入用户名。"),
+        NoGroup => fixed("user", "Enter a group’s name after Group:.", "请在 Group: 之后输入用户组名称。"),
+        GroupWildcard => fixed(
+            "user",
+            "The name of a group has no wildcard. Name one group, or enter * for everybody.",
+            "用户组名称不支持通配符。请指定一个用户组，或用 * 表示所有人。",
+        ),
         HostName | Range(_) => fixed(
             "host",
             "Enter an address, or a range such as 10.0.0.0/8. ACLs do not match names.",

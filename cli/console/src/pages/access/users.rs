@@ -88,6 +88,10 @@ pub async fn show(v: &Visit) -> PageResult {
     let names = mechanism_names(v, &mechanisms);
     let lead = if principal == EVERYBODY {
         v.t("This principal stands for every user.", "此主体代表所有用户。").to_owned()
+    } else if odradek_common::security::group_name(principal).is_some() {
+        let english =
+            "This group stands for the users whose OAuth token names it. Only the identity provider knows its members.";
+        v.t(english, "此用户组代表 OAuth 令牌中包含该组的用户。只有身份提供方知道其成员。").to_owned()
     } else if mechanisms.is_empty() {
         let english = "It has no SCRAM password. It may authenticate in another way, such as with a certificate.";
         v.t(english, "该主体没有 SCRAM 密码，可能通过证书等其他方式登录。").to_owned()

@@ -48,8 +48,8 @@ fn meaning(v: &Reader, feature: &str) -> &'static str {
             v.t("The version of Kafka whose metadata the nodes exchange.", "节点之间交换的元数据所对应的 Kafka 版本。")
         }
         "odradek.metadata.records" => v.t(
-            "From level 1, users, ACLs and quotas can be created. From level 2, deleted topics can be restored. From level 3, topics can be tiered.",
-            "从级别 1 起，可以创建用户、ACL 和配额。从级别 2 起，可以恢复已删除的主题。从级别 3 起，主题可以使用分层存储。",
+            "From level 1, users, ACLs and quotas can be created. From level 2, deleted topics can be restored. From level 3, topics can be tiered. From level 5, ACLs can name groups of users.",
+            "从级别 1 起，可以创建用户、ACL 和配额。从级别 2 起，可以恢复已删除的主题。从级别 3 起，主题可以使用分层存储。从级别 5 起，ACL 可以指定用户组。",
         ),
         "share.version" => v.t("From level 1, consumers may form share groups. Level 2 adds their dead letters.", "从级别 1 起，消费者可组成共享组。级别 2 增加死信。"),
         "streams.version" => v.t(

@@ -9,16 +9,20 @@ use odradek_client::admin::Admin;
 use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
+use odradek_common::security::group_name;
 use odradek_metadata::features::{self, KRAFT_VERSION, METADATA_VERSION, RECORDS, SHARE_VERSION, STREAMS_VERSION};
+use odradek_operations::cluster::acls;
 use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFeatureRequest, UpgradeType};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
 
 use crate::args::features::FeaturesUpgradeArgs;
+use crate::commands::acl::{self, AclEntry};
 use crate::commands::{Context, quorum};
 
 /// The longest wait for the active controller, which only improves a message.
 const PROBE_MAX: Duration = Duration::from_secs(2);
+const ACLS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The levels with their effects, in the order in which they are raised. The first feature has the guard that covers all nodes.
 const LEVELS: &[(&str, i16, &str)] = &[
@@ -26,6 +30,7 @@ const LEVELS: &[(&str, i16, &str)] = &[
     (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
     (RECORDS, features::REMOTE_RECORD_LEVEL, "tiered storage and mirrors"),
     (RECORDS, features::LOSS_RECORD_LEVEL, "the data loss ledger; the longest log leads after a crash"),
+    (RECORDS, features::GROUP_ACL_RECORD_LEVEL, "Group:NAME in ACLs matches the groups of OAuth tokens"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
     (SHARE_VERSION, 1, "share groups"),
@@ -37,6 +42,11 @@ const LEVELS: &[(&str, i16, &str)] = &[
 struct FeatureUpgradeReport {
     features: Vec<FeatureUpgradeEntry>,
     changed: bool,
+    /// The ACLs of groups, which have had no effect so far.
+    awakening_acls: Vec<AclEntry>,
+    /// Why they are not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acls_error: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -54,14 +64,36 @@ pub async fn execute(context: &Context, args: &FeaturesUpgradeArgs) -> Result<()
     for entry in &features {
         raise(context, entry, true).await.map_err(|error| with_outcome("no level is changed", error))?;
     }
+    let (awakening_acls, acls_error) = match awakening_acls(context, &features).await {
+        Ok(acls) => (acls, None),
+        Err(error) => (Vec::new(), Some(error.message)),
+    };
     if args.execute {
         for entry in &features {
             let raised = raise(context, entry, false).await;
             raised.map_err(|error| with_outcome("the upgrade is incomplete; repeat the command", error))?;
         }
     }
-    let report = FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features };
+    let report =
+        FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features, awakening_acls, acls_error };
     output::print(context.output, &report, |report| page(report, args.dry_run))
+}
+
+/// An upgrade needs no broker, so it continues without this list.
+async fn awakening_acls(context: &Context, plan: &[FeatureUpgradeEntry]) -> Result<Vec<AclEntry>, ClientError> {
+    let level = i32::from(features::GROUP_ACL_RECORD_LEVEL);
+    if !plan.iter().any(|entry| entry.feature == RECORDS && entry.from_level < level) {
+        return Ok(Vec::new());
+    }
+    let listed = match context.within(ACLS_TIMEOUT).brokers().await {
+        Ok(mut brokers) => acls::list(&mut brokers).await,
+        Err(error) => Err(error),
+    };
+    match listed {
+        Ok(all) => Ok(AclEntry::sorted(all.iter().filter(|acl| group_name(&acl.principal).is_some()))),
+        Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// A node of an older version does not list a new feature, which is then at level 0.
@@ -120,7 +152,15 @@ fn page(report: &FeatureUpgradeReport, is_dry_run: bool) -> Page {
             [(*name).to_owned(), entry.from_level.to_string(), level.to_string(), (*effect).to_owned()]
         })
     });
-    let page = Page::default().table(Table::new(&["FEATURE", "FROM", "TO", "BRINGS"], rows));
+    let mut page = Page::default().table(Table::new(&["FEATURE", "FROM", "TO", "BRINGS"], rows));
+    if !report.awakening_acls.is_empty() {
+        let when = if report.changed { "now" } else { "after the upgrade" };
+        let intro = format!("These ACLs of groups have had no effect. They apply {when}, also to open connections:");
+        page = page.line("").line(intro).table(acl::table(&report.awakening_acls)).line("");
+    }
+    let unknown =
+        |error: &String| format!("The ACLs of groups that the upgrade puts into effect could not be listed: {error}");
+    let page = page.lines(report.acls_error.as_ref().map(unknown));
     if report.changed {
         return page.line("The upgrade is complete. No node can return to an older version.");
     }

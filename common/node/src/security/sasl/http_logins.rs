@@ -5,14 +5,17 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_common::config::SaslMechanism;
 use odradek_common::security::Identity;
+use odradek_common::time::Instant;
 use odradek_sasl::bearer;
 
 use super::passwords::decode_basic;
-use super::verifier::{Caller, Verdict, Verifier};
-use super::{PasswordChecker, PasswordRefusal, SaslServer};
+use super::session::LIFETIME_MAX;
+use super::verifier::{Caller, Verifier};
+use super::{PasswordChecker, PasswordRefusal, SaslServer, SessionLease};
 use crate::log::audit::AuditedLogin;
 
 const BEARER: &str = "Bearer";
@@ -23,15 +26,25 @@ pub enum HttpLoginRefusal {
     Password(#[from] PasswordRefusal),
     #[error("the token is not valid, or this listener has no OAUTHBEARER")]
     Token,
-    #[error("the listener's authentication settings are not applied; try again")]
-    Withheld,
+    #[error("{0}; try again")]
+    Withheld(&'static str),
 }
 
 impl HttpLoginRefusal {
     /// Whether the same header may be accepted later.
     pub fn is_transient(self) -> bool {
-        matches!(self, Self::Password(PasswordRefusal::Busy) | Self::Withheld)
+        matches!(self, Self::Password(PasswordRefusal::Busy) | Self::Withheld(_))
     }
+}
+
+/// A password or a token that was accepted for one call.
+pub struct HeaderLogin {
+    pub identity: Identity,
+    pub lease: Arc<SessionLease>,
+    /// The end of the call by `connections.max.reauth.ms`.
+    pub expires_at: Option<Instant>,
+    /// `None` for a password.
+    pub token_expires_at: Option<Instant>,
 }
 
 pub struct HttpLogins {
@@ -46,24 +59,43 @@ impl HttpLogins {
 
     /// Returns the caller, and the scheme for the audit trail.
     pub async fn check(&self, header: &[u8], peer: SocketAddr) -> Result<(Identity, &'static str), HttpLoginRefusal> {
-        let parts = str::from_utf8(header).ok().and_then(|text| text.trim().split_once(' '));
-        let token = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER)).map(|(_, token)| token.trim());
-        let is_used = |mechanism: &SaslMechanism| match mechanism {
-            SaslMechanism::Plain | SaslMechanism::Scram(_) => token.is_none(),
-            SaslMechanism::OAuthBearer => token.is_some(),
-            SaslMechanism::Gssapi => false,
-        };
-        if SaslMechanism::ALL.into_iter().filter(is_used).any(|mechanism| self.server.is_withheld(mechanism.name())) {
-            return Err(HttpLoginRefusal::Withheld);
+        if let Some(token) = bearer_token(header) {
+            return Ok((self.check_token(token, peer).await?.0.identity, BEARER));
         }
-        if let Some(token) = token {
-            return Ok((self.check_token(token, peer).await?, BEARER));
+        let takes_passwords =
+            |mechanism: &SaslMechanism| matches!(mechanism, SaslMechanism::Plain | SaslMechanism::Scram(_));
+        let mut mechanisms = SaslMechanism::ALL.into_iter().filter(takes_passwords);
+        if let Some(reason) = mechanisms.find_map(|mechanism| self.server.why_withheld(mechanism.name())) {
+            return Err(HttpLoginRefusal::Withheld(reason));
         }
         let identity = match self.owner_of_delegation_token(header) {
             Some(owner) => owner,
             None => self.passwords.check_basic(header, peer).await?.identity,
         };
         Ok((identity, AuditedLogin::BASIC))
+    }
+
+    /// As [`Self::check`], for a call that may outlast its credential. It takes no delegation token.
+    pub async fn check_call(&self, header: &[u8], peer: SocketAddr) -> Result<HeaderLogin, HttpLoginRefusal> {
+        let Some(token) = bearer_token(header) else { return Ok(self.passwords.check_basic(header, peer).await?) };
+        let (Caller { identity, credential_expires_at, credential }, session_max) =
+            self.check_token(token, peer).await?;
+        let now = self.server.world.now();
+        let after = |lifetime: Duration| now.instant + lifetime.min(LIFETIME_MAX);
+        let valid_ms = credential_expires_at.map(|end| end.0.saturating_sub(now.wall.0).max(0).unsigned_abs());
+        let mechanism = bearer::MECHANISM;
+        let lease = SessionLease { peer, mechanism, identity: identity.clone(), credential, end: Arc::default() };
+        Ok(HeaderLogin {
+            identity,
+            lease: self.server.watch(lease),
+            expires_at: session_max.map(after),
+            token_expires_at: valid_ms.map(Duration::from_millis).map(after),
+        })
+    }
+
+    /// The scheme of a header, for the audit trail.
+    pub fn scheme(header: &[u8]) -> &'static str {
+        if bearer_token(header).is_some() { BEARER } else { AuditedLogin::BASIC }
     }
 
     fn owner_of_delegation_token(&self, header: &[u8]) -> Option<Identity> {
@@ -74,30 +106,33 @@ impl HttpLogins {
         (has_scram && self.server.is_hmac_of_token(id, hmac)).then_some(caller.identity)
     }
 
-    async fn check_token(&self, token: &str, peer: SocketAddr) -> Result<Identity, HttpLoginRefusal> {
+    /// Also returns the listener's limit for a session with a token.
+    async fn check_token(&self, token: &str, peer: SocketAddr) -> Result<(Caller, Option<Duration>), HttpLoginRefusal> {
+        if let Some(reason) = self.server.why_withheld(bearer::MECHANISM) {
+            return Err(HttpLoginRefusal::Withheld(reason));
+        }
         let offer = self.server.offer();
         let mechanism = offer.mechanisms.iter().find(|mechanism| mechanism.name == bearer::MECHANISM);
-        let mut user = String::new();
         let reason = match mechanism {
             None => "OAUTHBEARER is not in sasl.enabled.mechanisms".to_owned(),
             Some(_) if !bearer::is_token(token) => "the token is malformed".to_owned(),
-            Some(mechanism) => {
-                let message = format!("n,,\x01auth=Bearer {token}\x01\x01");
-                match mechanism.verifier.begin(&self.server, message.as_bytes(), &mut user).await {
-                    Ok(Verdict::Accepted(caller, _)) => return Ok(caller.identity),
-                    Ok(Verdict::TokenRefused(refusal)) => refusal.to_string(),
-                    Ok(_) => "the token is not accepted".to_owned(),
-                    Err(error) => error.to_string(),
-                }
-            }
+            Some(mechanism) => match mechanism.verifier.check_token(&self.server.world, token).await {
+                Ok(caller) => return Ok((caller, mechanism.session_max)),
+                Err(refusal) => refusal.to_string(),
+            },
         };
         let listener = self.server.listener.as_str();
         tracing::warn!(
             event = "sasl.login_failed", recurring = %format_args!("{listener} {BEARER}"), listener, %peer,
             mechanism = BEARER, reason, remedy = "correct this client's token", "refused a login"
         );
-        AuditedLogin { listener, peer, mechanism: BEARER }.refused(&user, reason);
+        AuditedLogin { listener, peer, mechanism: BEARER }.refused("", reason);
         self.server.world.sleep(self.server.failure_delay).await;
         Err(HttpLoginRefusal::Token)
     }
+}
+
+fn bearer_token(header: &[u8]) -> Option<&str> {
+    let (scheme, token) = str::from_utf8(header).ok()?.trim().split_once(' ')?;
+    scheme.eq_ignore_ascii_case(BEARER).then_some(token.trim())
 }

@@ -18,9 +18,9 @@ use odradek_sasl::{are_equal, fingerprint, random_bytes, scram};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::SaslServer;
 use super::leases::{ProvedCredential, SessionLease, plain_password};
 use super::session::LIFETIME_MAX;
+use super::{HeaderLogin, SaslServer};
 use crate::log::audit::AuditedLogin;
 
 const RUNNING_MAX: usize = 2;
@@ -32,20 +32,12 @@ const HEADER_BYTES_MAX: usize = 8 << 10;
 /// The reason why a password was not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PasswordRefusal {
-    #[error("the header `authorization` is not `Basic` with USER:PASSWORD in base64")]
+    #[error("the header `authorization` is neither `Basic` with USER:PASSWORD in base64, nor `Bearer` with a token")]
     Malformed,
     #[error("the user name or the password is wrong")]
     Wrong,
     #[error("too many passwords are being checked; try again")]
     Busy,
-}
-
-/// A password that was accepted for one call.
-pub struct PasswordLogin {
-    pub identity: Identity,
-    pub lease: Arc<SessionLease>,
-    /// The end of the call by `connections.max.reauth.ms`.
-    pub expires_at: Option<Instant>,
 }
 
 pub struct PasswordChecker {
@@ -80,7 +72,7 @@ impl PasswordChecker {
     }
 
     /// Takes the value of the header `authorization`.
-    pub async fn check_basic(&self, header_value: &[u8], peer: SocketAddr) -> Result<PasswordLogin, PasswordRefusal> {
+    pub async fn check_basic(&self, header_value: &[u8], peer: SocketAddr) -> Result<HeaderLogin, PasswordRefusal> {
         let login = Some(header_value).filter(|value| value.len() <= HEADER_BYTES_MAX).and_then(decode_basic);
         match login.as_deref().and_then(|login| std::str::from_utf8(login).ok()?.split_once(':')) {
             Some((user, password)) => self.check(user, password, peer).await,
@@ -89,7 +81,7 @@ impl PasswordChecker {
     }
 
     /// Logs and delays a refusal.
-    pub async fn check(&self, user: &str, password: &str, peer: SocketAddr) -> Result<PasswordLogin, PasswordRefusal> {
+    pub async fn check(&self, user: &str, password: &str, peer: SocketAddr) -> Result<HeaderLogin, PasswordRefusal> {
         let offer = self.server.offer();
         let plain = plain_password(&offer.settings, user).cloned().unwrap_or_default();
         let outcome = if password.is_empty() {
@@ -114,7 +106,7 @@ impl PasswordChecker {
         let identity = Identity::of_user(user);
         let mechanism = AuditedLogin::BASIC;
         let lease = SessionLease { peer, mechanism, identity: identity.clone(), credential, end: Arc::default() };
-        Ok(PasswordLogin { identity, lease: self.server.watch(lease), expires_at })
+        Ok(HeaderLogin { identity, lease: self.server.watch(lease), expires_at, token_expires_at: None })
     }
 
     async fn check_scram(&self, user: &str, password: &str) -> Result<ProvedCredential, PasswordRefusal> {

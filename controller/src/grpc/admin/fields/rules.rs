@@ -210,6 +210,8 @@ rules! { |m, f|
         f.short("principal", &m.principal).limited("checks", &m.checks);
         f.ensure("principal", m.principal.is_empty() || m.principal.contains(':'), "needs its type, as in User:alice");
         f.ensure("host", m.host.is_empty() || m.host.parse::<IpAddr>().is_ok(), "is not an IP address");
+        f.ensure("member_of", m.member_of.len() <= odradek_common::security::GROUPS_MAX, "has more than 1,000 items");
+        f.ensure("member_of", m.member_of.is_empty() || !m.principal.is_empty(), "needs a principal");
         f.ensure("host", m.host.is_empty() || !m.principal.is_empty(), "needs a principal")
     };
     AccessCheck => {

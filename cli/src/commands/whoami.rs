@@ -1,0 +1,38 @@
+//! `odradek whoami`: the principals by which a broker knows this command's connection.
+
+use odradek_client::error::ClientError;
+use odradek_operations::cluster::acls::{self, GROUPS_DORMANT, OwnPrincipals};
+use odradek_terminal::output::{self, Table};
+use serde::Serialize;
+
+use super::Context;
+
+#[derive(Serialize)]
+struct WhoamiReport {
+    principal: String,
+    /// As `Group:NAME`.
+    groups: Vec<String>,
+    /// The cluster's record level lets groups count in ACLs.
+    groups_active: bool,
+}
+
+pub async fn execute(context: &Context) -> Result<(), ClientError> {
+    let Some(OwnPrincipals { identity, are_groups_active }) =
+        acls::own_principals(&mut context.brokers().await?).await?
+    else {
+        return Err(ClientError::failed(
+            "the broker does not name a client's principals: it is of Apache Kafka, or of Odradek 0.4.0 or older",
+        ));
+    };
+    if !identity.groups.is_empty() && !are_groups_active {
+        output::note(&format!("warning: {GROUPS_DORMANT}"));
+    }
+    let report = WhoamiReport {
+        principal: identity.principal.to_string(),
+        groups: identity.groups.iter().map(str::to_owned).collect(),
+        groups_active: are_groups_active,
+    };
+    output::print(context.output, &report, |report| {
+        Table::new(&["PRINCIPAL"], [&report.principal].into_iter().chain(&report.groups).map(|one| [one.clone()]))
+    })
+}

@@ -1,0 +1,190 @@
+//! Compares the claims from which the listeners of all nodes read the groups of a token.
+//!
+//! A node with another claim, or with none, sees other groups of the same caller. It then refuses what the others allow, or overlooks a
+//! DENY. Only a controller hears of all nodes, so it words these conditions for them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use odradek_common::security::{NodeKind, NodeName};
+use odradek_common::time::{Instant, Timestamp};
+use odradek_metadata::features::{GROUP_ACL_RECORD_LEVEL, RECORDS};
+use odradek_proto::admin::{GroupsClaim, NodeCondition};
+use parking_lot::Mutex;
+
+use super::REPORT_AGE_MAX;
+
+const DIFFERS_EVENT: &str = "security.groups_claim_differs";
+const DORMANT_EVENT: &str = "security.groups_dormant";
+const CONFIG: &str = "sasl.oauthbearer.groups.claim.name";
+const LISTENERS_MAX: usize = 32;
+
+#[derive(Debug, Default)]
+pub struct ReportedClaims {
+    /// Those of this controller.
+    pub own: Mutex<Vec<GroupsClaim>>,
+    reports: Mutex<BTreeMap<NodeName, ClaimsReport>>,
+}
+
+#[derive(Debug)]
+struct ClaimsReport {
+    claims: Vec<GroupsClaim>,
+    /// The first report with these claims, and the latest one.
+    since: Timestamp,
+    at: Instant,
+}
+
+/// One listener with OAUTHBEARER.
+struct TokenListener<'a> {
+    node: NodeName,
+    name: &'a str,
+    claim: &'a str,
+    since: Timestamp,
+}
+
+impl ReportedClaims {
+    pub fn report(&self, node: NodeName, mut claims: Vec<GroupsClaim>, at: Instant, wall: Timestamp) {
+        claims.truncate(LISTENERS_MAX);
+        let mut reports = self.reports.lock();
+        let since = reports.remove(&node).filter(|former| former.claims == claims).map_or(wall, |former| former.since);
+        if !claims.is_empty() {
+            reports.insert(node, ClaimsReport { claims, since, at });
+        }
+    }
+
+    /// Whether a controller has worded this condition for a node, which has not reported it.
+    pub fn is_source_of(condition: &NodeCondition) -> bool {
+        [DIFFERS_EVENT, DORMANT_EVENT].contains(&condition.event.as_str())
+    }
+
+    pub fn conditions(
+        &self,
+        own_id: i32,
+        are_groups_active: bool,
+        now: Instant,
+        wall: Timestamp,
+    ) -> Vec<NodeCondition> {
+        let own = self.own.lock().clone();
+        self.report(NodeName { kind: NodeKind::Controller, id: own_id }, own, now, wall);
+        let mut reports = self.reports.lock();
+        reports.retain(|_, report| now.saturating_since(report.at) < REPORT_AGE_MAX);
+        let mut listeners = Vec::new();
+        for (node, ClaimsReport { claims, since, .. }) in reports.iter() {
+            for GroupsClaim { listener, claim } in claims {
+                listeners.push(TokenListener { node: *node, name: listener, claim, since: *since });
+            }
+        }
+        if are_groups_active {
+            differing(&listeners)
+        } else {
+            Vec::from_iter(listeners.iter().find(|listener| !listener.claim.is_empty()).map(dormant))
+        }
+    }
+}
+
+fn dormant(listener: &TokenListener<'_>) -> NodeCondition {
+    let message = format!(
+        "{CONFIG} is set, but the ACLs of groups neither allow nor deny anything below level {GROUP_ACL_RECORD_LEVEL} of {RECORDS}"
+    );
+    listener.condition(DORMANT_EVENT, message, "upgrade all nodes, and then run `odradek quorum features upgrade`")
+}
+
+/// Brokers must agree for each name of a listener, as other listeners may have other providers. A controller needs the claim of any
+/// listener of theirs.
+fn differing(listeners: &[TokenListener<'_>]) -> Vec<NodeCondition> {
+    let of_brokers = usual(listeners, NodeKind::Broker);
+    let of_controllers = usual(listeners, NodeKind::Controller);
+    let odd = listeners.iter().filter_map(|listener| {
+        let other = match listener.node.kind {
+            NodeKind::Broker => of_brokers.get(listener.name)?,
+            NodeKind::Controller if of_brokers.is_empty() => of_controllers.get(listener.name)?,
+            NodeKind::Controller if of_brokers.values().any(|other| other.claim == listener.claim) => return None,
+            NodeKind::Controller => of_brokers.values().max_by_key(|other| !other.claim.is_empty())?,
+        };
+        let message = format!(
+            "listener {} reads {}, but {} {} reads {}, so they decide differently for the same token",
+            listener.name,
+            listener.source(),
+            other.node.kind,
+            other.node.id,
+            other.source()
+        );
+        let remedy = format!("set the same {CONFIG} in the files of all brokers and controllers, and restart them");
+        (other.claim != listener.claim).then(|| listener.condition(DIFFERS_EVENT, message, &remedy))
+    });
+    odd.collect()
+}
+
+/// For each name, the first listener with the commonest claim. Of two that are as common, any claim is preferred to none.
+fn usual<'a>(listeners: &'a [TokenListener<'a>], kind: NodeKind) -> BTreeMap<&'a str, &'a TokenListener<'a>> {
+    let mut counts = BTreeMap::<(&str, &str), (usize, &TokenListener<'_>)>::new();
+    for listener in listeners.iter().filter(|listener| listener.node.kind == kind) {
+        counts.entry((listener.name, listener.claim)).or_insert((0, listener)).0 += 1;
+    }
+    let mut ranked = Vec::from_iter(counts.into_values());
+    ranked.sort_by_key(|(count, listener)| (Reverse(*count), listener.claim.is_empty(), listener.node));
+    let mut usual = BTreeMap::new();
+    for (_, listener) in ranked {
+        usual.entry(listener.name).or_insert(listener);
+    }
+    usual
+}
+
+impl TokenListener<'_> {
+    fn source(&self) -> String {
+        if self.claim.is_empty() {
+            "no groups".to_owned()
+        } else {
+            format!("groups from the claim {:.255}", self.claim)
+        }
+    }
+
+    fn condition(&self, event: &str, message: String, remedy: &str) -> NodeCondition {
+        NodeCondition {
+            node: self.node.to_string(),
+            event: event.to_owned(),
+            subject: self.name.to_owned(),
+            message,
+            remedy: remedy.to_owned(),
+            since_ms: self.since.0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each node is `NODE=LISTENER/CLAIM,...`.
+    fn named(nodes: &str, are_groups_active: bool, now: Instant) -> String {
+        let reported = ReportedClaims::default();
+        for (node, listeners) in nodes.split(' ').filter_map(|node| node.split_once('=')) {
+            let claims = listeners.split(',').filter_map(|listener| listener.split_once('/'));
+            let claims = claims.map(|(listener, claim)| GroupsClaim { listener: listener.into(), claim: claim.into() });
+            reported.report(node.parse().expect("a node"), claims.collect(), Instant(0), Timestamp(0));
+        }
+        let conditions = reported.conditions(101, are_groups_active, now, Timestamp(0));
+        Vec::from_iter(conditions.into_iter().map(|condition| condition.node)).join(" ")
+    }
+
+    #[test]
+    fn the_nodes_with_an_unusual_claim_are_named_until_their_reports_expire() {
+        for (nodes, expected) in [
+            ("broker:1=A/g,B/r broker:2=A/g,B/r controller:102=C/r", ""),
+            ("broker:1=A/ broker:2=A/g", "broker:1"),
+            ("broker:1=A/g broker:2=A/ broker:3=A/", "broker:1"),
+            ("broker:1=A/g controller:102=C/ controller:103=C/", "controller:102 controller:103"),
+            ("broker:1=A/ controller:102=C/g", "controller:102"),
+            ("controller:102=C/g controller:103=C/r", "controller:103"),
+        ] {
+            assert_eq!(named(nodes, true, Instant(0)), expected, "{nodes}");
+            assert_eq!(named(nodes, true, Instant(0) + REPORT_AGE_MAX), "", "{nodes}");
+        }
+    }
+
+    #[test]
+    fn a_claim_below_the_level_is_reported_once() {
+        assert_eq!(named("broker:1=A/ broker:2=A/g broker:3=A/g", false, Instant(0)), "broker:2");
+        assert_eq!(named("broker:1=A/", false, Instant(0)), "");
+    }
+}
