@@ -412,7 +412,8 @@ fn own_tagged_fields_equal_their_golden_file() -> anyhow::Result<()> {
     let mut lines: Vec<String> = tags.map(|(name, tag)| format!("tag {} {name}", tag.replace('_', ""))).collect();
     let numbers = own::numbers_field(own::OLDEST_UNREAD, [258, own::NO_TIMESTAMP, own::ALL_READ, own::NOT_KNOWN]);
     let operator = own::on_behalf_field([192, 0, 2, 7].into(), "User:alice");
-    for (layout, field) in [("numbers", numbers), ("operator", operator)] {
+    let texts = own::texts_field(own::ON_BEHALF_OF_GROUPS, ["a b", ""]);
+    for (layout, field) in [("numbers", numbers), ("operator", operator), ("texts", texts)] {
         lines.push(format!(
             "layout {layout} {}",
             field.data.iter().map(|byte| format!("{byte:02x}")).collect::<String>()

@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod certificates;
 mod followers;
+mod groups;
 mod logins;
 mod operators;
 mod sessions;

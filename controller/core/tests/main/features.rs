@@ -145,16 +145,16 @@ fn eligible_leader_replicas_depend_on_a_metadata_version() {
 
 #[test]
 fn a_new_cluster_starts_at_the_levels_of_its_oldest_controller() {
-    assert_eq!(levels(&Cluster::new(settings(&[]))), [4, 1, 33, 2, 1]);
+    assert_eq!(levels(&Cluster::new(settings(&[]))), [5, 1, 33, 2, 1]);
     assert_eq!(levels(&Cluster::beside_old_controller(None)), [0, 0, 30, 0, 0]);
     let adopted = Cluster::beside_old_controller(None).image;
-    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [4, 1, 30, 0, 0]);
+    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [5, 1, 30, 0, 0]);
 }
 
 #[test]
 fn a_new_level_waits_for_all_nodes_and_then_no_older_broker_registers() {
     for (name, level, records) in
-        [(RECORDS, 2, 2), (KRAFT_VERSION, 1, 2), (SHARE_VERSION, 2, 3), (STREAMS_VERSION, 1, 3)]
+        [(RECORDS, 2, 2), (RECORDS, 5, 5), (KRAFT_VERSION, 1, 2), (SHARE_VERSION, 2, 3), (STREAMS_VERSION, 1, 3)]
     {
         let mut cluster = Cluster::beside_old_controller(None);
         let old = cluster.old_registration(7);

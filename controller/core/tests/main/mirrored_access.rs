@@ -90,6 +90,7 @@ fn closing_the_source_after_a_promotion_closes_nothing_here() {
     let group = || allow(ResourceKind::Group, "billing");
     let everybody = |acl| AclBinding { principal: "User:*".into(), ..acl };
     let of_bob = |acl| AclBinding { principal: "User:bob".into(), ..acl };
+    let of_group = |acl| AclBinding { principal: "Group:payments".into(), ..acl };
     for (acls, expected) in [
         (vec![deny(prefixed("or"))], (0, 1)),
         (vec![deny(topic("*"))], (0, 1)),
@@ -99,6 +100,11 @@ fn closing_the_source_after_a_promotion_closes_nothing_here() {
         // A grant does not come without the denial that limits it.
         (vec![deny(prefixed("o")), everybody(topic("other"))], (0, 2)),
         (vec![deny(prefixed("o")), of_bob(topic("other"))], (1, 1)),
+        // Anybody may be a member of a group.
+        (vec![deny(prefixed("o")), of_group(topic("other"))], (0, 2)),
+        (vec![of_group(deny(prefixed("o"))), of_bob(topic("other"))], (0, 2)),
+        // The note names the group of the copied ACL.
+        (vec![of_group(topic("other"))], (1, 1)),
     ] {
         assert_eq!(follow(&mut site, &acls), expected, "{acls:?}");
         assert_eq!(follow(&mut site, &[]), (0, 0), "{acls:?}");

@@ -13,6 +13,7 @@ pub fn all(cli: &Cli, console: &Console, settings: &str) -> Result<()> {
     log_in(console, "/", "admin", &password("admin"))?;
     users(console).context("users")?;
     acls(console, settings).context("ACLs")?;
+    groups(cli, console).context("groups")?;
     quotas(cli, console).context("quotas")?;
     with_few_rights(cli, console).context("with few rights")?;
     let audit = console.audit()?.join("\n");
@@ -115,6 +116,33 @@ fn acls(console: &Console, settings: &str) -> Result<()> {
     console.confirm(&revocation, "")?.expect("This ACL does not exist any more")?;
     let revocation = console.follow(&console.get("/access?q=neil")?, "Revoke")?;
     console.confirm(&revocation, "")?.expect("No ACL applies").map(drop)
+}
+
+fn groups(cli: &Cli, console: &Console) -> Result<()> {
+    let team = "Group:/a, <b>team";
+    let grant = |user| {
+        console.post("/access/grant", &[("user", user), ("permission", "allow"), ("right", "READ"), ("topic", "pay*")])
+    };
+    grant("Group:*")?.expect("has no wildcard")?;
+    let page = console.confirm(&grant(team)?, "")?;
+    ensure!(!page.expect("Only the identity provider knows its members")?.body.contains("<b>team"), "{page}");
+    let check = |member_of| {
+        console.get(&url(
+            "/access/check",
+            &[("user", "erin"), ("member_of", member_of), ("right", "READ"), ("topic", "payday")],
+        ))
+    };
+    ensure_eq!(
+        check("")?.expect("Groups have ACLs on these resources")?.headline(),
+        "User:erin lacks READ on topic payday"
+    );
+    ensure_eq!(
+        check("other\r\n/a, <b>team")?.expect("--member-of=other")?.headline(),
+        "User:erin has READ on topic payday"
+    );
+    console.confirm(&console.follow(&page, "Revoke")?, "")?;
+    ensure!(!cli.ok("acl list")?.contains(team));
+    Ok(())
 }
 
 fn quotas(cli: &Cli, console: &Console) -> Result<()> {

@@ -1,0 +1,45 @@
+//! In a cluster of release 0.4.0, groups count only after the feature upgrade, and then also on open connections.
+
+use odradek_tests::cluster::repository;
+
+use super::*;
+use crate::operations::compat::unpack;
+
+#[test]
+fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let spec = Spec::new(3, 3).secured(Security::beside_plaintext()).set("odradek.quorum.log.store", "sled");
+    let prepare = |cluster: &Cluster| {
+        let top = cluster.broker(1).dir.parent().context("the cluster's directory")?;
+        unpack(&repository().join("tests/compat/0.4.0/sled.tar.gz"), top)
+    };
+    with_groups(spec, dir.path())?.run_prepared(prepare, |cluster| {
+        let admin = cluster.cli();
+        let dormant = "neither allow nor deny anything";
+        for topic in [PAYMENTS, SEARCH] {
+            cluster.client().create_topic(&odradek_tests::client::NewTopic::assigned(topic, &[&[1]]))?;
+        }
+        admin.ok("acl grant alice --producer --topic search.index")?;
+        admin.says("acl grant Group:payments --producer --topic payments.orders", 0, dormant)?;
+        admin.says("acl deny Group:payments --producer --topic search.index", 0, dormant)?;
+        admin.says("acl check Group:payments --producer --topic payments.orders", 1, "No group is counted")?;
+        cli_of(cluster, &["payments"])?.says("whoami", 0, dormant)?;
+        wait_for("the finding", LIMIT, || admin.says("status", 1, dormant).map(Some))?;
+        let mut member = MemberConnection::open(cluster, &["payments"])?;
+        ensure_eq!([member.produce(PAYMENTS)?, member.produce(SEARCH)?], [DENIED, ErrorCode::None]);
+
+        let preview = admin.json("quorum features upgrade")?;
+        let awakening = preview["awakening_acls"].as_array().context("a list")?;
+        ensure_eq!(Vec::from_iter(awakening.iter().map(|acl| &acl["resource_name"])), [PAYMENTS, SEARCH]);
+        admin.says("quorum features upgrade --execute", 0, "They apply now, also to open connections")?;
+        wait_for("the effect of the groups", LIMIT, || {
+            ensure_eq!([member.produce(PAYMENTS)?, member.produce(SEARCH)?], [ErrorCode::None, DENIED]);
+            Ok(Some(()))
+        })?;
+        wait_for("the end of the finding", LIMIT, || {
+            let status = admin.run("status")?;
+            Ok((!status.out.is_empty() && !status.text().contains(dormant)).then_some(()))
+        })
+    });
+    Ok(())
+}
