@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod doctor;
 pub mod features;
 pub mod log;
+pub mod login;
 mod loss;
 pub mod manual;
 pub mod mirror;
@@ -175,6 +176,10 @@ pub enum Command {
     /// Back up, restore and compare the cluster's metadata, and run a rolling restart.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Sign in to a cluster at its identity provider (single sign-on).
+    Login(login::LoginArgs),
+    /// Delete the tokens that `login` has stored for a cluster.
+    Logout,
     /// Create, list and delete SCRAM users.
     #[command(subcommand, aliases = ["users"])]
     User(UserCommand),

@@ -21,6 +21,7 @@ use odradek_terminal::GlobalArgs;
     after_help = "\
 The cluster is chosen as by `odradek`: flags, the environment, the profile in use, or the cluster of `deploy/cluster up`.
 With a --command-config that has a password, users log in with their own cluster credentials, and have their own permissions.
+If the file has odradek.login.issuer.url, they can also sign in at that identity provider.
 Otherwise the console has no login: to share it, put it behind a proxy that authenticates.
 
 Examples:

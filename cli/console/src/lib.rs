@@ -118,6 +118,11 @@ async fn serve(args: ConsoleArgs, client: Client, dir: &Path) -> anyhow::Result<
         ))
         .into());
     }
+    let sign_in = client.client_settings().and_then(|settings| settings.sign_in.clone()).filter(|_| needs_login);
+    if sign_in.is_some() && !address.ip().is_loopback() && args.web.url.is_none() {
+        let message = "the identity provider must send users back to the console; name its address with --url";
+        return Err(ClientError::usage(message).into());
+    }
     client.within(FIRST_PROBE_MAX).check_one_cluster(false).await?;
 
     let site = Site::new(&args, client.clone(), dir, address, shutdown)?;
@@ -151,7 +156,7 @@ async fn serve(args: ConsoleArgs, client: Client, dir: &Path) -> anyhow::Result<
             "the console has no login: everybody who reaches this address can change the cluster"
         );
     }
-    let logins = needs_login.then(|| login::Logins::start(&console));
+    let logins = needs_login.then(|| login::Logins::start(&console, sign_in.as_ref()));
     let server = WebServer::new(console.clone(), AccessPolicy::new(&args.web)?, logins, pages::routes());
     service::start(Duration::ZERO).context("cannot start the thread that notifies the service manager")?;
     service::on_started(move || Readiness::Ready(format!("the console is at {home}")));

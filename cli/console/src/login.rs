@@ -1,11 +1,12 @@
-//! Logins of readers on a cluster that authenticates by password.
+//! Logins of readers on a cluster that authenticates by password or by token.
 //!
-//! The brokers check each password. The pages of a reader then use a [`Console`] whose clients and watcher log in as that user, so
+//! The brokers check each password and token. The pages of a reader then use a [`Console`] whose clients and watcher log in as that user, so
 //! the cluster's ACLs decide what a page shows and what an action changes. The console's own account only feeds the history and the
 //! alarms, which [`ClusterRights`] guard.
 
 mod account;
 mod attempts;
+mod sign_on;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,13 +16,16 @@ use std::time::{Duration, Instant};
 use aws_lc_rs::digest;
 use futures::future::join_all;
 use odradek_client::error::ClientError;
+use odradek_common::config::SignInSettings;
 use odradek_common::security::Secret;
 use odradek_node::Shutdown;
 use odradek_operations::Client;
+use odradek_operations::sign_in::SignInSession;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::account::{Account, ClusterRights};
 use self::attempts::LoginAttempts;
+pub use self::sign_on::SingleSignOn;
 use crate::args::WebArgs;
 use crate::state::Console;
 use crate::web::random_token;
@@ -38,6 +42,12 @@ pub fn is_required(client: &Client, args: &WebArgs) -> Result<bool, ClientError>
     let Some(settings) = client.client_settings().filter(|_| !args.no_login) else { return Ok(false) };
     if client.login_mechanism().is_some() {
         return Ok(true);
+    }
+    if settings.sign_in.is_some() {
+        return Err(ClientError::usage(format!(
+            "{} names an identity provider, but its listener takes no tokens. Use one with SASL_SSL and OAUTHBEARER",
+            settings.path.display()
+        )));
     }
     if !settings.security.has_identity() {
         return Ok(false);
@@ -72,14 +82,21 @@ type SessionKey = Vec<u8>;
 pub struct Logins {
     /// With the console's own account.
     console: Arc<Console>,
+    /// `None` without an identity provider.
+    pub sign_on: Option<SingleSignOn>,
     attempts: Mutex<LoginAttempts>,
     sessions: Mutex<HashMap<SessionKey, LoginSession>>,
 }
 
 impl Logins {
-    pub fn start(console: &Arc<Console>) -> Arc<Self> {
-        let logins =
-            Arc::new(Self { console: console.clone(), attempts: Mutex::default(), sessions: Mutex::default() });
+    pub fn start(console: &Arc<Console>, sign_in: Option<&SignInSettings>) -> Arc<Self> {
+        let sign_on = sign_in.map(|settings| SingleSignOn::new(&console.world, settings));
+        let logins = Arc::new(Self {
+            console: console.clone(),
+            sign_on,
+            attempts: Mutex::default(),
+            sessions: Mutex::default(),
+        });
         let kept = logins.clone();
         console.spawn("logins", async move || {
             tokio::select! {
@@ -107,6 +124,12 @@ impl Logins {
         }
     }
 
+    /// Returns the user whom the brokers see in the token, and the cookie of a new session.
+    pub async fn sign_in(&self, session: SignInSession) -> Result<(String, String), ClientError> {
+        let account = Account::of_bearer(&self.console, session).await?;
+        Ok((account.name.clone(), self.begin_session(account)))
+    }
+
     pub fn log_out(&self, cookie: &str) {
         let ended = session_key(cookie);
         self.end_sessions(|key, _| *key == ended);
@@ -116,11 +139,13 @@ impl Logins {
         locked(&self.sessions).get(&session_key(cookie)).filter(|session| !session.is_over()).cloned()
     }
 
-    /// The console for the pages of an account; `None` if the cluster refuses its password now.
+    /// The console for the pages of an account; `None` if the cluster refuses its password or token now.
     pub async fn console_of(&self, account: &Arc<Account>) -> Result<Option<Arc<Console>>, ClientError> {
         if account.last_use().is_none() {
-            // The password of an idle account has not been checked meanwhile.
-            self.check(account).await;
+            // The credentials of an idle account have not been checked meanwhile.
+            if !self.check(account).await {
+                return Ok(None);
+            }
             let watched = self.accounts().into_iter().filter_map(|other| Some((other.last_use()?, other)));
             let mut watched: Vec<_> = watched.collect();
             watched.sort_by_key(|(used, _)| std::cmp::Reverse(*used));
@@ -130,8 +155,7 @@ impl Logins {
     }
 
     fn begin_session(&self, account: Account) -> String {
-        // The brokers have accepted this password, so any other one of the user is outdated.
-        self.end_sessions(|_, session| session.account.name == account.name && !session.account.is_same(&account));
+        self.end_sessions(|_, session| account.outdates(&session.account));
         let known = self.accounts().into_iter().find(|known| known.is_same(&account));
         let known = known.inspect(|known| known.set_rights(account.rights()));
         let account = known.unwrap_or_else(|| Arc::new(account));
@@ -175,16 +199,29 @@ impl Logins {
         accounts
     }
 
-    /// An outage keeps the sessions, because their readers need the console most then.
-    async fn check(&self, account: &Arc<Account>) {
-        if account.check(&self.console.watcher.snapshot()).await.is_err_and(|error| account::is_refusal(&error)) {
-            let user = &account.name;
-            tracing::info!(event = "console.login_revoked", ?user, "the cluster refuses the password of a session");
+    /// Returns whether the account may see pages. An outage keeps the sessions, because their readers need the console most then.
+    async fn check(&self, account: &Arc<Account>) -> bool {
+        let checked = account.check(&self.console.watcher.snapshot()).await;
+        let Some(error) = checked.err().filter(account::is_refusal) else { return true };
+        let user = &account.name;
+        if account.may_recover().await {
+            tracing::warn!(
+                event = "console.login_unchecked", recurring = "refresh", ?user, %error,
+                "a session has no token that the cluster accepts, and shows no page until it has one"
+            );
+            account.release();
+        } else {
+            tracing::info!(
+                event = "console.login_revoked",
+                ?user,
+                "the password or the sign-in of a session is no longer valid"
+            );
             self.end_sessions(|_, session| Arc::ptr_eq(&session.account, account));
         }
+        false
     }
 
-    /// Ends old sessions, stops the watchers of idle users, and checks the passwords and rights of the others.
+    /// Ends old sessions, stops the watchers of idle users, and checks the credentials and rights of the others.
     async fn follow_accounts(&self) {
         loop {
             self.console.world.sleep(self.console.watcher.interval()).await;
@@ -198,7 +235,7 @@ impl Logins {
 }
 
 impl LoginSession {
-    fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.began.elapsed() >= SESSION_AGE_MAX || self.account.is_closed()
     }
 }

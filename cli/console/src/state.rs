@@ -39,15 +39,16 @@ pub struct Console {
 }
 
 impl Console {
-    /// The console whose clients and watcher log in as another user. Its tasks end with `stop`.
+    /// The console whose clients and watcher log in as another user. Its tasks end with `stop`. `user` is `None` for the holder of a
+    /// token, whose groups the console's own account lacks even under the same name.
     pub fn of_user(
         self: &Arc<Self>,
-        user: &str,
+        user: Option<&str>,
         client: &Client,
         rights: ClusterRights,
         stop: &Shutdown,
     ) -> Result<Arc<Self>, ClientError> {
-        if self.client.client_settings().and_then(|settings| settings.user()) == Some(user) {
+        if user.is_some() && self.client.client_settings().and_then(|settings| settings.user()) == user {
             return Ok(self.clone());
         }
         let site = Site {

@@ -2,7 +2,8 @@
 //!
 //! `server` accepts connections, and `access` decides which requests are served. Each request then runs on a thread of its own as
 //! a [`Visit`], so that a page may compute and block, and need not be `Send`. Its handler comes from [`Routes`] and returns a
-//! [`Reply`]. `layout` puts a [`Page`] into the frame that all pages share. `login` takes the place of every page for a guest.
+//! [`Reply`]. `layout` puts a [`Page`] into the frame that all pages share. `login` takes the place of every page for a guest,
+//! and `sign_on` leads the guest to the identity provider.
 
 mod access;
 mod cookies;
@@ -15,6 +16,7 @@ mod reply;
 mod respond;
 mod routes;
 mod server;
+mod sign_on;
 mod visit;
 
 pub use self::access::{AccessPolicy, TOKEN_FIELD, random_token};

@@ -30,6 +30,7 @@ Security:
   user      SCRAM users                   acl       authorization (ACLs)
   quota     client quotas                 token     delegation tokens
   cert      TLS certificates
+  login     single sign-on                logout    delete the stored login
 Migration and setup:
   mirror    copy from a running Kafka     adopt     take over a stopped Kafka
   storage   format directories            container the image's entry point

@@ -49,7 +49,7 @@ impl ClusterAccess {
             Profile(_) | Storage(_) | Adopt(_) | Log(_) | Completions { .. } | Complete { .. } | Report(_) => {
                 return None;
             }
-            Quorum(QuorumCommand::Recover(_)) | Schema(_) => return None,
+            Quorum(QuorumCommand::Recover(_)) | Schema(_) | Login(_) | Logout => return None,
             Console { .. } | Cert(_) | Dev(_) | Doctor(_) | Container(_) | Pod(_) | Manual(_) => return None,
             User(_) | Acl(_) | Whoami | Quota(_) | Token(_) => true,
             Produce(_) | Consume(_) | Dlq(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,

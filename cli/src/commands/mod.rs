@@ -21,6 +21,7 @@ mod elect;
 mod group;
 mod log;
 mod log_dirs;
+mod login;
 mod loss;
 mod manual;
 mod mirror;
@@ -90,6 +91,8 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Remote(command) => remote::execute(context, command).await,
         Command::Quorum(command) => quorum::execute(context, command).await,
         Command::Cluster(command) => cluster::execute(context, command).await,
+        Command::Login(command) => Box::pin(login::log_in(context, command)).await,
+        Command::Logout => login::log_out(context).await,
         Command::User(command) => user::execute(context, command).await,
         Command::Acl(command) => acl::execute(context, command).await,
         Command::Whoami => whoami::execute(context).await,

@@ -1,7 +1,7 @@
 //! The chosen cluster, and the source of its connections.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use odradek_client::ClusterOptions;
@@ -11,7 +11,7 @@ use odradek_client::kafka::TopicClient;
 use odradek_client::target::credentials::ClientSettings;
 use odradek_client::target::profiles::ProfileStore;
 use odradek_client::target::{ClusterTarget, joined};
-use odradek_common::config::{HostPort, SaslMechanism};
+use odradek_common::config::{ClientSecurity, HostPort, SaslMechanism};
 use odradek_common::security::{NodeKind, ScramMechanism, Secret};
 use odradek_node::World;
 use odradek_node::security::sasl::Dialer;
@@ -22,6 +22,7 @@ use crate::cluster::identity::reachable_controllers;
 use crate::cluster::identity::{NodeIdentity, identify, probe};
 use crate::cluster::{BrokerClient, ClusterAdmin, brokers};
 use crate::insight::ReaderClock;
+use crate::sign_in::{LoginFile, SignInSession};
 
 /// The longest waits for the identity of a node, before a read and before a change.
 const READ_PROBE_MAX: Duration = Duration::from_millis(500);
@@ -36,7 +37,7 @@ pub struct Client {
     /// The brokers that the controllers listed, if the user named none.
     listed_brokers: OnceLock<Vec<HostPort>>,
     cluster_id: OnceLock<String>,
-    /// Set by [`Self::as_user`].
+    /// Set by [`Self::named`].
     user: Option<String>,
 }
 
@@ -57,12 +58,39 @@ impl Client {
         }
     }
 
-    /// Chooses the cluster, and returns a client that connects with its client settings. Contacts no node.
+    /// Chooses the cluster, and returns a client that connects with its client settings. Contacts no node, but may refresh a stored login.
     pub async fn with_credentials(self) -> Result<Self, ClientError> {
         let Some(settings) = self.target()?.settings else { return Ok(self) };
-        let dialer = Dialer::new(&self.world, &settings.security).await;
-        let dialer = dialer.map_err(|error| ClientError::usage(format!("{}: {error:#}", settings.path.display())))?;
-        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), ..self })
+        self.with_security(&settings.security).await
+    }
+
+    /// As [`Self::with_credentials`], with a variant of the client settings.
+    pub async fn with_security(&self, security: &ClientSecurity) -> Result<Self, ClientError> {
+        let target = self.target()?;
+        let dialer = self.dialer_of(security).await?;
+        let sign_in = target.settings.as_ref().and_then(|settings| settings.sign_in.as_ref());
+        let Some(sign_in) = sign_in.filter(|_| security.uses_stored_login()) else { return Ok(self.dialing(dialer)) };
+        let session = SignInSession::stored(&self.world, sign_in, LoginFile::of_user(sign_in, &target.addresses)?);
+        // The short probes of a command would not wait for a refresh.
+        session.current().await?;
+        Ok(self.dialing(dialer.with_tokens(Arc::new(session))))
+    }
+
+    /// A dialer with the client settings, without the tokens of a stored login.
+    pub async fn dialer(&self) -> Result<Dialer, ClientError> {
+        let Some(settings) = self.target()?.settings else { return Ok(Dialer::default()) };
+        self.dialer_of(&settings.security).await
+    }
+
+    async fn dialer_of(&self, security: &ClientSecurity) -> Result<Dialer, ClientError> {
+        let path = self.client_settings().map(|settings| settings.path.clone()).unwrap_or_default();
+        let dialer = Dialer::new(&self.world, security).await;
+        dialer.map_err(|error| ClientError::usage(format!("{}: {error:#}", path.display())))
+    }
+
+    /// The same cluster with these credentials, for brokers and controllers.
+    pub fn dialing(&self, dialer: Dialer) -> Self {
+        Self { world: self.world.dialing(dialer.clone(), dialer), ..self.clone() }
     }
 
     /// A client for a second cluster. The environment describes the first one, so only the flags choose this one.
@@ -85,7 +113,17 @@ impl Client {
             return Err(ClientError::usage("authentication needs a --command-config with SASL_SSL or SASL_PLAINTEXT"));
         }
         let dialer = self.world.dialers.brokers.for_user(user, password.clone());
-        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), user: Some(user.to_owned()), ..self.clone() })
+        Ok(self.dialing(dialer).named(user))
+    }
+
+    /// As [`Self::as_user`], for a person who has signed in at the identity provider.
+    pub fn as_bearer(&self, session: &SignInSession) -> Self {
+        self.dialing(self.world.dialers.brokers.without_certificate().with_tokens(Arc::new(session.clone())))
+    }
+
+    /// Sets the result of [`Self::user`].
+    pub fn named(self, user: &str) -> Self {
+        Self { user: Some(user.to_owned()), ..self }
     }
 
     /// `None` for an open cluster, and before the cluster is chosen.

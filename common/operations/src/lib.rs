@@ -4,7 +4,7 @@
 //! A [`Client`] stands for the chosen cluster. [`cluster`] has the operations, which reach it through `odradek-client`. [`insight`]
 //! explains health and lag without I/O. [`changes`] caches the history, [`undo`] takes a change back, and [`reset`] previews a reset of
 //! offsets. [`dead_letters`] reads and replays those of share groups, and [`backlog`] counts and lists their unfinished records.
-//! [`comparison`] decides whether two logs have the same records.
+//! [`comparison`] decides whether two logs have the same records. [`sign_in`] obtains the tokens of people.
 //!
 //! The crate knows no terminal and no page. It is no stable interface for other programs.
 
@@ -16,6 +16,7 @@ pub mod comparison;
 pub mod dead_letters;
 pub mod insight;
 pub mod reset;
+pub mod sign_in;
 pub mod undo;
 
 pub use client::Client;

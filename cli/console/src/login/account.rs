@@ -1,4 +1,4 @@
-//! A user whose password the brokers have accepted, with the console that reads the cluster as this user.
+//! A user whose password or token the brokers have accepted, with the console that reads the cluster as this user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use odradek_common::security::{Operation, Secret};
 use odradek_node::Shutdown;
 use odradek_operations::Client;
 use odradek_operations::cluster::BrokerClient;
+use odradek_operations::sign_in::{SignInSession, SignedInUser};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
@@ -73,14 +74,25 @@ async fn topic_names(brokers: &mut BrokerClient) -> Result<BTreeSet<String>, Cli
     Ok(brokers.metadata(None).await?.topics.into_iter().filter_map(|topic| topic.name.map(String::from)).collect())
 }
 
-/// Whether the cluster has refused the user or the password.
+async fn own_client(console: &Console) -> Result<Client, ClientError> {
+    let own = console.cluster().await?;
+    // Controllers list their brokers only to some users.
+    own.within(CHECK_MAX).brokers().await?;
+    Ok(own)
+}
+
+async fn holder(client: &Client, session: &SignInSession) -> Result<SignedInUser, ClientError> {
+    SignedInUser::ask(&mut client.within(CHECK_MAX).brokers().await?, session).await
+}
+
+/// Whether the cluster has refused the credentials, or no token is valid.
 pub fn is_refusal(error: &ClientError) -> bool {
     matches!(error.denial(), Some(Denial::Login))
 }
 
 pub struct Account {
     pub name: String,
-    password: Secret,
+    credential: AccountCredential,
     /// Logs in as this user.
     client: Client,
     /// Has the console's own account.
@@ -88,8 +100,15 @@ pub struct Account {
     state: Mutex<AccountState>,
 }
 
+enum AccountCredential {
+    Password(Secret),
+    /// Each browser has its own, with the groups of its own token.
+    Tokens(SignInSession),
+}
+
 struct AccountState {
     rights: ClusterRights,
+    groups: Vec<String>,
     /// Present while the user is active.
     in_use: Option<ConsoleInUse>,
     is_closed: bool,
@@ -110,13 +129,29 @@ impl Drop for ConsoleInUse {
 
 impl Account {
     pub(super) async fn open(console: &Console, name: &str, password: Secret) -> Result<Self, ClientError> {
-        let own = console.cluster().await?;
-        // Controllers list their brokers only to some users.
-        own.within(CHECK_MAX).brokers().await?;
+        let own = own_client(console).await?;
         let client = own.as_user(name, &password)?;
-        let state =
-            AccountState { rights: ClusterRights::read(&client, &own, None).await?, in_use: None, is_closed: false };
-        Ok(Self { name: name.to_owned(), password, client, own, state: Mutex::new(state) })
+        Self::new(name.to_owned(), Vec::new(), AccountCredential::Password(password), client, own).await
+    }
+
+    pub(super) async fn of_bearer(console: &Console, session: SignInSession) -> Result<Self, ClientError> {
+        let own = own_client(console).await?;
+        let client = own.as_bearer(&session);
+        let SignedInUser { user, groups } = holder(&client, &session).await?;
+        let client = client.named(&user);
+        Self::new(user, groups, AccountCredential::Tokens(session), client, own).await
+    }
+
+    async fn new(
+        name: String,
+        groups: Vec<String>,
+        credential: AccountCredential,
+        client: Client,
+        own: Client,
+    ) -> Result<Self, ClientError> {
+        let rights = ClusterRights::read(&client, &own, None).await?;
+        let state = AccountState { rights, groups, in_use: None, is_closed: false };
+        Ok(Self { name, credential, client, own, state: Mutex::new(state) })
     }
 
     pub fn rights(&self) -> ClusterRights {
@@ -124,13 +159,53 @@ impl Account {
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        self.name == other.name && self.password.expose().as_bytes().ct_eq(other.password.expose().as_bytes()).into()
+        self.has_same_password(other) == Some(true)
     }
 
-    /// Logs in again, and updates the rights.
+    /// The brokers have accepted this password, so any other one of the user is outdated. Tokens do not replace each other.
+    pub(super) fn outdates(&self, other: &Self) -> bool {
+        self.has_same_password(other) == Some(false)
+    }
+
+    /// `None` unless both are passwords of one user.
+    fn has_same_password(&self, other: &Self) -> Option<bool> {
+        match (&self.credential, &other.credential) {
+            (AccountCredential::Password(own), AccountCredential::Password(others)) if self.name == other.name => {
+                Some(own.expose().as_bytes().ct_eq(others.expose().as_bytes()).into())
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a refusal may pass. Only the identity provider ends a sign-in.
+    pub(super) async fn may_recover(&self) -> bool {
+        match &self.credential {
+            AccountCredential::Password(_) => false,
+            AccountCredential::Tokens(session) => session.tokens().await.is_some(),
+        }
+    }
+
+    /// Logs in again, and updates the groups and the rights. Refreshes a token if that is due.
     pub(super) async fn check(&self, snapshot: &ClusterSnapshot) -> Result<(), ClientError> {
+        if let AccountCredential::Tokens(session) = &self.credential {
+            let SignedInUser { user, groups } = holder(&self.client, session).await?;
+            if user != self.name {
+                // The audit lines would name the wrong user.
+                self.close();
+            }
+            self.set_groups(groups);
+        }
         self.set_rights(ClusterRights::read(&self.client, &self.own, Some((self.rights(), snapshot))).await?);
         Ok(())
+    }
+
+    /// A watcher's connections have the former groups, and it keeps what it has read with them.
+    fn set_groups(&self, groups: Vec<String>) {
+        let mut state = locked(&self.state);
+        if state.groups != groups {
+            state.groups = groups;
+            state.in_use = None;
+        }
     }
 
     /// A watcher keeps its last readings, so other rights need a new one.
@@ -151,7 +226,8 @@ impl Account {
             Some(in_use) => in_use,
             None => {
                 let stop = Shutdown::new();
-                let console = own.of_user(&self.name, &self.client, state.rights, &stop)?;
+                let user = matches!(self.credential, AccountCredential::Password(_)).then_some(self.name.as_str());
+                let console = own.of_user(user, &self.client, state.rights, &stop)?;
                 ConsoleInUse { console, stop, last_use: Instant::now() }
             }
         };

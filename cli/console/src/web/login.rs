@@ -2,9 +2,9 @@
 
 use odradek_common::security::Secret;
 
-use super::TOKEN_FIELD;
 use super::cookies::Cookie;
 use super::visit::Visitor;
+use super::{TOKEN_FIELD, sign_on};
 use crate::login::LoginFailure;
 use crate::prelude::*;
 
@@ -16,20 +16,37 @@ const USER_BYTES_MAX: usize = 255;
 
 /// The form, in place of any page that a guest asks for. The login leads back to that page.
 pub(super) fn page(v: &Visit) -> Page {
-    let is_own_path = [PATH, LOGOUT_PATH].contains(&v.input.url.path());
+    let is_own_path = is_of_login(&v.input.url);
     let back = if is_own_path { back(v) } else { v.url() };
+    let sign_on = sign_on::link(v, &back);
+    let log_in = v.t("Log in", "登录");
     let fields = html! {
         (Field::text(v, "user", v.t("User", "用户")).required().autocomplete("username"))
         (Field::text(v, "password", v.t("Password", "密码")).required().secret().autocomplete("current-password"))
-        (ui::submit(v.t("Log in", "登录")))
+        @if sign_on.is_some() { button { (log_in) } } @else { (ui::submit(log_in)) }
     };
     let name = ui::text(&v.console.name);
-    Page::new(v.t("Log in", "登录"), say!(v, { "Log in to "(name) }, { "登录 "(name) }))
-        .lead(v.t(
+    let form = ui::form(v, &Url::new(PATH).with("back", back.local()), fields);
+    let lead = if sign_on.is_some() {
+        v.t(
+            "Pages and actions then have your permissions in the cluster.",
+            "登录后，页面和操作将具有你在集群中的权限。",
+        )
+    } else {
+        v.t(
             "Use your cluster credentials. Pages and actions then have your permissions.",
             "请使用你在集群中的用户。页面和操作将具有该用户的权限。",
-        ))
-        .body(ui::form(v, &Url::new(PATH).with("back", back.local()), fields))
+        )
+    };
+    Page::new(log_in, say!(v, { "Log in to "(name) }, { "登录 "(name) }))
+        .lead(lead)
+        .body(html! {
+            @if let Some(link) = &sign_on {
+                (link)
+                p.alternative { (v.t("or with a password of the cluster", "或使用集群中的密码")) }
+            }
+            (form)
+        })
         .status(if is_own_path { 200 } else { 401 })
 }
 
@@ -100,6 +117,10 @@ pub(super) fn logout_button(v: &Visit) -> Markup {
     }
 }
 
-fn back(v: &Visit) -> Url {
-    Url::parse(v.param("back")).filter(|url| url.path() != PATH).unwrap_or_else(links::overview)
+fn is_of_login(url: &Url) -> bool {
+    [PATH, LOGOUT_PATH, sign_on::START_PATH, sign_on::CALLBACK_PATH].contains(&url.path())
+}
+
+pub(super) fn back(v: &Visit) -> Url {
+    Url::parse(v.param("back")).filter(|url| !is_of_login(url)).unwrap_or_else(links::overview)
 }

@@ -90,13 +90,19 @@ pub(super) type BodyWriter = Box<dyn FnOnce(BodySink) -> LocalBoxFuture<'static,
 
 pub(super) enum ReplyContent {
     Page(Page),
-    Redirect(Url),
+    /// The value of `Location`.
+    Redirect(String),
     Bytes(&'static str, Bytes),
     Stream(&'static str, BodyWriter),
 }
 
 impl Reply {
     pub fn redirect(url: Url) -> Self {
+        Self::of(ReplyContent::Redirect(url.to_string()))
+    }
+
+    /// The only redirect that leaves the console.
+    pub(super) fn leave_for_provider(url: String) -> Self {
         Self::of(ReplyContent::Redirect(url))
     }
 

@@ -20,12 +20,13 @@ use super::preferences::ReaderPreferences;
 use super::reply::{BodySink, BodyWriter, ReplyContent};
 use super::routes::PageRoute;
 use super::visit::{VisitOrigin, Visitor};
-use super::{FormInput, TOKEN_FIELD, WebServer, layout, login, preferences, random_token};
+use super::{FormInput, TOKEN_FIELD, WebServer, layout, login, preferences, random_token, sign_on};
 use crate::login::LoginSession;
 use crate::prelude::*;
 
 /// Enough for a checkbox on each topic of a large cluster.
 const FIELDS_MAX: usize = 20_000;
+const GUEST_PATHS: [&str; 4] = [login::PATH, sign_on::START_PATH, sign_on::CALLBACK_PATH, preferences::PATH];
 const HTML: &str = "text/html; charset=utf-8";
 
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -51,13 +52,22 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
     // Without the user's own console, the request stays unanswered and gets status 503.
     let Ok((console, visitor)) = identify(server, &request).await else { return };
     let v = visit(server, &request, &session, console, visitor);
-    let is_barred = v.is_guest() && ![login::PATH, preferences::PATH].contains(&request.path.as_str());
+    let is_barred = v.is_guest() && !GUEST_PATHS.contains(&request.path.as_str());
+    let is_suspended = is_barred && request.session.as_ref().is_some_and(|session| !session.is_over());
     let route = admit(&v, &request, server.routes.pages.get(request.path.as_str()));
     drop(request);
 
     // A change runs to its end even if the reader leaves.
     let must_finish = v.is_post();
-    let handled = async { if is_barred { Ok(login::page(&v).into()) } else { (route?.handler)(&v).await } };
+    let handled = async {
+        if is_suspended {
+            Err(sign_on::suspension(&v))
+        } else if is_barred {
+            Ok(login::page(&v).into())
+        } else {
+            (route?.handler)(&v).await
+        }
+    };
     let handled = AssertUnwindSafe(handled).catch_unwind();
     let result = tokio::select! {
         biased;
@@ -191,7 +201,7 @@ fn encode(server: &WebServer, v: &Visit, reply: Reply) -> (Response<Body>, Optio
         }
         ReplyContent::Redirect(url) => {
             let mut response = response(StatusCode::SEE_OTHER, HTML, "");
-            response.headers_mut().extend(HeaderValue::try_from(url.to_string()).map(|url| (header::LOCATION, url)));
+            response.headers_mut().extend(HeaderValue::try_from(url).map(|url| (header::LOCATION, url)));
             response
         }
         ReplyContent::Bytes(content_type, bytes) => response(StatusCode::OK, content_type, bytes),

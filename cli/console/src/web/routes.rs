@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::future::LocalBoxFuture;
 
-use super::{login, preferences};
+use super::{login, preferences, sign_on};
 use crate::prelude::*;
 
 pub(super) const STYLE_PATH: &str = "/assets/console.css";
@@ -40,6 +40,8 @@ impl Routes {
         routes.page(preferences::PATH, preferences::choose);
         routes.add(login::PATH, Some(login::BODY_BYTES_MAX), login::log_in);
         routes.add(login::LOGOUT_PATH, Some(login::BODY_BYTES_MAX), login::log_out);
+        routes.page(sign_on::START_PATH, sign_on::start);
+        routes.page(sign_on::CALLBACK_PATH, sign_on::finish);
         routes
     }
 

@@ -11,7 +11,6 @@ use futures::future::join_all;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::config::{HostPort, KeyStoreSettings, TlsSettings, TrustStoreSettings};
 use odradek_common::security::{NodeKind, NodeName, Secret};
-use odradek_node::security::sasl::Dialer;
 use odradek_node::security::tls::{HandshakeError, HandshakeFailure, TlsConnector, TlsPeer};
 use odradek_operations::Client;
 use odradek_operations::cluster::brokers;
@@ -177,16 +176,14 @@ fn is_unrelated(error: &HandshakeError) -> bool {
 /// A client with the operator's credentials that also trusts these authorities.
 async fn trusting(context: &Context, authorities: &str) -> Result<Client, ClientError> {
     let settings = context.target()?.settings;
-    let mut client = context.client.clone();
+    let client = context.client.clone();
     let Some(mut security) = settings.map(|settings| settings.security.clone()) else { return Ok(client) };
     if let Some(tls) = security.tls.as_mut().filter(|tls| tls.trust_store != TrustStoreSettings::System) {
         let own: String =
             Stores::read(&*client.world.fs, tls).map_err(failed)?.trusted.iter().map(Certificate::pem).collect();
         tls.trust_store = TrustStoreSettings::Inline(Secret::new(own + authorities));
     }
-    let dialer = Dialer::new(&client.world, &security).await.map_err(|error| failed(format!("{error:#}")))?;
-    client.world = client.world.dialing(dialer.clone(), dialer);
-    Ok(client)
+    client.with_security(&security).await
 }
 
 fn failed(error: impl ToString) -> ClientError {

@@ -1,0 +1,168 @@
+//! Keeps the token of one login fresh, for all connections of a process.
+//!
+//! A refresh token may be valid only once, and its second use can end the login. So one refresh runs at a time, also among processes,
+//! and no caller can abandon it. A token is refreshed only when somebody asks for it. While the provider is away, the former token
+//! serves until it expires, and the login continues afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use odradek_common::config::SignInSettings;
+use odradek_common::security::Secret;
+use odradek_node::World;
+use odradek_node::security::sasl::TokenSupplier;
+use tokio::sync::Mutex;
+
+use super::SignInError;
+use super::file::{LOCK_TIMEOUT, LoginFile};
+use super::provider::{DISCOVERY_TIMEOUT, IdentityProvider, TOKEN_TIMEOUT};
+use super::tokens::{IssuedTokens, TokenClaims};
+
+/// The pause between two refreshes. It is long after a failure, but ends with the former token.
+const PAUSE_MS_MIN: i64 = 1000;
+const PAUSE_MS_MAX: i64 = 30_000;
+
+/// Clones share the login.
+#[derive(Clone)]
+pub struct SignInSession {
+    world: World,
+    state: Arc<Mutex<SessionState>>,
+}
+
+struct SessionState {
+    settings: SignInSettings,
+    /// `None` keeps the tokens only in memory.
+    file: Option<LoginFile>,
+    /// `None` before the file is read, and after the login's end.
+    tokens: Option<IssuedTokens>,
+    /// Explains why no token is valid.
+    failure: SignInError,
+    due_at_ms: i64,
+}
+
+impl SignInSession {
+    pub fn in_memory(world: &World, settings: &SignInSettings, tokens: IssuedTokens) -> Self {
+        Self::new(world, settings, None, Some(tokens))
+    }
+
+    pub fn stored(world: &World, settings: &SignInSettings, file: LoginFile) -> Self {
+        Self::new(world, settings, Some(file), None)
+    }
+
+    fn new(world: &World, settings: &SignInSettings, file: Option<LoginFile>, tokens: Option<IssuedTokens>) -> Self {
+        let due_at_ms = tokens.as_ref().map_or(0, |tokens| tokens.refresh_at_ms);
+        let state =
+            SessionState { settings: settings.clone(), file, tokens, failure: SignInError::NotSignedIn, due_at_ms };
+        Self { world: world.clone(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// A token that has not expired. Refreshes it if that is due.
+    pub async fn current(&self) -> Result<Secret, SignInError> {
+        let mut state = self.state.clone().lock_owned().await;
+        if self.world.timestamp().0 >= state.due_at_ms {
+            // The work goes on if this future is dropped, and a command's runtime waits for it before the process ends.
+            let work = tokio::task::spawn_blocking(move || {
+                state.refresh_on_this_thread();
+                state
+            });
+            state = work.await.map_err(|error| SignInError::Unusable(format!("the refresh has failed: {error}")))?;
+        }
+        match &state.tokens {
+            Some(tokens) if self.world.timestamp().0 < tokens.expires_at_ms => Ok(Secret::new(tokens.token.as_str())),
+            _ => Err(state.failure.clone()),
+        }
+    }
+
+    /// `None` once the login has ended.
+    pub async fn tokens(&self) -> Option<IssuedTokens> {
+        self.state.lock().await.tokens.clone()
+    }
+}
+
+impl TokenSupplier for SignInSession {
+    fn token(&self) -> BoxFuture<'_, anyhow::Result<Secret>> {
+        Box::pin(async move { self.current().await.map_err(anyhow::Error::from) })
+    }
+
+    fn time_limit(&self) -> Duration {
+        LOCK_TIMEOUT + DISCOVERY_TIMEOUT + TOKEN_TIMEOUT
+    }
+
+    fn remedy(&self, token: &Secret) -> String {
+        TokenClaims::of(token.expose()).remedy()
+    }
+}
+
+impl SessionState {
+    /// Has a runtime of its own, because the caller's may be shutting down.
+    fn refresh_on_this_thread(&mut self) {
+        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                runtime.block_on(async { self.refresh(&World::real()).await });
+                runtime.shutdown_background();
+            }
+            Err(error) => self.failure = SignInError::Unusable(format!("cannot refresh the token: {error}")),
+        }
+    }
+
+    async fn refresh(&mut self, world: &World) {
+        let outcome = match self.file.clone() {
+            Some(file) => self.refresh_stored(world, &file).await,
+            None => self.ask_provider(world).await,
+        };
+        let now_ms = world.timestamp().0;
+        match outcome {
+            Ok(()) => {
+                self.failure = SignInError::Unusable("the new token has expired already; try again".to_owned());
+                self.due_at_ms = self.tokens.as_ref().map_or(now_ms, |tokens| tokens.refresh_at_ms);
+            }
+            Err(error) => {
+                if matches!(error, SignInError::NotSignedIn | SignInError::Ended(_)) {
+                    self.tokens = None;
+                }
+                self.failure = error;
+                let end_ms = self.tokens.as_ref().map_or(now_ms, |tokens| tokens.expires_at_ms);
+                self.due_at_ms = end_ms.clamp(now_ms + PAUSE_MS_MIN, now_ms + PAUSE_MS_MAX);
+            }
+        }
+    }
+
+    async fn refresh_stored(&mut self, world: &World, file: &LoginFile) -> Result<(), SignInError> {
+        if self.read_is_fresh(world, file)? {
+            return Ok(());
+        }
+        let _lock = file.lock(world).await?;
+        // The former holder of the lock may have used the refresh token.
+        if self.read_is_fresh(world, file)? {
+            return Ok(());
+        }
+        let former = self.tokens.clone();
+        let outcome = self.ask_provider(world).await;
+        if matches!(outcome, Err(SignInError::Ended(_))) {
+            self.tokens = None;
+        }
+        if self.tokens != former {
+            file.update(&*world.fs, self.tokens.as_ref())?;
+        }
+        outcome
+    }
+
+    /// Takes the file's tokens, and returns whether they need no refresh.
+    fn read_is_fresh(&mut self, world: &World, file: &LoginFile) -> Result<bool, SignInError> {
+        let tokens = self.tokens.insert(file.tokens(&*world.fs)?);
+        Ok(world.timestamp().0 < tokens.refresh_at_ms)
+    }
+
+    async fn ask_provider(&mut self, world: &World) -> Result<(), SignInError> {
+        let Some(tokens) = &mut self.tokens else { return Err(self.failure.clone()) };
+        match tokens.final_expiry_ms() {
+            None => IdentityProvider::discover(world, &self.settings).await?.refresh(tokens).await,
+            Some(end_ms) if world.timestamp().0 < end_ms => {
+                tokens.refresh_at_ms = end_ms;
+                Ok(())
+            }
+            Some(_) => Err(SignInError::Ended("the token has expired, and came without a refresh token".to_owned())),
+        }
+    }
+}

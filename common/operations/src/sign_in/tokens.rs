@@ -1,0 +1,108 @@
+//! The tokens of one login, and their unverified claims.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use odradek_client::text::time;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// For a token whose expiry is not stated.
+const LIFETIME_ASSUMED_MS: i64 = 60_000;
+
+/// Times are on this machine's clock. The fields are those of a [`super::LoginFile`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedTokens {
+    /// The access token or the ID token, whichever the brokers receive.
+    pub(super) token: String,
+    pub(super) refresh_token: Option<String>,
+    /// After half of the lifetime, so that the token outlasts a short outage of the provider.
+    pub(super) refresh_at_ms: i64,
+    pub(super) expires_at_ms: i64,
+}
+
+impl IssuedTokens {
+    pub(super) fn new(token: String, refresh_token: Option<String>, expires_in: Option<Duration>, now_ms: i64) -> Self {
+        let stated = expires_in.and_then(|lifetime| i64::try_from(lifetime.as_millis()).ok());
+        // A new token that has expired shows only that this machine's clock is wrong.
+        let claimed = TokenClaims::of(&token).expires_at_ms().map(|end| end.saturating_sub(now_ms));
+        let lifetimes = stated.into_iter().chain(claimed).filter(|lifetime| *lifetime > 0);
+        let lifetime = lifetimes.min().unwrap_or(LIFETIME_ASSUMED_MS);
+        let refresh_at_ms = now_ms.saturating_add(lifetime / 2);
+        Self { token, refresh_token, refresh_at_ms, expires_at_ms: now_ms.saturating_add(lifetime) }
+    }
+
+    /// The time at which the login ends, if the provider has issued no refresh token.
+    pub fn final_expiry_ms(&self) -> Option<i64> {
+        self.refresh_token.is_none().then_some(self.expires_at_ms)
+    }
+}
+
+/// The payload of a JSON Web Token. An opaque token has no claims.
+pub struct TokenClaims(Value);
+
+impl TokenClaims {
+    pub fn of(token: &str) -> Self {
+        let payload = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part.trim_end_matches('=')).ok());
+        Self(payload.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default())
+    }
+
+    pub(super) fn subject(&self) -> &str {
+        self.0["sub"].as_str().unwrap_or("unknown")
+    }
+
+    fn expires_at_ms(&self) -> Option<i64> {
+        self.0["exp"].as_f64().map(|seconds| (seconds * 1000.0) as i64)
+    }
+
+    /// The claims that most often explain a refusal. `None` for an opaque token.
+    pub fn summary(&self) -> Option<String> {
+        let claims = self.0.as_object()?;
+        let shown =
+            |name: &str| claims.get(name).map_or("none".to_owned(), |value| format!("{:.300}", value.to_string()));
+        let expiry = self.expires_at_ms().map_or("none".to_owned(), time::format);
+        Some(format!("issuer {}, audience {}, expiry {expiry}", shown("iss"), shown("aud")))
+    }
+
+    /// What to check after a node has refused the token.
+    pub(super) fn remedy(&self) -> String {
+        match self.summary() {
+            Some(summary) => format!(
+                "the token has {summary}; compare these with the listener's sasl.oauthbearer.expected.*, and see the node's \
+                 log for the reason"
+            ),
+            None => "the token is opaque, and nodes accept only JSON Web Tokens; set odradek.login.token=id".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn jwt(claims: &str) -> String {
+        format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims))
+    }
+
+    #[test]
+    fn the_shorter_lifetime_counts_unless_the_clock_is_wrong() {
+        for (token, expires_in, expected) in [
+            (jwt(r#"{"exp":1100}"#), Some(300), 1_100_000),
+            (jwt(r#"{"exp":9000}"#), Some(300), 1_300_000),
+            (jwt(r#"{"exp":900}"#), Some(300), 1_300_000),
+            (jwt(r#"{"exp":1e300}"#), Some(u64::MAX), i64::MAX),
+            ("opaque".to_owned(), None, 1_060_000),
+        ] {
+            let tokens = IssuedTokens::new(token, None, expires_in.map(Duration::from_secs), 1_000_000);
+            assert_eq!(tokens.expires_at_ms, expected, "{expires_in:?}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_claims_and_not_the_token() {
+        let summary = TokenClaims::of(&jwt(r#"{"iss":"a","aud":["b","c"],"email":"x"}"#)).summary();
+        assert_eq!(summary.as_deref(), Some(r#"issuer "a", audience ["b","c"], expiry none"#));
+        assert!(TokenClaims::of("ya29.opaque").remedy().contains("odradek.login.token=id"));
+    }
+}
