@@ -12,4 +12,5 @@ mod listeners;
 mod nodes;
 mod quotas;
 pub mod sasl;
+mod sign_in;
 mod tls;

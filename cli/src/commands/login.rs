@@ -139,7 +139,7 @@ async fn addresses_of(brokers: &mut BrokerClient) -> Vec<String> {
     let listed = brokers.metadata(Some(&[])).await.map(|metadata| metadata.brokers).unwrap_or_default();
     let mut addresses = Vec::from_iter(listed.iter().map(|broker| HostPort::text(&broker.host, broker.port)));
     if let Ok(Some(controllers)) = configured_controllers(brokers).await {
-        addresses.extend(controllers.addresses.iter().map(HostPort::to_string));
+        addresses.extend(controllers.addresses.iter().chain(&controllers.registered).map(HostPort::to_string));
     }
     addresses
 }

@@ -1,0 +1,212 @@
+//! `odradek login` and `logout`, and the commands between them.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use odradek_common::config::SecurityProtocol::SaslPlaintext;
+use odradek_tests::cli::CliOutput;
+use odradek_tests::process::Process;
+use odradek_tests::{Cli, Cluster, ensure_eq, http, wait_for};
+use serde_json::Value;
+
+use super::provider::{OpenIdProvider, USER_CODE};
+use super::{HOSTILE_TEXT, LIMIT, SHORT_LIFETIME_S};
+
+const NOT_SIGNED_IN: &str = "you are not signed in to this cluster; run `odradek login`";
+
+/// A person's machine.
+struct Workstation<'a> {
+    provider: &'a OpenIdProvider,
+    dir: PathBuf,
+}
+
+impl<'a> Workstation<'a> {
+    fn new(cluster: &Cluster, provider: &'a OpenIdProvider, name: &str, more: &str) -> Result<Self> {
+        let dir = cluster.scratch(name)?;
+        let text = format!(
+            "bootstrap.servers={}\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\n{}{more}",
+            cluster.secured().bootstrap(SaslPlaintext),
+            provider.properties()
+        );
+        fs::write(dir.join("client.properties"), text)?;
+        Ok(Self { provider, dir })
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Cli::logged_in(self.dir.join("client.properties")).command(line);
+        command.env("XDG_STATE_HOME", &self.dir).env("BROWSER", "echo");
+        command
+    }
+
+    fn says(&self, line: &str, code: i32, words: &str) -> Result<String> {
+        CliOutput::of(self.command(line))?.expect(code, words)
+    }
+
+    fn start(&self, line: &str) -> Result<Process> {
+        Process::start(self.command(line), &tempfile::NamedTempFile::new_in(&self.dir)?.keep()?.1)
+    }
+
+    /// Starts a login, and returns it with the address that it prints.
+    fn begin(&self, line: &str) -> Result<(Process, String)> {
+        let login = self.start(line)?;
+        let url = wait_for("the command prints an address", LIMIT, || {
+            let text = fs::read_to_string(login.log())?;
+            let url = text
+                .split_inclusive('\n')
+                .find_map(|line| line.strip_suffix('\n').filter(|url| url.starts_with("http")));
+            url.map(|url| Some(url.to_owned())).with_context(|| text.clone())
+        })?;
+        Ok((login, url))
+    }
+
+    fn log_in(&self, code: i32, words: &str) -> Result<String> {
+        let (login, url) = self.begin("login")?;
+        ensure_eq!(browse(&self.provider.visit(&url)?)?, if code == 0 { 200 } else { 403 });
+        ended(login, code, words)
+    }
+
+    fn file(&self) -> Result<PathBuf> {
+        let mut paths = fs::read_dir(self.dir.join("odradek/logins"))?.flatten().map(|entry| entry.path());
+        paths.find(|path| path.extension().is_some_and(|extension| extension == "json")).context("no login is stored")
+    }
+
+    /// Puts these times of the stored login into the past.
+    fn pass(&self, times: &[&str]) -> Result<()> {
+        let mut logins: Value = serde_json::from_slice(&fs::read(self.file()?)?)?;
+        for time in times {
+            logins[0]["tokens"][*time] = 1.into();
+        }
+        Ok(fs::write(self.file()?, logins.to_string())?)
+    }
+
+    fn expire(&self) -> Result<()> {
+        self.pass(&["refresh_at_ms", "expires_at_ms"])
+    }
+}
+
+fn browse(url: &str) -> Result<u16> {
+    let (address, path) = url.trim_start_matches("http://").split_once('/').context("a path")?;
+    Ok(http::get(address, &format!("/{path}"), &[])?.status)
+}
+
+fn ended(mut process: Process, code: i32, words: &str) -> Result<String> {
+    let status = process.wait(LIMIT)?;
+    let text = fs::read_to_string(process.log())?;
+    ensure!(status.code() == Some(code) && text.contains(words), "expected {code} and {words:?}, got {status}: {text}");
+    Ok(text)
+}
+
+pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
+    let carol = Workstation::new(cluster, provider, "carol", "")?;
+    failures_store_nothing(&carol)?;
+    only_the_own_state_is_accepted(&carol)?;
+    all_protocols_use_the_login(cluster, &carol)?;
+    one_of_many_commands_refreshes(&carol)?;
+    only_invalid_grant_ends_a_login(&carol)?;
+    a_consumer_outlives_its_token(cluster, &carol)?;
+    carol.says("logout", 0, "Signed out")?;
+    ensure!(carol.file().is_err());
+    carol.says("logout", 0, "You were not signed in")?;
+    an_id_token_replaces_an_opaque_one(cluster, &carol)
+}
+
+fn failures_store_nothing(carol: &Workstation) -> Result<()> {
+    carol.provider.state().is_away = true;
+    carol.says("login", 3, "the identity provider does not respond")?;
+    carol.provider.state().is_away = false;
+
+    carol.provider.state().denial = Some(HOSTILE_TEXT);
+    carol.log_in(1, r"refuses the login (access_denied: <b>no</b>\u{1b}[2J)")?;
+    carol.provider.state().denial = None;
+
+    carol.provider.state().audience = "wiki";
+    let claims = format!("issuer \"{}\", audience \"wiki\", expiry 2", carol.provider.issuer());
+    let text = carol.log_in(1, &claims)?;
+    ensure!(!text.contains(".eyJ"), "the token is shown: {text}");
+    carol.provider.state().audience = "kafka";
+
+    carol.says("topic list", 1, NOT_SIGNED_IN)?;
+    carol.says("login --print-token", 1, NOT_SIGNED_IN).map(drop)
+}
+
+fn only_the_own_state_is_accepted(carol: &Workstation) -> Result<()> {
+    let (login, url) = carol.begin("login")?;
+    let callback = carol.provider.visit(&url)?;
+    ensure_eq!(browse(&callback.replace("state=", "state=other"))?, 400);
+    ensure_eq!(browse(&callback)?, 200);
+    let text = ended(login, 0, "as User:carol.\nGroups: shop")?;
+    ensure!(text.contains("belongs to another login"), "{text}");
+    ensure_eq!(fs::metadata(carol.file()?)?.permissions().mode() & 0o777, 0o600);
+    Ok(())
+}
+
+fn all_protocols_use_the_login(cluster: &Cluster, carol: &Workstation) -> Result<()> {
+    for line in ["topic list".to_owned(), format!("topic list --admin {}", cluster.admin())] {
+        let topics = carol.says(&line, 0, "orders")?;
+        ensure!(!topics.contains("salaries"), "{topics}");
+    }
+    let schema = carol.dir.join("order.avsc");
+    fs::write(&schema, r#"{"type": "record", "name": "Order", "fields": []}"#)?;
+    carol.says(&format!("schema register orders-value {}", schema.display()), 0, "orders-value")?;
+    carol.says(&format!("schema register salaries-value {}", schema.display()), 1, "acl grant")?;
+    let token = carol.says("login --print-token", 0, ".eyJ")?;
+    ensure!(token.lines().count() == 1 && fs::read_to_string(carol.file()?)?.contains(token.trim()));
+    // The cluster has not named this address.
+    carol.says(&format!("topic list -b {}", cluster.bootstrap()), 1, NOT_SIGNED_IN).map(drop)
+}
+
+fn one_of_many_commands_refreshes(carol: &Workstation) -> Result<()> {
+    carol.provider.state().groups = vec!["payroll", "shop"];
+    carol.expire()?;
+    let commands: Result<Vec<Process>> = (0..6).map(|_| carol.start("whoami")).collect();
+    for command in commands? {
+        ended(command, 0, "Group:payroll")?;
+    }
+    ensure_eq!(carol.provider.state().refreshes, 1);
+    Ok(())
+}
+
+fn only_invalid_grant_ends_a_login(carol: &Workstation) -> Result<()> {
+    carol.provider.state().is_away = true;
+    carol.pass(&["refresh_at_ms"])?;
+    carol.says("whoami", 0, "User:carol")?;
+    carol.expire()?;
+    carol.says("whoami", 3, "the identity provider does not respond")?;
+    carol.provider.state().is_away = false;
+    carol.says("whoami", 0, "User:carol")?;
+
+    carol.provider.state().refresh_tokens.clear();
+    carol.expire()?;
+    carol.says("whoami", 1, "your login has ended (invalid_grant); run `odradek login`")?;
+    carol.says("whoami", 1, NOT_SIGNED_IN).map(drop)
+}
+
+fn a_consumer_outlives_its_token(cluster: &Cluster, carol: &Workstation) -> Result<()> {
+    carol.provider.state().lifetime_s = SHORT_LIFETIME_S;
+    let (login, url) = carol.begin("login --device")?;
+    carol.provider.visit(&url)?;
+    ensure!(ended(login, 0, "as User:carol.")?.contains(USER_CODE));
+
+    let consumer = carol.start("consume orders --from earliest --max-messages 1")?;
+    let before = carol.provider.state().refreshes;
+    wait_for("the first token expires", LIMIT, || Ok((carol.provider.state().refreshes >= before + 3).then_some(())))?;
+    cluster.broker_cli().ok("perf produce orders --records 1 --record-bytes 10")?;
+    carol.provider.state().lifetime_s = 3600;
+    ended(consumer, 0, "").map(drop)
+}
+
+fn an_id_token_replaces_an_opaque_one(cluster: &Cluster, carol: &Workstation) -> Result<()> {
+    carol.provider.state().is_like_google = true;
+    carol.log_in(1, "set odradek.login.token=id")?;
+    let other = Workstation::new(cluster, carol.provider, "other", "odradek.login.token=id")?;
+    other.log_in(0, "as User:carol.")?;
+    // The second refresh needs the refresh token that the first has not replaced.
+    for _ in 0..2 {
+        other.expire()?;
+        other.says("whoami", 0, "User:carol")?;
+    }
+    Ok(())
+}
