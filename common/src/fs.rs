@@ -23,6 +23,7 @@ mod lock;
 mod page_cache;
 pub mod pipes;
 mod real;
+mod steps;
 mod writeback;
 
 pub use cached_pages::{FOLIO_BYTES, has_cachestat};

@@ -2,10 +2,11 @@
 //! names and defaults, regular expressions in Kafka's dialects, access to the disk (`Fs`), time, and seeded randomness.
 //!
 //! This crate uses no other crate of the project, no async runtime, no clock and no global randomness. Time and randomness
-//! are arguments.
+//! are arguments. Only `bulk` reads a clock, which no result depends on.
 
 pub mod api_error;
 pub mod assertions;
+pub mod bulk;
 pub mod config;
 pub mod control_groups;
 pub mod dead_letters;

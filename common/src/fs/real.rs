@@ -11,8 +11,9 @@ use super::page_cache::{PageCacheView, PageSource};
 use super::writeback::WrittenRange;
 use super::{
     Advice, DirEntry, DiskSpace, FOLIO_BYTES, File, Fs, OpenMode, WholeFs, cache_budget, cache_mark, cached_pages,
-    kernel, pipes,
+    kernel, pipes, steps,
 };
+use crate::bulk;
 use crate::time::Timestamp;
 
 /// The kernel reads no more than this for one hint, with its default settings.
@@ -35,6 +36,40 @@ struct RealFile(std::fs::File, PageCacheView, WrittenRange, OnceLock<bool>);
 impl RealFile {
     fn shared(file: std::fs::File) -> Arc<dyn File> {
         Arc::new(Self(file, PageCacheView::default(), WrittenRange::default(), OnceLock::new()))
+    }
+
+    fn write_at_once(&self, buffers: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        // The kernel accepts at most IOV_MAX buffers per call.
+        const BUFFERS_MAX: usize = 1024;
+        for chunk in buffers.chunks(BUFFERS_MAX) {
+            let mut left: usize = chunk.iter().map(|buffer| buffer.len()).sum();
+            self.2.note(offset..offset.saturating_add(left as u64));
+            let mut skip = 0;
+            while left > 0 {
+                // After a short write (rare: a signal, a nearly full disk) the next call continues where it ended.
+                let written = if skip == 0 {
+                    rustix::io::pwritev(&self.0, chunk, offset)
+                } else {
+                    let mut passed = 0;
+                    let rest = chunk.iter().find_map(|buffer| {
+                        passed += buffer.len();
+                        (passed > skip).then(|| buffer.get(buffer.len() - (passed - skip)..).unwrap_or_default())
+                    });
+                    rustix::io::pwrite(&self.0, rest.unwrap_or_default(), offset)
+                };
+                match written {
+                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                    Ok(written) => {
+                        left -= written;
+                        skip += written;
+                        offset += written as u64;
+                    }
+                    Err(rustix::io::Errno::INTR) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -114,10 +149,18 @@ impl Fs for RealFs {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        if bulk::may_give_way() {
+            steps::release_pages(path);
+        }
         std::fs::remove_file(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        if bulk::may_give_way()
+            && let Ok(entries) = std::fs::read_dir(path)
+        {
+            entries.map_while(Result::ok).for_each(|entry| steps::release_pages(&entry.path()));
+        }
         if !path.is_symlink() {
             return std::fs::remove_dir_all(path);
         }
@@ -250,6 +293,7 @@ fn next_data(file: &std::fs::File, offset: u64) -> io::Result<Option<u64>> {
 
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        bulk::give_way();
         self.1.read(&self.0, buffer, offset)
     }
 
@@ -257,38 +301,12 @@ impl File for RealFile {
         self.1.read_now(&self.0, buffer, offset)
     }
 
-    fn write_all_at(&self, buffers: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
-        // The kernel accepts at most IOV_MAX buffers per call.
-        const BUFFERS_MAX: usize = 1024;
-        for chunk in buffers.chunks(BUFFERS_MAX) {
-            let mut left: usize = chunk.iter().map(|buffer| buffer.len()).sum();
-            self.2.note(offset..offset.saturating_add(left as u64));
-            let mut skip = 0;
-            while left > 0 {
-                // After a short write (rare: a signal, a nearly full disk) the next call continues where it ended.
-                let written = if skip == 0 {
-                    rustix::io::pwritev(&self.0, chunk, offset)
-                } else {
-                    let mut passed = 0;
-                    let rest = chunk.iter().find_map(|buffer| {
-                        passed += buffer.len();
-                        (passed > skip).then(|| buffer.get(buffer.len() - (passed - skip)..).unwrap_or_default())
-                    });
-                    rustix::io::pwrite(&self.0, rest.unwrap_or_default(), offset)
-                };
-                match written {
-                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                    Ok(written) => {
-                        left -= written;
-                        skip += written;
-                        offset += written as u64;
-                    }
-                    Err(rustix::io::Errno::INTR) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
+    fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        if bulk::may_give_way() {
+            steps::write(buffers, offset, |step, start| self.write_at_once(step, start))
+        } else {
+            self.write_at_once(buffers, offset)
         }
-        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -309,6 +327,7 @@ impl File for RealFile {
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
         let advise = |offset, len, advice| rustix::fs::fadvise(&self.0, offset, std::num::NonZeroU64::new(len), advice);
+        bulk::give_way();
         if advice == Advice::WillNeed && len == FOLIO_BYTES && offset.is_multiple_of(FOLIO_BYTES) {
             cached_pages::load_folio(&self.0, offset);
         }

@@ -14,8 +14,8 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::ThreadId;
 use std::time::Duration;
 
-use odradek_common::Uuid;
 use odradek_common::config::BrokerConfig;
+use odradek_common::{Uuid, bulk};
 use parking_lot::Mutex;
 
 use super::{DiskPool, cores};
@@ -40,11 +40,29 @@ pub enum DiskWork {
     Removal,
     /// Steps of compactions. Each of the cleaner's workers has one job at a time, so their number limits this lane.
     Cleaning,
+    /// A reader or a replica that is far behind waits: reads of old records, downloads, the appends of a catch-up. Jobs are short.
+    Backlog,
+    /// Steps of passes over whole segments that no client waits for: uploads, the scrub, repairs.
+    Scan,
 }
 
 impl DiskWork {
     /// In the order of their declaration.
-    const ALL: [Self; 6] = [Self::Request, Self::Flush, Self::Open, Self::Upkeep, Self::Removal, Self::Cleaning];
+    const ALL: [Self; 8] = [
+        Self::Request,
+        Self::Flush,
+        Self::Open,
+        Self::Upkeep,
+        Self::Removal,
+        Self::Cleaning,
+        Self::Backlog,
+        Self::Scan,
+    ];
+
+    /// Whether its threads [give way](odradek_common::bulk) to others.
+    pub const fn is_bulk(self) -> bool {
+        matches!(self, Self::Removal | Self::Cleaning | Self::Backlog | Self::Scan)
+    }
 
     /// The lane for this kind of work on the disk of a log directory.
     pub const fn on(self, disk: Uuid) -> Lane {
@@ -124,10 +142,10 @@ impl DiskThreads {
 
     fn of(self, work: DiskWork) -> usize {
         match work {
-            DiskWork::Request => REQUEST_THREADS.max(self.requests),
+            DiskWork::Request | DiskWork::Backlog => REQUEST_THREADS.max(self.requests),
             DiskWork::Flush => FLUSH_THREADS.max(self.cores),
             DiskWork::Open => OPENING_THREADS.max(self.recovery),
-            DiskWork::Upkeep => UPKEEP_THREADS.max(self.cores / CORES_PER_UPKEEP_THREAD),
+            DiskWork::Upkeep | DiskWork::Scan => UPKEEP_THREADS.max(self.cores / CORES_PER_UPKEEP_THREAD),
             DiskWork::Removal => REMOVAL_THREADS,
             // `log.cleaner.threads` may be raised while the broker runs.
             DiskWork::Cleaning => usize::MAX,
@@ -279,6 +297,9 @@ impl ReadyJob {
 
     /// Runs the job, and then further ones of its lane, until none has come for `idle_timeout`.
     pub(super) fn serve_lane(mut self, idle_timeout: Duration) {
+        if self.state.lane.work.is_bulk() {
+            bulk::mark_thread();
+        }
         let id = std::thread::current().id();
         let (sender, receiver) = mpsc::sync_channel(1);
         while let Some(job) = self.job.take() {
@@ -393,7 +414,19 @@ mod tests {
         assert_eq!(limits(1, ""), [4, 8, 4, 4, 1]);
         assert_eq!(limits(32, ""), [32, 32, 64, 8, 1]);
         assert_eq!(limits(2, "num.io.threads=24\nnum.recovery.threads.per.data.dir=10"), [24, 8, 10, 4, 1]);
-        assert_eq!(threads(1, "log.dirs=/a,/b\nlog.cleaner.threads=9").max(), 3 * 21 + 9);
+        assert_eq!(threads(1, "log.dirs=/a,/b\nlog.cleaner.threads=9").max(), 3 * 29 + 9);
+    }
+
+    #[tokio::test]
+    async fn only_the_threads_of_bulk_lanes_give_way() {
+        let world = crate::World::real();
+        let mut giving_way = Vec::new();
+        for work in DiskWork::ALL {
+            if world.on_lane(work, bulk::may_give_way).await {
+                giving_way.push(work);
+            }
+        }
+        assert_eq!(giving_way, [DiskWork::Removal, DiskWork::Cleaning, DiskWork::Backlog, DiskWork::Scan]);
     }
 
     #[test]

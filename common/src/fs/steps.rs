@@ -1,0 +1,80 @@
+//! Divides the file calls of [bulk threads](crate::bulk) that would keep a core for milliseconds.
+
+use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
+use std::path::Path;
+
+use super::FOLIO_BYTES;
+use crate::bulk::{self, STEP_BYTES};
+
+/// The pages of a smaller file are freed quickly enough by its removal.
+const RELEASED_BYTES_MIN: u64 = 16 << 20;
+
+/// Calls `write` for each step. Steps end at multiples of their size, so that the page cache uses large folios for them.
+pub(super) fn write(
+    buffers: &[IoSlice<'_>],
+    offset: u64,
+    mut write: impl FnMut(&[IoSlice<'_>], u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut step = Vec::new();
+    let mut start = offset;
+    let mut end = offset;
+    for buffer in buffers {
+        let mut rest: &[u8] = buffer;
+        while !rest.is_empty() {
+            let room = STEP_BYTES - (end % STEP_BYTES as u64) as usize;
+            let (first, others) = rest.split_at(room.min(rest.len()));
+            step.push(IoSlice::new(first));
+            rest = others;
+            end = end.saturating_add(first.len() as u64);
+            if first.len() == room {
+                write(&step, start)?;
+                step.clear();
+                start = end;
+                bulk::give_way();
+            }
+        }
+    }
+    if step.is_empty() { Ok(()) } else { write(&step, start) }
+}
+
+/// Drops the cached pages of a file that is about to be removed, which the removal would do in one call. Truncating the file would
+/// break the responses that are still being sent from it. Errors are left to the removal.
+pub(super) fn release_pages(path: &Path) {
+    bulk::give_way();
+    let Ok(metadata) = std::fs::symlink_metadata(path) else { return };
+    if metadata.is_file()
+        && metadata.len() >= RELEASED_BYTES_MIN
+        && let Ok(file) = std::fs::File::open(path)
+    {
+        for offset in (0..metadata.len()).step_by(FOLIO_BYTES as usize) {
+            let _ = rustix::fs::fadvise(&file, offset, NonZeroU64::new(FOLIO_BYTES), rustix::fs::Advice::DontNeed);
+            bulk::give_way();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_is_divided_at_multiples_of_the_step() {
+        const STEP: u64 = STEP_BYTES as u64;
+        let bytes = Vec::from_iter((0..3 * STEP_BYTES).map(|at| (at % 251) as u8));
+        let buffers = [&bytes[..5], &[], &bytes[5..STEP_BYTES + 9], &bytes[STEP_BYTES + 9..]].map(IoSlice::new);
+        for (offset, expected) in [(0, vec![0, STEP, 2 * STEP]), (7, vec![7, STEP, 2 * STEP, 3 * STEP])] {
+            let mut starts = Vec::new();
+            let mut written = Vec::new();
+            let note = |step: &[IoSlice<'_>], start| {
+                assert_eq!(start, offset + written.len() as u64);
+                starts.push(start);
+                step.iter().for_each(|buffer| written.extend_from_slice(buffer));
+                Ok(())
+            };
+            write(&buffers, offset, note).expect("written");
+            assert_eq!(starts, expected);
+            assert!(written == bytes);
+        }
+    }
+}
