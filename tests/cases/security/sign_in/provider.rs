@@ -104,7 +104,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<ProviderState>) -> io::Result<()>
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let body = io::read_to_string(reader.take(length.unwrap_or(0)))?;
     let target = head.split(' ').nth(1).unwrap_or_default();
-    let (path, form) = target.split_once('?').unwrap_or((target, &body));
+    let (path, form) = target.split_once('?').unwrap_or((target, body.as_str()));
     let pairs = form.split('&').filter_map(|pair| pair.split_once('='));
     let form: Form = pairs.map(|(name, value)| (name.to_owned(), decode(value))).collect();
     let is_client = head.contains(&format!("Basic {}", STANDARD.encode("tool:hush")));
@@ -152,7 +152,7 @@ impl ProviderState {
                 let mut query = vec![("state", field(&form, "state"))];
                 match self.denial {
                     Some(text) => query.extend([("error", "access_denied"), ("error_description", text)]),
-                    None => query.push(("code", &code)),
+                    None => query.push(("code", code.as_str())),
                 }
                 let url = http::url(field(&form, "redirect_uri"), &query);
                 self.codes.insert(code, (form, Some(self.user)));
