@@ -76,7 +76,8 @@ pub use log::{
 };
 pub use log_dir::{LogDir, LogFindings, Room};
 pub use log_dirs::{
-    DirFailure, FutureLog, IdentityError, KeptLog, LOCK, LoadReport, LogDirs, LogDirsConfig, StrayLog, format_directory,
+    DirFailure, FutureLog, IdentityError, KeptLog, LOCK, LoadReport, LogDirs, LogDirsConfig, PartitionListing,
+    StrayLog, format_directory,
 };
 pub use marks::{DamageKind, DamageMark};
 pub use names::{FUTURE_SUFFIX, KAFKAS_METADATA_DIR, future_dir_name, parse_partition};

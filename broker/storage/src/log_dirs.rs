@@ -32,7 +32,7 @@ use crate::open_files::OpenFiles;
 use crate::partition_dir::PartitionDir;
 use crate::recovery::Recovery;
 
-pub use found::{FutureLog, LoadReport};
+pub use found::{FutureLog, LoadReport, PartitionListing};
 pub use kept::KeptLog;
 pub(crate) use kept::parse_kept;
 pub use strays::StrayLog;

@@ -27,10 +27,15 @@ impl LogStore {
             self.registry.note_last_run(written);
         }
         let dirs = self.dirs.clone();
-        let look = move || {
+        let list = move || {
             dirs.find_strays();
-            (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs())
+            dirs.list_partitions()
         };
+        let mut listing = self.world.on_lane(DiskWork::Open, list).await;
+        listing.requests = self.read_topic_ids(std::mem::take(&mut listing.requests), threads_per_dir).await;
+        let dirs = self.dirs.clone();
+        let look =
+            move || (dirs.resolve_partitions(listing), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs());
         let (requests, copies, deleted, kept) = self.world.on_lane(DiskWork::Open, look).await;
         self.kept.add(kept);
         self.world.spawn("removal of what the last process deleted", remove_later(self.world.clone(), deleted));
@@ -67,6 +72,23 @@ impl LogStore {
         let store = self.clone();
         self.world.on_disk(move || store.write_recovery_points()).await;
         copies
+    }
+
+    /// Reads the topic ids on several threads of each directory: with a cold cache, each one waits for the disk three times.
+    async fn read_topic_ids(&self, requests: Vec<LoadRequest>, threads_per_dir: usize) -> Vec<LoadRequest> {
+        let dir_of = |request: &LoadRequest| request.location.log_dir.id;
+        let mut jobs = Vec::new();
+        for of_dir in requests.chunk_by(|one, other| dir_of(one) == dir_of(other)) {
+            for part in of_dir.chunks(of_dir.len().div_ceil(threads_per_dir.max(1))) {
+                let mut part = part.to_vec();
+                let lane = DiskWork::Open.on(dir_of(&part[0]));
+                jobs.push(self.world.on_lane(lane, move || {
+                    part.iter_mut().for_each(LoadRequest::read_topic_id);
+                    part
+                }));
+            }
+        }
+        futures::future::join_all(jobs).await.into_iter().flatten().collect()
     }
 
     /// Keeps those logs closed that cannot be opened without metadata: directories without a topic id, those that cannot be

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use odradek_common::fs::Fs;
 use odradek_common::meta_properties::CONTROLLER_SUBDIR;
-use odradek_common::{Offset, TopicId, TopicPartition, time::Timestamp};
+use odradek_common::{Offset, TopicId, TopicPartition, Uuid, time::Timestamp};
 
 use super::{LogDirs, OpenedDir, parse_kept};
 use crate::checkpoints::{self, CLEANED_TO, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
@@ -61,6 +61,35 @@ impl DirCheckpoints {
     }
 }
 
+/// The partitions' directories, before their topic ids are read.
+#[derive(Debug, Default)]
+pub struct PartitionListing {
+    /// Those of one log directory are adjacent. Keep their order.
+    pub requests: Vec<LoadRequest>,
+    checkpoints: BTreeMap<Uuid, DirCheckpoints>,
+}
+
+impl LoadRequest {
+    /// Reads the topic id of a listed partition, unless its summary has it. An error of the disk takes the log directory offline.
+    pub fn read_topic_id(&mut self) {
+        let LogLocation { fs, log_dir, .. } = &self.location;
+        if self.summary.is_some() || self.fault.is_some() || log_dir.failure().is_some() {
+            return;
+        }
+        let path = self.location.dir();
+        match checkpoints::read_topic_id(&**fs, &path) {
+            Ok(topic_id) => self.topic_id = topic_id,
+            Err(error) => {
+                if !is_of_one_partition(&error) {
+                    log_dir.fail("listing", log_dir.path.clone(), &error);
+                }
+                self.fault =
+                    Some(format!("{} cannot be read ({error}): repair it, and it will be opened", path.display()));
+            }
+        }
+    }
+}
+
 /// The directory of an unfinished copy of a log.
 #[derive(Clone, Debug)]
 pub struct FutureLog {
@@ -82,18 +111,33 @@ impl LogDirs {
     /// Lists the partitions in the directories. One that exists in several directories occurs several times. A damaged
     /// checkpoint file causes a scan of all records, but no loss.
     pub fn partitions(&self) -> Vec<LoadRequest> {
-        let mut requests = Vec::new();
-        let mut checkpoints = Vec::new();
+        let mut listing = self.list_partitions();
+        listing.requests.iter_mut().for_each(LoadRequest::read_topic_id);
+        self.resolve_partitions(listing)
+    }
+
+    /// The first step of [`LogDirs::partitions`]. The second one, [`LoadRequest::read_topic_id`], may run on several threads.
+    pub fn list_partitions(&self) -> PartitionListing {
+        let mut listing = PartitionListing::default();
         for entry in &self.opened {
             match self.partitions_of(entry) {
                 Ok((found, of_dir)) => {
                     entry.logs.store(found.len(), Ordering::Relaxed);
-                    requests.extend(found);
-                    checkpoints.push((entry, of_dir));
+                    listing.requests.extend(found);
+                    listing.checkpoints.insert(entry.dir.id, of_dir);
                 }
                 Err(error) => drop(entry.dir.fail("listing", entry.dir.path.clone(), &error)),
             }
         }
+        listing
+    }
+
+    /// The last step of [`LogDirs::partitions`].
+    pub fn resolve_partitions(&self, listing: PartitionListing) -> Vec<LoadRequest> {
+        let PartitionListing { mut requests, mut checkpoints } = listing;
+        requests.retain(|request| request.location.log_dir.failure().is_none());
+        let online = self.opened.iter().filter(|entry| entry.dir.failure().is_none());
+        let checkpoints = Vec::from_iter(online.filter_map(|entry| Some((entry, checkpoints.remove(&entry.dir.id)?))));
         let mut requests = self.finish_moves(requests);
         requests.iter_mut().for_each(|request| follow_by_hand(request, &checkpoints));
         requests
@@ -216,14 +260,7 @@ impl LogDirs {
                 requests.push(LoadRequest { summary: Some(summary), ..request });
                 continue;
             }
-            let (topic_id, fault) = match checkpoints::read_topic_id(&*self.fs, &path) {
-                Err(error) if is_of_one_partition(&error) => (
-                    None,
-                    Some(format!("{} cannot be read ({error}): repair it, and it will be opened", path.display())),
-                ),
-                result => (result?, None),
-            };
-            requests.push(self.request(opened, partition, topic_id, fault));
+            requests.push(self.request(opened, partition, None, None));
         }
         requests.iter_mut().for_each(|request| checkpoints.apply(request));
         Ok((requests, checkpoints))
