@@ -1,8 +1,9 @@
 //! What a broker reports of its disks and of the sizes of its replicas, for plans and for the balancer.
 //!
-//! A report has all file systems, and only those replicas that have changed noticeably since the controller heard of them.
+//! A report has all file systems, and only those replicas that have changed noticeably since the controller heard of them. The
+//! tracker receives only the logs that may have changed, so idle ones cost it no time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_common::fs::DiskSpace;
@@ -32,7 +33,6 @@ pub struct DirectorySample {
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogSample {
-    pub at: TopicIdPartition,
     pub directory: Uuid,
     pub bytes: u64,
     pub is_in_sync: bool,
@@ -41,6 +41,9 @@ pub struct LogSample {
     /// `file.delete.delay.ms`
     pub delete_delay: Duration,
 }
+
+/// A log that may have changed. `None`: it is not open, or has left.
+pub type SampledLog = (TopicIdPartition, Option<LogSample>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageChanges {
@@ -60,8 +63,12 @@ pub struct UsageTracker {
     reported: BTreeMap<TopicIdPartition, ReplicaUsage>,
     /// Each reported high watermark, with the sequence number of its report.
     high_watermarks: BTreeMap<TopicIdPartition, (Offset, u64)>,
-    /// The last sample, with the device of each log.
-    logs: BTreeMap<TopicIdPartition, (u64, LogSample)>,
+    /// The last sample of each log.
+    logs: BTreeMap<TopicIdPartition, LogSample>,
+    /// The device of each directory. The logs of other directories count as absent.
+    devices: BTreeMap<Uuid, u64>,
+    /// Invariant: the controller has the news of all other logs, unless the next report begins anew.
+    unreported: BTreeSet<TopicIdPartition>,
     sampled_at: Option<Instant>,
     /// Bytes a second, by device and window.
     growth: BTreeMap<u64, [f64; GROWTH_WINDOWS.len()]>,
@@ -77,63 +84,91 @@ impl UsageTracker {
         self.high_watermarks.clear();
     }
 
-    pub fn report(&mut self, directories: &[DirectorySample], logs: &[LogSample], now: Instant) -> UsageChanges {
-        let device_of = |log: &LogSample| Some(directories.iter().find(|one| one.id == log.directory)?.space.device);
-        self.note_logs(logs.iter().filter_map(|log| Some((log.at, (device_of(log)?, *log)))).collect(), now);
-        let mut devices: Vec<u64> = directories.iter().map(|directory| directory.space.device).collect();
+    /// Whether the free space may differ from that at the last report.
+    pub fn has_other_sizes(&self, changes: &[SampledLog]) -> bool {
+        let differs = |(at, new): &SampledLog| new.map(|log| log.bytes) != self.logs.get(at).map(|log| log.bytes);
+        self.sampled_at.is_none() || changes.iter().any(differs)
+    }
+
+    pub fn report(&mut self, directories: &[DirectorySample], changes: &[SampledLog], now: Instant) -> UsageChanges {
+        let devices = BTreeMap::from_iter(directories.iter().map(|directory| (directory.id, directory.space.device)));
+        if devices != self.devices || self.sequence == 0 {
+            self.devices = devices;
+            self.unreported.extend(self.logs.keys());
+        }
+        self.note_logs(changes, now);
+        let mut devices = Vec::from_iter(self.devices.values().copied());
         devices.sort_unstable();
         devices.dedup();
-        let gone = self.reported.keys().filter(|at| !self.logs.contains_key(*at)).map(|at| (*at, None));
-        let changed = self.logs.iter().filter_map(|(at, (device, log))| {
-            let usage = ReplicaUsage { disk: devices.binary_search(device).ok()?, bytes: log.bytes };
-            // The progress of a copy is always news.
-            let unnoticed = if log.is_in_sync { log.bytes / CHANGE_PER_SIZE } else { 0 };
-            let is_alike = |old: &ReplicaUsage| old.disk == usage.disk && old.bytes.abs_diff(usage.bytes) <= unnoticed;
-            (!self.reported.get(at).is_some_and(is_alike)).then_some((*at, Some(usage)))
-        });
-        let mut replicas: Vec<_> = gone.chain(changed).collect();
+        let mut replicas = Vec::from_iter(self.unreported.iter().filter_map(|at| self.new_usage(*at, &devices)));
+        let mut marks = self.new_high_watermarks();
         // Busy partitions must not keep new ones waiting.
-        replicas.sort_by_key(|(at, usage)| usage.is_some() && self.reported.contains_key(at));
+        replicas.sort_by_key(|(at, usage)| usage.map(|_| self.reported.contains_key(at)));
         let has_more = replicas.get(REPLICAS_PER_REPORT_MAX).is_some_and(|(at, _)| !self.reported.contains_key(at));
+        self.unreported = replicas.iter().skip(REPLICAS_PER_REPORT_MAX).map(|(at, _)| *at).collect();
+        self.unreported.extend(marks.iter().skip(REPLICAS_PER_REPORT_MAX).map(|(at, _)| *at));
         replicas.truncate(REPLICAS_PER_REPORT_MAX);
+        marks.truncate(REPLICAS_PER_REPORT_MAX);
         for (at, usage) in &replicas {
             match usage {
                 Some(usage) => self.reported.insert(*at, *usage),
                 None => self.reported.remove(at),
             };
         }
-        let high_watermarks = self.changed_high_watermarks();
+        self.high_watermarks.extend(marks.iter().map(|(at, offset)| (*at, (*offset, self.sequence))));
         self.sequence += 1;
         let disks = devices.iter().filter_map(|device| self.disk(*device, directories)).collect();
-        UsageChanges { sequence: self.sequence - 1, disks, replicas, has_more, high_watermarks }
+        UsageChanges { sequence: self.sequence - 1, disks, replicas, has_more, high_watermarks: marks }
     }
 
-    /// If they do not all fit, those that have waited longest go first.
-    fn changed_high_watermarks(&mut self) -> Vec<(TopicIdPartition, Offset)> {
-        let reported = &mut self.high_watermarks;
-        reported.retain(|at, _| self.logs.get(at).is_some_and(|(_, log)| log.durable_high_watermark.is_some()));
-        let present = self.logs.iter().filter_map(|(at, (_, log))| Some((*at, log.durable_high_watermark?)));
-        let mut changed =
-            Vec::from_iter(present.filter(|(at, new)| reported.get(at).is_none_or(|(old, _)| old != new)));
-        changed.sort_by_key(|(at, _)| reported.get(at).map(|(_, sequence)| *sequence));
-        changed.truncate(REPLICAS_PER_REPORT_MAX);
-        for (at, offset) in &changed {
-            reported.insert(*at, (*offset, self.sequence));
+    /// The last sample of a log, with its device.
+    fn log(&self, at: TopicIdPartition) -> Option<(u64, &LogSample)> {
+        let log = self.logs.get(&at)?;
+        Some((*self.devices.get(&log.directory)?, log))
+    }
+
+    /// The entry of a replica in the next report, if it needs one. `devices` is sorted.
+    fn new_usage(&self, at: TopicIdPartition, devices: &[u64]) -> Option<(TopicIdPartition, Option<ReplicaUsage>)> {
+        let Some((device, log)) = self.log(at) else { return self.reported.contains_key(&at).then_some((at, None)) };
+        let usage = ReplicaUsage { disk: devices.binary_search(&device).ok()?, bytes: log.bytes };
+        // The progress of a copy is always news.
+        let unnoticed = if log.is_in_sync { log.bytes / CHANGE_PER_SIZE } else { 0 };
+        let is_alike = |old: &ReplicaUsage| old.disk == usage.disk && old.bytes.abs_diff(usage.bytes) <= unnoticed;
+        (!self.reported.get(&at).is_some_and(is_alike)).then_some((at, Some(usage)))
+    }
+
+    /// Those that have waited longest come first.
+    fn new_high_watermarks(&mut self) -> Vec<(TopicIdPartition, Offset)> {
+        let mut changed = Vec::new();
+        for at in &self.unreported {
+            match self.log(*at).and_then(|(_, log)| log.durable_high_watermark) {
+                Some(new) if self.high_watermarks.get(at).is_some_and(|(old, _)| *old == new) => {}
+                Some(new) => changed.push((*at, new)),
+                None => _ = self.high_watermarks.remove(at),
+            }
         }
+        changed.sort_by_key(|(at, _)| self.high_watermarks.get(at).map(|(_, sequence)| *sequence));
         changed
     }
 
-    fn note_logs(&mut self, logs: BTreeMap<TopicIdPartition, (u64, LogSample)>, now: Instant) {
+    fn note_logs(&mut self, changes: &[SampledLog], now: Instant) {
         let elapsed = self.sampled_at.replace(now).map_or(Duration::ZERO, |before| now.saturating_since(before));
         let windows = GROWTH_WINDOWS.map(|window| window.max(elapsed).as_secs_f64());
         for (rate, window) in self.growth.values_mut().flat_map(|rates| rates.iter_mut().zip(windows)) {
             *rate *= 1.0 - elapsed.as_secs_f64() / window;
         }
         self.leaving.retain(|(_, _, until)| *until > now);
-        for (at, (device, old)) in std::mem::replace(&mut self.logs, logs) {
-            match self.logs.get(&at) {
-                None => self.leaving.push((device, old.bytes, now + old.delete_delay + REMOVAL_MARGIN)),
-                Some((device, new)) if old.is_in_sync && new.is_in_sync => {
+        for (at, new) in changes {
+            self.unreported.insert(*at);
+            let old = match new {
+                Some(new) => self.logs.insert(*at, *new),
+                None => self.logs.remove(at),
+            };
+            let Some(old) = old else { continue };
+            let Some(device) = self.devices.get(&new.unwrap_or(old).directory) else { continue };
+            match new {
+                None => self.leaving.push((*device, old.bytes, now + old.delete_delay + REMOVAL_MARGIN)),
+                Some(new) if old.is_in_sync && new.is_in_sync => {
                     let grown = new.bytes as f64 - old.bytes as f64;
                     // One deleted segment must not hide the present pace of the other logs.
                     let changes = [grown.max(0.0), grown, grown];
@@ -191,10 +226,16 @@ mod tests {
         DirectorySample { id: Uuid([id; 16]), space, free_bytes_min: 0, kept_bytes: 0, is_cordoned }
     }
 
-    fn log(partition: i32, bytes: u64) -> LogSample {
-        let at = TopicIdPartition { topic_id: Uuid([9; 16]), partition: PartitionIndex(partition) };
+    fn at(partition: i32) -> TopicIdPartition {
+        TopicIdPartition { topic_id: Uuid([9; 16]), partition: PartitionIndex(partition) }
+    }
+
+    fn log(partition: i32, bytes: u64) -> SampledLog {
+        (at(partition), Some(sample(bytes)))
+    }
+
+    fn sample(bytes: u64) -> LogSample {
         LogSample {
-            at,
             directory: Uuid([1; 16]),
             bytes,
             is_in_sync: true,
@@ -203,7 +244,7 @@ mod tests {
         }
     }
 
-    fn report(tracker: &mut UsageTracker, logs: &[LogSample], seconds: u64) -> UsageChanges {
+    fn report(tracker: &mut UsageTracker, logs: &[SampledLog], seconds: u64) -> UsageChanges {
         tracker.report(&[directory(1, 7, false)], logs, Instant(0) + Duration::from_secs(seconds))
     }
 
@@ -216,10 +257,10 @@ mod tests {
         let tracker = &mut UsageTracker::default();
         assert_eq!(sizes(&report(tracker, &[log(0, 6_400), log(1, 0)], 0)), [(0, Some(6_400)), (1, Some(0))]);
         assert_eq!(sizes(&report(tracker, &[log(0, 6_450), log(1, 1)], 2)), [(1, Some(1))]);
-        let left = report(tracker, &[log(1, 1)], 4);
+        let left = report(tracker, &[(at(0), None)], 4);
         assert_eq!((sizes(&left), left.sequence, left.disks[0].leaving_bytes), (vec![(0, None)], 2, 6_450));
         tracker.begin_anew();
-        let anew = report(tracker, &[log(1, 1)], 70);
+        let anew = report(tracker, &[], 70);
         assert_eq!((sizes(&anew), anew.sequence, anew.disks[0].leaving_bytes), (vec![(1, Some(1))], 0, 0));
     }
 
@@ -227,8 +268,21 @@ mod tests {
     fn a_report_is_bounded_and_the_rest_follows() {
         let tracker = &mut UsageTracker::default();
         let logs: Vec<_> = (0..REPLICAS_PER_REPORT_MAX as i32 + 5).map(|partition| log(partition, 1)).collect();
-        let counts = [0, 2, 4].map(|time| report(tracker, &logs, time)).map(|one| (one.replicas.len(), one.has_more));
+        let reports = [report(tracker, &logs, 0), report(tracker, &[], 2), report(tracker, &logs, 4)];
+        let counts = reports.map(|one| (one.replicas.len(), one.has_more));
         assert_eq!(counts, [(REPLICAS_PER_REPORT_MAX, true), (5, false), (0, false)]);
+    }
+
+    #[test]
+    fn an_idle_log_is_looked_at_again_only_when_the_directories_change() {
+        let tracker = &mut UsageTracker::default();
+        report(tracker, &[log(0, 10)], 0);
+        assert_eq!(tracker.unreported.len(), 0);
+        assert!(!tracker.has_other_sizes(&[log(0, 10)]) && tracker.has_other_sizes(&[log(0, 11)]));
+        let with_another = tracker.report(&[directory(1, 7, false), directory(2, 3, false)], &[], Instant(0));
+        assert_eq!(with_another.replicas[0].1.map(|usage| usage.disk), Some(1));
+        assert_eq!(sizes(&tracker.report(&[directory(2, 3, false)], &[], Instant(0))), [(0, None)]);
+        assert_eq!(sizes(&report(tracker, &[], 2)), [(0, Some(10))]);
     }
 
     #[test]
@@ -260,7 +314,7 @@ mod tests {
     fn a_high_watermark_is_reported_when_it_is_news_to_the_controller() {
         let tracker = &mut UsageTracker::default();
         let reported = |tracker: &mut UsageTracker, offset: Option<i64>| {
-            let logs = [LogSample { durable_high_watermark: offset.map(Offset), ..log(0, 1) }];
+            let logs = [(at(0), Some(LogSample { durable_high_watermark: offset.map(Offset), ..sample(1) }))];
             report(tracker, &logs, 0).high_watermarks.first().map(|(_, offset)| offset.0)
         };
         let offsets = [Some(5), Some(5), Some(6), None, Some(6)].map(|offset| reported(tracker, offset));
@@ -273,7 +327,8 @@ mod tests {
     fn a_copy_is_no_growth() {
         for (is_in_sync, expected) in [(true, 100), (false, 0)] {
             let tracker = &mut UsageTracker::default();
-            let reports = (0..300).map(|time| report(tracker, &[LogSample { is_in_sync, ..log(0, time * 100) }], time));
+            let grown = |time: u64| (at(0), Some(LogSample { is_in_sync, ..sample(time * 100) }));
+            let reports = (0..300).map(|time| report(tracker, &[grown(time)], time));
             let all: Vec<_> = reports.collect();
             assert_eq!(all[299].disks[0].growth_bytes_per_second, expected);
         }

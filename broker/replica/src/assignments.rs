@@ -5,13 +5,13 @@
 //! logs takes disk work, which goes to the disk pool in a few batches, and each partition takes up whatever role
 //! metadata has given it by the time its log is open.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_core::log_source::Suspicion;
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{BrokerEpoch, TopicId, TopicIdPartition, TopicPartition};
+use odradek_common::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition, TopicPartition};
 use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType, Topic};
 use odradek_node::World;
 use tokio::sync::watch;
@@ -59,7 +59,7 @@ impl Assignments {
         self.apply_quotas(image, delta);
         let to_open = self.apply_partitions(image, delta, &mut departed);
         if !delta.brokers.is_empty() {
-            self.apply_brokers(image);
+            self.apply_brokers(image, &delta.brokers);
             delta.brokers.iter().for_each(|broker| self.fetchers.on_broker_changed(*broker));
         }
         let is_first = self.applied.borrow().is_none();
@@ -114,8 +114,9 @@ impl Assignments {
                     let config = config.get_or_insert_with(|| self.configs.of_topic(&topic.name, image));
                     let name = TopicPartition::new(&*topic.name, index.0);
                     let traffic = self.registry.ledger.lock().open(*topic_id, &self.registry.counters);
+                    let lists = self.registry.passes.clone();
                     let partition =
-                        Arc::new(Partition::new(id, name, registration.clone(), config.clone(), traffic, image));
+                        Arc::new(Partition::new(id, name, registration.clone(), config.clone(), traffic, image, lists));
                     self.registry.insert(partition.clone());
                     to_open.push(partition);
                 }
@@ -131,13 +132,13 @@ impl Assignments {
     /// leader could not tell the fetch from one of this broker's last life (KIP-903).
     pub fn set_broker_epoch(&self, epoch: BrokerEpoch) {
         self.registry.set_local_epoch(epoch);
-        self.apply_brokers(&self.registry.image());
+        self.apply_brokers(&self.registry.image(), &BTreeSet::from([self.registry.local()]));
         self.fetchers.wake_all();
     }
 
-    fn apply_brokers(&self, image: &Image) {
+    fn apply_brokers(&self, image: &Image, changed: &BTreeSet<BrokerId>) {
         let context = self.registry.context(image);
-        for partition in self.registry.all().iter() {
+        for partition in self.registry.all().iter().filter(|partition| partition.has_replica_among(changed)) {
             let effects = partition.on_brokers_changed(context);
             self.flusher.carry_out(partition, effects);
         }

@@ -29,7 +29,7 @@
 //! 2. the fetchers' map; the deletion's taken names;
 //! 3. one partition (none of another is taken under it);
 //! 4. parts of a partition: its `future`, then `saved` and `arriving`; a fetch set's notifications; a fetcher's followed partitions;
-//! 5. everything else: maps, queues, quotas and schedules, which are locked for a few instructions.
+//! 5. everything else: maps, queues, quotas, schedules and the lists of periodic passes, which are locked for a few instructions.
 //!
 //! [`LogDir::order_checkpoints`]: odradek_broker_storage::LogDir::order_checkpoints
 

@@ -40,11 +40,12 @@ use odradek_common::{
     optional_assert,
 };
 use odradek_metadata::{Image, PartitionRegistration};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, watch};
 
 use self::awaited::AwaitedAt;
 use self::flush_state::FlushState;
+use self::passes::{StateGuard, StateLock};
 use self::subscribers::{PartitionEvent, Subscribers, Subscription};
 use self::waiting::{
     DELETIONS_WAITING_MAX, DeleteWaiter, LazyJoin, PRODUCES_WAITING_MAX, ProduceWaiter, ProduceWaiterId, Wake,
@@ -78,6 +79,7 @@ mod lookups;
 mod mirror_sample;
 mod mirroring;
 mod moving;
+mod passes;
 mod reaching;
 mod reading;
 mod reopening;
@@ -106,6 +108,7 @@ use log_end::LogEnd;
 pub(super) use mirror_sample::MirrorSample;
 use mirroring::PartitionMirror;
 pub(super) use moving::{CopyError, SwapOutcome};
+pub(super) use passes::{PartitionPass, PassLists};
 pub(super) use reaching::{log_reach, reach};
 pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
@@ -208,7 +211,7 @@ type SavedOffsets = (Arc<LogDir>, CheckpointOffsets);
 pub(super) struct Partition {
     pub id: TopicIdPartition,
     pub name: TopicPartition,
-    inner: Mutex<PartitionState>,
+    inner: StateLock,
     end_is_free: Condvar,
     /// The copy that is being made in another log directory. Locked after `inner`.
     future: Mutex<Option<Box<moving::LogCopy>>>,
@@ -247,6 +250,7 @@ impl Partition {
         config: Arc<PartitionConfig>,
         traffic: Arc<TopicTraffic>,
         image: &Image,
+        lists: Arc<PassLists>,
     ) -> Self {
         let is_throttled = AtomicBool::new(config.has_throttle() || registration.balance_goal.is_some());
         let inner = PartitionState {
@@ -274,7 +278,7 @@ impl Partition {
         Self {
             id,
             name,
-            inner: Mutex::new(inner),
+            inner: StateLock::new(inner, id, lists),
             end_is_free: Condvar::new(),
             future: Mutex::new(None),
             is_moving: AtomicBool::new(false),

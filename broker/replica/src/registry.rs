@@ -20,7 +20,7 @@ use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
 use parking_lot::Mutex;
 
-use super::partition::{FetchResult, Partition, PartitionContext};
+use super::partition::{FetchResult, Partition, PartitionContext, PartitionPass, PassLists};
 use super::pending_losses::PendingLosses;
 use super::requests::{CurrentLeader, PartitionError};
 use super::traffic::{ReplicaCounters, TrafficLedger};
@@ -39,6 +39,7 @@ pub(super) struct PartitionRegistry {
     image: ThreadCopies<Image>,
     partitions: ThreadCopies<OrdMap<TopicIdPartition, Arc<Partition>>>,
     listed: Mutex<ListedPartitions>,
+    pub passes: Arc<PassLists>,
     pub counters: Arc<ReplicaCounters>,
     /// Locked for new partitions and for metrics, never for a request.
     pub ledger: Mutex<TrafficLedger>,
@@ -67,6 +68,7 @@ impl PartitionRegistry {
             image: ThreadCopies::default(),
             partitions: ThreadCopies::default(),
             listed: Mutex::default(),
+            passes: Arc::default(),
             counters: Arc::default(),
             ledger: Mutex::default(),
             losses: Arc::default(),
@@ -147,8 +149,10 @@ impl PartitionRegistry {
     }
 
     pub fn insert(&self, partition: Arc<Partition>) {
-        self.partitions.change(|partitions| partitions.insert(partition.id, partition));
+        let id = partition.id;
+        self.partitions.change(|partitions| partitions.insert(id, partition));
         self.forget_list();
+        self.passes.add_new(id);
     }
 
     pub fn take(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
@@ -184,13 +188,8 @@ impl PartitionRegistry {
     }
 
     /// Visits all partitions from a task, and lets the thread's other tasks run in between.
-    pub async fn visit_all(&self, mut visit: impl FnMut(&Arc<Partition>)) {
-        for (number, some) in self.all().chunks(VISITED_AT_ONCE).enumerate() {
-            if number > 0 {
-                tokio::task::yield_now().await;
-            }
-            some.iter().for_each(&mut visit);
-        }
+    pub async fn visit_all(&self, visit: impl FnMut(&Arc<Partition>)) {
+        visit_each(&self.all(), visit).await;
     }
 
     /// The least time between two passes of a check over all partitions, so that idle partitions cost little.
@@ -209,6 +208,61 @@ impl PartitionRegistry {
     /// metadata lacks is refused by the API. An id that is unknown here belongs to a topic that is published next.
     pub fn required(&self, id: TopicIdPartition) -> Result<Arc<Partition>, PartitionError> {
         self.get(id).ok_or_else(|| absent(id, &self.image()))
+    }
+
+    // ---- periodic passes ----
+
+    /// The partitions that have changed since this pass has unlisted them, and those that it has kept. Some may be gone.
+    pub fn listed(&self, pass: PartitionPass) -> Vec<TopicIdPartition> {
+        self.passes.of(pass, || self.all())
+    }
+
+    /// Visits the list of a pass from a task, and lets the thread's other tasks run in between.
+    pub async fn visit_listed(&self, pass: PartitionPass, mut visit: impl FnMut(TopicIdPartition)) {
+        visit_each(&self.listed(pass), |id| visit(*id)).await;
+    }
+
+    /// Removes a partition from the list of a pass, which has to look at it afterwards. `None`: it is gone.
+    pub fn unlist(&self, pass: PartitionPass, id: TopicIdPartition) -> Option<Arc<Partition>> {
+        self.passes.unlist(pass, id, || self.get(id))
+    }
+
+    /// Unlists and returns the partitions whose logs are in this log directory.
+    pub fn take_listed_in(&self, pass: PartitionPass, dir: Uuid) -> Vec<Arc<Partition>> {
+        let is_elsewhere = |id| self.get(id).is_some_and(|partition| !partition.is_saved_in(dir));
+        self.listed(pass).into_iter().filter(|id| !is_elsewhere(*id)).filter_map(|id| self.unlist(pass, id)).collect()
+    }
+
+    /// Returns a listed partition if it `needs` the pass, and otherwise unlists it. Only a change may make `needs` true again.
+    pub fn if_needing(
+        &self,
+        pass: PartitionPass,
+        id: TopicIdPartition,
+        needs: impl Fn(&Partition) -> bool,
+    ) -> Option<Arc<Partition>> {
+        self.get(id).filter(|partition| needs(partition)).or_else(|| {
+            // A change since that look has found the partition still listed.
+            let partition = self.unlist(pass, id).filter(|partition| needs(partition))?;
+            partition.list_for(pass);
+            Some(partition)
+        })
+    }
+
+    /// As [`PartitionRegistry::if_needing`], for the whole list.
+    pub fn needing(&self, pass: PartitionPass, needs: impl Fn(&Partition) -> bool) -> Vec<Arc<Partition>> {
+        self.listed(pass).into_iter().filter_map(|id| self.if_needing(pass, id, &needs)).collect()
+    }
+
+    /// As [`PartitionRegistry::needing`], for one log directory. It waits for no partition of another, whose disk may hang.
+    pub fn needing_in(&self, pass: PartitionPass, dir: Uuid, needs: fn(&Partition) -> bool) -> Vec<Arc<Partition>> {
+        let mut partitions = self.needing(pass, |partition| !partition.is_saved_in(dir) || needs(partition));
+        partitions.retain(|partition| partition.is_saved_in(dir));
+        partitions
+    }
+
+    /// The partitions whose topics are compacted.
+    pub fn compacted(&self) -> Vec<Arc<Partition>> {
+        self.needing(PartitionPass::Cleaning, Partition::is_compacted)
     }
 
     // ---- what metadata says of this broker's replica ----
@@ -247,6 +301,15 @@ impl PartitionRegistry {
             image.partition(id.topic_id, id.partition).is_some_and(|found| found.leader == self.local)
         };
         self.partitions.get().keys().filter(leads).count()
+    }
+}
+
+async fn visit_each<T>(items: &[T], mut visit: impl FnMut(&T)) {
+    for (number, some) in items.chunks(VISITED_AT_ONCE).enumerate() {
+        if number > 0 {
+            tokio::task::yield_now().await;
+        }
+        some.iter().for_each(&mut visit);
     }
 }
 

@@ -25,7 +25,7 @@ use odradek_node::world::DiskWork;
 
 use super::config::ReplicaConfigs;
 use super::logs::LogFlusher;
-use super::partition::Partition;
+use super::partition::{Partition, PartitionPass};
 use super::registry::PartitionRegistry;
 
 /// How often idle files are closed and idle memory is given back.
@@ -47,7 +47,10 @@ impl Upkeep {
         loop {
             self.world.sleep(lag_max / 2).await;
             let image = self.registry.image();
-            let tick = |partition: &Arc<Partition>| {
+            let tick = |id| {
+                let Some(partition) = self.registry.if_needing(PartitionPass::Lag, id, Partition::needs_ticks) else {
+                    return;
+                };
                 let effects = partition.tick(self.registry.context(&image));
                 if let Some(proposal) = &effects.proposal {
                     let isr: Vec<_> = proposal.isr.iter().map(|member| member.broker.0).collect();
@@ -56,9 +59,9 @@ impl Upkeep {
                         "shrinking the ISR: its other members are lagging"
                     );
                 }
-                self.flusher.carry_out(partition, effects);
+                self.flusher.carry_out(&partition, effects);
             };
-            self.registry.visit_all(tick).await;
+            self.registry.visit_listed(PartitionPass::Lag, tick).await;
         }
     }
 
@@ -80,13 +83,16 @@ impl Upkeep {
             self.world.sleep(TIDY_INTERVAL).await;
             let now = Now { wall: self.registry.deletion_time(), ..self.world.now() };
             let before = tidied.replace(now.wall);
-            for batch in self.registry.in_dir(dir).chunks(TIDIED_AT_ONCE) {
+            let registry = self.registry.clone();
+            let select = move || registry.needing_in(PartitionPass::Tidying, dir, Partition::needs_tidying);
+            let partitions = self.world.on_lane(DiskWork::Upkeep.on(dir), select).await;
+            for batch in partitions.chunks(TIDIED_AT_ONCE) {
                 let own = self.clone();
                 let batch = batch.to_vec();
                 let work = move || {
                     for partition in batch {
                         own.log_late_transactions(&partition, before, now.wall);
-                        let _ = partition.with_log(Log::release_idle_memory);
+                        partition.tidy_log(Log::release_idle_memory);
                         partition.forget_cold_readers(now.instant);
                     }
                 };
@@ -106,9 +112,10 @@ impl Upkeep {
                 let batch = batch.to_vec();
                 let work = move || {
                     for partition in batch {
-                        partition.with_log(|log| {
+                        partition.tidy_log(|log| {
                             log.set_producer_expiration(expiration_ms);
-                            Ok(log.expire_producers(now))
+                            log.expire_producers(now);
+                            Ok(())
                         });
                     }
                 };

@@ -18,13 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 impl RunningBroker {
     pub(super) async fn report_usage(&self) -> std::convert::Infallible {
         let mut tracker = UsageTracker::default();
-        let mut last_bytes = None;
         loop {
-            let is_opening = self.replicas.is_opening();
-            let logs = self.replicas.sample_logs();
-            let bytes = Some(logs.iter().map(|log| log.bytes).sum::<u64>());
-            let directories =
-                self.replicas.sample_directories(std::mem::replace(&mut last_bytes, bytes) != bytes).await;
+            let (logs, is_opening) = self.replicas.sample_changed_logs().await;
+            let directories = self.replicas.sample_directories(tracker.has_other_sizes(&logs)).await;
             let changes = tracker.report(&directories, &logs, self.world.instant());
             drop(logs);
             self.replicas.note_filling(&tracker, &directories);

@@ -15,14 +15,16 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+mod lines;
+
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::Path;
 
 use odradek_common::fs::{Fs, read_file, write_file_atomically, write_temporary};
 use odradek_common::{Offset, TopicId, TopicPartition, Uuid};
+
+pub(crate) use self::lines::{CheckpointLines, OffsetLines};
 
 /// Recovery points: records below are durable and not scanned after a crash.
 pub const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
@@ -55,7 +57,7 @@ pub struct PartitionCheckpoint {
 }
 
 /// As [`PartitionCheckpoint`], without the partition's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointOffsets {
     pub recovery_point: Offset,
     pub high_watermark: Offset,
@@ -71,41 +73,6 @@ impl PartitionCheckpoint {
 }
 
 pub(crate) const FILES: [&str; 4] = [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANED_TO];
-
-/// The partitions with a line in each checkpoint file, as sorted hashes of their names: eight bytes per line. Two names with
-/// the same hash only cause an unnecessary rewrite.
-#[derive(Debug, Default)]
-pub(crate) struct CheckpointLines([Option<Box<[u64]>>; FILES.len()]);
-
-fn hash(partition: &TopicPartition) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    partition.hash(&mut hasher);
-    hasher.finish()
-}
-
-impl CheckpointLines {
-    /// `None`: unknown.
-    fn of(&mut self, file: &str) -> Option<&mut Option<Box<[u64]>>> {
-        self.0.get_mut(FILES.iter().position(|name| *name == file)?)
-    }
-
-    pub fn set<'a>(&mut self, file: &str, partitions: impl Iterator<Item = &'a TopicPartition>) {
-        let mut hashes: Box<[u64]> = partitions.map(hash).collect();
-        hashes.sort_unstable();
-        if let Some(lines) = self.of(file) {
-            *lines = Some(hashes);
-        }
-    }
-
-    pub fn forget(&mut self, file: &str) {
-        self.of(file).into_iter().for_each(|lines| *lines = None);
-    }
-
-    pub fn has(&mut self, file: &str, partition: &TopicPartition) -> Option<bool> {
-        let lines = self.of(file)?.as_ref()?;
-        Some(lines.binary_search(&hash(partition)).is_ok())
-    }
-}
 
 fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
@@ -178,21 +145,14 @@ fn parse_offsets(bytes: &[u8]) -> io::Result<BTreeMap<TopicPartition, Offset>> {
 pub fn write_offsets<'a>(
     fs: &dyn Fs,
     path: &Path,
-    offsets: impl ExactSizeIterator<Item = (&'a TopicPartition, Offset)>,
+    offsets: impl Iterator<Item = (&'a TopicPartition, Offset)>,
 ) -> io::Result<()> {
+    write_lines(fs, path, &OffsetLines::new(offsets, false))
+}
+
+pub(crate) fn write_lines(fs: &dyn Fs, path: &Path, lines: &OffsetLines) -> io::Result<()> {
     // A wrong log start would delete records, on the other replicas too.
-    let has_checksum = path.ends_with(LOG_STARTS) && offsets.len() > 0;
-    let mut text = format!("0\n{}\n", offsets.len() + usize::from(has_checksum));
-    let header_bytes = text.len();
-    for (partition, offset) in offsets {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{} {} {offset}", partition.topic, partition.partition);
-    }
-    if has_checksum {
-        let crc = crc32c::crc32c(text.split_at(header_bytes).1.as_bytes());
-        let _ = writeln!(text, "{CHECKSUM_LINE}{crc}");
-    }
-    write_file_atomically(fs, path, text.as_bytes())
+    write_file_atomically(fs, path, lines.encode(path.ends_with(LOG_STARTS)).as_bytes())
 }
 
 /// Reads the topic id in a partition's directory. Returns `None` if the file is missing or damaged.

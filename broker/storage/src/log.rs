@@ -272,6 +272,11 @@ impl Log {
         self.producers.expire(now)
     }
 
+    /// Whether [`Log::release_idle_memory`] or [`Log::late_transactions`] may find something, now or later, without a further append.
+    pub fn is_in_use(&self) -> bool {
+        !self.recent.is_empty() || self.late_transactions(Timestamp(0), i64::MIN).next().is_some()
+    }
+
     /// Releases the memory that only a log in use needs, if nothing was appended since the last call. Call it regularly.
     /// [`OpenFiles::close_idle`](crate::OpenFiles::close_idle) closes idle files.
     pub fn release_idle_memory(&mut self) -> Result<(), LogError> {

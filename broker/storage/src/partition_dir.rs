@@ -202,6 +202,7 @@ impl PartitionDir {
     /// state in memory.
     pub fn end(&self, failure: &StorageError) {
         if failure.is_of_partition() && self.faults().failure.set(failure.clone()).is_ok() {
+            self.log_dir.findings.note_ended_log();
             tracing::error!(event = "replica.failed", "{failure}");
         }
     }

@@ -225,12 +225,11 @@ impl LeaderState {
     /// The log (in a durable topic: its flushed part) now ends at `log_end`.
     pub fn on_appended(&mut self, log_end: Offset, brokers: &dyn Brokers, now: Instant) -> Effects {
         if log_end > self.log_end {
-            // A fetch session skips partitions without events, so a member of the ISR that has everything may not have
-            // been seen for a long time. It was caught up until this moment. Replicas outside of the ISR are never
-            // skipped.
+            // A fetch session skips partitions without events, so a member of the maximal ISR that has everything may not have
+            // been seen for a long time. It was caught up until this moment. Other replicas are never skipped.
             for at in 0..self.followers.len() {
                 let follower = &self.followers[at];
-                if follower.log_end.is_some_and(|end| end >= self.log_end) && self.isr.contains(&follower.id) {
+                if follower.log_end.is_some_and(|end| end >= self.log_end) && self.is_in_maximal_isr(follower.id) {
                     let follower = &mut self.followers[at];
                     follower.last_caught_up = follower.last_caught_up.max(Some(now));
                 }
@@ -296,6 +295,17 @@ impl LeaderState {
     pub fn on_tick(&mut self, brokers: &dyn Brokers, now: Instant) -> Effects {
         let high_watermark = self.advance(brokers, now);
         Effects { high_watermark, proposal: self.propose_shrink(now) }
+    }
+
+    /// Whether [`LeaderState::on_tick`] has nothing to do before the next input, however much time passes.
+    pub fn is_at_rest(&self) -> bool {
+        let has_all = |id: &BrokerId| *id == self.local || self.follower_log_end(*id) == Some(self.log_end);
+        self.high_watermark == self.log_end && self.isr.iter().all(has_all)
+    }
+
+    /// The followers that are not known to be at the log's end. Only they can lag.
+    pub fn followers_behind(&self) -> impl Iterator<Item = BrokerId> {
+        self.followers.iter().filter(|follower| follower.log_end != Some(self.log_end)).map(|follower| follower.id)
     }
 
     /// The followers that have not reached the log's end within `lag`.
@@ -480,7 +490,8 @@ impl LeaderState {
         self.min_insync_replicas.min(self.replication_factor) as usize
     }
 
-    fn is_in_maximal_isr(&self, id: BrokerId) -> bool {
+    /// Whether a replica is in the ISR, or its admission has been proposed.
+    pub fn is_in_maximal_isr(&self, id: BrokerId) -> bool {
         self.isr.contains(&id) || matches!(&self.pending, Some(PendingIsrChange::Expand { added, .. }) if *added == id)
     }
 

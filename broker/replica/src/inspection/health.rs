@@ -12,12 +12,12 @@ use odradek_common::{BrokerId, Uuid};
 use odradek_node::log::{self, LogWatch};
 
 use crate::ReplicaManager;
-use crate::partition::{Partition, ReplicaProblem};
+use crate::partition::{Partition, PartitionPass, ReplicaProblem};
 
 /// A follower is logged after this time, long before the default of `replica.lag.time.max.ms` removes it from the ISR.
 const LAG_LOGGED: Duration = Duration::from_secs(4);
 
-/// The least time between two passes over all partitions. Checks come each second, so every other one makes a pass.
+/// The least time between two passes over the partitions. Checks come each second, so every other one makes a pass.
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(1_500);
 
 impl ReplicaManager {
@@ -73,13 +73,15 @@ impl ReplicaHealth {
     }
 
     fn check_partitions(&mut self, replicas: &ReplicaManager) {
-        let all = replicas.registry.all();
-        let image = replicas.registry.image();
+        let registry = &replicas.registry;
+        let doubtful =
+            registry.needing(PartitionPass::Health, |partition| partition.may_have_problems(&registry.image()));
+        let image = registry.image();
         let now = replicas.world.instant();
         let mut lags = BTreeMap::new();
         let mut offline = None;
         let mut is_complete = true;
-        for partition in all.iter() {
+        for partition in &doubtful {
             is_complete &= partition.try_problems(now, LAG_LOGGED, |problem| match problem {
                 ReplicaProblem::Offline { cause } => {
                     offline.get_or_insert_with(|| (0, partition, cause.to_owned())).0 += 1

@@ -2,19 +2,32 @@
 
 use std::time::Duration;
 
-use odradek_broker_core::usage::{DirectorySample, LogSample, UsageTracker};
+use odradek_broker_core::usage::{DirectorySample, SampledLog, UsageTracker};
 use odradek_common::fs::DiskSpace;
 use odradek_node::world::DiskWork;
 
 use crate::ReplicaManager;
+use crate::partition::PartitionPass;
 
 /// A disk that takes longer counts with its last known space.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ReplicaManager {
-    pub fn sample_logs(&self) -> Vec<LogSample> {
+    /// The logs that may have changed since the last call, and whether any log is still being opened.
+    pub async fn sample_changed_logs(&self) -> (Vec<SampledLog>, bool) {
         let local = self.registry.local();
-        self.registry.all().iter().filter_map(|partition| partition.sample_log(local)).collect()
+        let mut logs = Vec::new();
+        let mut is_opening = false;
+        let sample = |id| {
+            let partition = self.registry.unlist(PartitionPass::Usage, id);
+            if let Some(opening) = partition.as_ref().filter(|partition| partition.is_opening()) {
+                opening.list_for(PartitionPass::Usage);
+                is_opening = true;
+            }
+            logs.push((id, partition.and_then(|partition| partition.sample_log(local))));
+        };
+        self.registry.visit_listed(PartitionPass::Usage, sample).await;
+        (logs, is_opening)
     }
 
     /// Marks the directories that get new logs last.

@@ -1,17 +1,17 @@
 //! The checkpoint files of log directories: how far each log in one is committed, synced and clean, and where it begins.
 //!
 //! A file has a line for every log in its directory, and is written as a whole. Partitions and found logs
-//! save their lines beforehand, so that no partition is locked while a file is written.
+//! save their lines beforehand, so that no partition is locked while a file is written. The periodic writes look only at the
+//! partitions that have changed, and take the other lines from the last write.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use odradek_broker_storage::{CheckpointOffsets, LogDir, LogDirs, PartitionCheckpoint, Room, StorageError};
+use odradek_broker_storage::{LogDir, LogDirs, PartitionCheckpoint, Room, StorageError};
+use odradek_common::Uuid;
 use odradek_common::config::BrokerConfig;
-use odradek_common::{Offset, Uuid};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::directories::ReplicaDirectories;
 use super::found_logs::FoundLogs;
-use crate::partition::MovedBack;
+use crate::partition::{MovedBack, Partition, PartitionPass};
 use crate::registry::PartitionRegistry;
 
 /// Upkeep begins so long after the start, however long its interval is (Kafka's `log.initial.task.delay.ms`): a broker that is
@@ -29,12 +29,45 @@ pub const FIRST_ROUND_AFTER: Duration = Duration::from_secs(30);
 /// The least time between two writes of the log starts that nobody waits for.
 const STARTS_INTERVAL: Duration = Duration::from_millis(200);
 
+type FileWrite<T> = fn(&LogDirs, &LogDir, &[PartitionCheckpoint]) -> Result<T, StorageError>;
+
+/// The number of departures of logs that a file reflects, from partitions and from the found logs. `None`: it may lack any change.
+type WrittenDepartures = Option<u64>;
+
+/// Checkpoint files that are written again and again.
+struct CheckpointFiles {
+    pass: PartitionPass,
+    /// With the lines that may have changed.
+    update: FileWrite<bool>,
+    /// With all lines.
+    write: FileWrite<()>,
+}
+
+const HIGH_WATERMARKS: CheckpointFiles = CheckpointFiles {
+    pass: PartitionPass::HighWatermarks,
+    update: LogDirs::update_high_watermarks,
+    write: LogDirs::write_high_watermarks,
+};
+
+const LOG_STARTS: CheckpointFiles = CheckpointFiles {
+    pass: PartitionPass::LogStarts,
+    update: LogDirs::update_log_starts,
+    write: LogDirs::write_log_starts,
+};
+
+const ALL_OFFSETS: CheckpointFiles = CheckpointFiles {
+    pass: PartitionPass::LogOffsets,
+    update: LogDirs::update_all_checkpoints,
+    write: LogDirs::write_all_checkpoints,
+};
+
 /// The writes of one directory's log starts. Callers that wait at the same time share one.
 #[derive(Default)]
 struct StartWrites {
     begun: AtomicU64,
-    /// The number of the last write that has succeeded. Locked during a write, and before `LogDir::order_checkpoints`.
-    completed: Mutex<u64>,
+    /// The number of the last write that has succeeded, and the state of the file. Locked during a write, and before
+    /// `LogDir::order_checkpoints`.
+    completed: Mutex<(u64, WrittenDepartures)>,
     requested: Notify,
 }
 
@@ -76,10 +109,12 @@ impl DirectoryCheckpoints {
     pub fn store_starts(&self, dir: &LogDir) -> Result<(), StorageError> {
         let Some(writes) = self.starts.get(&dir.id) else { return Ok(()) };
         let begun_before = writes.begun.load(Ordering::SeqCst);
-        let mut completed = writes.completed.lock();
+        let mut guard = writes.completed.lock();
+        let (completed, written) = &mut *guard;
         if *completed <= begun_before {
             let number = writes.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            self.write(dir, LogDirs::write_log_starts)?;
+            let changed = self.registry.take_listed_in(LOG_STARTS.pass, dir.id);
+            *written = Some(self.write_changed(dir, &changed, written.take(), &LOG_STARTS)?);
             *completed = number;
         }
         Ok(())
@@ -186,8 +221,8 @@ impl DirectoryCheckpoints {
             let of = dir.clone();
             let directories = directories.clone();
             let work = move || {
-                directories.report_ended_logs(of.id);
-                own.write_changed(&of, written, LogDirs::write_high_watermarks, |log| log.high_watermark.0)
+                directories.report_ended_logs(&of);
+                own.refresh(&of, written, &HIGH_WATERMARKS)
             };
             written = self.world.on_lane(DiskWork::Upkeep.on(dir.id), work).await;
         }
@@ -204,41 +239,44 @@ impl DirectoryCheckpoints {
             pause = interval;
             let own = self.clone();
             let of = dir.clone();
-            let offset = |offset: Option<Offset>| offset.map_or(-1, |offset| offset.0);
-            let key =
-                move |log: &CheckpointOffsets| (log.recovery_point.0, offset(log.log_start), offset(log.cleaned_to));
-            let work = move || own.write_changed(&of, written, LogDirs::write_all_checkpoints, key);
+            let work = move || own.refresh(&of, written, &ALL_OFFSETS);
             written = self.world.on_lane(DiskWork::Upkeep.on(dir.id), work).await;
         }
     }
 
-    /// Writes the checkpoints of a directory if something has changed there since `written`, a digest of the lines: of thousands
-    /// of partitions most change nothing, and their lines would be more than they are. Returns the digest of the lines on disk.
-    fn write_changed<K: Hash>(
-        &self,
-        dir: &LogDir,
-        written: Option<u64>,
-        write: impl Fn(&LogDirs, &LogDir, &[PartitionCheckpoint]) -> Result<(), StorageError>,
-        key: impl Fn(&CheckpointOffsets) -> K,
-    ) -> Option<u64> {
-        let mut digest = 0_u64;
-        for partition in self.registry.in_dir(dir.id) {
-            // It may have moved just now.
-            let Some((_, offsets)) = partition.refresh_checkpoint().filter(|(of, _)| *of == dir.id) else { continue };
-            let mut line = DefaultHasher::new();
-            (partition.id, key(&offsets)).hash(&mut line);
-            // The same in any order of the lines.
-            digest = digest.wrapping_add(line.finish());
+    /// Brings the lines of the partitions that have changed up to date, and writes them.
+    fn refresh(&self, dir: &LogDir, written: WrittenDepartures, files: &CheckpointFiles) -> WrittenDepartures {
+        let changed = self.registry.take_listed_in(files.pass, dir.id);
+        changed.iter().for_each(|partition| partition.refresh_checkpoint());
+        if dir.failure().is_some() {
+            return None;
         }
-        if written == Some(digest) || dir.failure().is_some() {
-            return written;
-        }
-        match self.write(dir, &write) {
-            Ok(()) => Some(digest),
+        match self.write_changed(dir, &changed, written, files) {
+            Ok(departures) => Some(departures),
             Err(error) => {
                 tracing::error!(event = "disk.checkpoint_failed", %error, "a checkpoint was not written");
-                written
+                None
             }
         }
+    }
+
+    /// Writes the files in which the lines of these partitions differ. It collects the lines of all logs only the first time, after a
+    /// failure, and after a log has left. Returns the number of departures that the files now reflect.
+    fn write_changed(
+        &self,
+        dir: &LogDir,
+        changed: &[Arc<Partition>],
+        written: WrittenDepartures,
+        files: &CheckpointFiles,
+    ) -> Result<u64, StorageError> {
+        let departures = self.registry.passes.departures.load(Ordering::Acquire) + self.found.line_changes();
+        if written == Some(departures) {
+            let _order = dir.order_checkpoints();
+            let lines = Vec::from_iter(changed.iter().filter_map(|partition| partition.saved_checkpoint(dir)));
+            if (files.update)(&self.dirs, dir, &lines)? {
+                return Ok(departures);
+            }
+        }
+        self.write(dir, files.write).map(|()| departures)
     }
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_storage::LogDir;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::directory;
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::controller::ControllerChannel;
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionPass};
 use crate::registry::PartitionRegistry;
 
 /// Replicas in one request: a decision of the controller stays small.
@@ -84,8 +85,15 @@ impl ReplicaDirectories {
 
     /// Reports replicas whose logs have ended by themselves, in a sound directory, while others are in sync: one of those is to
     /// lead. The log is opened again (`reopening`), or made anew out of the ISR.
-    pub fn report_ended_logs(&self, dir: Uuid) {
-        for partition in self.registry.in_dir(dir) {
+    pub fn report_ended_logs(&self, dir: &LogDir) {
+        // A log may end without the lock of its partition, which is then not listed.
+        if dir.findings.take_ended_log() {
+            for partition in self.registry.in_dir(dir.id).iter().filter(|partition| partition.has_lost_log()) {
+                partition.list_for(PartitionPass::EndedLogs);
+                partition.list_for(PartitionPass::Tidying);
+            }
+        }
+        for partition in self.registry.needing_in(PartitionPass::EndedLogs, dir.id, Partition::has_lost_log) {
             if partition.has_lost_log() && self.registry.is_in_sync_with_others(partition.id) {
                 self.report(partition.id, directory::LOST);
             }

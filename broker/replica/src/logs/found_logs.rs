@@ -5,6 +5,7 @@
 //! compared by topic id.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_broker_core::log_source::{ClosedLog, Suspicion};
 use odradek_broker_storage::{LoadRequest, Log, LogDir, LogLocation, PartitionCheckpoint};
@@ -24,6 +25,8 @@ pub struct FoundLogs {
     suspicions: Mutex<HashMap<TopicIdPartition, Suspicion>>,
     /// Strays that are back in place to compete for the leadership, and not open yet.
     adopted: Mutex<BTreeSet<TopicIdPartition>>,
+    /// Rises after a change of [`FoundLogs::checkpoints`] that no partition's own line makes up for.
+    line_changes: AtomicU64,
 }
 
 fn is_of(request: &LoadRequest, topic_id: TopicId) -> bool {
@@ -90,6 +93,7 @@ impl FoundLogs {
 
     pub fn add_closed(&self, request: LoadRequest) {
         self.unopened.lock().entry(request.location.partition.clone()).or_default().push(request);
+        self.note_line_change();
     }
 
     /// The partition's logs that are not open. A log of another topic of this name is none of them.
@@ -116,6 +120,7 @@ impl FoundLogs {
     /// The name's logs are open or set aside.
     pub fn remove_closed(&self, name: &TopicPartition) {
         self.unopened.lock().remove(name);
+        self.note_line_change();
     }
 
     /// Forgets the closed logs of a partition that is gone.
@@ -126,6 +131,7 @@ impl FoundLogs {
         if requests.is_empty() {
             unopened.remove(name);
         }
+        self.note_line_change();
     }
 
     /// Looks at the partition's closed logs again: people may have mended a damaged one, or taken a copy away.
@@ -200,6 +206,14 @@ impl FoundLogs {
         lines
     }
 
+    pub fn line_changes(&self) -> u64 {
+        self.line_changes.load(Ordering::Acquire)
+    }
+
+    fn note_line_change(&self) {
+        self.line_changes.fetch_add(1, Ordering::Release);
+    }
+
     fn checkpoint(&self, log: &Log) -> PartitionCheckpoint {
         let mut line = log.checkpoint();
         let id = TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition };
@@ -238,6 +252,7 @@ impl FoundLogs {
             strays.extend(requests.extract_if(.., |request| !is_ours(name, request.topic_id)));
         }
         unopened.retain(|_, requests| !requests.is_empty());
+        self.note_line_change();
         strays
     }
 }

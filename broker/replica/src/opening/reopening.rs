@@ -16,7 +16,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_node::world::{DiskWork, Lane};
 
 use super::LogOpener;
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionPass};
 
 /// Between two comparisons, unless the broker has very many partitions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,16 +28,19 @@ impl LogOpener {
             self.world.sleep(LOOK_INTERVAL.max(self.registry.pass_interval())).await;
             let now = self.world.instant();
             self.attempts.retain(|id| self.registry.get(id).is_some());
-            let reopen_if_due = |partition: &Arc<Partition>| {
-                let is_due = || !active(Bug::ClosedLogStaysClosed) && self.attempts.begin(partition.id, now);
-                if partition.is_to_be_reopened() && is_due() {
-                    let lane = Lane { work: DiskWork::Open, disk: self.store.found.dir_of(partition) };
+            let reopen_if_due = |id| {
+                let offline = self.registry.if_needing(PartitionPass::Reopening, id, Partition::may_be_offline);
+                let is_due = || !active(Bug::ClosedLogStaysClosed) && self.attempts.begin(id, now);
+                if let Some(partition) = offline
+                    && partition.is_to_be_reopened()
+                    && is_due()
+                {
+                    let lane = Lane { work: DiskWork::Open, disk: self.store.found.dir_of(&partition) };
                     let opener = self.clone();
-                    let partition = partition.clone();
                     self.world.disk.execute(lane, Box::new(move || opener.try_to_reopen(&partition)));
                 }
             };
-            self.registry.visit_all(reopen_if_due).await;
+            self.registry.visit_listed(PartitionPass::Reopening, reopen_if_due).await;
         }
     }
 

@@ -126,11 +126,7 @@ impl Partition {
         }
     }
 
-    fn write_in_place(
-        &self,
-        append: &Append<'_>,
-        now: Now,
-    ) -> (MutexGuard<'_, PartitionState>, Result<AppendInfo, AppendFailure>) {
+    fn write_in_place(&self, append: &Append<'_>, now: Now) -> (StateGuard<'_>, Result<AppendInfo, AppendFailure>) {
         let mut guard = self.lock_end_as_leader();
         let appended = guard.check_append(append).and_then(|epoch| {
             let log = guard.log.as_mut().ok_or_else(|| AppendFailure::Refused(ErrorCode::KafkaStorageError.into()))?;
@@ -140,11 +136,7 @@ impl Partition {
     }
 
     /// As [`Partition::write_in_place`], on a thread that may wait: others read the partition meanwhile.
-    fn write_large(
-        &self,
-        append: &Append<'_>,
-        now: Now,
-    ) -> (MutexGuard<'_, PartitionState>, Result<AppendInfo, AppendFailure>) {
+    fn write_large(&self, append: &Append<'_>, now: Now) -> (StateGuard<'_>, Result<AppendInfo, AppendFailure>) {
         let batch = CheckedBatch::with_records(append.records, append.origin, &self.log_config(), now.wall);
         let mut guard = self.lock_end_as_leader();
         let begun = guard.check_append(append).and_then(|epoch| {

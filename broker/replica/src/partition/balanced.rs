@@ -29,7 +29,6 @@ impl Partition {
         let log = inner.log.as_ref()?;
         let leads_durable = matches!(inner.role, Role::Leader(_)) && inner.config.is_durable();
         Some(LogSample {
-            at: self.id,
             directory: log.log_dir().id,
             bytes: log.size_bytes(),
             is_in_sync: inner.registration.isr.contains(&local),

@@ -9,9 +9,28 @@ impl Partition {
     pub(super) fn save(&self, log: &Log) {
         let mut saved = self.saved.lock();
         let offsets = log.checkpoint_offsets();
-        match &mut *saved {
-            Some((dir, saved)) if Arc::ptr_eq(dir, log.log_dir()) => *saved = offsets,
-            saved => *saved = Some((log.log_dir().clone(), offsets)),
+        let is_same_start = match &mut *saved {
+            Some((dir, saved)) if Arc::ptr_eq(dir, log.log_dir()) => {
+                std::mem::replace(saved, offsets).log_start == offsets.log_start
+            }
+            saved => {
+                self.note_departure(saved.replace((log.log_dir().clone(), offsets)));
+                false
+            }
+        };
+        if !is_same_start {
+            self.list_for(PartitionPass::LogStarts);
+        }
+    }
+
+    /// The log that was here has no line in the checkpoints any more.
+    pub fn forget_checkpoint(&self) {
+        self.note_departure(self.saved.lock().take());
+    }
+
+    fn note_departure(&self, former: Option<SavedOffsets>) {
+        if former.is_some() {
+            self.inner.lists.departures.fetch_add(1, Ordering::Release);
         }
     }
 
@@ -50,14 +69,12 @@ impl Partition {
         Some(PartitionCheckpoint::of(self.name.clone(), offsets))
     }
 
-    /// Brings the line up to date with the log. Returns it, with the id of the directory.
-    pub fn refresh_checkpoint(&self) -> Option<(Uuid, CheckpointOffsets)> {
+    /// Brings the line up to date with the log.
+    pub fn refresh_checkpoint(&self) {
         let inner = self.inner.lock();
         if let Some(log) = inner.log.as_ref().filter(|_| !inner.is_being_cut()) {
             self.save(log);
         }
-        drop(inner);
-        self.saved().map(|(dir, offsets)| (dir.id, offsets))
     }
 
     /// Whether the checkpoints of this directory have to be written before anything is appended here.

@@ -46,8 +46,24 @@ impl Partition {
         CleaningHold(self)
     }
 
+    /// Leaves a sound partition unchanged, so that the passes over partitions take no notice.
     pub fn dirtiness(&self, now: Timestamp) -> Result<Dirtiness, CleanError> {
-        let (view, cleaned_to, was_reset, needs_flush) = self.with_compacted_log(|log| {
+        let is_outside =
+            |log: &Log| log.cleaned_to().is_some_and(|at| !(log.log_start()..=log.log_end()).contains(&at));
+        let needs_reset = self.inner.lock().log.as_ref().is_some_and(is_outside);
+        let was_reset = needs_reset && self.reset_cleaned_to()?;
+        let (view, cleaned_to, needs_flush) = {
+            let inner = self.lock_end();
+            let log = inner.log.as_ref().filter(|_| inner.serves_compacted()).ok_or(CleanError::Superseded)?;
+            (log.view(), log.cleaned_to(), log.recovery_point() < log.active_segment_base())
+        };
+        let dirt = self.settle_cleaning(&view, dirt(&view, cleaned_to, now))?;
+        Ok(Dirtiness { dirt, was_reset, needs_flush })
+    }
+
+    /// Returns whether the cleaner's checkpoint was not within the log.
+    fn reset_cleaned_to(&self) -> Result<bool, CleanError> {
+        self.with_compacted_log(|log| {
             let reset = log.reset_cleaned_to();
             // With both policies retention takes the front away, clean or not.
             if let Some(from) = reset.filter(|from| *from > log.log_end() || !log.config().cleanup_delete) {
@@ -58,11 +74,8 @@ impl Partition {
                     "the cleaner's checkpoint is not within the log: it is set to the log's start"
                 );
             }
-            let needs_flush = log.recovery_point() < log.active_segment_base();
-            Ok((log.view(), log.cleaned_to(), reset.is_some(), needs_flush))
-        })?;
-        let dirt = self.settle_cleaning(&view, dirt(&view, cleaned_to, now))?;
-        Ok(Dirtiness { dirt, was_reset, needs_flush })
+            Ok(reset.is_some())
+        })
     }
 
     /// The bytes that are yet to be cleaned.
@@ -143,7 +156,7 @@ impl Partition {
     ) -> Result<T, CleanError> {
         let mut guard = self.lock_end();
         let inner = &mut *guard;
-        let serves = matches!(inner.role, Role::Leader(_) | Role::Follower(_)) && inner.config.log.cleanup_compact;
+        let serves = inner.serves_compacted();
         let Some(log) = inner.log.as_mut().filter(|_| serves) else { return Err(CleanError::Superseded) };
         let result = work(log, &mut inner.role);
         self.save(log);
@@ -157,6 +170,10 @@ impl Partition {
 }
 
 impl PartitionState {
+    fn serves_compacted(&self) -> bool {
+        matches!(self.role, Role::Leader(_) | Role::Follower(_)) && self.config.log.cleanup_compact
+    }
+
     /// The offset that this leader tells a follower which may lack forgotten deletions.
     pub(super) fn screen_follower(&mut self, fetch: &FollowerFetch) -> Option<Offset> {
         let (Role::Leader(leader), Some(log)) = (&mut self.role, &self.log) else { return None };

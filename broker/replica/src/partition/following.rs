@@ -185,7 +185,7 @@ impl Partition {
         fetched_from: FetchedFrom,
         batches: &ReplicatedBatches<'_>,
         now: Now,
-    ) -> Result<(MutexGuard<'_, PartitionState>, Option<WrittenAhead>), FollowError> {
+    ) -> Result<(StateGuard<'_>, Option<WrittenAhead>), FollowError> {
         let mut guard = self.lock_end();
         let is_owed = guard.checkpoint_owed;
         let (log, _) = guard.follower_log(following)?;

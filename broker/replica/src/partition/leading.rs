@@ -1,5 +1,6 @@
 //! The role of a replica: changes by the metadata, and the effects of the leader's decisions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::time::Instant;
@@ -57,12 +58,33 @@ impl Partition {
         inner.registration.isr.contains(&local).then(|| log.high_watermark())
     }
 
+    /// Whether any of these brokers has a replica.
+    pub fn has_replica_among(&self, brokers: &BTreeSet<BrokerId>) -> bool {
+        self.inner.lock().registration.replicas.iter().any(|replica| brokers.contains(replica))
+    }
+
+    /// Whether [`Partition::tick`] may have something to do before the partition changes again.
+    pub fn needs_ticks(&self) -> bool {
+        let inner = self.inner.lock();
+        matches!(&inner.role, Role::Leader(leader) if !leader.is_at_rest() || inner.restored_epoch.is_some())
+    }
+
     /// Looks for members of the ISR that lag.
     pub fn tick(&self, context: PartitionContext<'_>) -> PartitionEffects {
         let mut inner = self.inner.lock();
         let mut effects = inner.lead(|leader| leader.on_tick(context.image, context.now.instant));
         inner.abort_interrupted(context, &mut effects);
         effects
+    }
+
+    /// Whether [`Partition::try_problems`] may find the replica offline or an active broker lagging, before the partition changes
+    /// again. `true` without waiting if the partition's lock is taken.
+    pub(crate) fn may_have_problems(&self, image: &Image) -> bool {
+        self.inner.try_lock().is_none_or(|inner| match &inner.role {
+            Role::Offline(_) => true,
+            Role::Leader(leader) => leader.followers_behind().any(|follower| image.is_active(follower)),
+            Role::Opening | Role::Follower(_) | Role::Gone { .. } => false,
+        })
     }
 
     /// Passes each problem of this replica to `found`. Returns `false` without waiting if the partition's lock is taken.

@@ -40,6 +40,14 @@ impl Partition {
         self.inner.lock().log.as_ref().is_some_and(|log| log.failure().is_some() && log.log_dir().failure().is_none())
     }
 
+    /// Whether the partition has memory to give back, a transaction that may hang, or a failure of its log that it has not noticed.
+    pub fn needs_tidying(&self) -> bool {
+        let inner = self.inner.lock();
+        let is_offline = matches!(inner.role, Role::Offline(_));
+        let needs_care = |log: &Log| if log.failure().is_some() { !is_offline } else { log.is_in_use() };
+        inner.cold_readers.is_some() || inner.log.as_ref().is_some_and(needs_care)
+    }
+
     /// Returns whether the log, which could not be opened for lack of room, is to be opened again.
     pub fn try_again(&self) -> bool {
         let mut inner = self.inner.lock();
@@ -77,7 +85,7 @@ impl Partition {
         if let Some(registration) = moved {
             inner.registration = registration.clone();
         }
-        *self.saved.lock() = None;
+        self.forget_checkpoint();
         let error = inner.refusal().code;
         let wake = inner.drain(error);
         (inner.log.take(), was_opening, wake)
@@ -86,6 +94,14 @@ impl Partition {
     /// Runs an upkeep operation on the open log, on the disk pool. A storage error takes the partition offline.
     pub fn with_log<T>(&self, work: impl FnOnce(&mut Log) -> Result<T, LogError>) -> Option<T> {
         self.with_log_and(|_| (), |log, ()| work(log))
+    }
+
+    /// As [`Partition::with_log`], for work that only gives memory back. The periodic passes take no notice, unless it fails.
+    pub fn tidy_log(&self, work: impl FnOnce(&mut Log) -> Result<(), LogError>) {
+        let result = self.lock_end().unlisted().log.as_mut().map(work);
+        if let Some(failed @ Err(_)) = result {
+            self.with_log(|_| failed);
+        }
     }
 
     /// As [`Partition::with_log`], with a `fact` about the partition at the same moment.

@@ -28,19 +28,19 @@ impl PartitionState {
 
 impl Partition {
     /// As [`Partition::lock`], once no other change of the log's end is under way.
-    pub(super) fn lock_end(&self) -> MutexGuard<'_, PartitionState> {
+    pub(super) fn lock_end(&self) -> StateGuard<'_> {
         self.wait_for_end(self.inner.lock())
     }
 
     /// As [`Partition::lock_end`], to append as the leader. It does not wait if the append will be refused.
-    pub(super) fn lock_end_as_leader(&self) -> MutexGuard<'_, PartitionState> {
+    pub(super) fn lock_end_as_leader(&self) -> StateGuard<'_> {
         self.check_files();
         let inner = self.inner.lock();
         if matches!(inner.role, Role::Leader(_)) && !inner.is_mirrored() { self.wait_for_end(inner) } else { inner }
     }
 
-    fn wait_for_end<'a>(&self, mut inner: MutexGuard<'a, PartitionState>) -> MutexGuard<'a, PartitionState> {
-        self.end_is_free.wait_while(&mut inner, |inner| inner.end != LogEnd::Free);
+    fn wait_for_end<'a>(&self, mut inner: StateGuard<'a>) -> StateGuard<'a> {
+        inner.wait_while(&self.end_is_free, |inner| inner.end != LogEnd::Free);
         inner
     }
 

@@ -74,7 +74,8 @@ impl Partition {
 
     /// Forgets readers far behind that have not fetched for a while.
     pub fn forget_cold_readers(&self, now: Instant) {
-        let mut inner = self.inner.lock();
+        let mut guard = self.inner.lock();
+        let inner = guard.unlisted();
         if let Some(readers) = &mut inner.cold_readers {
             readers.forget_idle(now);
             if readers.is_empty() {
@@ -91,7 +92,7 @@ impl Partition {
 
 impl PartitionState {
     /// Subscribes a fetch set that reads. Returns whether it is idle: whether it has read all there is. A follower
-    /// outside of the ISR never is, as each of its fetches may let it in.
+    /// outside of the ISR is not before its admission is proposed, as each of its fetches may let it in.
     fn subscribe(
         &mut self,
         subscription: Subscription<'_>,
@@ -100,7 +101,7 @@ impl PartitionState {
         result: &FetchResult,
     ) -> bool {
         let is_member = params.replica.is_none_or(|(replica, _)| match &self.role {
-            Role::Leader(leader) => leader.isr().contains(&replica),
+            Role::Leader(leader) => leader.is_in_maximal_isr(replica),
             _ => false,
         });
         let has_all = result.is_empty() && !result.is_urgent() && entry.fetch_offset >= result.bound;

@@ -3,6 +3,11 @@
 use super::*;
 
 impl Partition {
+    /// Whether the partition is offline. `true` while it is locked by others.
+    pub fn may_be_offline(&self) -> bool {
+        self.inner.try_lock().is_none_or(|inner| matches!(inner.role, Role::Offline(_)))
+    }
+
     /// Whether the log could not be opened, or has ended by itself. `false` while the partition is locked by others.
     pub fn is_to_be_reopened(&self) -> bool {
         self.inner.try_lock().is_some_and(|inner| inner.is_offline_alone())
@@ -24,11 +29,6 @@ impl Partition {
         let log = inner.log.take()?;
         inner.role = Role::Opening;
         Some(log)
-    }
-
-    /// The log that was here has no line in the checkpoints any more.
-    pub fn forget_checkpoint(&self) {
-        *self.saved.lock() = None;
     }
 }
 

@@ -5,9 +5,9 @@
 //!
 //! The set subscribes to the partitions that it reads. A partition that has been read to its end is *idle*: its next
 //! event (an append, another high watermark or log start, a change of role or ISR) notifies the set, which then reads
-//! it again. A partition that may have more (records beyond the limits of a response, a follower outside of the ISR,
-//! whose every fetch counts) stays in the set's queue instead. The last read of a partition
-//! that is neither idle nor queued has failed, and the next request looks it up again (`fetch_session`).
+//! it again. A partition that may have more (records beyond the limits of a response, a follower that has yet to qualify
+//! for the ISR, whose every fetch counts) stays in the set's queue instead. The last read of a partition that is neither
+//! idle nor queued has failed, and the next request looks it up again (`fetch_session`).
 //!
 //! **No event is lost.**
 //! 1. A partition is read and becomes idle under one hold of its lock, and notifies under that lock: an event comes

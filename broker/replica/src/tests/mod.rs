@@ -14,6 +14,7 @@ mod handovers;
 mod long_polls;
 mod moves;
 mod nearest;
+mod passes;
 mod recreation;
 mod reopening;
 mod repair;

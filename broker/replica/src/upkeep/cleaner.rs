@@ -188,10 +188,10 @@ impl LogCleaner {
         let _one_at_a_time = self.choosing.lock();
         self.schedule.lock().retain(|id| self.registry.get(id).is_some());
         let now = Now { wall: self.registry.deletion_time(), ..self.world.now() };
-        let all = self.registry.all();
+        let all = self.registry.compacted();
         let mut dirtiest: Option<(Dirt, &Arc<Partition>)> = None;
         let mut ratio_max: f64 = 0.0;
-        for partition in all.iter() {
+        for partition in &all {
             if !partition.is_cleanable() || !self.schedule.lock().is_free(partition.id, now.instant) {
                 continue;
             }
@@ -373,7 +373,7 @@ impl LogCleaner {
         let now = self.registry.deletion_time();
         let mut claims = Vec::new();
         let mut expired = Vec::new();
-        for partition in self.registry.all().iter() {
+        for partition in &self.registry.compacted() {
             // A log that is being cleaned has its turn after that.
             let Some(claim) = partition.is_compacted().then(|| CleaningClaim::take(self, partition)).flatten() else {
                 continue;

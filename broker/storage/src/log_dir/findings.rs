@@ -1,4 +1,4 @@
-//! What the logs of a directory have found, until the broker acts on it: tails for the ledger, and places that may be damaged.
+//! What the logs of a directory have found, until the broker acts on it: tails for the ledger, failed logs, and places that may be damaged.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +16,7 @@ const SUSPICIONS_MAX: usize = 100_000;
 #[derive(Default)]
 pub struct LogFindings {
     has_new_tail: AtomicBool,
+    has_ended_log: AtomicBool,
     suspicions: Mutex<BTreeSet<(TopicPartition, Offset)>>,
     on_suspicion: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -28,6 +29,15 @@ impl LogFindings {
     /// Whether a log has kept a tail since the last call.
     pub fn take_new_tail(&self) -> bool {
         self.has_new_tail.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_ended_log(&self) {
+        self.has_ended_log.store(true, Ordering::Release);
+    }
+
+    /// Whether a log has ended by itself since the last call.
+    pub fn take_ended_log(&self) -> bool {
+        self.has_ended_log.swap(false, Ordering::Acquire)
     }
 
     /// Sets a hook that is called with each suspicion, possibly under a partition's lock. Later hooks are ignored.

@@ -5,7 +5,7 @@
 //! ([`LogDirs::create`]). This removes the lines of all other missing logs as well: thousands of deletions cause one rewrite.
 //! Kafka rewrites the files with each deletion.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use odradek_common::fs::OpenMode;
@@ -14,7 +14,9 @@ use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicPartition};
 
 use super::LogDirs;
-use crate::checkpoints::{self, CLEANED_TO, FILES, HIGH_WATERMARKS, LOG_STARTS, PartitionCheckpoint, RECOVERY_POINTS};
+use crate::checkpoints::{
+    self, CLEANED_TO, FILES, HIGH_WATERMARKS, LOG_STARTS, OffsetLines, PartitionCheckpoint, RECOVERY_POINTS,
+};
 use crate::error::StorageError;
 use crate::log_dir::LogDir;
 use crate::names::{parse_future, parse_partition};
@@ -51,8 +53,8 @@ impl LogDirs {
             unlisted.retain(|partition, _| present.contains(partition));
         }
         let listed = logs.iter().filter_map(|log| Some((&log.partition, log.log_start?)));
-        let lines = Vec::from_iter(listed.chain(unlisted.iter().map(|(partition, start)| (partition, *start))));
-        self.replace_lines(dir, LOG_STARTS, &lines)
+        let lines = listed.chain(unlisted.iter().map(|(partition, start)| (partition, *start)));
+        self.replace_lines(dir, LOG_STARTS, OffsetLines::new(lines, true))
     }
 
     /// Writes only the recovery points, for truncations.
@@ -60,7 +62,7 @@ impl LogDirs {
         self.write_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))
     }
 
-    /// Writes only the high watermarks, every `replica.high.watermark.checkpoint.interval.ms`.
+    /// Writes only the high watermarks.
     pub fn write_high_watermarks(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {
         self.write_checkpoint(dir, HIGH_WATERMARKS, logs, |log| Some(log.high_watermark))
     }
@@ -70,6 +72,43 @@ impl LogDirs {
         self.write_checkpoint(dir, CLEANED_TO, logs, |log| log.cleaned_to)
     }
 
+    /// As [`LogDirs::write_high_watermarks`], with only the logs that may have changed since. Nothing is written if none has.
+    /// Returns `false` if the other lines are not known: then write those of all logs.
+    pub fn update_high_watermarks(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
+        self.update_checkpoint(dir, HIGH_WATERMARKS, logs, |log| Some(log.high_watermark))
+    }
+
+    /// As [`LogDirs::update_high_watermarks`], for the log starts.
+    pub fn update_log_starts(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
+        self.update_checkpoint(dir, LOG_STARTS, logs, |log| log.log_start)
+    }
+
+    /// As [`LogDirs::update_high_watermarks`], for all files.
+    pub fn update_all_checkpoints(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
+        Ok(self.update_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))?
+            && self.update_high_watermarks(dir, logs)?
+            && self.update_log_starts(dir, logs)?
+            && self.update_checkpoint(dir, CLEANED_TO, logs, |log| log.cleaned_to)?)
+    }
+
+    fn update_checkpoint(
+        &self,
+        dir: &LogDir,
+        name: &str,
+        logs: &[PartitionCheckpoint],
+        offset: impl Fn(&PartitionCheckpoint) -> Option<Offset>,
+    ) -> Result<bool, StorageError> {
+        dir.check()?;
+        let known = dir.checkpoint_lines.lock().take(name);
+        let Some(mut lines) = known.filter(|lines| lines.is_complete) else { return Ok(false) };
+        if lines.update(&logs.iter().map(|log| (&log.partition, offset(log))).collect()) {
+            self.replace_lines(dir, name, lines)?;
+        } else {
+            dir.checkpoint_lines.lock().set(name, lines);
+        }
+        Ok(true)
+    }
+
     fn write_checkpoint(
         &self,
         dir: &LogDir,
@@ -77,18 +116,18 @@ impl LogDirs {
         logs: &[PartitionCheckpoint],
         offset: impl Fn(&PartitionCheckpoint) -> Option<Offset>,
     ) -> Result<(), StorageError> {
-        let lines: Vec<_> = logs.iter().filter_map(|log| Some((&log.partition, offset(log)?))).collect();
-        self.replace_lines(dir, name, &lines)
+        let lines = logs.iter().filter_map(|log| Some((&log.partition, offset(log)?)));
+        self.replace_lines(dir, name, OffsetLines::new(lines, true))
     }
 
-    fn replace_lines(&self, dir: &LogDir, name: &str, lines: &[(&TopicPartition, Offset)]) -> Result<(), StorageError> {
+    fn replace_lines(&self, dir: &LogDir, name: &str, lines: OffsetLines) -> Result<(), StorageError> {
         dir.check()?;
         let path = dir.path.join(name);
         // After a failure, the old or the new file may exist.
-        dir.checkpoint_lines.lock().forget(name);
-        let written = dir.calls.syncs.count(|| checkpoints::write_offsets(&*self.fs, &path, lines.iter().copied()));
+        dir.checkpoint_lines.lock().take(name);
+        let written = dir.calls.syncs.count(|| checkpoints::write_lines(&*self.fs, &path, &lines));
         dir.guard("writing", || path.clone(), written)?;
-        dir.checkpoint_lines.lock().set(name, lines.iter().map(|(partition, _)| *partition));
+        dir.checkpoint_lines.lock().set(name, lines);
         Ok(())
     }
 
@@ -107,7 +146,7 @@ impl LogDirs {
             };
             let lines = self.read_lines(dir, &dir.path.join(name))?;
             let kept = lines.iter().filter(|(line, _)| *line != partition && present.contains(line));
-            self.replace_lines(dir, name, &kept.map(|(line, offset)| (line, *offset)).collect::<Vec<_>>())?;
+            self.replace_lines(dir, name, OffsetLines::new(kept.map(|(line, offset)| (line, *offset)), false))?;
         }
         Ok(())
     }
@@ -117,16 +156,14 @@ impl LogDirs {
             return Ok(has);
         }
         let lines = self.read_lines(dir, &dir.path.join(name))?;
-        dir.checkpoint_lines.lock().set(name, lines.keys());
+        dir.checkpoint_lines
+            .lock()
+            .set(name, OffsetLines::new(lines.iter().map(|(line, offset)| (line, *offset)), false));
         Ok(lines.contains_key(partition))
     }
 
     /// Treats a damaged file as empty, as a start does.
-    fn read_lines(
-        &self,
-        dir: &LogDir,
-        path: &Path,
-    ) -> Result<std::collections::BTreeMap<TopicPartition, Offset>, StorageError> {
+    fn read_lines(&self, dir: &LogDir, path: &Path) -> Result<BTreeMap<TopicPartition, Offset>, StorageError> {
         let lines = match checkpoints::read_offsets(&*self.fs, path) {
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Ok(Default::default()),
             result => result,
