@@ -22,6 +22,7 @@ const PHRASES: &[(&str, &str)] = &[
     ("topic produce", "produce"),
     ("controllers", "quorum status"),
     ("backup", "cluster backup"),
+    ("apply", "cluster apply"),
     ("tier", "remote"),
 ];
 

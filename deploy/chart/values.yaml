@@ -165,7 +165,14 @@ console:
   nodeSelector: {}
   tolerations: []
 
-# The Job that checks each upgrade and rollback.
+# Topics, ACLs and quotas, which a Job applies after each installation and upgrade. docs/guide/declarative.md has the format.
+apply:
+  # The text of a file for `odradek cluster apply`, as from --set-file apply.file=topics.yaml. "" applies nothing.
+  file: ""
+  # Further flags, as --prune=acls or --yes.
+  flags: []
+
+# The Job that checks each upgrade and rollback, and that of `apply`.
 hook:
   # The wait for each answer of Kubernetes and of the cluster.
   timeoutSeconds: 60

@@ -2,6 +2,7 @@
 
 mod admin_api;
 mod adopt;
+mod apply;
 mod backup;
 mod balance;
 pub mod compat;

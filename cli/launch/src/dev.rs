@@ -3,6 +3,7 @@
 //! `plan` prepares the cluster: `ports` binds its ports, `config` derives its configs, and its files are in `memory_fs` or in a
 //! `directory`. `cluster` runs the nodes on a runtime of their own. This thread waits for `signals` and for the `child`.
 
+mod apply;
 mod args;
 mod child;
 mod cluster;
@@ -22,6 +23,7 @@ use odradek_client::target::dev_socket::DevSocket;
 use odradek_client::target::profiles::ProfileStore;
 use odradek_client::target::{ClusterAddresses, joined};
 use odradek_node::log;
+use odradek_operations::cluster::declared::Declarations;
 use odradek_proto::admin::CreateTopicRequest;
 use odradek_terminal::{Context, output};
 use serde::Serialize;
@@ -64,6 +66,7 @@ async fn run(context: &Context, args: DevArgs) -> Result<(), ClientError> {
             "`odradek dev` starts a cluster of its own; choose its address with --host and --port",
         ));
     }
+    let declared = apply::read(&args)?;
     let inherited = InheritedSettings::read();
     // Before the first other thread starts.
     let mut signals = DevSignals::start(!args.command.is_empty())?;
@@ -72,7 +75,7 @@ async fn run(context: &Context, args: DevArgs) -> Result<(), ClientError> {
     let ready = tokio::select! {
         biased;
         signal = signals.next_stop() => Ok(Some(signal)),
-        ready = wait_until_ready(context, &mut cluster, &addresses, &args.topic) => ready.map(|()| None),
+        ready = wait_until_ready(context, &mut cluster, &addresses, &args.topic, declared.as_ref()) => ready.map(|()| None),
     };
     let status = match (ready, args.command.is_empty()) {
         (Err(error), _) => Err(error),
@@ -129,8 +132,14 @@ async fn wait_until_ready(
     cluster: &mut DevCluster,
     addresses: &ClusterAddresses,
     topics: &[FirstTopic],
+    declared: Option<&Declarations>,
 ) -> Result<(), ClientError> {
     cluster.ready(&[]).await.map_err(failed)?;
+    let mut names = Vec::from_iter(topics.iter().map(|topic| topic.name.clone()));
+    if let Some(declared) = declared {
+        Box::pin(apply::run(context, addresses, declared)).await?;
+        names.extend(declared.topics.keys().cloned());
+    }
     let mut admin = Admin::new(&context.world, addresses.controllers.clone(), context.options.timeout);
     for FirstTopic { name, partitions } in topics {
         let request = CreateTopicRequest { name: name.clone(), partitions: *partitions, ..Default::default() };
@@ -141,7 +150,7 @@ async fn wait_until_ready(
             _ => {}
         }
     }
-    cluster.ready(&topics.iter().map(|topic| topic.name.clone()).collect::<Vec<_>>()).await.map_err(failed)
+    cluster.ready(&names).await.map_err(failed)
 }
 
 /// Reports the cluster, and waits for the request to stop it.

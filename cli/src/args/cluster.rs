@@ -7,12 +7,39 @@ use clap::{Args, Subcommand, ValueEnum};
 pub use odradek_client::backup::BackupPart;
 use odradek_client::text::units::seconds;
 use odradek_common::Uuid;
+pub use odradek_operations::cluster::declared::{OptionalPart, PrunedPart};
 use serde::{Deserialize, Serialize};
 
 use super::ArgError::{self, Expected};
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Create and change topics, ACLs and quotas so that they match YAML files. Never deletes a topic.
+    #[command(after_help = "\
+Examples:
+  odradek cluster apply topics.yaml --dry-run
+  odradek cluster apply teams/ --prune acls,configs
+  odradek cluster apply teams/ --check                  fails if the cluster has drifted from the files
+
+A file:
+  topics:
+    - name: orders
+      partitions: 6
+      configs: { retention.ms: 7d }
+  acls:
+    - { principal: alice, roles: [producer], topics: [orders] }
+  quotas:
+    - { user: alice, producer_byte_rate: 10MiB/s }
+
+Strimzi's KafkaTopic resources are read too. All files are checked before the first change, and the same command resumes an
+interrupted run.")]
+    Apply(ApplyArgs),
+    /// Write the topics, ACLs and quotas as a file for `cluster apply`. The file contains no secrets.
+    #[command(after_help = "\
+Examples:
+  odradek cluster export cluster.yaml
+  odradek cluster export --without acls,quotas")]
+    Export(ExportArgs),
     /// Back up topics, configs, users, ACLs, quotas and committed offsets to a file. The backup contains no records.
     #[command(after_help = "\
 Examples:
@@ -56,6 +83,43 @@ Examples:
   odradek cluster roll --role broker --skip 4 --command ./upgrade-node.sh"
     )]
     Roll(RollArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct ApplyArgs {
+    /// Files in YAML or JSON, or directories of them. `-` is standard input.
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Show the changes and have the cluster validate them, but change nothing.
+    #[arg(long, alias = "validate-only")]
+    pub dry_run: bool,
+    /// Only compare, and exit with 1 if anything would change. This needs no permission to make the changes.
+    #[arg(long, alias = "exit-code")]
+    pub check: bool,
+    /// Also remove what the files do not declare.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub prune: Vec<PrunedPart>,
+    /// Also make the changes that delete records or move keys to other partitions.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Ignore these parts of the files.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub without: Vec<OptionalPart>,
+    /// Reduce a new topic's replication factor if the cluster has too few brokers.
+    #[arg(long)]
+    pub reduce_replicas: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The file to write. Default: standard output.
+    pub file: Option<PathBuf>,
+    /// Leave these parts out.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub without: Vec<OptionalPart>,
+    /// Overwrite the file if it exists.
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -138,6 +138,8 @@ fn effect(command: &Command) -> CommandEffect {
         | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
         Remote(crate::args::remote::RemoteCommand::TakeOver(take_over)) if take_over.execute => CommandEffect::Destroys,
+        Cluster(ClusterCommand::Apply(apply)) if apply.dry_run || apply.check => CommandEffect::Harmless,
+        Cluster(ClusterCommand::Apply(apply)) if apply.yes || !apply.prune.is_empty() => CommandEffect::Destroys,
         Cluster(ClusterCommand::Roll(roll)) if !roll.dry_run => CommandEffect::Destroys,
         Cluster(ClusterCommand::Restore(restore)) if !restore.dry_run => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))
@@ -146,6 +148,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Disk(_) | ReassignCommand::Throttle { .. })
         | Group(GroupCommand::RemoveMembers { .. })
         | Quorum(QuorumCommand::Add(_))
+        | Cluster(ClusterCommand::Apply(_))
         | User(UserCommand::Create { .. } | UserCommand::Password(_))
         | Acl(AclCommand::Grant(_) | AclCommand::Deny(_))
         | Quota(QuotaCommand::Set { .. } | QuotaCommand::Remove { .. })

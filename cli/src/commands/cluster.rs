@@ -1,5 +1,6 @@
 //! `odradek cluster`: the commands that concern all of a cluster.
 
+mod apply;
 mod backup;
 mod diff;
 mod restore;
@@ -13,6 +14,8 @@ use crate::args::cluster::ClusterCommand;
 
 pub async fn execute(context: &Context, command: ClusterCommand) -> Result<(), ClientError> {
     match command {
+        ClusterCommand::Apply(args) => Box::pin(apply::execute(context, args)).await,
+        ClusterCommand::Export(args) => apply::export(context, args).await,
         ClusterCommand::Backup(args) => backup::execute(context, args).await,
         ClusterCommand::Restore(args) => restore::execute(context, args).await,
         ClusterCommand::Diff(source) => diff::execute(context, source).await,

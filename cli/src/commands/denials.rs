@@ -96,6 +96,10 @@ pub fn needed_grant(command: &Command) -> String {
             let secrets = if without.contains(&BackupPart::Secrets) { "" } else { " --operation alter" };
             format!("--observer{secrets} --cluster --topic '*' --group '*'")
         }
+        Command::Cluster(ClusterCommand::Apply(_)) => {
+            "--operation create,alter,alter-configs --cluster --topic '*'".to_owned()
+        }
+        Command::Cluster(ClusterCommand::Export(_)) => "--observer --cluster --topic '*'".to_owned(),
         Command::Cluster(ClusterCommand::Restore(_)) => "--operation all --cluster --topic '*' --group '*'".to_owned(),
         Command::Elect(_) => "--operation alter --cluster --topic '*'".to_owned(),
         Command::Broker(_) | Command::Reassign(_) => "--operation alter,alter-configs --cluster --topic '*'".to_owned(),
@@ -187,6 +191,7 @@ mod tests {
             group delete-offsets g --topic t|config get topic/t|config get brokers|config unset group/g a|txn list|\
             txn describe x|txn fence x|txn find-hanging|broker fence 1|quorum status|elect preferred --all|log-level|\
             user delete a|acl list|quota remove --user a|token create --owner a|cluster backup f|cluster restore f|\
+            cluster apply f|cluster export|\
             cluster diff f --without secrets|cluster roll --dry-run|schema list|schema register t-value f|\
             schema delete s|schema config|schema config s --level full|schema import u";
         for line in lines.split('|') {

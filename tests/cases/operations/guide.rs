@@ -84,6 +84,7 @@ pages! {
     monitoring: "monitoring.md",
     alarms: "alarms.md",
     backups: "backups.md",
+    declarative: "declarative.md",
     migrating: "migrating.md",
 }
 

@@ -263,7 +263,9 @@ fn a_service_manager_learns_that_no_restart_helps() -> anyhow::Result<()> {
 fn the_first_topics_exist_when_the_start_is_announced() -> anyhow::Result<()> {
     let _permit = Permit::take();
     let service = Service::new()?;
-    let variables = "KAFKA_CREATE_TOPICS=orders:3:1,prices:1:1:compact KAFKA_LOG4J_ROOT_LOGLEVEL=ERROR";
+    fs::write(service.dir.path().join("topics.yaml"), "topics: [{name: stock, partitions: 2, replication-factor: 3}]")?;
+    let variables = "KAFKA_CREATE_TOPICS=orders:3:1,prices:1:1:compact KAFKA_LOG4J_ROOT_LOGLEVEL=ERROR \
+                     ODRADEK_APPLY=topics.yaml ODRADEK_APPLY_FLAGS=--reduce-replicas";
     let node = service.start(&format!("{variables} KAFKA_LISTENERS=$LISTENERS exec odradek container"))?;
     wait_for("the announcement", LIMIT, || {
         let log = fs::read_to_string(node.log())?;
@@ -271,6 +273,7 @@ fn the_first_topics_exist_when_the_start_is_announced() -> anyhow::Result<()> {
         Ok(Some(()))
     })?;
     let cli = Cli::bootstrap(&service.address);
+    cli.ok("topic offsets stock --partition 1")?;
     cli.says("topic describe prices", 0, "compact")?;
     cli.ok("topic offsets orders --partition 2").map(drop)
 }

@@ -17,6 +17,7 @@ Variables, as in Apache Kafka's image:
   ODRADEK_LOGGING_FORMAT=json   sets odradek.logging.format
   CLUSTER_ID                    the cluster's id, from `odradek storage random-uuid`
 
+ODRADEK_APPLY=FILE runs `odradek cluster apply FILE` at each start, with the flags in ODRADEK_APPLY_FLAGS.
 Bitnami's KAFKA_CFG_*, its variables of users and key stores, and wurstmeister's KAFKA_CREATE_TOPICS are read too.")]
 pub struct ContainerArgs {
     /// A .properties file, which the variables override [default: /mnt/shared/config/server.properties, if it exists].

@@ -1,8 +1,8 @@
-//! The work beside a container's node: it publishes the node's address, creates the first topics, and announces the start.
+//! The work beside a container's node: it publishes the node's address, applies a file, creates the first topics, and announces the start.
 //!
 //! It reaches the node as any client does, and no failure here ends the node.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Seek, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tracing::Level;
 
 use super::settings::dialed;
 use super::topics::{self, FirstTopic};
-use super::{ContainerSources, health, log};
+use super::{ContainerSources, file_in_memory, health, log};
 
 /// Commands look for this file in their directory and above it. In the image it is a link into the container's /dev/shm.
 const ADDRESS_FILE: &str = "/.odradek/env";
@@ -24,6 +24,8 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// A topic may need brokers that start later.
 const CREATION_INTERVAL: Duration = Duration::from_secs(2);
 const CREATION_TIMEOUT: Duration = Duration::from_secs(600);
+const NOT_APPLIED_EVENT: &str = "container.not_applied";
+const TOPIC_MISSING_EVENT: &str = "container.topic_missing";
 
 /// Lets `odradek` find this node from anywhere in the container. Does nothing outside the image.
 pub fn publish_address(controller: Option<&Properties>, broker: Option<&Properties>) {
@@ -59,20 +61,60 @@ pub async fn run(world: &World, sources: &ContainerSources, broker: &Properties)
     while !health::is_ready(world, broker).await {
         world.sleep((world.instant().saturating_since(began) / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
     }
-    let mut missing = create_all(world, &address, topics::read(sources).0).await;
+    let steps =
+        StartStep::of_file(sources).into_iter().chain(topics::read(sources).0.into_iter().map(StartStep::of_topic));
+    let mut failed = run_all(world, &address, steps.collect()).await;
     announce(config.node_id.0);
-    for (topic, reason) in &missing {
-        let message = format!("topic {} of {} is not created yet: {reason}", topic.name, topics::TOPICS);
-        log(&line(Level::WARN, "container.topic_missing", &message));
+    for (step, reason) in &failed {
+        step.report(Level::WARN, &format!("is not {} yet: {reason}", step.participle()));
     }
     let deadline = world.instant() + CREATION_TIMEOUT;
-    while !missing.is_empty() && world.instant() < deadline {
+    while !failed.is_empty() && world.instant() < deadline {
         world.sleep(CREATION_INTERVAL).await;
-        missing = create_all(world, &address, missing.into_iter().map(|(topic, _)| topic).collect()).await;
+        failed = run_all(world, &address, failed.into_iter().map(|(step, _)| step).collect()).await;
     }
-    for (topic, reason) in &missing {
-        let message = format!("topic {} of {} cannot be created: {reason}", topic.name, topics::TOPICS);
-        log(&line(Level::ERROR, "container.topic_missing", &message));
+    for (step, reason) in &failed {
+        step.report(Level::ERROR, &format!("cannot be {}: {reason}", step.participle()));
+    }
+}
+
+/// A command of `odradek` that is repeated until it succeeds.
+struct StartStep {
+    subject: String,
+    is_file: bool,
+    arguments: Vec<String>,
+}
+
+impl StartStep {
+    fn of_topic(FirstTopic { name, flags }: FirstTopic) -> Self {
+        let words = ["topic", "create", "--if-not-exists"].map(str::to_owned);
+        let subject = format!("topic {name} of {}", topics::TOPICS);
+        Self {
+            subject,
+            is_file: false,
+            arguments: words.into_iter().chain(flags).chain(["--".to_owned(), name]).collect(),
+        }
+    }
+
+    fn of_file(sources: &ContainerSources) -> Option<Self> {
+        let file = sources.variable("ODRADEK_APPLY")?;
+        let flags = sources.variable("ODRADEK_APPLY_FLAGS").unwrap_or_default().split_whitespace();
+        let arguments = ["cluster", "apply"].into_iter().chain(flags).chain(["--", file]).map(str::to_owned).collect();
+        Some(Self { subject: format!("{file} of ODRADEK_APPLY"), is_file: true, arguments })
+    }
+
+    fn participle(&self) -> &'static str {
+        if self.is_file { "applied" } else { "created" }
+    }
+
+    fn report(&self, level: Level, state: &str) {
+        let message = format!("{} {state}", self.subject);
+        log(&match (self.is_file, level) {
+            (true, Level::INFO) => line(Level::INFO, "container.applied", &message),
+            (true, _) => line(level, NOT_APPLIED_EVENT, &message),
+            (false, Level::INFO) => line(Level::INFO, "container.topic_ready", &message),
+            (false, _) => line(level, TOPIC_MISSING_EVENT, &message),
+        });
     }
 }
 
@@ -85,30 +127,29 @@ fn announce(node_id: i32) {
     let _ = io::stdout().write_all(line(Level::INFO, "container.ready", &message).as_bytes());
 }
 
-/// Returns the topics that are still missing, each with the reason.
-async fn create_all(world: &World, address: &HostPort, topics: Vec<FirstTopic>) -> Vec<(FirstTopic, String)> {
-    let mut missing = Vec::new();
-    for topic in topics {
-        match create(world, address, &topic).await {
-            Ok(()) => {
-                let message = format!("topic {} of {} exists", topic.name, topics::TOPICS);
-                log(&line(Level::INFO, "container.topic_ready", &message));
-            }
-            Err(error) => missing.push((topic, error.to_string())),
+/// Returns the steps that have failed, each with the reason.
+async fn run_all(world: &World, address: &HostPort, steps: Vec<StartStep>) -> Vec<(StartStep, String)> {
+    let mut failed = Vec::new();
+    for step in steps {
+        match run_step(world, address, &step).await {
+            Ok(()) => step.report(Level::INFO, if step.is_file { "is applied" } else { "exists" }),
+            Err(error) => failed.push((step, error.to_string())),
         }
     }
-    missing
+    failed
 }
 
 /// Runs the command, which reads `ODRADEK_COMMAND_CONFIG` for a secured listener.
-async fn create(world: &World, address: &HostPort, topic: &FirstTopic) -> io::Result<()> {
+async fn run_step(world: &World, address: &HostPort, step: &StartStep) -> io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["topic", "create", "--if-not-exists", "--timeout=10", "--bootstrap"]).arg(address.to_string());
+    command.args(["--timeout=10", "--bootstrap"]).arg(address.to_string());
     if let Some(settings) = std::env::var_os("ODRADEK_COMMAND_CONFIG").filter(|path| !path.is_empty()) {
         command.arg("--command-config").arg(settings);
     }
-    command.args(&topic.flags).arg("--").arg(&topic.name).env_remove("RUST_LOG");
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    command.args(&step.arguments).env_remove("RUST_LOG");
+    // A pipe that nobody reads would block a command with many lines.
+    let mut errors = file_in_memory("")?;
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors.try_clone()?).spawn()?;
     let status = loop {
         match child.try_wait()? {
             Some(status) => break status,
@@ -118,9 +159,6 @@ async fn create(world: &World, address: &HostPort, topic: &FirstTopic) -> io::Re
     if status.success() {
         return Ok(());
     }
-    let mut reason = String::new();
-    if let Some(mut stderr) = child.stderr.take() {
-        stderr.read_to_string(&mut reason)?;
-    }
-    Err(io::Error::other(reason.trim().replace("odradek: ", "").replace('\n', "; ")))
+    errors.rewind()?;
+    Err(io::Error::other(io::read_to_string(errors)?.trim().replace("odradek: ", "").replace('\n', "; ")))
 }

@@ -50,10 +50,12 @@ pub const PASSWORD_FILES: [(&str, &str); 3] = [
 ];
 
 /// Variables of the command line and the console, which may run in the same container.
-const OF_TOOLS: [&str; 7] = [
+const OF_TOOLS: [&str; 9] = [
     "ODRADEK_ADMIN",
     "ODRADEK_ALARM_SECRET",
     "ODRADEK_ALARM_URL",
+    "ODRADEK_APPLY",
+    "ODRADEK_APPLY_FLAGS",
     "ODRADEK_BOOTSTRAP",
     "ODRADEK_COMMAND_CONFIG",
     "ODRADEK_PROFILE",

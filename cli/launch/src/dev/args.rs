@@ -13,6 +13,7 @@ pub const BROKERS_MAX: u16 = 32;
 Examples:
   odradek dev                                   until Ctrl-C; `odradek` in another terminal finds it
   odradek dev --dir data --topic orders:6       keeps the records for the next start
+  odradek dev --apply topics.yaml               with the topics and quotas of a file
   odradek dev --registry                        with a schema registry
   odradek dev --brokers 3 -- mvn test           for one command, which reads the variable BOOTSTRAP
 
@@ -43,6 +44,9 @@ pub struct DevArgs {
     /// Create this topic unless it exists. Can be repeated.
     #[arg(long, value_name = "NAME[:PARTITIONS]", value_parser = topic)]
     pub topic: Vec<FirstTopic>,
+    /// Apply this file or directory at the start, as `odradek cluster apply --reduce-replicas` does. Can be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub apply: Vec<PathBuf>,
     /// Write the whole log to standard error, not only errors and full storage. RUST_LOG sets its levels.
     #[arg(long, short)]
     pub verbose: bool,

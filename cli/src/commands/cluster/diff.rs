@@ -34,23 +34,24 @@ pub async fn execute(context: &Context, source: BackupSource) -> Result<(), Clie
 }
 
 fn table(differences: &[ItemDifference]) -> Table {
-    let rows = differences.iter().map(|one| {
-        let kind = match one.kind {
-            ItemKind::Topic => "topic",
-            ItemKind::Config => "config",
-            ItemKind::User => "user",
-            ItemKind::Acl => "acl",
-            ItemKind::Quota => "quota",
-            ItemKind::Offsets => "offsets",
-        };
-        let side = |value: &Option<String>, own: ItemChange| match value {
-            Some(value) => value.clone(),
-            None if one.change == own => "exists".to_owned(),
-            None => "-".to_owned(),
-        };
-        let file = side(&one.file, ItemChange::OnlyInFile);
-        let cluster = side(&one.cluster, ItemChange::OnlyInCluster);
-        [kind.to_owned(), one.name.clone(), output::number(one.field.as_ref()), file, cluster]
-    });
-    Table::new(&["KIND", "NAME", "FIELD", "FILE", "CLUSTER"], rows)
+    Table::new(&["KIND", "NAME", "FIELD", "FILE", "CLUSTER"], differences.iter().map(row))
+}
+
+pub(super) fn row(one: &ItemDifference) -> [String; 5] {
+    let kind = match one.kind {
+        ItemKind::Topic => "topic",
+        ItemKind::Config => "config",
+        ItemKind::User => "user",
+        ItemKind::Acl => "acl",
+        ItemKind::Quota => "quota",
+        ItemKind::Offsets => "offsets",
+    };
+    let side = |value: &Option<String>, own: ItemChange| match value {
+        Some(value) => value.clone(),
+        None if one.change == own => "exists".to_owned(),
+        None => "-".to_owned(),
+    };
+    let file = side(&one.file, ItemChange::OnlyInFile);
+    let cluster = side(&one.cluster, ItemChange::OnlyInCluster);
+    [kind.to_owned(), one.name.clone(), output::number(one.field.as_ref()), file, cluster]
 }

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod balance;
 pub mod brokers;
 pub mod configs;
+pub mod declared;
 pub mod discovery;
 pub mod evidence;
 pub mod facts;

@@ -25,26 +25,8 @@ use super::{BrokerClient, ClusterCall};
 
 impl ClusterCall for proto::CreateTopicRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        let assignments = self.assignments.iter().map(|one| CreatableReplicaAssignment {
-            partition_index: one.partition(),
-            broker_ids: one.brokers.clone(),
-            ..Default::default()
-        });
-        let configs = self.configs.iter().map(|(name, value)| CreatableTopicConfig {
-            name: name.into(),
-            value: Some(value.into()),
-            ..Default::default()
-        });
-        let topic = CreatableTopic {
-            name: self.name.as_str().into(),
-            num_partitions: self.partitions.unwrap_or(-1),
-            replication_factor: self.replication_factor.unwrap_or(-1) as i16,
-            assignments: assignments.collect(),
-            configs: configs.collect(),
-            ..Default::default()
-        };
         let request = CreateTopicsRequest {
-            topics: vec![topic],
+            topics: vec![creatable(&self)],
             timeout_ms: brokers.timeout_ms(),
             validate_only: self.validate_only,
             ..Default::default()
@@ -60,6 +42,27 @@ impl ClusterCall for proto::CreateTopicRequest {
             replication_factor: created.replication_factor.into(),
             ..Default::default()
         })
+    }
+}
+
+pub(super) fn creatable(request: &proto::CreateTopicRequest) -> CreatableTopic {
+    let assignments = request.assignments.iter().map(|one| CreatableReplicaAssignment {
+        partition_index: one.partition(),
+        broker_ids: one.brokers.clone(),
+        ..Default::default()
+    });
+    let configs = request.configs.iter().map(|(name, value)| CreatableTopicConfig {
+        name: name.into(),
+        value: Some(value.into()),
+        ..Default::default()
+    });
+    CreatableTopic {
+        name: request.name.as_str().into(),
+        num_partitions: request.partitions.unwrap_or(-1),
+        replication_factor: request.replication_factor.unwrap_or(-1) as i16,
+        assignments: assignments.collect(),
+        configs: configs.collect(),
+        ..Default::default()
     }
 }
 
@@ -91,7 +94,7 @@ impl ClusterCall for proto::CreatePartitionsRequest {
 }
 
 /// Apache Kafka responds before the broker knows of the change, so the next command of a script could miss the partitions.
-async fn await_partitions(brokers: &mut BrokerClient, topic: &str, count: i32) {
+pub(super) async fn await_partitions(brokers: &mut BrokerClient, topic: &str, count: i32) {
     let world = brokers.world.clone();
     let limit = brokers.timeout;
     let visible = async {

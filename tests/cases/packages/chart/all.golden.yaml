@@ -14,6 +14,19 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: ConfigMap
 metadata:
+  name: "shop-odradek-apply"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+data:
+  cluster.yaml: "topics:\n  - { name: 007, partitions: 3 }\n"
+  client.properties: "security.protocol=SSL\nconfig.providers=env\nconfig.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider\nssl.keystore.type=PEM\nssl.keystore.location=${env:KAFKA_SSL_KEYSTORE_LOCATION}\nssl.truststore.type=PEM\nssl.truststore.location=/etc/odradek/tls/ca.pem\n"
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
   name: "shop-odradek-fixed"
   namespace: "kafka"
   labels:
@@ -659,6 +672,71 @@ metadata:
   annotations: {"helm.sh/hook":"pre-upgrade,pre-rollback","helm.sh/hook-delete-policy":"before-hook-creation,hook-succeeded","helm.sh/hook-weight":"-1"}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: shop-odradek-check }
 subjects: [{ kind: ServiceAccount, name: shop-odradek-check, namespace: "kafka" }]
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: "shop-odradek-apply"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 2
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: hook
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: odradek
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      restartPolicy: Never
+      containers:
+        - name: apply
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"50m","memory":"64Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: ["odradek","cluster","apply","/etc/odradek/config/cluster.yaml","--timeout=60","--prune=configs"]
+          env:
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/controller-9000.pem" }
+          volumeMounts:
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+      initContainers:
+        - name: wait
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"50m","memory":"64Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: ["odradek","broker","wait","--count=1","--timeout=1800"]
+          env:
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/controller-9000.pem" }
+          volumeMounts:
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: shop-odradek-apply } }
+        - { name: tls, secret: { secretName: "controllers" } }
 ---
 apiVersion: batch/v1
 kind: Job

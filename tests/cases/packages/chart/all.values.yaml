@@ -36,3 +36,8 @@ external:
 security: { enabled: true, brokerSecret: brokers, controllerSecret: controllers }
 metrics: { annotations: false, podMonitor: { enabled: true, labels: { release: prometheus }, dashboards: [strimzi, confluent] } }
 console: { enabled: true, clientSecret: console, existingClaim: history, flags: ["--url=https://ops.example.org", "--user-header=$(X)"] }
+apply:
+  file: |
+    topics:
+      - { name: 007, partitions: 3 }
+  flags: [--prune=configs]

@@ -297,6 +297,14 @@ def secure_cluster(shop: Installation) -> None:
     shop.change(shop.render(brokers_replicas=1))
     assert [broker["broker_id"] for broker in shop.brokers()] == [0]
 
+    file = "topics: [{name: 007, partitions: 2}]\nacls: [{principal: bob, roles: producer, topics: 007}]"
+    shop.values["apply"] = {"file": file}
+    declared = shop.render(brokers_replicas=1)
+    shop.apply(declared)
+    succeeds, log = shop.hook(declared, "post-upgrade")
+    assert succeeds and "applied 2 changes" in log, log
+    assert "topic 007" in shop.odradek("acl list bob")
+
 
 def main(story: str, directory: str, programs: str, chart: str) -> None:
     shop = Installation(Machine(Path(directory), Path(programs)), chart)

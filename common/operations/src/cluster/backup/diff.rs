@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::backup::BackupPart;
-use odradek_client::backup::contents::{AclEntry, ClusterContents, QuotaEntry, TopicEntry};
+use odradek_client::backup::contents::{AclEntry, ClusterContents, TopicEntry};
 use odradek_client::error::ClientError;
 use odradek_client::text::{self, quote};
+use odradek_common::security::{AclBinding, QuotaEntity};
+use odradek_metadata::quota_entity;
 use serde::Serialize;
 
 use crate::Client;
@@ -54,6 +56,16 @@ pub enum ItemChange {
     Changed,
 }
 
+impl ItemChange {
+    pub(crate) fn between(in_file: bool, in_cluster: bool) -> Self {
+        match (in_file, in_cluster) {
+            (true, true) => Self::Changed,
+            (true, false) => Self::OnlyInFile,
+            (false, _) => Self::OnlyInCluster,
+        }
+    }
+}
+
 pub async fn compare(client: &Client, saved: &ClusterContents) -> Result<Vec<ItemDifference>, ClientError> {
     let running = super::read_counterpart(saved, client, &mut client.controllers("cluster diff").await?).await?;
     let has_placement = !saved.header.without.contains(&BackupPart::Placement);
@@ -92,7 +104,7 @@ fn items(contents: &ClusterContents, has_placement: bool) -> BTreeMap<ItemKey, I
     }
     for quota in &contents.quotas {
         let value = quota.quota().map_or_else(|| quota.value.clone(), |(.., value)| value.to_string());
-        set((ItemKind::Quota, entity_name(quota)), (&quota.key, None), value, false);
+        set((ItemKind::Quota, entity_name(&quota.entity)), (&quota.key, None), value, false);
     }
     for entry in &contents.offsets {
         let kind = if entry.is_share { "share group " } else { "" };
@@ -116,19 +128,30 @@ fn acl_name(
     format!("{permission} {}{from} {operation} on {resource_type} {pattern} {}", quote(principal), quote(resource_name))
 }
 
-fn entity_name(quota: &QuotaEntry) -> String {
+pub(crate) fn name_of_acl(acl: &AclBinding) -> String {
+    acl_name(&AclEntry {
+        permission: acl.permission.to_string(),
+        principal: acl.principal.to_string(),
+        host: acl.host.to_string(),
+        operation: acl.operation.to_string(),
+        resource_type: acl.resource_kind.to_string(),
+        pattern: acl.pattern.to_string(),
+        resource_name: acl.resource_name.to_string(),
+    })
+}
+
+pub(crate) fn name_of_entity(entity: &QuotaEntity) -> String {
+    entity_name(&quota_entity::parts(entity).map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect())
+}
+
+fn entity_name(entity: &BTreeMap<String, Option<String>>) -> String {
     let part = |(kind, name): (&String, &Option<String>)| {
         format!("{kind} {}", name.as_deref().map_or("(default)".to_owned(), quote))
     };
-    quota.entity.iter().rev().map(part).collect::<Vec<_>>().join(", ")
+    entity.iter().rev().map(part).collect::<Vec<_>>().join(", ")
 }
 
 fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, ItemFields>) -> Vec<ItemDifference> {
-    let change = |in_file: bool, in_cluster: bool| match (in_file, in_cluster) {
-        (true, true) => ItemChange::Changed,
-        (true, false) => ItemChange::OnlyInFile,
-        (false, _) => ItemChange::OnlyInCluster,
-    };
     let mut found = Vec::new();
     let none = ItemFields::new();
     for key @ (kind, name) in saved.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
@@ -137,7 +160,7 @@ fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, 
         let new = running.get(key);
         // Configs and quotas are values of their own, and their owner is no item.
         if old.is_some() != new.is_some() && !matches!(kind, ItemKind::Config | ItemKind::Quota) {
-            let change = change(old.is_some(), new.is_some());
+            let change = ItemChange::between(old.is_some(), new.is_some());
             found.push(ItemDifference { kind, name: name.clone(), change, field: None, file: None, cluster: None });
             continue;
         }
@@ -157,7 +180,7 @@ fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, 
             found.push(ItemDifference {
                 kind,
                 name: name.clone(),
-                change: change(old.is_some(), new.is_some()),
+                change: ItemChange::between(old.is_some(), new.is_some()),
                 field,
                 file,
                 cluster,

@@ -19,7 +19,7 @@ use crate::Client;
 use crate::cluster::record_loss::{KeptRecords, PREVIEW_TIMEOUT, RecordLoss};
 use crate::cluster::topics::deleted;
 
-const TIERED: &str = "remote.storage.enable";
+pub(crate) const TIERED: &str = "remote.storage.enable";
 pub(crate) const UNCLEAN: &str = "unclean.leader.election.enable";
 /// The configs of topics that decide which records they accept and keep.
 pub const POLICY_CONFIGS: [&str; 7] =
@@ -283,7 +283,7 @@ pub fn has_policy(values: &ConfigValues, policy: &str) -> bool {
     values.get("cleanup.policy").is_some_and(|list| list.split(',').any(|item| item.trim() == policy))
 }
 
-fn is_on(values: &ConfigValues, name: &str) -> bool {
+pub(crate) fn is_on(values: &ConfigValues, name: &str) -> bool {
     values.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 

@@ -1,0 +1,111 @@
+//! `odradek cluster apply` and `cluster export`.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::path::Path;
+
+use odradek_client::error::ClientError;
+use odradek_client::text::units::config_text;
+use odradek_operations::cluster::backup::diff::{ItemChange, ItemKind};
+use odradek_operations::cluster::declared::{self, ApplyMode, ApplyOptions, ApplyOutcome, Declarations, PlannedChange};
+use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
+use serde::Serialize;
+
+use super::diff;
+use crate::args::cluster::{ApplyArgs, ExportArgs};
+use crate::commands::{Context, question};
+
+#[derive(Serialize)]
+struct ApplyReport<'a> {
+    /// The cluster agreed with the files already.
+    same: bool,
+    #[serde(flatten)]
+    outcome: &'a ApplyOutcome,
+}
+
+#[derive(Serialize)]
+struct ExportReport {
+    file: String,
+    topics: usize,
+}
+
+pub async fn execute(context: &Context, args: ApplyArgs) -> Result<(), ClientError> {
+    let mut declared = Declarations::read(&args.files).map_err(|error| error.report(output::note))?;
+    declared.leave_out(&args.without);
+    declared.notes.iter().for_each(|note| output::note(&format!("warning: {note}")));
+    let mode = match args {
+        ApplyArgs { dry_run: true, .. } => ApplyMode::Validate,
+        ApplyArgs { check: true, .. } => ApplyMode::Compare,
+        ApplyArgs { yes: true, .. } => ApplyMode::ChangeDespiteRisks,
+        _ => ApplyMode::Change,
+    };
+    let options = ApplyOptions { mode, prune: args.prune, reduce_replicas: args.reduce_replicas };
+    let outcome = declared::apply(context, &declared, &options).await.map_err(|error| error.report(output::note))?;
+    outcome.notes.iter().for_each(|note| output::note(&format!("warning: {note}")));
+    let same = outcome.changes.is_empty();
+    output::print_verdict(context.output, &ApplyReport { same, outcome: &outcome }, |_| {
+        let counts = [(declared.topics.len(), "topic"), (declared.acls.len(), "ACL"), (declared.quotas.len(), "quota")];
+        let counts = counts.map(|(count, noun)| counted(count, noun)).join(", ");
+        let table = table(&outcome.changes, context.output);
+        let lost = outcome.loss.iter().flat_map(|loss| question::lost_records(loss, "deletes up to"));
+        let page = Page::from(table.if_empty(format!("the cluster agrees with the files: {counts}"))).lines(lost);
+        page.lines(summary(&outcome, mode))
+    })?;
+    match outcome.risks() {
+        _ if args.check && !same => Err(output::reported()),
+        Some(risks) if mode == ApplyMode::Change => {
+            Err(ClientError::failed(format!("nothing is changed, because {risks}; add --yes if you mean that")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn summary(outcome: &ApplyOutcome, mode: ApplyMode) -> Option<String> {
+    let count = outcome.changes.len();
+    let yes = if outcome.risks().is_some() { ", and with --yes" } else { "" };
+    match mode {
+        _ if count == 0 => None,
+        _ if outcome.applied => Some(format!("applied {}", counted(count, "change"))),
+        ApplyMode::Compare => Some(format!("{} between the cluster and the files", counted(count, "difference"))),
+        ApplyMode::Validate => Some(format!("Nothing is changed yet. Repeat without --dry-run{yes}.")),
+        ApplyMode::Change | ApplyMode::ChangeDespiteRisks => None,
+    }
+}
+
+fn table(changes: &[PlannedChange], format: OutputFormat) -> Table {
+    let row = |PlannedChange { difference, risk }: &PlannedChange| {
+        let action = match difference.change {
+            ItemChange::OnlyInFile if difference.field.is_none() => "create",
+            ItemChange::OnlyInFile | ItemChange::Changed => "set",
+            ItemChange::OnlyInCluster => "remove",
+        };
+        let [kind, name, field, file, cluster] = diff::row(difference);
+        let has_units = format == OutputFormat::Text && difference.kind == ItemKind::Topic;
+        let [file, cluster] =
+            [file, cluster].map(|value| if has_units { config_text(&field, &value).unwrap_or(value) } else { value });
+        [action.to_owned(), kind, name, field, cluster, file, output::number(risk.as_ref())]
+    };
+    Table::new(&["ACTION", "KIND", "NAME", "FIELD", "CLUSTER", "FILE", "RISK"], changes.iter().map(row))
+        .alarms(changes.iter().map(|change| change.risk.is_some()))
+}
+
+pub async fn export(context: &Context, args: ExportArgs) -> Result<(), ClientError> {
+    let exported = declared::export(context, &args.without).await?;
+    exported.notes.iter().for_each(|note| output::note(&format!("warning: {note}")));
+    let Some(path) = args.file.filter(|path| path != Path::new("-")) else {
+        return match context.output {
+            OutputFormat::Json => output::print(context.output, &exported, |_| Page::default()),
+            _ => output::verbatim(&exported.yaml()?),
+        };
+    };
+    let text = exported.yaml()?;
+    let file = OpenOptions::new().write(true).create(true).truncate(true).create_new(!args.force).open(&path);
+    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => ClientError::of_path(&path, "the file exists; replace it with --force"),
+        _ => ClientError::of_path(&path, error),
+    })?;
+    let report = ExportReport { file: path.display().to_string(), topics: exported.topics.len() };
+    output::print(context.output, &report, |report| {
+        Page::of(format!("wrote {} with {}", report.file, counted(report.topics, "topic")))
+    })
+}

@@ -1,0 +1,424 @@
+//! Reads the declarations from files, in Odradek's format and as Strimzi's `KafkaTopic`, and makes each check that needs no cluster.
+//!
+//! A mistake ends only its own entry, so that one run names the mistakes of all files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use odradek_client::access::rights::{self, AccessInputError, AclRights, ResourcePattern};
+use odradek_client::error::ClientError;
+use odradek_client::text::input::read_stream;
+use odradek_client::text::names::{near_misses, suggestion};
+use odradek_client::text::quote;
+use odradek_client::text::units::config_value;
+use odradek_common::config::{ConfigType, topic_definition, topic_definitions};
+use odradek_common::security::{AclPermission, PatternKind, QuotaKey, Resource, ResourceKind};
+use odradek_metadata::quota_entity::{self, CLIENT_ID, IP, USER};
+
+use super::yaml::{self, LineMistake, YamlNode};
+use super::{ApplyError, Declarations, DeclaredTopic, FilePosition};
+use crate::cluster::configs::ConfigOwnerKind;
+use crate::cluster::configs::changes::set_or_delete;
+use crate::cluster::configs::effect::ineffective;
+use crate::cluster::quotas;
+use crate::cluster::topics::changes::internal_contents;
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// An entry stands for the product of its resources, operations and hosts.
+const ACLS_MAX: usize = 200_000;
+const TOPIC_NAME_BYTES_MAX: usize = 249;
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+const STRIMZI_TOPIC: &str = "KafkaTopic";
+/// The keys of an ACL's resources.
+pub(super) const RESOURCE_KEYS: [(&str, ResourceKind); 5] = [
+    ("topics", ResourceKind::Topic),
+    ("groups", ResourceKind::Group),
+    ("transactional-ids", ResourceKind::TransactionalId),
+    ("delegation-tokens", ResourceKind::DelegationToken),
+    ("user-principals", ResourceKind::User),
+];
+
+#[derive(Default)]
+pub(super) struct DeclarationReader {
+    declared: Declarations,
+    mistakes: Vec<ClientError>,
+    /// The name of the file that is being read.
+    file: Arc<str>,
+    visited: BTreeSet<PathBuf>,
+    /// The declared topics, by their names with `_` in place of `.`. Kafka allows only one topic for each.
+    metric_names: BTreeMap<String, String>,
+    has_document: bool,
+}
+
+impl Declarations {
+    /// Reads files, directories with their subdirectories, and standard input for `-`.
+    pub fn read(paths: &[PathBuf]) -> Result<Self, ApplyError> {
+        let mut reader = DeclarationReader::default();
+        for path in paths {
+            if reader.add_path(path) == 0 {
+                reader
+                    .mistakes
+                    .push(ClientError::usage(format!("{} has no .yaml, .yml or .json file", path.display())));
+            }
+        }
+        reader.finish()
+    }
+}
+
+impl DeclarationReader {
+    /// Returns the number of files that the path stands for.
+    fn add_path(&mut self, path: &Path) -> usize {
+        // A file may be named twice, and links may form a circle.
+        if !self.visited.insert(path.canonicalize().unwrap_or_else(|_| path.to_owned())) {
+            return 1;
+        }
+        let is_input = path == Path::new("-");
+        let name = if is_input { "standard input".into() } else { path.to_string_lossy() };
+        let read = if path.is_dir() && !is_input {
+            files_in(path).map(|paths| paths.iter().map(|path| self.add_path(path)).sum::<usize>())
+        } else {
+            read_stream(path, FILE_BYTES_MAX).map(|text| self.add_text(&name, &text)).map(|()| 1)
+        };
+        read.unwrap_or_else(|error| {
+            self.mistakes.push(ClientError::usage(error.message));
+            1
+        })
+    }
+
+    pub(super) fn add_text(&mut self, file: &str, text: &str) {
+        self.file = file.into();
+        match yaml::documents(text) {
+            Ok(documents) if documents.is_empty() => {
+                self.declared.notes.push(format!("{file} is empty"));
+                self.declared.gap = Some(format!("{file} is empty"));
+            }
+            Ok(documents) => self.add_each(&documents, Self::add_document),
+            Err(mistake) => self.refuse(mistake),
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Declarations, ApplyError> {
+        if self.mistakes.is_empty() && !self.has_document {
+            self.mistakes.push(ClientError::usage("the files have no topics, acls or quotas, and no KafkaTopic"));
+        }
+        if self.mistakes.is_empty() { Ok(self.declared) } else { Err(ApplyError::Mistakes(self.mistakes)) }
+    }
+
+    fn add_each(&mut self, nodes: &[YamlNode], add: impl Fn(&mut Self, &YamlNode) -> Result<(), LineMistake>) {
+        for node in nodes {
+            if let Err(mistake) = add(self, node) {
+                self.refuse(mistake);
+            }
+        }
+    }
+
+    fn refuse(&mut self, LineMistake { line, problem }: LineMistake) {
+        self.mistakes.push(FilePosition { file: self.file.clone(), line }.locate(ClientError::usage(problem)));
+    }
+
+    fn position(&self, node: &YamlNode) -> FilePosition {
+        FilePosition { file: self.file.clone(), line: node.line }
+    }
+
+    fn note(&mut self, node: &YamlNode, text: &str) {
+        self.declared.notes.push(format!("{}: {text}", self.position(node)));
+    }
+
+    fn add_document(&mut self, document: &YamlNode) -> Result<(), LineMistake> {
+        if document.get("kind").is_some() {
+            return self.add_resource(document);
+        }
+        let expected = |_| document.mistake("expected the keys topics, acls or quotas, or a KafkaTopic");
+        self.add_each(document.entries().map_err(expected)?, Self::add_section);
+        Ok(())
+    }
+
+    fn add_section(&mut self, section: &YamlNode) -> Result<(), LineMistake> {
+        // As in Compose files, these keys hold anchors.
+        if section.key.starts_with("x-") {
+            return Ok(());
+        }
+        section.check_key(&["topics", "acls", "quotas"])?;
+        self.has_document = true;
+        let add = match section.key.as_str() {
+            "topics" => Self::add_own_topic,
+            "acls" => Self::add_acls,
+            _ => Self::add_quotas,
+        };
+        self.add_each(section.items()?, add);
+        Ok(())
+    }
+
+    /// A resource of Kubernetes.
+    fn add_resource(&mut self, resource: &YamlNode) -> Result<(), LineMistake> {
+        let kind = resource.require("kind")?;
+        match kind.text()? {
+            STRIMZI_TOPIC => return self.add_strimzi_topic(resource),
+            "List" | "KafkaTopicList" => self.add_each(resource.require("items")?.items()?, Self::add_resource),
+            "KafkaUser" => {
+                self.note(kind, "a KafkaUser is skipped; declare its ACLs and quotas under acls and quotas");
+                self.declared.gap = Some(format!("the KafkaUser at {} is not read", self.position(kind)));
+            }
+            // The name of the kind Kafka is a part of the other.
+            other if other != "Kafka" && !near_misses(other, [STRIMZI_TOPIC]).is_empty() => {
+                return Err(kind.unknown("kind", other, &[STRIMZI_TOPIC]));
+            }
+            other => self.note(kind, &format!("a resource of the kind {other} is skipped")),
+        }
+        Ok(())
+    }
+
+    fn add_strimzi_topic(&mut self, resource: &YamlNode) -> Result<(), LineMistake> {
+        resource.check_keys(&["apiVersion", "kind", "metadata", "spec", "status"])?;
+        self.has_document = true;
+        let spec = resource.get("spec");
+        spec.map_or(Ok(()), |spec| spec.check_keys(&["topicName", "partitions", "replicas", "config"]))?;
+        let of_spec = |key: &str| spec?.get(key);
+        let metadata = resource.require("metadata")?;
+        let name = of_spec("topicName").map_or_else(|| metadata.require("name"), Ok)?;
+        let managed = metadata.get("annotations").and_then(|annotations| annotations.get("strimzi.io/managed"));
+        if managed.is_some_and(|managed| managed.meaning().is_ok_and(|text| text == "false")) {
+            self.note(name, &format!("topic {} is skipped, because strimzi.io/managed is false", name.text()?));
+        } else if internal_contents(name.text()?).is_some() {
+            // Strimzi's operator has written resources for these itself.
+            self.note(name, &format!("the internal topic {} is skipped", name.text()?));
+        } else {
+            self.add_topic(name, of_spec("partitions"), of_spec("replicas"), of_spec("config"))?;
+        }
+        Ok(())
+    }
+
+    fn add_own_topic(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
+        entry.check_keys(&["name", "partitions", "replication-factor", "configs"])?;
+        let name = entry.require("name")?;
+        self.add_topic(name, Some(entry.require("partitions")?), entry.get("replication-factor"), entry.get("configs"))
+    }
+
+    fn add_topic(
+        &mut self,
+        named: &YamlNode,
+        partitions: Option<&YamlNode>,
+        factor: Option<&YamlNode>,
+        configs: Option<&YamlNode>,
+    ) -> Result<(), LineMistake> {
+        let name = topic_name(named)?;
+        let mut topic = DeclaredTopic {
+            at: self.position(named),
+            partitions: partitions.map(|node| node.count(i32::MAX)).transpose()?,
+            replication_factor: factor.map(|node| node.count(i16::MAX.into())).transpose()?,
+            configs: BTreeMap::new(),
+            config_lines: BTreeMap::new(),
+        };
+        for config in configs.map(YamlNode::entries).transpose()?.unwrap_or_default() {
+            match topic_config(config) {
+                Ok(value) => {
+                    for unused in
+                        ineffective(ConfigOwnerKind::Topic, &[set_or_delete(&config.key, Some(value.clone()))])
+                    {
+                        let note = unused.to_string();
+                        if !self.declared.notes.contains(&note) {
+                            self.declared.notes.push(note);
+                        }
+                    }
+                    topic.configs.insert(config.key.clone(), value);
+                    topic.config_lines.insert(config.key.clone(), config.line);
+                }
+                Err(mistake) => self.refuse(mistake),
+            }
+        }
+        let first = self.metric_names.entry(name.replace('.', "_")).or_insert_with(|| name.to_owned());
+        if let Some(DeclaredTopic { at, .. }) = self.declared.topics.get(first.as_str()) {
+            return Err(named.mistake(if first.as_str() == name {
+                format!("topic {name} is also declared at {at}")
+            } else {
+                format!("topic {name} collides with {first} at {at}, because . and _ count as the same character")
+            }));
+        }
+        self.declared.topics.insert(name.to_owned(), topic);
+        Ok(())
+    }
+
+    fn add_acls(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
+        let others = ["principal", "roles", "operations", "cluster", "hosts", "permission", "pattern-type"];
+        entry.check_keys(&[&others[..], &RESOURCE_KEYS.map(|(key, _)| key)[..]].concat())?;
+        let principal = parsed(entry.require("principal")?, rights::principal)?;
+        let permission = choice(entry, "permission", [("allow", AclPermission::Allow), ("deny", AclPermission::Deny)])?;
+        let hosts = match entry.get("hosts") {
+            Some(hosts) if hosts.items()?.is_empty() => {
+                return Err(hosts.mistake("hosts is empty; leave it out for all"));
+            }
+            Some(_) => each_parsed(entry, "hosts", rights::host)?,
+            None => vec!["*".to_owned()],
+        };
+        let wanted = acl_rights(entry)?.expand(&acl_patterns(entry)?).map_err(|error| entry.mistake(in_keys(error)))?;
+        if self.declared.acls.len() + wanted.len() * hosts.len() > ACLS_MAX {
+            return Err(
+                entry.mistake(format!("the files have more than {ACLS_MAX} ACLs; use prefixes such as orders*"))
+            );
+        }
+        if !rights::can_match(&principal) {
+            self.note(entry, &format!("no client has a principal of the type of {principal}"));
+        }
+        let at = self.position(entry);
+        for acl in rights::bindings(&wanted, &principal, &hosts, permission.unwrap_or(AclPermission::Allow)) {
+            self.declared.acls.entry(acl).or_insert_with(|| at.clone());
+        }
+        Ok(())
+    }
+
+    fn add_quotas(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
+        let holders = [USER, CLIENT_ID, IP, "default-user", "default-client-id", "default-ip"];
+        let limits = QuotaKey::ALL.map(QuotaKey::name);
+        entry.check_keys(&[&holders[..], &limits[..]].concat())?;
+        let mut parts = Vec::new();
+        for kind in [USER, CLIENT_ID, IP] {
+            let name = entry.get(kind).map(YamlNode::text).transpose()?;
+            let name = name.map(|name| if kind == USER { name.strip_prefix("User:").unwrap_or(name) } else { name });
+            match (name, entry.is_on(&format!("default-{kind}"))?) {
+                (Some(_), true) => return Err(entry.mistake(format!("{kind} and default-{kind} exclude each other"))),
+                (None, false) => {}
+                (name, _) => parts.push((kind, name)),
+            }
+        }
+        let entity = quota_entity::of_parts(parts)
+            .ok_or_else(|| entry.mistake("a quota needs a user, a client-id, both, or only an ip"))?;
+        if limits.iter().all(|key| entry.get(key).is_none()) {
+            return Err(entry.mistake(format!("a quota needs one of {}", limits.join(", "))));
+        }
+        for (key, node) in QuotaKey::ALL.into_iter().filter_map(|key| Some((key, entry.get(key.name())?))) {
+            let limit =
+                quotas::limit(key, node.meaning()?).map_err(|error| node.mistake(format!("{}: {error}", node.key)))?;
+            let at = self.position(node);
+            if let Some((_, first)) = self.declared.quotas.insert((entity.clone(), key), (limit, at)) {
+                return Err(node.mistake(format!("this {} is also declared at {first}", node.key)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The files and subdirectories in the order of their names. Hidden ones belong to git, editors or Kubernetes.
+fn files_in(directory: &Path) -> Result<BTreeSet<PathBuf>, ClientError> {
+    let failed = |error| ClientError::of_path(directory, error);
+    let mut paths = BTreeSet::new();
+    for entry in directory.read_dir().map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        let path = entry.path();
+        let is_known =
+            path.extension().is_some_and(|end| EXTENSIONS.iter().any(|known| end.eq_ignore_ascii_case(known)));
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") && (is_known || path.is_dir()) {
+            paths.insert(path);
+        }
+    }
+    Ok(paths)
+}
+
+fn topic_name(node: &YamlNode) -> Result<&str, LineMistake> {
+    let name = node.text()?;
+    let is_legal = name.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"._-".contains(&letter));
+    if !is_legal || name.len() > TOPIC_NAME_BYTES_MAX || ["", ".", ".."].contains(&name) {
+        let rule = "1 to 249 of the characters a-z, A-Z, 0-9, dot, underscore and hyphen";
+        return Err(node.mistake(format!("{} is not a valid topic name, which has {rule}", quote(name))));
+    }
+    match internal_contents(name) {
+        Some(_) => Err(node.mistake(format!("{name} is an internal topic, which the cluster manages itself"))),
+        None => Ok(name),
+    }
+}
+
+/// The value of a config as the cluster takes it.
+fn topic_config(node: &YamlNode) -> Result<String, LineMistake> {
+    let name = node.key.as_str();
+    let Some(definition) = topic_definition(name) else {
+        let near = suggestion(name, topic_definitions().iter().map(|definition| definition.name));
+        let hint = near.unwrap_or_else(|| "`odradek config get topic/NAME --all` lists all".to_owned());
+        return Err(node.mistake(format!("unknown topic config {name}; {hint}")));
+    };
+    let text = match definition.kind {
+        ConfigType::List if node.is_list() => {
+            node.items()?.iter().map(YamlNode::text).collect::<Result<Vec<_>, _>>()?.join(",")
+        }
+        ConfigType::Boolean | ConfigType::Int | ConfigType::Short | ConfigType::Long => node.meaning()?.to_owned(),
+        _ => node.text()?.to_owned(),
+    };
+    let value = config_value(name, text.trim()).map_err(|error| node.mistake(error))?;
+    definition.validate(&value).map_err(|error| node.mistake(error))?;
+    Ok(value)
+}
+
+fn acl_rights(entry: &YamlNode) -> Result<AclRights, LineMistake> {
+    let mut given = AclRights { operation: each_parsed(entry, "operations", rights::operation)?, ..Default::default() };
+    for role in entry.get("roles").map(YamlNode::items).transpose()?.unwrap_or_default() {
+        match role.text()? {
+            "producer" => given.producer = true,
+            "consumer" => given.consumer = true,
+            "transactional" => given.transactional = true,
+            "observer" => given.observer = true,
+            other => return Err(role.unknown("role", other, &["producer", "consumer", "transactional", "observer"])),
+        }
+    }
+    Ok(given)
+}
+
+fn acl_patterns(entry: &YamlNode) -> Result<Vec<ResourcePattern>, LineMistake> {
+    let chosen =
+        choice(entry, "pattern-type", [("literal", PatternKind::Literal), ("prefixed", PatternKind::Prefixed)])?;
+    let mut patterns = Vec::from_iter(entry.is_on("cluster")?.then(|| ResourcePattern::single(Resource::Cluster)));
+    for (key, kind) in RESOURCE_KEYS {
+        patterns.extend(each_parsed(entry, key, |text| match kind {
+            ResourceKind::User if text != "*" => ResourcePattern::parse(kind, &rights::principal(text)?, chosen),
+            _ => ResourcePattern::parse(kind, text, chosen),
+        })?);
+    }
+    Ok(patterns)
+}
+
+fn choice<T: Copy>(entry: &YamlNode, key: &str, choices: [(&str, T); 2]) -> Result<Option<T>, LineMistake> {
+    let Some(node) = entry.get(key) else { return Ok(None) };
+    let text = node.text()?;
+    match choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)) {
+        Some((_, value)) => Ok(Some(*value)),
+        None => Err(node.unknown(key, text, &choices.map(|(word, _)| word))),
+    }
+}
+
+fn each_parsed<T>(
+    entry: &YamlNode,
+    key: &str,
+    parse: impl Fn(&str) -> Result<T, AccessInputError>,
+) -> Result<Vec<T>, LineMistake> {
+    let items = entry.get(key).map(YamlNode::items).transpose()?.unwrap_or_default();
+    items.iter().map(|item| parsed(item, &parse)).collect()
+}
+
+fn parsed<T>(node: &YamlNode, parse: impl Fn(&str) -> Result<T, AccessInputError>) -> Result<T, LineMistake> {
+    match node.text()? {
+        "" => Err(node.mistake(format!("{} has an empty name", node.key))),
+        text => parse(text).map_err(|error| node.mistake(format!("{}: {}: {}", node.key, quote(text), in_keys(error)))),
+    }
+}
+
+/// The problem of an ACL, with the keys of the file in place of the flags of `odradek acl grant`.
+fn in_keys(error: AccessInputError) -> String {
+    use AccessInputError::*;
+    let text = match error {
+        Wildcard { .. } => {
+            "an ACL has one name, or a prefix with * at its end; write a list for more, or add `pattern-type: literal`"
+        }
+        NoRight => "an ACL needs roles or operations",
+        ProducerWithoutTopic => "the role producer needs topics",
+        IncompleteConsumer => {
+            "the role consumer needs topics and groups; for one of them alone, use `operations: [read]`"
+        }
+        TransactionalWithoutId => "the role transactional needs transactional-ids",
+        NoResource => "an ACL needs topics, groups, transactional-ids or `cluster: true`",
+        UselessOperation(operation) => return format!("none of these resources has the operation {operation}"),
+        UselessResource(kind) => {
+            let key = RESOURCE_KEYS.iter().find(|(_, of)| *of == kind).map_or("cluster", |(key, _)| *key);
+            return format!("none of these roles and operations applies to {key}");
+        }
+        other => return other.to_string(),
+    };
+    text.to_owned()
+}

@@ -1,0 +1,245 @@
+//! Decides which changes make a cluster agree with declarations, and which of them need `--yes`. It does no I/O.
+//!
+//! A risk follows from the configs alone, not from the records that exist at this moment: the same file then gets the same
+//! verdict in a review and an hour later.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::error::ClientError;
+use odradek_common::config::{ConfigType, topic_definition};
+use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
+use odradek_proto::admin::{ConfigChange, ConfigSource, CreateTopicRequest};
+
+use super::state::{PresentState, PresentTopic};
+use super::{ApplyOptions, Declarations, DeclaredTopic, PlannedChange, PrunedPart, is_throttle};
+use crate::cluster::backup::diff::{self, ItemChange, ItemDifference, ItemKind};
+use crate::cluster::configs::changes::set_or_delete;
+use crate::cluster::configs::loss::{ConfigValues, TIERED, UNCLEAN, has_policy, is_on};
+use crate::cluster::quotas::{ClusterQuotas, QuotaChanges};
+use crate::cluster::record_loss::KeptRecords;
+
+const POLICY: &str = "cleanup.policy";
+const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
+/// A lower value lets compaction remove records sooner.
+const COMPACTION: [&str; 3] = ["delete.retention.ms", "max.compaction.lag.ms", "min.compaction.lag.ms"];
+
+#[derive(Default)]
+pub struct ApplyPlan {
+    /// What people are shown. The fields after `mistakes` have the same changes as requests.
+    pub changes: Vec<PlannedChange>,
+    pub mistakes: Vec<ClientError>,
+    pub new_topics: Vec<CreateTopicRequest>,
+    pub configs: Vec<(String, Vec<ConfigChange>)>,
+    pub partitions: Vec<(String, i32)>,
+    pub factors: Vec<(String, i32)>,
+    pub quotas: BTreeMap<QuotaEntity, QuotaChanges>,
+    pub added_acls: BTreeSet<AclBinding>,
+    pub removed_acls: BTreeSet<AclBinding>,
+    /// The topics that will keep less than before.
+    pub shortened: BTreeMap<String, KeptRecords>,
+}
+
+impl ApplyPlan {
+    pub fn new(declared: &Declarations, present: &PresentState, options: &ApplyOptions) -> Self {
+        let mut plan = Self::default();
+        let prunes = |part| options.prune.contains(&part);
+        for (name, wanted) in &declared.topics {
+            let brokers = present.brokers.max(1) as i32;
+            let is_reduced = options.reduce_replicas && wanted.replication_factor > Some(brokers);
+            if present.absent.contains(name) {
+                plan.create(name, wanted, if is_reduced { Some(brokers) } else { wanted.replication_factor });
+            } else if let Some(topic) = present.topics.get(name) {
+                // A broker that is down must not cost an existing topic its replicas.
+                plan.resize(name, wanted, topic, if is_reduced { None } else { wanted.replication_factor });
+                plan.configure(name, wanted, topic, prunes(PrunedPart::Configs), present);
+            }
+        }
+        let parts =
+            [(PrunedPart::Acls, "acls", declared.acls.len()), (PrunedPart::Quotas, "quotas", declared.quotas.len())];
+        for (_, word, count) in parts.into_iter().filter(|(part, ..)| prunes(*part)) {
+            let gap = if count == 0 { Some("the files have none") } else { declared.gap.as_deref() };
+            let refusal =
+                |gap| ClientError::usage(format!("--prune {word} needs all {word} of the cluster, but {gap}"));
+            plan.mistakes.extend(gap.map(refusal));
+        }
+        if let Some(quotas) = &present.quotas {
+            plan.limit(declared, quotas, prunes(PrunedPart::Quotas));
+        }
+        if let Some(acls) = &present.acls {
+            plan.authorize(declared, acls, prunes(PrunedPart::Acls));
+        }
+        plan
+    }
+
+    fn create(&mut self, name: &str, wanted: &DeclaredTopic, replication_factor: Option<i32>) {
+        self.add_item(ItemKind::Topic, name.to_owned(), ItemChange::OnlyInFile, None);
+        let numbers = [("partitions", wanted.partitions), ("replication factor", replication_factor)];
+        let numbers = numbers.into_iter().filter_map(|(field, number)| Some(format!("{field} {}", number?)));
+        let configs = wanted.configs.iter().map(|(name, value)| format!("{name}={value}"));
+        if let Some(created) = self.changes.last_mut() {
+            let fields = Vec::from_iter(numbers.chain(configs));
+            created.difference.file = (!fields.is_empty()).then(|| fields.join(", "));
+        }
+        self.new_topics.push(CreateTopicRequest {
+            name: name.to_owned(),
+            partitions: wanted.partitions,
+            replication_factor,
+            configs: wanted.configs.clone().into_iter().collect(),
+            ..Default::default()
+        });
+    }
+
+    fn resize(&mut self, name: &str, wanted: &DeclaredTopic, topic: &PresentTopic, factor: Option<i32>) {
+        let present = topic.replicas.len() as i32;
+        match wanted.partitions {
+            Some(count) if count < present => self.mistakes.push(wanted.at.locate(ClientError::failed(format!(
+                "topic {name} has {present} partitions, which cannot be reduced to {count}; write {present}, or declare \
+                 a new topic"
+            )))),
+            Some(count) if count > present => {
+                let risk = Some("moves keys to other partitions");
+                self.add_field(ItemKind::Topic, name, "partitions", [Some(count), Some(present)], risk);
+                self.partitions.push((name.to_owned(), count));
+            }
+            _ => {}
+        }
+        if let Some(factor) = factor
+            && let Some(present) = topic.other_factor(factor)
+        {
+            let risk = (factor < present).then_some("deletes replicas");
+            self.add_field(ItemKind::Topic, name, "replication factor", [Some(factor), Some(present)], risk);
+            self.factors.push((name.to_owned(), factor));
+        }
+    }
+
+    fn configure(&mut self, name: &str, wanted: &DeclaredTopic, topic: &PresentTopic, prunes: bool, of: &PresentState) {
+        let mut edits = BTreeMap::new();
+        for (config, value) in &wanted.configs {
+            if topic.own.get(config).is_none_or(|own| comparable(config, own) != comparable(config, value)) {
+                edits.insert(config, Some(value));
+            }
+        }
+        if prunes {
+            let undeclared = topic.own.keys().filter(|config| !wanted.configs.contains_key(*config));
+            edits.extend(undeclared.filter(|config| !is_throttle(config)).map(|config| (config, None)));
+        }
+        if edits.is_empty() {
+            return;
+        }
+        let mut after = topic.effective.clone();
+        let mut unknown = BTreeSet::new();
+        for (config, value) in edits.iter().filter(|(config, _)| is_guarded(config)) {
+            let inherited = || of.defaults.as_ref()?.below(ConfigSource::DynamicTopicConfig, config).value;
+            if let Some(value) = value.cloned().or_else(inherited) {
+                after.insert((*config).clone(), value);
+            } else {
+                unknown.insert(*config);
+            }
+        }
+        for (config, value) in &edits {
+            let risk = if unknown.contains(config) {
+                Some("may delete records, because the brokers' default cannot be read")
+            } else {
+                risk_of(config, &topic.effective, &after)
+            };
+            self.add_field(ItemKind::Topic, name, config, [*value, topic.own.get(*config)], risk);
+        }
+        if KeptRecords::of(&after).is_less_than(KeptRecords::of(&topic.effective)) {
+            self.shortened.insert(name.to_owned(), KeptRecords::of(&after));
+        }
+        let changes = edits.into_iter().map(|(config, value)| set_or_delete(config, value.cloned()));
+        self.configs.push((name.to_owned(), changes.collect()));
+    }
+
+    fn limit(&mut self, declared: &Declarations, present: &ClusterQuotas, prunes: bool) {
+        let mut all: BTreeSet<&(QuotaEntity, QuotaKey)> = declared.quotas.keys().collect();
+        if prunes {
+            all.extend(present.keys());
+        }
+        for quota @ (entity, key) in all {
+            let limits = [declared.quotas.get(quota).map(|(limit, _)| *limit), present.get(quota).copied()];
+            if limits[0] != limits[1] {
+                self.add_field(ItemKind::Quota, &diff::name_of_entity(entity), key.name(), limits, None);
+                self.quotas.entry(entity.clone()).or_default().push((*key, limits[0]));
+            }
+        }
+    }
+
+    fn authorize(&mut self, declared: &Declarations, present: &BTreeSet<AclBinding>, prunes: bool) {
+        for acl in declared.acls.keys().filter(|acl| !present.contains(*acl)) {
+            self.add_item(ItemKind::Acl, diff::name_of_acl(acl), ItemChange::OnlyInFile, None);
+            self.added_acls.insert(acl.clone());
+        }
+        if !prunes {
+            return;
+        }
+        let principals = BTreeSet::from_iter(declared.acls.keys().map(|acl| &acl.principal));
+        for acl in present.iter().filter(|acl| !declared.acls.contains_key(*acl)) {
+            // The file of another team may have been forgotten.
+            let risk = (!principals.contains(&acl.principal)).then_some("prunes a principal that no file names");
+            self.add_item(ItemKind::Acl, diff::name_of_acl(acl), ItemChange::OnlyInCluster, risk);
+            self.removed_acls.insert(acl.clone());
+        }
+    }
+
+    fn add_item(&mut self, kind: ItemKind, name: String, change: ItemChange, risk: Option<&str>) {
+        let difference = ItemDifference { kind, name, change, field: None, file: None, cluster: None };
+        self.changes.push(PlannedChange { difference, risk: risk.map(str::to_owned) });
+    }
+
+    /// `values` has that of the files, and then that of the cluster.
+    fn add_field(
+        &mut self,
+        kind: ItemKind,
+        name: &str,
+        field: &str,
+        values: [Option<impl ToString>; 2],
+        risk: Option<&str>,
+    ) {
+        let [file, cluster] = values.map(|value| value.as_ref().map(ToString::to_string));
+        let change = ItemChange::between(file.is_some(), cluster.is_some());
+        let difference =
+            ItemDifference { kind, name: name.to_owned(), change, field: Some(field.to_owned()), file, cluster };
+        self.changes.push(PlannedChange { difference, risk: risk.map(str::to_owned) });
+    }
+}
+
+/// Whether some value of this config of a topic makes it lose records.
+pub fn is_guarded(config: &str) -> bool {
+    [POLICY, TIERED, UNCLEAN].contains(&config) || RETENTION.contains(&config) || COMPACTION.contains(&config)
+}
+
+/// The risk of changing one config. `before` and `after` have all effective values that are guarded.
+fn risk_of(config: &str, before: &ConfigValues, after: &ConfigValues) -> Option<&'static str> {
+    // A negative limit is none.
+    let limit = |values: &ConfigValues| values.get(config).and_then(|it| it.parse::<u64>().ok()).unwrap_or(u64::MAX);
+    let is_lower = limit(after) < limit(before);
+    let gains = |policy| config == POLICY && has_policy(after, policy) && !has_policy(before, policy);
+    let keeps_less = KeptRecords::of(after).is_less_than(KeptRecords::of(before));
+    let risks = [
+        (keeps_less && (gains("delete") || RETENTION.contains(&config) && is_lower), "deletes older records"),
+        (gains("compact"), "deletes all records of a key but the last"),
+        (COMPACTION.contains(&config) && is_lower && has_policy(after, "compact"), "compacts records away sooner"),
+        (config == TIERED && is_on(before, TIERED) && !is_on(after, TIERED), "deletes the records in the object store"),
+        (config == UNCLEAN && is_on(after, UNCLEAN) && !is_on(before, UNCLEAN), "lets elections lose records"),
+    ];
+    risks.into_iter().find_map(|(applies, risk)| applies.then_some(risk))
+}
+
+/// One spelling for equal values. A broker may report `1.0` for `1`, and `true` for `TRUE`.
+fn comparable(config: &str, value: &str) -> String {
+    let value = value.trim();
+    let plain = match topic_definition(config).map(|definition| definition.kind) {
+        Some(ConfigType::Boolean) => Some(value.to_ascii_lowercase()),
+        Some(ConfigType::Int | ConfigType::Short | ConfigType::Long) => {
+            value.parse().ok().map(|it: i64| it.to_string())
+        }
+        Some(ConfigType::Double) => value.parse().ok().map(|it: f64| it.to_string()),
+        Some(ConfigType::List) => {
+            let items = BTreeSet::from_iter(value.split(',').map(str::trim).filter(|item| !item.is_empty()));
+            Some(Vec::from_iter(items).join(","))
+        }
+        _ => None,
+    };
+    plain.unwrap_or_else(|| value.to_owned())
+}

@@ -1,0 +1,198 @@
+//! Reads the parts of a cluster that declarations are compared with, in a few requests for any number of topics.
+//!
+//! A topic is absent only if a broker says so when it is asked for that name. A list leaves out what the caller may not describe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_client::access::rights::{AccessRight, ResourcePattern};
+use odradek_client::error::ClientError;
+use odradek_client::kafka::relaying::check;
+use odradek_common::ErrorCode;
+use odradek_common::security::{AclBinding, Operation, Resource};
+use odradek_proto::admin::{ConfigResourceType, ConfigSource};
+use odradek_wire::CreateTopicsRequest;
+use odradek_wire::metadata_response::MetadataResponseTopic;
+
+use super::plan::is_guarded;
+use super::{Declarations, PrunedPart};
+use crate::cluster::configs::inherited::BrokerConfigs;
+use crate::cluster::configs::loss::{ConfigValues, POLICY_CONFIGS};
+use crate::cluster::quotas::ClusterQuotas;
+use crate::cluster::{BrokerClient, acls, configs, partitions, quotas};
+
+const TOPICS_AT_ONCE: usize = 2_000;
+
+#[derive(Default)]
+pub struct PresentState {
+    pub brokers: usize,
+    /// A declared topic that is neither here nor `absent` cannot be read.
+    pub topics: BTreeMap<String, PresentTopic>,
+    pub absent: BTreeSet<String>,
+    /// `None` if the files have none, or if they cannot be read.
+    pub acls: Option<BTreeSet<AclBinding>>,
+    pub quotas: Option<ClusterQuotas>,
+    /// Only if a pruned config needs them, and the caller may read them.
+    pub defaults: Option<BrokerConfigs>,
+}
+
+#[derive(Default)]
+pub struct PresentTopic {
+    /// The number of replicas of each partition by its index, after the running reassignments.
+    pub replicas: BTreeMap<i32, i32>,
+    /// The configs that are set on the topic itself.
+    pub own: ConfigValues,
+    pub effective: ConfigValues,
+}
+
+impl PresentState {
+    /// Adds to `mistakes` the declarations that the caller may not read.
+    pub async fn read(
+        brokers: &mut BrokerClient,
+        declared: &Declarations,
+        prune: &[PrunedPart],
+        mistakes: &mut Vec<ClientError>,
+    ) -> Result<Self, ClientError> {
+        catch_up(brokers).await?;
+        let mut state = Self::default();
+        state.read_topics(brokers, declared, mistakes).await?;
+        let prunes = prune.contains(&PrunedPart::Configs);
+        let configured =
+            Vec::from_iter(declared.topics.iter().filter(|(_, topic)| prunes || !topic.configs.is_empty()));
+        let mut keys = BTreeSet::new();
+        if !prunes {
+            keys.extend(configured.iter().flat_map(|(_, topic)| topic.configs.keys().map(String::as_str)));
+            keys.extend(POLICY_CONFIGS);
+        }
+        let names = configured.iter().map(|(name, _)| (*name).clone());
+        let names = Vec::from_iter(names.filter(|name| state.topics.contains_key(name)));
+        for (name, error) in read_configs(brokers, &mut state.topics, names, &Vec::from_iter(keys)).await? {
+            mistakes.push(declared.topics[&name].at.locate(error));
+        }
+        let loses_guarded = |(name, topic): (&String, &PresentTopic)| {
+            topic.own.keys().any(|config| is_guarded(config) && !declared.topics[name].configs.contains_key(config))
+        };
+        if prunes && state.topics.iter().any(loses_guarded) {
+            state.defaults = BrokerConfigs::if_allowed(brokers).await?;
+        }
+        if let Some(at) = declared.acls.values().min_by_key(|at| (&at.file, at.line)) {
+            match acls::list(brokers).await {
+                Ok(acls) => state.acls = Some(acls),
+                Err(error) if error.lacks_permission() => mistakes.push(at.locate(error)),
+                Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => {
+                    mistakes.push(at.locate(error.with_remedy("`--without acls` leaves them out")));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some((_, at)) = declared.quotas.values().next() {
+            match quotas::list(brokers).await {
+                Ok(quotas) => state.quotas = Some(quotas),
+                Err(error) if error.lacks_permission() => mistakes.push(at.locate(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(state)
+    }
+
+    async fn read_topics(
+        &mut self,
+        brokers: &mut BrokerClient,
+        declared: &Declarations,
+        mistakes: &mut Vec<ClientError>,
+    ) -> Result<(), ClientError> {
+        for names in Vec::from_iter(declared.topics.keys().map(String::as_str)).chunks(TOPICS_AT_ONCE) {
+            let metadata = brokers.metadata(Some(names)).await?;
+            self.brokers = metadata.brokers.len();
+            let found = BTreeMap::from_iter(metadata.topics.iter().filter_map(|one| Some((one.name.as_deref()?, one))));
+            for name in names.iter().copied() {
+                let topic = found.get(name).ok_or_else(|| unanswered(name))?;
+                let at = &declared.topics[name].at;
+                if ErrorCode::from_code(topic.error_code) == ErrorCode::UnknownTopicOrPartition {
+                    self.absent.insert(name.to_owned());
+                } else if let Err(error) = check(name, topic.error_code, None) {
+                    mistakes.push(at.locate(error.for_lack_of([on_topic(name, Operation::Describe)])));
+                } else if topic.is_internal {
+                    let message = format!("{name} is an internal topic, which the cluster manages itself");
+                    mistakes.push(at.locate(ClientError::usage(message)));
+                } else {
+                    self.topics.insert(name.to_owned(), PresentTopic::of(topic));
+                }
+            }
+        }
+        let differs = |(name, topic): (&String, &PresentTopic)| {
+            declared.topics[name].replication_factor.is_some_and(|factor| topic.other_factor(factor).is_some())
+        };
+        if self.topics.iter().any(differs) {
+            settle_replicas(brokers, &mut self.topics).await;
+        }
+        Ok(())
+    }
+}
+
+impl PresentTopic {
+    pub fn of(topic: &MetadataResponseTopic) -> Self {
+        let replicas = topic.partitions.iter().map(|one| (one.partition_index, one.replica_nodes.len() as i32));
+        Self { replicas: replicas.collect(), ..Default::default() }
+    }
+
+    /// The largest number of replicas that differs from this one.
+    pub fn other_factor(&self, factor: i32) -> Option<i32> {
+        self.replicas.values().copied().filter(|count| *count != factor).max()
+    }
+}
+
+/// Odradek's brokers respond to a forwarded request once they have the controller's metadata. This request changes nothing.
+pub async fn catch_up(brokers: &mut BrokerClient) -> Result<(), ClientError> {
+    let nothing = CreateTopicsRequest { timeout_ms: brokers.timeout_ms(), validate_only: true, ..Default::default() };
+    brokers.call((2, 7), &nothing).await.map(drop)
+}
+
+/// A partition that is being moved has its old and its new replicas.
+pub async fn settle_replicas(brokers: &mut BrokerClient, topics: &mut BTreeMap<String, PresentTopic>) {
+    for moving in partitions::ongoing_if_known(brokers).await {
+        if let Some(count) = topics.get_mut(&moving.topic).and_then(|topic| topic.replicas.get_mut(&moving.partition)) {
+            *count = moving.replicas.iter().filter(|id| !moving.removing.contains(id)).count() as i32;
+        }
+    }
+}
+
+/// Reads these `keys` of the named topics, or all without any. A topic that is refused leaves `topics`, and is returned.
+pub async fn read_configs(
+    brokers: &mut BrokerClient,
+    topics: &mut BTreeMap<String, PresentTopic>,
+    names: Vec<String>,
+    keys: &[&str],
+) -> Result<Vec<(String, ClientError)>, ClientError> {
+    let resources = Vec::from_iter(names.into_iter().map(|name| (ConfigResourceType::Topic, name)));
+    let results = configs::describe(brokers, &resources, keys).await?;
+    let results = BTreeMap::from_iter(results.iter().map(|result| (result.resource_name.as_str(), result)));
+    let mut refused = Vec::new();
+    for (_, name) in resources {
+        let result = results.get(name.as_str()).ok_or_else(|| unanswered(&name))?;
+        if let Err(error) = check(&name, result.error_code, result.error_message.clone()) {
+            topics.remove(&name);
+            let error = error.for_lack_of([on_topic(&name, Operation::DescribeConfigs)]);
+            refused.push((name, error));
+            continue;
+        }
+        let topic = topics.entry(name).or_default();
+        // A secret has no value.
+        for (config, value) in result.configs.iter().filter_map(|config| Some((config, config.value.as_ref()?))) {
+            if config.config_source == ConfigSource::DynamicTopicConfig as i8 {
+                topic.own.insert(config.name.to_string(), value.to_string());
+            }
+            if is_guarded(&config.name) {
+                topic.effective.insert(config.name.to_string(), value.to_string());
+            }
+        }
+    }
+    Ok(refused)
+}
+
+pub fn on_topic(name: &str, operation: Operation) -> AccessRight {
+    (ResourcePattern::single(Resource::Topic(name)), operation)
+}
+
+pub fn unanswered(topic: &str) -> ClientError {
+    ClientError::failed(format!("the cluster's response lacks topic {topic}"))
+}

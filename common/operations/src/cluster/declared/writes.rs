@@ -1,0 +1,246 @@
+//! Sends the requests of a plan: first as dry runs, which collect all refusals, and then to make the changes.
+//!
+//! Each request sets a state, so a run that is repeated plans only what is left. As in a restore, quotas and ACLs come last,
+//! because they may slow or restrict the caller.
+
+use std::collections::BTreeMap;
+
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::relaying::check;
+use odradek_common::security::{AclBinding, Operation, ResourceKind};
+use odradek_proto::admin::{
+    AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ConfigResource, ConfigResourceType,
+    CreatePartitionsRequest, CreateTopicRequest,
+};
+use odradek_wire::CreateTopicsRequest;
+
+use super::plan::ApplyPlan;
+use super::state::{on_topic, unanswered};
+use super::{Declarations, FilePosition};
+use crate::Client;
+use crate::cluster::acls::{self, on_cluster};
+use crate::cluster::backup::diff::{ItemKind, name_of_acl};
+use crate::cluster::partitions::moves;
+use crate::cluster::topics::changes::add_partitions;
+use crate::cluster::topics::{await_partitions, creatable};
+use crate::cluster::{BrokerClient, ClusterAdmin, quotas};
+
+const TOPICS_AT_ONCE: usize = 200;
+/// A controller refuses a change with more than 10,000 records. Each partition and each config is one.
+const RECORDS_AT_ONCE: usize = 2_000;
+
+pub struct PlanWriter<'a> {
+    pub client: &'a Client,
+    pub admin: ClusterAdmin,
+    pub brokers: BrokerClient,
+    pub declared: &'a Declarations,
+    pub refusals: Vec<ClientError>,
+}
+
+impl PlanWriter<'_> {
+    /// Adds the cluster's objections to `refusals`. Fails only if the cluster does not respond.
+    pub async fn validate(&mut self, plan: &mut ApplyPlan) -> Result<(), ClientError> {
+        self.write_topics(plan, true).await?;
+        self.validate_quotas(plan).await?;
+        self.validate_acls(plan).await
+    }
+
+    pub async fn write(&mut self, plan: &ApplyPlan) -> Result<(), ClientError> {
+        self.write_topics(plan, false).await?;
+        quotas::alter_all(&mut self.brokers, &Vec::from_iter(plan.quotas.clone()), false).await?;
+        if plan.added_acls.is_empty() && plan.removed_acls.is_empty() {
+            self.client.connected_brokers().await.await_metadata().await;
+        } else {
+            acls::alter(self.client, &plan.added_acls, &plan.removed_acls, false, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_topics(&mut self, plan: &ApplyPlan, validate_only: bool) -> Result<(), ClientError> {
+        let mut left = &plan.new_topics[..];
+        while !left.is_empty() {
+            let (topics, rest) = left.split_at(batch_length(left));
+            self.create(topics, validate_only).await?;
+            left = rest;
+        }
+        for topics in plan.configs.chunks(TOPICS_AT_ONCE) {
+            self.configure(topics, validate_only).await?;
+        }
+        for (name, count) in &plan.partitions {
+            let request =
+                CreatePartitionsRequest { name: name.clone(), partitions: *count, validate_only, ..Default::default() };
+            let added = add_partitions(&mut self.admin, request).await;
+            let added = added.map_err(|error| error.for_lack_of([on_topic(name, Operation::Alter)]));
+            self.settle(name, added, validate_only)?;
+        }
+        for (name, factor) in &plan.factors {
+            let started = self.reassign(name, *factor, validate_only).await;
+            self.settle(name, started, validate_only)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the refusal of a dry run for the report. Any other failure ends the run.
+    fn settle(
+        &mut self,
+        topic: &str,
+        outcome: Result<(), ClientError>,
+        validate_only: bool,
+    ) -> Result<(), ClientError> {
+        let named = |message: &str| format!("topic {topic}: {}", message.trim_start_matches(&format!("{topic}: ")));
+        match outcome.map_err(|error| self.declared.topics[topic].locate(error.reworded(named))) {
+            Err(error) if validate_only && error.kind != ErrorKind::Unreachable => self.refusals.push(error),
+            outcome => outcome?,
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, topics: &[CreateTopicRequest], validate_only: bool) -> Result<(), ClientError> {
+        let request = CreateTopicsRequest {
+            topics: topics.iter().map(creatable).collect(),
+            timeout_ms: self.brokers.timeout_ms(),
+            validate_only,
+            ..Default::default()
+        };
+        let results = self.brokers.call((5, 7), &request).await?.topics;
+        let results = BTreeMap::from_iter(results.iter().map(|result| (result.name.as_str(), result)));
+        // An earlier attempt, whose response was lost, may have created them.
+        let is_repeated = self.brokers.in_doubt && !validate_only;
+        for CreateTopicRequest { name, .. } in topics {
+            let result = results.get(name.as_str()).ok_or_else(|| unanswered(name))?;
+            let created = match check(name, result.error_code, result.error_message.clone()) {
+                Err(error) if error.kind == ErrorKind::Exists && is_repeated => Ok(()),
+                created => created.map_err(|error| error.for_lack_of([on_topic(name, Operation::Create)])),
+            };
+            self.settle(name, created, validate_only)?;
+        }
+        if !validate_only && let Some(last) = topics.last() {
+            await_partitions(&mut self.brokers, &last.name, last.partitions.unwrap_or(1)).await;
+        }
+        Ok(())
+    }
+
+    async fn configure(
+        &mut self,
+        topics: &[(String, Vec<ConfigChange>)],
+        validate_only: bool,
+    ) -> Result<(), ClientError> {
+        let resources = topics.iter().map(|(name, changes)| AlterConfigsRequest {
+            resource: Some(ConfigResource { r#type: ConfigResourceType::Topic.into(), name: Some(name.clone()) }),
+            changes: changes.clone(),
+            ..Default::default()
+        });
+        let request = BatchAlterConfigsRequest { resources: resources.collect(), validate_only, ..Default::default() };
+        let outcomes = self.admin.call("configs", request).await?.resources;
+        let outcomes =
+            BTreeMap::from_iter(outcomes.iter().filter_map(|one| Some((one.resource.as_ref()?.name(), one))));
+        for (name, _) in topics {
+            let outcome = outcomes.get(name.as_str()).ok_or_else(|| unanswered(name))?;
+            let altered = of_item(&outcome.error, &outcome.message);
+            let altered = altered.map_err(|error| error.for_lack_of([on_topic(name, Operation::AlterConfigs)]));
+            self.settle(name, altered, validate_only)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the moves that give a topic another replication factor.
+    async fn reassign(&mut self, topic: &str, factor: i32, validate_only: bool) -> Result<(), ClientError> {
+        self.check_alters_cluster("the replication factor").await?;
+        let planned = moves::plan_factor(&mut self.admin, topic, factor).await?;
+        if validate_only {
+            return Ok(());
+        }
+        let requests = Vec::from_iter(planned.iter().map(moves::start_of));
+        let outcomes = moves::start(self.client, &requests, moves::MoveOptions::default()).await?;
+        outcomes.iter().try_for_each(|outcome| of_item(&outcome.error, &outcome.message))
+    }
+
+    async fn validate_quotas(&mut self, plan: &ApplyPlan) -> Result<(), ClientError> {
+        let entities = Vec::from_iter(plan.quotas.clone());
+        if quotas::alter_all(&mut self.brokers, &entities, true).await.is_ok() {
+            return Ok(());
+        }
+        // The refusal of a batch does not name its entity.
+        for (entity, limits) in &entities {
+            let Err(error) = quotas::alter(&mut self.brokers, entity, limits, true).await else { continue };
+            let declared = limits.iter().find_map(|(key, _)| self.declared.quotas.get(&(entity.clone(), *key)));
+            let is_common = error.lacks_permission();
+            self.refuse(declared.map(|(_, at)| at), error)?;
+            if is_common {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn validate_acls(&mut self, plan: &mut ApplyPlan) -> Result<(), ClientError> {
+        let changed = || plan.added_acls.iter().chain(&plan.removed_acls);
+        if changed().next().is_none() {
+            return Ok(());
+        }
+        let declared = self.declared;
+        let is_of_cluster = |acl: &&AclBinding| acl.resource_kind == ResourceKind::Cluster;
+        let first = plan.added_acls.first().and_then(|acl| declared.acls.get(acl));
+        let judged = match self.check_alters_cluster("ACLs").await {
+            Ok(()) => acls::alter(self.client, &plan.added_acls, &plan.removed_acls, true, true).await,
+            Err(error) => Err(error),
+        };
+        let judged = match judged {
+            Ok(judged) => judged,
+            Err(error) => return self.refuse(first, error),
+        };
+        if judged.outcome.locks_out_caller {
+            let at = plan.added_acls.iter().find(is_of_cluster).and_then(|acl| declared.acls.get(acl));
+            let message = "this command's user would lose ALTER on the cluster, and could not undo that; declare an ACL \
+                           with `operations: [alter]` and `cluster: true` for it, and none that denies this";
+            return self.refuse(at, ClientError::failed(message));
+        }
+        if judged.are_settings_assumed {
+            let names = Vec::from_iter(changed().filter(is_of_cluster).map(name_of_acl));
+            let acls = plan.changes.iter_mut().filter(|change| change.difference.kind == ItemKind::Acl);
+            for change in acls.filter(|change| names.contains(&change.difference.name)) {
+                change.risk = Some("may lock this user out, which this cluster cannot check".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, at: Option<&FilePosition>, error: ClientError) -> Result<(), ClientError> {
+        if error.kind == ErrorKind::Unreachable {
+            return Err(error);
+        }
+        self.refusals.push(match at {
+            Some(at) => at.locate(error),
+            None => error,
+        });
+        Ok(())
+    }
+
+    /// Kafka's requests for ACLs and reassignments have no dry run that would reveal a missing permission.
+    async fn check_alters_cluster(&mut self, subject: &str) -> Result<(), ClientError> {
+        if self.brokers.cluster_operations().await? & (1 << Operation::Alter.code()) != 0 {
+            return Ok(());
+        }
+        let error = ClientError::named(
+            "CLUSTER_AUTHORIZATION_FAILED",
+            format!("changing {subject} needs ALTER on the cluster"),
+        );
+        Err(error.for_lack_of([on_cluster(Operation::Alter)]))
+    }
+}
+
+/// How many of these topics the next request creates.
+fn batch_length(topics: &[CreateTopicRequest]) -> usize {
+    let mut records = 0;
+    let fitting = topics.iter().take_while(|topic| {
+        // A topic without a number gets the default, which is rarely larger.
+        records += 1 + topic.partitions.unwrap_or(50) as usize + topic.configs.len();
+        records <= RECORDS_AT_ONCE
+    });
+    fitting.count().max(1)
+}
+
+/// The outcome of one item of a batch.
+fn of_item(error: &str, message: &str) -> Result<(), ClientError> {
+    if error.is_empty() { Ok(()) } else { Err(ClientError::named(error, format!("{message} ({error})"))) }
+}

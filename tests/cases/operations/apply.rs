@@ -1,0 +1,79 @@
+//! `odradek cluster apply` and `cluster export`.
+
+use std::fs;
+
+use anyhow::ensure;
+use odradek_tests::secure::{Login, Security};
+use odradek_tests::{Spec, ensure_eq};
+
+use super::backup::OperatorShell;
+
+const ORDERS: &str =
+    "topics:\n- name: shop.orders\n  partitions: 2\n  replication-factor: 1\n  configs:\n    retention.ms: 7d\n";
+const ACCESS: &str = "\
+acls:
+- {principal: carol, operations: [create, alter, alter-configs], topics: shop.*}
+- {principal: dave, operations: [alter, describe-configs], cluster: true}
+quotas:
+- {user: carol, producer_byte_rate: 1MiB/s}
+- {ip: 10.0.0.1, connection_creation_rate: 20}
+";
+
+#[test]
+fn files_change_a_cluster_only_when_nothing_speaks_against_it() {
+    Spec::new(1, 2).secured(Security::closed()).run(|cluster| {
+        let dir = cluster.scratch("files")?;
+        let shell = |user| OperatorShell::logged_in(cluster, &dir, &Login::certificate(user));
+        let admin = shell("admin")?;
+        let write = |name: &str, text: &str| fs::write(dir.join(name), text);
+        fs::create_dir_all(dir.join("all/shop"))?;
+        let utf16 = format!("\u{feff}{}", ORDERS.replace('\n', "\r\n"));
+        fs::write(dir.join("all/shop/orders.yml"), Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes)))?;
+        write("all/access.yaml", ACCESS)?;
+        write("all/README.md", "Our topics.")?;
+
+        // Only the cluster knows these mistakes.
+        write("bad", "topics:\n- {name: wide, partitions: 1, replication-factor: 3}\nquotas:\n- {ip: 10.0.0.2, request_percentage: 1}")?;
+        admin.says("cluster apply all bad", 1, &["bad:2: topic wide: ", "bad:4: ", "2 problems; nothing is changed"])?;
+        admin.says("cluster apply all --dry-run", 0, &["create topic shop.orders", "Nothing is changed yet"])?;
+        admin.says("cluster apply all --check", 1, &["8 differences"])?;
+        admin.says("cluster apply all", 0, &["applied 8 changes"])?;
+        admin.says("cluster apply all all/access.yaml --check", 0, &["agrees with the files: 1 topic, 5 ACLs, 2 quotas"])?;
+
+        // A team has permissions only on its own topics.
+        let carol = shell("carol")?;
+        admin.ok(&["topic create hidden -p 1 -r 1", "perf produce shop.orders --records 30 --record-bytes 10"])?;
+        write("foreign", "topics:\n- {name: shop.new, partitions: 1, replication-factor: 1}\n- {name: hidden, partitions: 1}")?;
+        carol.says("cluster apply foreign", 1, &["foreign:3: ", "1 problem", "--operation describe --topic hidden"])?;
+        write("less", &ORDERS.replace("7d", "0").replace("partitions: 2", "partitions: 3"))?;
+        carol.says("cluster apply less", 1, &["moves keys", "deletes up to 30 records", "add --yes"])?;
+        write("fewer", &ORDERS.replace("partitions: 2", "partitions: 1"))?;
+        carol.says("cluster apply fewer --yes", 1, &["fewer:2: ", "cannot be reduced"])?;
+        write("copied", &ORDERS.replace("factor: 1", "factor: 2").replace("7d", "30d"))?;
+        carol.says("cluster apply copied", 1, &["copied:2: ", "needs ALTER on the cluster"])?;
+        carol.says("cluster apply all/shop", 0, &["agrees"])?;
+        ensure!(!admin.says("topic list", 0, &[])?.contains("shop.new"));
+        admin.says("cluster apply copied", 0, &["applied 2 changes"])?;
+        admin.says("cluster apply copied", 0, &["agrees"])?;
+        write("bare", "topics: [{name: shop.orders, partitions: 3}]")?;
+        admin.says("cluster apply bare --prune configs", 1, &["remove topic shop.orders retention.ms 30d - deletes older"])?;
+        admin.says("cluster apply bare --prune configs --yes", 0, &["applied 2 changes"])?;
+
+        // Pruning spares the caller.
+        write("carol", "acls: [{principal: carol, operations: [create], topics: shop.*}]")?;
+        shell("dave")?.says("cluster apply carol --prune acls --yes", 1, &["would lose ALTER on the cluster"])?;
+        admin.says("cluster apply bare --prune acls --yes", 2, &["the files have none"])?;
+        admin.says("cluster apply carol --prune acls", 1, &["no file names", "add --yes"])?;
+        admin.says("cluster apply all/access.yaml", 0, &["agrees"])?;
+
+        admin.ok(&["config set topic/hidden segment.bytes=16MiB", "acl deny * --operation read --group g* --host 10.0.0.0/8"])?;
+        admin.says("cluster export exported", 0, &["2 topics"])?;
+        admin.says("cluster export exported", 1, &["--force"])?;
+        admin.says("cluster apply exported --prune configs,acls,quotas", 0, &["agrees with the files: 2 topics, 6 ACLs"])?;
+        admin.says("cluster apply carol --prune acls --yes", 0, &["applied 5 changes"])?;
+        admin.says("cluster apply exported", 0, &["applied 5 changes"])?;
+        admin.says("cluster export again", 0, &[])?;
+        ensure_eq!(fs::read_to_string(dir.join("again"))?, fs::read_to_string(dir.join("exported"))?);
+        Ok(())
+    });
+}
