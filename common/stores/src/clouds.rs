@@ -16,6 +16,7 @@ use crate::StoreSurroundings;
 use crate::bucket::BucketClients;
 use crate::credentials::{GoogleRoleProvider, NamedProvider};
 use crate::failure::{misconfigured, root_cause};
+use crate::signing::SteppedCrypto;
 use crate::transport::StoreTransport;
 
 const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
@@ -38,6 +39,7 @@ pub fn s3(bucket: &str, settings: &StoreSettings, surroundings: StoreSurrounding
     let source = source(settings)?;
     let mut builder = AmazonS3Builder::new()
         .with_http_connector(transport(settings, surroundings)?)
+        .with_crypto_provider(Arc::new(SteppedCrypto))
         .with_retry(RETRIES)
         .with_bucket_name(bucket)
         .with_virtual_hosted_style_request(!settings.is_path_style);

@@ -18,6 +18,7 @@ mod listing;
 mod probe;
 mod progress;
 mod runtime;
+mod signing;
 mod transport;
 
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use object_store::client::{HttpError, HttpRequestBody};
+use odradek_common::bulk;
 use odradek_common::remote::WriteProgress;
 
 const FRAME_BYTES: usize = 64 << 10;
@@ -40,6 +41,7 @@ impl Body for CountedBody {
             let Some(frame) = ready!(Pin::new(&mut self.inner).poll_frame(context)) else { return Poll::Ready(None) };
             self.rest = frame?.into_data().unwrap_or_default();
         }
+        bulk::give_way();
         let length = self.rest.len().min(FRAME_BYTES);
         self.progress.add(length);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))

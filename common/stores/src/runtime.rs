@@ -1,7 +1,7 @@
 //! The threads of one store, and the handles by which other executors wait for them.
 //!
 //! The first request starts the threads. Each handle keeps them alive, so a request may outlive its store. Dropping a handle
-//! cancels its task.
+//! cancels its task. They are [bulk threads](odradek_common::bulk).
 
 use std::future::Future;
 use std::io;
@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use odradek_common::bulk;
 use odradek_common::remote::{StoreDownload, StoreError, StoreFuture, StoreListing, StoredObject};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
@@ -72,6 +73,7 @@ impl StoreRuntime {
                 let item = stream.next().await.transpose();
                 let is_last = !matches!(item, Ok(Some(_)));
                 place.send(item);
+                bulk::give_way();
                 if is_last {
                     break;
                 }
@@ -95,6 +97,7 @@ impl StoreRuntime {
                 .worker_threads(cores.div_ceil(2).min(WORKERS_MAX))
                 .max_blocking_threads(BLOCKING_THREADS_MAX)
                 .thread_name("remote")
+                .on_thread_start(bulk::mark_thread)
                 .enable_io()
                 .enable_time()
                 .build()

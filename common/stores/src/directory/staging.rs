@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odradek_common::bulk::{self, STEP_BYTES};
 use odradek_common::remote::WriteProgress;
 use odradek_common::remote::keys::BackupKey;
 
@@ -20,7 +21,6 @@ use crate::keys::STAGING_PREFIX;
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// A deletion may remove a new directory before the object has arrived in it.
 const RENAME_ATTEMPTS: usize = 16;
-const WRITE_BYTES: usize = 1 << 20;
 
 pub struct StoreRoot {
     pub path: PathBuf,
@@ -94,9 +94,10 @@ impl StagedFile {
     }
 
     pub fn write_at(&self, bytes: &[u8], position: u64, progress: &WriteProgress) -> io::Result<()> {
-        for (piece, position) in bytes.chunks(WRITE_BYTES).zip((position..).step_by(WRITE_BYTES)) {
+        for (piece, position) in bytes.chunks(STEP_BYTES).zip((position..).step_by(STEP_BYTES)) {
             self.file.write_all_at(piece, position)?;
             progress.add(piece.len());
+            bulk::give_way();
         }
         Ok(())
     }
