@@ -10,16 +10,15 @@
 //! The file is written when a segment or the log is closed, and never synced. An entry that is missing, outdated or damaged only
 //! causes a comparison.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BufMut;
 use odradek_common::Offset;
-use odradek_common::fs::{is_full, read_file};
+use odradek_common::fs::{OpenMode, is_full, read_file};
 
-use crate::checkpoints::write_file_unsynced;
 use crate::error::{LogError, READING, StorageError};
 use crate::log::{Log, LogView, retention};
 use crate::partition_dir::PartitionDir;
@@ -124,10 +123,15 @@ impl Log {
     }
 
     /// Writes the checksums of the transaction indexes. It reads nothing, because a segment rolls on a thread that serves requests.
+    /// It overwrites the file in place, because ext4 writes a file to the disk within the call that renames it over another.
     pub(super) fn store_txn_checksums(&self) -> Result<(), StorageError> {
         let Some(bytes) = self.txn_checksums() else { return Ok(()) };
         let path = self.dir.path.join(CHECKSUMS_FILE);
-        match write_file_unsynced(&*self.dir.fs, &path, &bytes) {
+        let written = self.dir.fs.open(&path, OpenMode::Create).and_then(|file| {
+            file.write_all_at(&[IoSlice::new(&bytes)], 0)?;
+            file.set_len(bytes.len() as u64)
+        });
+        match written {
             Err(error) if is_full(&error) => Ok(()),
             result => self.dir.guard("writing", || path, result),
         }
