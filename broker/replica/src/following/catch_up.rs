@@ -48,6 +48,11 @@ impl CatchUpPause {
         Self { factor: PAUSE_FACTOR_MAX, window_start: now, appended: 0, grown: 0, work, load: 1.0 }
     }
 
+    /// Whether a piece is appended on a bulk thread. Replicas that gain too slowly even without pauses give way to nobody.
+    pub fn is_bulk(&self, bytes: usize) -> bool {
+        bytes >= BACKLOG_BYTES && self.factor > 0.0
+    }
+
     /// A replica's log end has moved from one offset to another, and its leader's high watermark as well
     /// (`Offset::NONE`: not known before).
     pub fn on_appended(&mut self, replica: (Offset, Offset), leader: (Offset, Offset)) {
@@ -125,8 +130,10 @@ mod tests {
             })
             .collect();
         assert_eq!(pauses, [15_000, 7_500, 3_750, 1_875, 0, 0, 0]);
+        assert!(!fetcher.is_bulk(BACKLOG_BYTES));
         recent_appends.note(at(4_000));
         assert_eq!(pause(&mut fetcher, at(4_000), &recent_appends, 150, 100).as_micros(), 1_250);
+        assert!(fetcher.is_bulk(BACKLOG_BYTES) && !fetcher.is_bulk(BACKLOG_BYTES - 1));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The partition as a follower: it appends the records of its upstream.
 
+use odradek_broker_core::fetch_window::BACKLOG_BYTES;
 use odradek_broker_storage::{AppendError, ReplicatedBatches, WrittenAhead};
+use odradek_common::bulk;
 use odradek_records::{BatchHeader, HEADER_BYTES};
 
 use super::*;
@@ -136,10 +138,10 @@ impl Partition {
         } else {
             ReplicatedBatches::check(records)
         };
+        // A bulk thread can give way only without the lock.
+        let is_large = records.len() > LARGE_BYTES || (records.len() >= BACKLOG_BYTES && bulk::may_give_way());
         let (mut guard, written) = match &batches {
-            Ok(batches) if records.len() > LARGE_BYTES => {
-                self.write_ahead(following, fetched_from, batches, context.now)?
-            }
+            Ok(batches) if is_large => self.write_ahead(following, fetched_from, batches, context.now)?,
             _ => (self.lock_end(), None),
         };
         self.awaited_at.review(context.now.instant, || guard.subscribers.has_waiting_client());

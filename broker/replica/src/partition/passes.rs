@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use odradek_common::TopicIdPartition;
+use odradek_common::bulk::UrgentSection;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Partition, PartitionState};
@@ -121,11 +122,11 @@ impl StateLock {
     }
 
     pub fn lock(&self) -> StateGuard<'_> {
-        StateGuard { state: self.state.lock(), lock: self }
+        StateGuard { state: self.state.lock(), lock: self, _urgent: UrgentSection::enter() }
     }
 
     pub fn try_lock(&self) -> Option<StateGuard<'_>> {
-        Some(StateGuard { state: self.state.try_lock()?, lock: self })
+        Some(StateGuard { state: self.state.try_lock()?, lock: self, _urgent: UrgentSection::enter() })
     }
 
     #[cold]
@@ -140,6 +141,8 @@ impl StateLock {
 pub(super) struct StateGuard<'a> {
     state: MutexGuard<'a, PartitionState>,
     lock: &'a StateLock,
+    /// A bulk thread does not give way with this lock.
+    _urgent: UrgentSection,
 }
 
 impl StateGuard<'_> {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use odradek_common::bulk;
 use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::BoxFuture;
+use odradek_node::world::{BoxFuture, DiskWork};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -77,6 +78,28 @@ impl<V> CacheEntry<V> {
 
     fn has_failed(&self) -> bool {
         matches!(*self.result.borrow(), Some(Err(_)))
+    }
+}
+
+/// Drops its entries on a bulk thread: closing a chunk's file frees its pages and its blocks.
+struct EvictedEntries<'a, V: Send + Sync + 'static> {
+    world: &'a World,
+    entries: Vec<CacheEntry<V>>,
+}
+
+impl<V: Send + Sync + 'static> Drop for EvictedEntries<'_, V> {
+    fn drop(&mut self) {
+        if !self.entries.is_empty() {
+            let entries = std::mem::take(&mut self.entries);
+            let close = move || {
+                for entry in entries {
+                    drop(entry);
+                    bulk::give_way();
+                }
+            };
+            // Not `Removal`, where the files would stay open behind a long deletion.
+            self.world.disk.execute(DiskWork::Backlog.into(), Box::new(close));
+        }
     }
 }
 
@@ -153,7 +176,7 @@ impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, 
         let CacheUse { key, bytes, is_ahead, limits } = wanted;
         let now = self.world.instant();
         // Declared before the lock, so that they are dropped after it.
-        let mut evicted = Vec::new();
+        let mut evicted = EvictedEntries { world: &self.world, entries: Vec::new() };
         let mut guard = self.state.lock();
         let state = &mut *guard;
         if let Some(entry) = state.entries.get_mut(&key) {
@@ -167,7 +190,7 @@ impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, 
                 }
                 return Some(Loading(entry.result.clone()));
             }
-            evicted.extend(state.remove(key));
+            evicted.entries.extend(state.remove(key));
         }
         let is_crowded = state.loading >= limits.downloads / 2 || state.ahead_bytes + bytes > limits.bytes / 2;
         if state.loading >= limits.downloads || (is_ahead && is_crowded) {
@@ -177,7 +200,7 @@ impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, 
             // What was read goes before what is about to be read.
             let loaded = state.entries.iter().filter(|(_, entry)| !entry.is_loading());
             match loaded.min_by_key(|(_, entry)| (entry.is_ahead, entry.used_at)).map(|(key, _)| *key) {
-                Some(oldest) => evicted.extend(state.remove(oldest)),
+                Some(oldest) => evicted.entries.extend(state.remove(oldest)),
                 // A value that is larger than the cache passes through it alone.
                 None if state.loading == 0 => break,
                 None => return None,
@@ -218,13 +241,13 @@ impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, 
     /// Removes the values that nobody has used for `idle`. A reader that holds one can finish.
     pub fn evict_idle(&self, idle: Duration) {
         let now = self.world.instant();
-        let evicted: Vec<_> = {
+        let entries: Vec<_> = {
             let mut state = self.state.lock();
             let is_idle = |entry: &CacheEntry<V>| !entry.is_loading() && now >= entry.used_at + idle;
             let keys: Vec<K> = state.entries.iter().filter(|(_, entry)| is_idle(entry)).map(|(key, _)| *key).collect();
             keys.into_iter().filter_map(|key| state.remove(key)).collect()
         };
-        drop(evicted);
+        drop(EvictedEntries { world: &self.world, entries });
     }
 }
 
@@ -234,5 +257,38 @@ impl<K: Ord, V> CacheState<K, V> {
         self.bytes -= entry.bytes;
         self.ahead_bytes -= if entry.is_ahead { entry.bytes } else { 0 };
         Some(entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Tells whether it is dropped on a bulk thread.
+    struct ReportedDrop(mpsc::UnboundedSender<bool>);
+
+    impl Drop for ReportedDrop {
+        fn drop(&mut self) {
+            let _ = self.0.send(bulk::may_give_way());
+        }
+    }
+
+    #[tokio::test]
+    async fn an_evicted_value_is_dropped_on_a_bulk_thread() {
+        let cache = DownloadCache::new(World::real());
+        let downloads = Downloads::default();
+        let (dropped, mut drops) = mpsc::unbounded_channel();
+        let limits = CacheLimits { bytes: 1, entries: 1, downloads: 2 };
+        for key in 0..2 {
+            let wanted = CacheUse { key, bytes: 1, is_ahead: false, limits };
+            drop(cache.begin(wanted, &downloads, || std::future::ready(Ok(ReportedDrop(dropped.clone())))));
+            let download = downloads.begun.lock().pop().expect("it has begun");
+            download.await;
+        }
+        assert_eq!(drops.recv().await, Some(true), "to make room");
+        cache.evict_idle(Duration::ZERO);
+        assert_eq!(drops.recv().await, Some(true), "when it is idle");
     }
 }

@@ -331,7 +331,7 @@ impl LeaderTurn<'_> {
         start: Offset,
         export: SegmentExport,
     ) -> Result<SegmentEntry, RemoteError> {
-        let lane = self.partition.lane(DiskWork::Upkeep);
+        let lane = self.partition.lane(DiskWork::Scan);
         let key = ObjectKind::Segment.key(self.partition.id, self.new_id(head));
         let is_wanted = || self.tiers().is_ok_and(|tiers| tiers.copies());
         let result = self.tier.upload(key, start, export, lane, is_wanted).await;

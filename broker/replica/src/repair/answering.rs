@@ -118,7 +118,7 @@ impl Repairs {
     pub(super) async fn check_whole(self: &Arc<Self>, partition: &Arc<Partition>, replica: &ReplicaView) -> bool {
         let mut next = Some(replica.offsets.start);
         while let Some(offset) = next.filter(|offset| *offset <= replica.offsets.end) {
-            match self.check(partition, offset, CheckScope::Disk, DiskWork::Upkeep, |_| Duration::ZERO).await {
+            match self.check(partition, offset, CheckScope::Disk, DiskWork::Scan, |_| Duration::ZERO).await {
                 Ok(checked) => next = checked.next,
                 Err(_) => return false,
             }

@@ -91,7 +91,7 @@ impl Repairs {
         scope: CheckScope,
         pause: impl FnMut(u64) -> Duration,
     ) -> Result<CheckedSegment, ErrorCode> {
-        let checked = self.check(partition, from, scope, DiskWork::Upkeep, pause).await;
+        let checked = self.check(partition, from, scope, DiskWork::Scan, pause).await;
         self.note_marks_of(partition);
         checked
     }

@@ -195,7 +195,7 @@ impl Repairs {
         let began = world.instant();
         while let Some(offset) = job.suspects.first().copied() {
             let checked =
-                self.check(partition, offset, CheckScope::Disk, DiskWork::Upkeep, |_| Duration::ZERO).await.ok()?;
+                self.check(partition, offset, CheckScope::Disk, DiskWork::Scan, |_| Duration::ZERO).await.ok()?;
             job.suspects.retain(|later| *later > offset && checked.next.is_some_and(|next| *later >= next));
         }
         let mut replica = partition.replica_view(LeaderEpoch::NONE).ok()?;
@@ -363,7 +363,7 @@ impl RepairAttempt<'_> {
     /// Runs work on the partition on the disk pool.
     pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Partition) -> T + Send + 'static) -> T {
         let partition = self.partition.clone();
-        self.repairs.context.world.on_lane(partition.lane(DiskWork::Upkeep), move || work(&partition)).await
+        self.repairs.context.world.on_lane(partition.lane(DiskWork::Scan), move || work(&partition)).await
     }
 
     async fn judge_hole(&self, mark: &DamageMark, kind: DamageKind) -> AttemptEnd {

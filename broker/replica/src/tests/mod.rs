@@ -1,6 +1,7 @@
 //! Replicas as their callers see them: one broker alone, and clusters of three that replicate, fail over and heal.
 
 mod beside;
+mod bulk;
 mod cleaning;
 pub mod cluster;
 mod configs;

@@ -2,6 +2,7 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use odradek_common::bulk;
 use odradek_records::{BatchSlice, DECOMPRESSED_BYTES_MAX, RecordError, payload, raw_records};
 
 use super::{CleanError, CleanProgress, Cleaning, CleaningPhase};
@@ -15,6 +16,7 @@ impl Cleaning {
         let batches = self.read(&mut buffer, source, position)?;
         let mut read = 0;
         for batch in &batches {
+            bulk::give_way();
             read += batch.header.size as u64;
             if !self.map_batch(batch)? {
                 if self.latest < self.first_dirty {

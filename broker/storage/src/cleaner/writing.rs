@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::io::IoSlice;
 use std::ops::Range;
 
+use odradek_common::bulk;
 use odradek_common::fs::OpenMode;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
@@ -81,6 +82,7 @@ impl Cleaning {
         let mut bytes = Vec::new();
         let mut headers = Vec::new();
         for batch in &batches {
+            bulk::give_way();
             output.position += batch.header.size as u64;
             let is_last = output.source == output.last_source && output.position >= size;
             let CleaningPhase::Write { transactions, .. } = &mut self.phase else { return Ok(None) };

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use odradek_common::bulk::STEP_BYTES;
 use odradek_common::fs::File;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
@@ -175,9 +176,20 @@ impl SegmentExport {
     /// Returns the next bytes of the records, `bytes_max` unless they end before.
     pub fn read(&mut self, bytes_max: usize) -> Result<Vec<u8>, LogError> {
         let to = self.last.min(self.read + bytes_max as u64);
+        let mut bytes = Vec::with_capacity((to - self.read) as usize);
+        while self.read < to {
+            let start = bytes.len();
+            bytes.resize(start + STEP_BYTES.min((to - self.read) as usize), 0);
+            self.read_step(&mut bytes[start..])?;
+        }
+        Ok(bytes)
+    }
+
+    /// A step is small, so the bytes that the check has read are still in the processor's cache.
+    fn read_step(&mut self, bytes: &mut [u8]) -> Result<(), LogError> {
+        let to = self.read + bytes.len() as u64;
         self.check_up_to(to)?;
-        let mut bytes = vec![0; (to - self.read) as usize];
-        let read = self.file.read_exact_at(&mut bytes, self.read);
+        let read = self.file.read_exact_at(bytes, self.read);
         self.dir.guard("reading", || self.segment.path(&self.dir), read)?;
         let start = self.read - self.first;
         let end = to - self.first;
@@ -188,7 +200,7 @@ impl SegmentExport {
             chunk.crc = crc32c::crc32c_append(chunk.crc, &bytes[from as usize..to as usize]);
         }
         self.read = to;
-        Ok(bytes)
+        Ok(())
     }
 
     /// Checks the batches that start before position `to`, and adds them to the chunks.

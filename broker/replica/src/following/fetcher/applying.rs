@@ -227,16 +227,18 @@ impl FetcherTask {
         let started = self.context.world.instant();
         let is_large = self.context.large_appends.is_large(records.len(), || started);
         let has_records = !records.is_empty();
-        // The large response of a far leader takes long on any disk.
-        let shows_disk = records.len() <= 2 * PIECE_BYTES as usize;
+        let is_bulk = self.pauses.as_ref().is_some_and(|pauses| pauses.is_bulk(records.len()));
+        // The large response of a far leader takes long on any disk, and so does an append that gives way.
+        let shows_disk = !is_bulk && records.len() <= 2 * PIECE_BYTES as usize;
         let append = move |partition: &Partition, context: &FetcherContext| {
             let image = context.registry.image();
             partition.append_as_follower(following, fetched_from, &records, leader, context.registry.context(&image))
         };
-        let appended = if is_large || (has_records && partition.is_unchecked()) {
+        let appended = if is_bulk || is_large || (has_records && partition.is_unchecked()) {
             let on = partition.clone();
             let context = self.context.clone();
-            self.context.world.on_lane(partition.lane(DiskWork::Request), move || append(&on, &context)).await
+            let work = if is_bulk { DiskWork::Backlog } else { DiskWork::Request };
+            self.context.world.on_lane(partition.lane(work), move || append(&on, &context)).await
         } else {
             append(partition, &self.context)
         };

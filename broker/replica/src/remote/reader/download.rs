@@ -76,7 +76,7 @@ impl ChunkDownloads {
         let dir = dirs.iter().cycle().skip(number % dirs.len().max(1)).take(dirs.len()).min_by_key(|dir| dir.room());
         let dir = dir.ok_or_else(|| RemoteError::local("no log directory answers"))?;
         let path = dir.path.join(format!("{NAME_PREFIX}{}", number % NAMES));
-        let lane = DiskWork::Request.on(dir.id);
+        let lane = DiskWork::Backlog.on(dir.id);
         let fs = self.bucket.world.fs.clone();
         let created = self.bucket.world.on_lane(lane, move || {
             create_unnamed(&*fs, &path).map_err(|error| RemoteError::local(format_args!("{}: {error}", path.display())))

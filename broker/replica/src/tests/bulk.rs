@@ -1,0 +1,67 @@
+//! Replicas that catch up: which threads append their records, and when a throttle lets the next ones pass.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+use std::sync::Arc;
+
+use odradek_common::fs::{self, File, Fs, OpenMode};
+use odradek_common::{ErrorCode, bulk};
+use odradek_test_disks::MemFs;
+use parking_lot::Mutex;
+
+use super::cluster::{Cluster, batch, tp};
+
+const BATCH_BYTES: usize = 700_000;
+
+/// For each write of a batch by broker 2, whether its thread could give way.
+type BatchWrites = Arc<Mutex<Vec<bool>>>;
+
+#[derive(Debug)]
+struct WatchedFs(MemFs, BatchWrites);
+
+#[derive(Debug)]
+struct WatchedFile(Arc<dyn File>, BatchWrites);
+
+impl fs::FsLayer for WatchedFs {
+    fn beneath(&self) -> &dyn Fs {
+        &self.0
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let file = Fs::open(&self.0, path, mode)?;
+        if path.starts_with("/2") { Ok(Arc::new(WatchedFile(file, self.1.clone()))) } else { Ok(file) }
+    }
+}
+
+impl fs::FileLayer for WatchedFile {
+    fn beneath(&self) -> &dyn File {
+        &*self.0
+    }
+
+    fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        if buffers.iter().any(|buffer| buffer.len() >= BATCH_BYTES) {
+            self.1.lock().push(bulk::may_give_way());
+        }
+        File::write_all_at(&*self.0, buffers, offset)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_replica_that_catches_up_writes_on_a_bulk_thread_and_without_its_lock() {
+    let writes = BatchWrites::default();
+    let mut cluster = Cluster::start_on(Arc::new(WatchedFs(MemFs::new(), writes.clone())), 2, "").await;
+    let value = "x".repeat(BATCH_BYTES);
+    for (name, replicas, is_bulk) in [("in-sync", &[1, 2][..], false), ("behind", &[1][..], true)] {
+        let at = tp(cluster.create_topic(name, &[replicas], &[("min.insync.replicas", "1")]), 0);
+        cluster.until_leads(1, at).await;
+        for _ in 0..3 {
+            assert_eq!(cluster.produced(1, at, batch(&[&value]), -1).await.error, ErrorCode::None);
+        }
+        if is_bulk {
+            cluster.assign(at, &[1, 2], &[1]);
+        }
+        cluster.until_log_ends(2, at, 3).await;
+        let written = std::mem::take(&mut *writes.lock());
+        assert!(!written.is_empty() && written.iter().all(|could| *could == is_bulk), "{name}: {written:?}");
+    }
+}
