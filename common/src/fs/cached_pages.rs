@@ -20,12 +20,13 @@ struct PageRange {
 
 #[repr(C)]
 #[derive(Default)]
-struct PageCounts {
-    cached: u64,
-    dirty: u64,
-    written_back: u64,
-    evicted: u64,
-    recently_evicted: u64,
+pub(super) struct PageCounts {
+    /// Includes the pages that are still being read.
+    pub cached: u64,
+    pub dirty: u64,
+    pub written_back: u64,
+    pub evicted: u64,
+    pub recently_evicted: u64,
 }
 
 /// The kernel's page size: 4 KiB on x86-64, and 4, 16 or 64 KiB on AArch64.
@@ -33,16 +34,16 @@ pub(super) fn page_bytes() -> u64 {
     rustix::param::page_size() as u64
 }
 
-/// The number of cached pages in a range that is not empty, including those that are still being read (`cachestat`, since
-/// Linux 6.5). It is always 0 on overlayfs, whose pages belong to a file of the layer below.
-pub(super) fn count(file: &File, offset: u64, len: u64) -> io::Result<u64> {
+/// Counts the pages of a range that is not empty (`cachestat`, since Linux 6.5). The counts are always 0 on overlayfs, whose pages
+/// belong to a file of the layer below.
+pub(super) fn count(file: &File, offset: u64, len: u64) -> io::Result<PageCounts> {
     let range = PageRange { offset, len };
     let mut counts = PageCounts::default();
     // SAFETY: the descriptor is open. Both structures have the kernel's layout and outlive the call, which reads one and
     // writes the other.
     #[allow(unsafe_code)]
     let result = unsafe { libc::syscall(CACHESTAT, file.as_raw_fd(), &raw const range, &raw mut counts, 0u32) };
-    if result == 0 { Ok(counts.cached) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(counts) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Whether the kernel has `cachestat`, and no filter of system calls refuses it.
@@ -131,7 +132,7 @@ mod tests {
         file.write_all_at(&[7; 5000], 100).expect("written");
         assert_eq!(ready_bytes(&file, 100, 5000).expect("mapped"), 5000);
         for _ in 0..2 {
-            assert_eq!(count(&file, 8 << 20, 1 << 20).unwrap_or(0), 0);
+            assert_eq!(count(&file, 8 << 20, 1 << 20).unwrap_or_default().cached, 0);
             assert_eq!(ready_bytes(&file, (8 << 20) + 1, 1 << 20).expect("mapped"), 0);
             assert!((5000..8 << 20).contains(&ready_bytes(&file, 100, 8 << 20).expect("mapped")), "some of it");
         }

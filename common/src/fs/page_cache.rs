@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rustix::io::Errno;
 
+use super::cached_pages::PageCounts;
+
 /// Distance of the samples that are read where pages cannot be counted. The kernel reads and evicts neighbouring pages together.
 const PROBE_BYTES: usize = 128 * 1024;
 
@@ -21,7 +23,7 @@ const PROBE_BYTES: usize = 128 * 1024;
 pub(super) trait PageSource {
     fn page_bytes(&self) -> u64;
     /// See [`super::cached_pages::count`].
-    fn count(&self, offset: u64, len: u64) -> io::Result<u64>;
+    fn count(&self, offset: u64, len: u64) -> io::Result<PageCounts>;
     /// See [`super::cached_pages::ready_bytes`].
     fn ready_bytes(&self, offset: u64, len: usize) -> io::Result<usize>;
     /// Reads with `RWF_NOWAIT`, which starts to load a missing page.
@@ -69,11 +71,12 @@ impl PageCacheView {
             return Ok(0);
         }
         let len = buffer.len();
+        let is_counted = || self.count(file, offset, len).is_some_and(|count| count.cached >= pages(file, offset, len));
         let ready = match self.read_nowait(file, buffer, offset) {
             NowaitRead::Done(result) => return result,
             NowaitRead::Busy => self.ready_bytes(file, offset, len).unwrap_or(0),
             // A counted page may still be being read, but the count saves a mapping for each read on tmpfs.
-            NowaitRead::Unsupported if self.count(file, offset, len) >= Some(pages(file, offset, len)) => len,
+            NowaitRead::Unsupported if is_counted() => len,
             NowaitRead::Unsupported => match self.ready_bytes(file, offset, len) {
                 Some(0) if file.is_without_data(offset) => len,
                 ready => ready.unwrap_or(len),
@@ -99,11 +102,13 @@ impl PageCacheView {
             positions.map(probe).find(|found| *found != Some(true)).unwrap_or(Some(true))
         };
         match self.count(file, offset, len) {
+            // Pages that wait for write-back are not being read. Readers at a log's end need only this one call.
+            Some(count) if count.dirty >= pages(file, offset, len) => true,
             // Some pages may still be being read. The last one is complete last.
-            Some(count) if count >= pages(file, offset, len) => {
+            Some(count) if count.cached >= pages(file, offset, len) => {
                 probe(last) != Some(false) || is_ready(last, 1) == Some(true)
             }
-            Some(0) => is_ready(offset, len).or_else(sample).unwrap_or(true),
+            Some(PageCounts { cached: 0, .. }) => is_ready(offset, len).or_else(sample).unwrap_or(true),
             Some(_) => false,
             None => match sample() {
                 Some(true) => true,
@@ -112,7 +117,7 @@ impl PageCacheView {
         }
     }
 
-    fn count(&self, file: &impl PageSource, offset: u64, len: usize) -> Option<u64> {
+    fn count(&self, file: &impl PageSource, offset: u64, len: usize) -> Option<PageCounts> {
         if self.is_count_refused.load(Relaxed) || self.is_bypassed.load(Relaxed) {
             return None;
         }
@@ -168,9 +173,12 @@ mod tests {
         /// `Ok(false)`: no page is ever reported.
         maps: Result<bool, Errno>,
         nowait: Result<(), Errno>,
+        /// The pages in memory have just been written.
+        is_dirty: bool,
     }
 
-    const EXT4: KernelModel = KernelModel { page_bytes: 4096, counts: Ok(true), maps: Ok(true), nowait: Ok(()) };
+    const EXT4: KernelModel =
+        KernelModel { page_bytes: 4096, counts: Ok(true), maps: Ok(true), nowait: Ok(()), is_dirty: false };
     const OVERLAY: KernelModel = KernelModel { counts: Ok(false), nowait: Err(Errno::OPNOTSUPP), ..EXT4 };
 
     impl PageSource for KernelModel {
@@ -178,9 +186,10 @@ mod tests {
             self.page_bytes
         }
 
-        fn count(&self, offset: u64, len: u64) -> io::Result<u64> {
+        fn count(&self, offset: u64, len: u64) -> io::Result<PageCounts> {
             let end = if self.counts? { (offset + len).min(CACHED) } else { 0 };
-            Ok(end.div_ceil(self.page_bytes).saturating_sub(offset / self.page_bytes))
+            let cached = end.div_ceil(self.page_bytes).saturating_sub(offset / self.page_bytes);
+            Ok(PageCounts { cached, dirty: if self.is_dirty { cached } else { 0 }, ..PageCounts::default() })
         }
 
         fn ready_bytes(&self, offset: u64, len: usize) -> io::Result<usize> {
@@ -202,10 +211,20 @@ mod tests {
     }
 
     #[test]
+    fn only_dirty_pages_need_no_probe() {
+        let failing_probes = KernelModel { nowait: Err(Errno::AGAIN), maps: Ok(false), ..EXT4 };
+        for is_dirty in [false, true] {
+            let kernel = KernelModel { is_dirty, ..failing_probes };
+            assert_eq!(PageCacheView::default().is_cached(&kernel, 100, 60_000), is_dirty);
+        }
+    }
+
+    #[test]
     fn cached_and_cold_data_are_distinguished_on_each_kernel() {
         let old = KernelModel { counts: Err(Errno::NOSYS), ..EXT4 };
         for kernel in [
             EXT4,
+            KernelModel { is_dirty: true, ..EXT4 },
             KernelModel { page_bytes: 16 << 10, ..EXT4 },
             KernelModel { page_bytes: 64 << 10, ..EXT4 },
             old,

@@ -260,7 +260,7 @@ impl PageSource for std::fs::File {
         cached_pages::page_bytes()
     }
 
-    fn count(&self, offset: u64, len: u64) -> io::Result<u64> {
+    fn count(&self, offset: u64, len: u64) -> io::Result<cached_pages::PageCounts> {
         cached_pages::count(self, offset, len)
     }
 
