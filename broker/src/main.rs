@@ -24,7 +24,14 @@ struct Arguments {
     set: Vec<String>,
 }
 
+#[allow(unsafe_code)]
+unsafe extern "C" {
+    /// Of mimalloc, which allows it on any thread at any time.
+    safe fn mi_collect(force: bool);
+}
+
 fn main() -> ExitCode {
+    odradek_node::diagnostics::memory::set_heap_release(|| mi_collect(true));
     version::set_commit(odradek_commit::commit!());
     odradek_node::security::sasl::kerberos::apply_java_options();
     program::run(load(&Arguments::parse()), odradek_broker::serve)

@@ -460,6 +460,7 @@ fn shells_reach_the_world_only_through_its_seam() {
             &[
                 "common/node/src/world",
                 // These belong to the process, which a simulation does not replace.
+                "common/node/src/diagnostics/memory.rs",
                 "common/node/src/diagnostics/process.rs",
                 "common/node/src/diagnostics/profiler.rs",
                 "common/node/src/diagnostics/profiler/images.rs",

@@ -7,11 +7,15 @@ use super::placement::{Placement, TaskMove, ThreadCondition, ThreadWindow};
 use super::task::ServingTask;
 use super::thread::ServingThread;
 use super::{ServingLoad, ServingThreadCount, ServingThreads};
+use crate::diagnostics::memory;
 
 /// The time between two looks. Each is a wake-up, so they are rarer below [`IDLE_LOAD`].
 const WINDOW: Duration = Duration::from_millis(50);
 const IDLE_WINDOW: Duration = Duration::from_millis(250);
 const IDLE_LOAD: f32 = 0.01;
+
+/// After so many looks without work, the threads return their free memory to the kernel.
+const IDLE_LOOKS: u64 = 8;
 
 /// A thread is stalled if one poll lasts for so long. Waiting for a core rarely does.
 const STALL: Duration = Duration::from_millis(15);
@@ -71,14 +75,17 @@ impl Balancer {
     }
 
     pub fn run(mut self, serving: &Weak<ServingThreads>) {
-        let mut window = WINDOW;
+        let mut idle_looks = 0;
         loop {
-            self.pause(window);
+            self.pause(if idle_looks == 0 { WINDOW } else { IDLE_WINDOW });
             if self.threads.iter().any(|watched| watched.under_way.is_some()) {
                 self.pause(STALL);
             }
             let Some(serving) = serving.upgrade() else { return };
-            window = if self.look(&serving) { WINDOW } else { IDLE_WINDOW };
+            idle_looks = if self.look(&serving) { 0 } else { idle_looks + 1 };
+            if idle_looks == IDLE_LOOKS {
+                self.threads.iter().for_each(|watched| watched.thread.spawn(async { memory::release_heap() }));
+            }
         }
     }
 
