@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use odradek_common::fs::File;
 use odradek_common::time::Timestamp;
+use smallvec::SmallVec;
 
 use crate::scan::UNWRITTEN_BYTES_MIN;
 
@@ -20,6 +21,10 @@ use crate::scan::UNWRITTEN_BYTES_MIN;
 const STEP_MS_MAX: u32 = 1_000;
 /// A shorter file is not padded, so the zeros are a small part of any file.
 const STEPS_MIN: u64 = 16;
+
+/// ext4 visits each block of a folio in every write, so batches below a sixteenth of the step get folios of a quarter of it.
+const SMALL_BATCH_DIVISOR: u64 = 16;
+const SMALL_FOLIO_DIVISOR: u64 = 4;
 
 /// Small, so that the kernel copies it from the processor's cache.
 static ZEROS: [u8; 16 * 1024] = [0; _];
@@ -54,7 +59,8 @@ impl SegmentPadding {
         }
         let lengths = (0..zeros).step_by(ZEROS.len()).map(|at| ZEROS.len().min(zeros - at));
         let zeros = lengths.map(|len| IoSlice::new(ZEROS.split_at(len).0));
-        file.write_all_at(&buffers.iter().copied().chain(zeros).collect::<Vec<_>>(), position)
+        let padded: SmallVec<[IoSlice<'_>; 20]> = buffers.iter().copied().chain(zeros).collect();
+        file.write_all_at(&padded, position)
     }
 
     fn zeros_behind(&mut self, written: Range<u64>, step: u64, now: Option<Timestamp>) -> u64 {
@@ -62,14 +68,21 @@ impl SegmentPadding {
             return 0;
         }
         // Recovery would take fewer zeros for the start of a torn batch.
-        let end = (written.end + UNWRITTEN_BYTES_MIN).next_multiple_of(step);
-        if written.start + UNWRITTEN_BYTES_MIN > end - step {
+        let end_min = written.end + UNWRITTEN_BYTES_MIN;
+        if self.exceeds(end_min - 1) {
             return 0;
         }
-        let is_fast = now.map(|now| now.0 as u32).is_some_and(|now_ms| {
-            now_ms.wrapping_sub(std::mem::replace(&mut self.stepped_at_ms, now_ms)) <= STEP_MS_MAX
-        });
-        let is_wanted = (is_fast && written.end >= STEPS_MIN * step) || self.exceeds(written.end);
+        let goes_on = if (written.start + UNWRITTEN_BYTES_MIN).next_multiple_of(step) < end_min {
+            let is_fast = now.map(|now| now.0 as u32).is_some_and(|now_ms| {
+                now_ms.wrapping_sub(std::mem::replace(&mut self.stepped_at_ms, now_ms)) <= STEP_MS_MAX
+            });
+            is_fast && written.end >= STEPS_MIN * step
+        } else {
+            now.is_some() && self.exceeds(written.start)
+        };
+        let is_wanted = goes_on || self.exceeds(written.end);
+        let is_small = written.end - written.start < step / SMALL_BATCH_DIVISOR;
+        let end = end_min.next_multiple_of(if is_small { step / SMALL_FOLIO_DIVISOR } else { step });
         let (true, Ok(padded_end)) = (is_wanted, i32::try_from(end)) else { return 0 };
         self.end = padded_end;
         end - written.end
@@ -90,7 +103,7 @@ mod tests {
             let written = from + number * bytes..from + (number + 1) * bytes;
             now.0 += interval_ms(number);
             let added = padding.zeros_behind(written.clone(), STEP, Some(now));
-            assert!(added == 0 || (written.end + added).is_multiple_of(STEP));
+            assert!(added == 0 || (written.end + added).is_multiple_of(if bytes < 62 { STEP / 4 } else { STEP }));
             (padding.end as u64).saturating_sub(written.end)
         };
         (0..100).map(append).collect()
@@ -104,6 +117,22 @@ mod tests {
         assert_eq!(zeros(0, 130, |_| 10), [0; 100]);
         assert_eq!(zeros(i32::MAX as u64 - 13_000, 130, |_| 10).last(), Some(&0));
         assert_eq!(zeros(large, 130, |number| if number < 50 { 10 } else { 200 }).last(), Some(&0));
+    }
+
+    #[test]
+    fn small_batches_get_small_folios_also_between_large_ones() {
+        let small = zeros(STEPS_MIN * STEP, 61, |_| 1);
+        let allowed = UNWRITTEN_BYTES_MIN..STEP / 4 + UNWRITTEN_BYTES_MIN;
+        assert!(small.iter().skip(40).all(|zeros| allowed.contains(zeros)), "{small:?}");
+
+        let mut padding = SegmentPadding::default();
+        let mut size = STEPS_MIN * STEP;
+        for number in 0..10_000 {
+            let written = size..size + if number % 7 < 5 { 61 } else { 61 + number % 300 };
+            size = written.end;
+            padding.zeros_behind(written, STEP, (number % 500 < 400).then_some(Timestamp(0)));
+            assert!(!padding.exceeds(size) || padding.exceeds(size + UNWRITTEN_BYTES_MIN - 1), "batch {number}");
+        }
     }
 
     #[test]
