@@ -31,10 +31,11 @@ use odradek_common::security::UserGroups;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
 
+use crate::PartitionList;
 pub use client::{ClientPartition, ClientRequest, FetchSessionClient};
 pub use context::FetchContext;
 use context::FetchKind;
-pub use read_queue::{ReadQueue, SessionSlot};
+pub use read_queue::{ReadQueue, SessionSlot, SlotList};
 pub use session::Session;
 
 /// "No session", in requests and responses.
@@ -110,7 +111,7 @@ pub struct SessionRequest {
     /// Names the connection that the request came by.
     pub connection: u64,
     pub reader: SessionReader,
-    pub partitions: Vec<RequestedPartition>,
+    pub partitions: PartitionList<RequestedPartition>,
     pub forgotten: Vec<PartitionKey>,
 }
 
@@ -164,7 +165,7 @@ pub struct SessionResponse {
     pub error: ErrorCode,
     pub session_id: i32,
     /// The partitions to include, as indexes into the facts.
-    pub include: Vec<(usize, PartitionKey)>,
+    pub include: PartitionList<(usize, PartitionKey)>,
 }
 
 /// Kafka's order of worth: unprivileged before privileged, small before large.

@@ -54,3 +54,6 @@ pub mod usage;
 
 pub use brokers::Brokers;
 pub use repeats::has_repeats;
+
+/// One entry for each partition of a request. Most requests of a lightly loaded client have one, which needs no allocation.
+pub type PartitionList<T> = smallvec::SmallVec<[T; 1]>;

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use odradek_common::Offset;
+use smallvec::SmallVec;
 
 /// Names a waiter, to remove it when it has timed out or its connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -65,8 +66,8 @@ impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
     }
 
     /// Removes the waiters whose offset is reached, in the order of their offsets, then of their registration.
-    pub fn reached(&mut self, offset: Offset) -> Vec<W> {
-        let mut done = Vec::new();
+    pub fn reached(&mut self, offset: Offset) -> SmallVec<[W; 4]> {
+        let mut done = SmallVec::new();
         while let Some(entry) = self.queue.as_mut().and_then(|queue| queue.waiters.first_entry()) {
             if entry.key().required > offset {
                 break;
@@ -92,7 +93,7 @@ impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
 #[derive(Debug)]
 pub struct RequestParts<T> {
     parts: Vec<T>,
-    settled: Vec<bool>,
+    settled: SmallVec<[bool; 16]>,
     open: usize,
     is_handed_out: bool,
 }
@@ -100,7 +101,7 @@ pub struct RequestParts<T> {
 impl<T> RequestParts<T> {
     /// `parts` are preset, and changed when they are settled.
     pub fn new(parts: Vec<T>) -> Self {
-        Self { settled: vec![false; parts.len()], open: parts.len(), parts, is_handed_out: false }
+        Self { settled: SmallVec::from_elem(false, parts.len()), open: parts.len(), parts, is_handed_out: false }
     }
 
     /// Presets a part that is open still.
@@ -163,7 +164,7 @@ mod tests {
         waiters.register(Offset(11), "d").expect("fits");
         assert_eq!(waiters.register(Offset(1), "e"), Err(Full(4)));
         assert!(waiters.reached(Offset(4)).is_empty());
-        assert_eq!(waiters.reached(Offset(10)), ["b", "a", "c"]);
+        assert_eq!(waiters.reached(Offset(10))[..], ["b", "a", "c"]);
         assert_eq!(waiters.remove(a), None);
         assert_eq!(waiters.drain(), ["d"]);
         assert!(waiters.is_empty());

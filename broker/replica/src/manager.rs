@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
@@ -454,11 +455,11 @@ impl ReplicaManager {
     /// returns; the results may wait for other entries.
     pub fn append_observed(
         &self,
-        entries: Vec<AppendEntry>,
+        entries: PartitionList<AppendEntry>,
         acks: i16,
         timeout: Duration,
         on_refused: impl FnMut(usize, &AppendEntry, ErrorCode),
-    ) -> Outcome<Vec<AppendResult>> {
+    ) -> Outcome<PartitionList<AppendResult>> {
         self.appends.append(AppendOrigin::Client, entries, acks, timeout, on_refused)
     }
 
@@ -470,7 +471,7 @@ impl ReplicaManager {
         acks: i16,
         timeout: Duration,
     ) -> Outcome<Vec<AppendResult>> {
-        self.appends.append(origin, entries, acks, timeout, |_, _, _| ())
+        self.appends.append(origin, entries.into(), acks, timeout, |_, _, _| ()).map(PartitionList::into_vec)
     }
 
     /// Where on the disk pool these appends are to be made. `None`: in place.
@@ -489,9 +490,9 @@ impl ReplicaManager {
         &self,
         params: FetchParams,
         set: FetchSet,
-        changed: Vec<(SessionSlot, FetchEntry)>,
+        changed: impl IntoIterator<Item = (SessionSlot, FetchEntry)>,
         forgotten: &[SessionSlot],
-    ) -> Outcome<Vec<SessionResult>> {
+    ) -> Outcome<PartitionList<SessionResult>> {
         self.reads.fetch_session(params, set, changed, forgotten)
     }
 }

@@ -41,7 +41,7 @@ use odradek_common::{
 };
 use odradek_metadata::{Image, PartitionRegistration};
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use self::awaited::AwaitedAt;
 use self::flush_state::FlushState;
@@ -297,7 +297,7 @@ impl Partition {
 
 impl PartitionState {
     /// Notifies the readers. Returns the fetches to wake.
-    fn notify(&mut self, event: PartitionEvent) -> Vec<Arc<Notify>> {
+    fn notify(&mut self, event: PartitionEvent) -> waiting::WokenFetches {
         self.subscribers.notify(event, self.appended_bytes)
     }
 

@@ -111,6 +111,19 @@ impl Call<'_> {
         handler(api, client, client_request).map(move |answer| encode(envelope, answer))
     }
 
+    /// For a handler that encodes its response itself, so that a request that waits needs one future less.
+    pub fn run_to_frame<R: Request>(
+        self,
+        client: &mut Client,
+        handler: impl FnOnce(&Arc<Api>, &mut Client, ClientRequest<R>, Envelope) -> HandlerOutcome<RequestOutcome>,
+    ) -> HandlerOutcome<RequestOutcome> {
+        let api = self.api;
+        let Some((client_request, envelope)) = self.decode(client) else {
+            return HandlerOutcome::Done(RequestOutcome::Close);
+        };
+        handler(api, client, client_request, envelope)
+    }
+
     /// For handlers that also use the encoded body: controllers receive it, and it is a part of the key of shared responses.
     pub fn run_with_body<R: Request>(
         self,

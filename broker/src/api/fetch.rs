@@ -14,6 +14,7 @@ mod access;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::{
     EPOCH_END_POLL, EPOCH_FINAL, FetchContext, PartitionFacts, PartitionKey, RequestedPartition, SESSION_NONE,
     SessionReader, SessionRequest, SessionSlot, TopicKey,
@@ -36,7 +37,7 @@ use super::response::{self, Envelope, ResponseBody};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
 use odradek_broker_replica::{
-    ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession, is_repair_query,
+    ClientRack, FetchEntry, FetchParams, FetchResult, HeldSession, SessionResult, SharedSession, is_repair_query,
 };
 
 /// The first version that names topics by id.
@@ -75,7 +76,7 @@ struct PendingFetch {
     limits: Option<Arc<ClientLimits>>,
 }
 
-pub fn encode(envelope: Envelope, body: ResponseBody<FetchResponse>) -> RequestOutcome {
+fn encode(envelope: Envelope, body: ResponseBody<FetchResponse>) -> RequestOutcome {
     let mut outcome = response::encode(envelope, &body);
     if let RequestOutcome::Send(response) = &mut outcome {
         response.throttle = Duration::from_millis(u64::try_from(body.message.throttle_time_ms).unwrap_or(0));
@@ -101,29 +102,29 @@ impl Api {
         self: &Arc<Self>,
         client: &mut Client,
         client_request: ClientRequest<FetchRequest>,
-    ) -> HandlerOutcome<ResponseBody<FetchResponse>> {
+        envelope: Envelope,
+    ) -> HandlerOutcome<RequestOutcome> {
+        let done = |message, is_for_follower| {
+            HandlerOutcome::Done(encode(envelope, without_records(message, is_for_follower)))
+        };
         let ClientRequest { context, version, body: request, .. } = client_request;
         if let Some(broker) = is_repair_query(&request) {
             if !self.may_follow(&context, broker.0) {
-                return HandlerOutcome::Done(without_records(
-                    failed_as_a_whole(ErrorCode::ClusterAuthorizationFailed),
-                    false,
-                ));
+                return done(failed_as_a_whole(ErrorCode::ClusterAuthorizationFailed), false);
             }
             let answer = self.replicas.answer_repair_query(request);
-            return HandlerOutcome::waiting(async move { without_records(answer.await, true) });
+            return HandlerOutcome::waiting(async move { encode(envelope, without_records(answer.await, true)) });
         }
         let (replica_id, replica_epoch) = match version {
             REPLICA_STATE.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
             _ => (request.replica_id, BrokerEpoch::NONE.0),
         };
         let replica = (replica_id >= 0).then_some((BrokerId(replica_id), BrokerEpoch(replica_epoch)));
-        let done = |message| HandlerOutcome::Done(without_records(message, replica.is_some()));
         if replica.is_some() && !self.may_follow(&context, replica_id) {
-            return HandlerOutcome::Done(without_records(access::refused_follower(version, request), false));
+            return done(access::refused_follower(version, request), false);
         }
         if replica.is_some() && request.session_epoch == EPOCH_END_POLL {
-            return done(self.end_poll(&context, request.session_id));
+            return done(self.end_poll(&context, request.session_id), true);
         }
         let limits = client.limits().filter(|_| replica.is_none());
         let params = self.params(&context, version, &request, replica, limits.as_deref());
@@ -132,13 +133,20 @@ impl Api {
         }
         let acl_changes = self.cache.acl_changes();
         let image = self.cache.image();
-        let session = session_request(version, request, replica.is_some(), (&context, acl_changes), &image);
+        let session = session_request(
+            version,
+            request,
+            replica.is_some(),
+            (&context, acl_changes),
+            &image,
+            &mut client.fetch_session,
+        );
         let resolved = self.fetch_sessions.resolve(&mut client.fetch_session, session, client.request_began);
         let session = match resolved {
             Ok(session) => session,
-            Err(error) => return done(failed_as_a_whole(error)),
+            Err(error) => return done(failed_as_a_whole(error), replica.is_some()),
         };
-        let mut entries = Vec::with_capacity(session.partitions.len());
+        let mut entries = PartitionList::with_capacity(session.partitions.len());
         let mut failed = Vec::new();
         for (slot, requested) in &session.partitions {
             match self.find_partition(client, &image, requested, replica.is_some()) {
@@ -155,13 +163,13 @@ impl Api {
                     session.forgotten.iter().copied().chain(failed.iter().map(|found| found.slot)).collect();
                 self.replicas.fetch_session(params, set.clone(), entries, &gone).into()
             }
-            None if entries.is_empty() => HandlerOutcome::Done(Vec::new()),
+            None if entries.is_empty() => HandlerOutcome::Done(PartitionList::new()),
             None => self.fetch_all(params, entries),
         };
         let pending =
             PendingFetch { version, context, session, is_follower: replica.is_some(), failed, acl_changes, limits };
         let link = client.link(self);
-        fetched.map(move |results| link.api.answer(pending, results))
+        fetched.map(move |results| encode(envelope, link.api.answer(pending, results)))
     }
 
     /// Ends the session's open poll. The poll's response is sent before this one, as responses keep the order of their
@@ -183,9 +191,9 @@ impl Api {
     fn fetch_all(
         &self,
         params: FetchParams,
-        entries: Vec<(SessionSlot, FetchEntry)>,
-    ) -> HandlerOutcome<Vec<SessionResult>> {
-        let partitions: Vec<_> = entries.iter().map(|(slot, entry)| (*slot, entry.partition)).collect();
+        entries: PartitionList<(SessionSlot, FetchEntry)>,
+    ) -> HandlerOutcome<PartitionList<SessionResult>> {
+        let partitions: PartitionList<_> = entries.iter().map(|(slot, entry)| (*slot, entry.partition)).collect();
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         let fetched: HandlerOutcome<Vec<FetchResult>> = self.replicas.fetch(params, entries).into();
         fetched.map(move |results| {
@@ -254,14 +262,14 @@ impl Api {
         })
     }
 
-    fn answer(&self, pending: PendingFetch, results: Vec<SessionResult>) -> ResponseBody<FetchResponse> {
+    fn answer(&self, pending: PendingFetch, results: PartitionList<SessionResult>) -> ResponseBody<FetchResponse> {
         let PendingFetch { version, context, session, is_follower, failed, acl_changes, limits } = pending;
-        let mut found = failed;
-        found.extend(results.into_iter().map(|(slot, partition, result)| ReadPartition {
+        let read = results.into_iter().map(|(slot, partition, result)| ReadPartition {
             slot,
             partition: Some(partition),
             result,
-        }));
+        });
+        let mut found: PartitionList<ReadPartition> = failed.into_iter().chain(read).collect();
         if acl_changes != self.cache.acl_changes() {
             self.withhold_revoked(&context, is_follower, &mut found);
         }
@@ -272,7 +280,7 @@ impl Api {
             // A response without a session keeps the order of the request.
             found.sort_by_key(|found| found.slot);
         }
-        let facts: Vec<(SessionSlot, PartitionFacts)> =
+        let facts: PartitionList<(SessionSlot, PartitionFacts)> =
             found.iter().map(|found| (found.slot, found.result.facts())).collect();
         let answer = self.fetch_sessions.respond(&session, &facts, &self.world);
         if answer.error.is_error() {
@@ -285,7 +293,7 @@ impl Api {
         let image = self.cache.image();
         let mut leaders = Leaders::new(&image, &context.listener);
         let mut topics: Vec<FetchableTopicResponse> = Vec::new();
-        let mut files = Vec::new();
+        let mut files = PartitionList::new();
         let mut found = found.into_iter().enumerate();
         for (at, key) in answer.include {
             // Both lists have the same order.
@@ -333,7 +341,7 @@ impl Api {
 }
 
 fn without_records(message: FetchResponse, is_for_follower: bool) -> ResponseBody<FetchResponse> {
-    ResponseBody { message, files: Vec::new(), is_for_follower }
+    ResponseBody { message, files: PartitionList::new(), is_for_follower }
 }
 
 /// A response that is an error as a whole.
@@ -347,16 +355,17 @@ fn session_request(
     is_follower: bool,
     (context, acl_changes): (&RequestContext, u64),
     image: &Image,
+    held: &mut HeldSession,
 ) -> SessionRequest {
     let uses_topic_ids = version >= TOPIC_IDS;
     // All negative numbers mean that there is no epoch.
     let epoch = |epoch: i32| LeaderEpoch(epoch.max(LeaderEpoch::NONE.0));
-    let mut partitions = Vec::new();
+    let mut partitions = PartitionList::new();
     for FetchTopic { topic, topic_id, partitions: asked, .. } in request.topics {
         let topic = topic_key(uses_topic_ids, &topic, topic_id);
-        // Only a session needs the name. It is copied, because all threads share the count of the image's.
+        // Only a session needs the name.
         let named = (uses_topic_ids && request.session_epoch != EPOCH_FINAL).then(|| image.topic(topic_id)).flatten();
-        let topic_name = named.map(|topic| Arc::<str>::from(&*topic.name));
+        let topic_name = named.map(|topic| held.copy_name(&topic.name));
         partitions.extend(asked.into_iter().map(|asked| RequestedPartition {
             key: PartitionKey { topic: topic.clone(), partition: asked.partition },
             topic_name: topic_name.clone(),

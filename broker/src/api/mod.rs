@@ -86,7 +86,7 @@ pub use self::client::{Client, RequestContext};
 pub use self::outcome::HandlerOutcome;
 pub use self::quotas::BusyTime;
 use self::quotas::ClientQuotas;
-pub use self::response::{FilePart, Part, RequestOutcome, Response};
+pub use self::response::{FilePart, Part, RequestOutcome, Response, ResponseParts};
 use self::shared_responses::SharedResponses;
 use self::telemetry::ClientTelemetry;
 use odradek_broker_replica::{FetchSessions, ReplicaManager};

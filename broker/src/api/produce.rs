@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odradek_broker_core::has_repeats;
 use odradek_broker_core::transaction::{NamedPartition, Producer};
+use odradek_broker_core::{PartitionList, has_repeats};
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::{Image, Topic};
@@ -23,7 +23,6 @@ use odradek_wire::produce_response::{
     TopicProduceResponse,
 };
 use odradek_wire::{ApiKey, Str, Uuid};
-use smallvec::SmallVec;
 
 use super::client::{ClientLink, RefusedBatches, RequestedPartition};
 use super::dispatch::ClientRequest;
@@ -71,27 +70,11 @@ const HELD_BACK: &str = "a batch has to wait until its producer repeats an earli
 /// The start of the message for a batch that its transaction's coordinator did not accept.
 const COORDINATOR_RETURNED: &str = "the transaction's coordinator returned";
 
-/// How a produce request ends.
-pub enum ProduceOutcome {
-    Response(ProduceResponse),
-    /// With acks=0: no response.
-    Nothing,
-    /// With acks=0 after an error: only a closed connection can report it.
-    Close,
-}
-
-pub fn encode(envelope: Envelope, outcome: ProduceOutcome) -> RequestOutcome {
-    match outcome {
-        ProduceOutcome::Response(message) => response::encode(envelope, &message.into()),
-        ProduceOutcome::Nothing => RequestOutcome::Nothing,
-        ProduceOutcome::Close => RequestOutcome::Close,
-    }
-}
-
 /// A request whose batches are being appended.
 struct PendingProduce {
     draft: ResponseDraft,
-    entries: Vec<AppendEntry>,
+    envelope: Envelope,
+    entries: PartitionList<AppendEntry>,
     /// By their places in `entries`.
     refused: BTreeMap<usize, AppendResult>,
     context: Arc<RequestContext>,
@@ -107,8 +90,8 @@ impl PendingProduce {
     }
 
     /// `results` are those of the entries that were not refused before.
-    fn finish(&mut self, mut results: Vec<AppendResult>) -> ProduceOutcome {
-        let Self { draft, refused, context, link, acks, began, .. } = self;
+    fn finish(&mut self, mut results: PartitionList<AppendResult>) -> RequestOutcome {
+        let Self { draft, envelope, refused, context, link, acks, began, .. } = self;
         if !refused.is_empty() {
             let mut appended = results.into_iter();
             let places = 0..draft.places.len();
@@ -125,7 +108,7 @@ impl PendingProduce {
                 draft.replace_error(ErrorCode::KafkaStorageError, ErrorCode::NotLeaderOrFollower);
             }
         }
-        draft.finish(*acks)
+        draft.finish(*envelope, *acks)
     }
 }
 
@@ -134,7 +117,7 @@ struct ResponseDraft {
     version: i16,
     topics: Vec<TopicProduceResponse>,
     /// One for each entry that is appended.
-    places: SmallVec<[EntryPlace; 1]>,
+    places: PartitionList<EntryPlace>,
     node_endpoints: Vec<NodeEndpoint>,
 }
 
@@ -153,7 +136,8 @@ impl Api {
         self: &Arc<Self>,
         client: &mut Client,
         client_request: ClientRequest<ProduceRequest>,
-    ) -> HandlerOutcome<ProduceOutcome> {
+        envelope: Envelope,
+    ) -> HandlerOutcome<RequestOutcome> {
         let ClientRequest { context, version, body: request, permit } = client_request;
         let acks = request.acks;
         let timeout_ms = request.timeout_ms;
@@ -163,7 +147,7 @@ impl Api {
         let (draft, entries) = self.check(client, &link.refused_batches, version, request);
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let mut appending =
-            PendingProduce { draft, entries, refused: BTreeMap::new(), context, link, acks, timeout, began };
+            PendingProduce { draft, envelope, entries, refused: BTreeMap::new(), context, link, acks, timeout, began };
         let doubtful = self.registry.doubtful(&appending.entries);
         if doubtful.is_empty() {
             return self.enlist_and_append(appending, transactional_id, permit);
@@ -184,7 +168,7 @@ impl Api {
         mut appending: PendingProduce,
         transactional_id: Option<Str>,
         permit: MemoryPermit,
-    ) -> HandlerOutcome<ProduceOutcome> {
+    ) -> HandlerOutcome<RequestOutcome> {
         let Some(transactional_id) = transactional_id else { return self.append(appending, permit) };
         let enlisting = Enlisting::of_version(appending.draft.version, TRANSACTION_ABORTABLE);
         let Some(mut unverified) = self.begin_verification(&mut appending, enlisting) else {
@@ -219,7 +203,7 @@ impl Api {
     }
 
     /// Appends the batches that were not refused. During a handover the request first waits for the new leader.
-    fn append(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+    fn append(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<RequestOutcome> {
         if !self.replicas.handovers.is_paused(&appending.entries, appending.began) {
             return self.append_on_lane(appending, permit);
         }
@@ -233,7 +217,7 @@ impl Api {
 
     /// Later batches of the same client are appended after a large one.
     #[inline]
-    fn append_on_lane(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+    fn append_on_lane(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<RequestOutcome> {
         let Some(lane) = self.replicas.append_lane(&appending.entries) else {
             return self.append_here(appending, permit);
         };
@@ -245,7 +229,7 @@ impl Api {
         }))
     }
 
-    fn append_here(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+    fn append_here(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<RequestOutcome> {
         let mut entries = std::mem::take(&mut appending.entries);
         let PendingProduce { draft, refused, link, acks, timeout, .. } = &appending;
         let count = entries.len();
@@ -271,7 +255,7 @@ impl Api {
             note_refusal(remaining.get(part).copied().unwrap_or(part), entry, error);
         };
         let appended = if entries.is_empty() {
-            Outcome::Done(Vec::new())
+            Outcome::Done(PartitionList::new())
         } else {
             self.replicas.append_observed(entries, *acks, *timeout, on_refused)
         };
@@ -332,27 +316,23 @@ impl Api {
         refused_batches: &RefusedBatches,
         version: i16,
         mut request: ProduceRequest,
-    ) -> (ResponseDraft, Vec<AppendEntry>) {
+    ) -> (ResponseDraft, PartitionList<AppendEntry>) {
         if names_twice(&request.topic_data) {
             request.topic_data = merged(version, request.topic_data);
         }
         let image = self.cache.image();
         let may_write = self.may_write_transactionally(&client.context, &request);
-        let mut draft = ResponseDraft {
-            version,
-            topics: Vec::with_capacity(request.topic_data.len()),
-            places: SmallVec::new(),
-            node_endpoints: Vec::new(),
-        };
-        let mut entries = Vec::new();
+        let mut places = PartitionList::new();
+        let mut entries = PartitionList::new();
+        let acks = request.acks;
         let has_refusals = refused_batches.has_any(|| self.world.instant());
-        for topic_data in request.topic_data.into_iter().filter(|topic| !topic.partition_data.is_empty()) {
+        let named = request.topic_data.into_iter().filter(|topic| !topic.partition_data.is_empty());
+        let topics = named.enumerate().map(|(topic_index, topic_data)| {
             let found = if may_write {
-                self.find(client, version, request.acks, &topic_data, &image)
+                self.find(client, version, acks, &topic_data, &image)
             } else {
                 Err((ErrorCode::TransactionalIdAuthorizationFailed, TRANSACTION_REFUSAL))
             };
-            let topic_index = draft.topics.len();
             let mut partition_responses = Vec::with_capacity(topic_data.partition_data.len());
             for data in topic_data.partition_data {
                 let partition_index = partition_responses.len();
@@ -377,13 +357,7 @@ impl Api {
                             ..AppendEntry::new(partition, records)
                         };
                         let bytes = entry.records.len();
-                        draft.places.push(EntryPlace {
-                            partition,
-                            bytes,
-                            topic_index,
-                            partition_index,
-                            earlier_refusal,
-                        });
+                        places.push(EntryPlace { partition, bytes, topic_index, partition_index, earlier_refusal });
                         entries.push(entry);
                     }
                     Err((error, message)) => {
@@ -395,14 +369,16 @@ impl Api {
                     }
                 }
             }
-            draft.topics.push(TopicProduceResponse {
+            TopicProduceResponse {
                 name: topic_data.name,
                 topic_id: topic_data.topic_id,
                 partition_responses,
                 ..TopicProduceResponse::default()
-            });
-        }
-        (draft, entries)
+            }
+        });
+        // Both kinds of topics have the same size, so `collect` puts these into the memory of the request's.
+        let topics = topics.collect();
+        (ResponseDraft { version, topics, places, node_endpoints: Vec::new() }, entries)
     }
 
     fn may_write_transactionally(&self, context: &RequestContext, request: &ProduceRequest) -> bool {
@@ -601,7 +577,7 @@ impl ResponseDraft {
     }
 
     /// With `leaders`, it names those of the partitions that this broker does not lead (KIP-951).
-    fn fill(&mut self, results: Vec<AppendResult>, mut leaders: Option<Leaders<'_>>) {
+    fn fill(&mut self, results: PartitionList<AppendResult>, mut leaders: Option<Leaders<'_>>) {
         for (mut result, EntryPlace { partition, topic_index, partition_index, earlier_refusal, .. }) in
             results.into_iter().zip(&self.places)
         {
@@ -643,18 +619,19 @@ impl ResponseDraft {
         self.node_endpoints = endpoints.collect();
     }
 
-    fn finish(&mut self, acks: i16) -> ProduceOutcome {
+    /// With acks=0 there is no response, and only a closed connection can report an error.
+    fn finish(&mut self, envelope: Envelope, acks: i16) -> RequestOutcome {
         if acks != 0 {
             let topics = std::mem::take(&mut self.topics);
             let node_endpoints = std::mem::take(&mut self.node_endpoints);
-            let response = ProduceResponse { responses: topics, node_endpoints, ..ProduceResponse::default() };
-            return ProduceOutcome::Response(response);
+            let message = ProduceResponse { responses: topics, node_endpoints, ..ProduceResponse::default() };
+            return response::encode::<ProduceResponse>(envelope, &message.into());
         }
         match self.first_error() {
-            None => ProduceOutcome::Nothing,
+            None => RequestOutcome::Nothing,
             Some(error) => {
                 tracing::debug!(%error, "a produce with acks=0 failed; its connection is closed");
-                ProduceOutcome::Close
+                RequestOutcome::Close
             }
         }
     }

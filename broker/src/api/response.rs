@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use odradek_broker_core::PartitionList;
 use odradek_common::fs::File;
-use odradek_wire::frame::{LENGTH_BYTES, encode_response, encode_response_with_errors};
-use odradek_wire::{ApiKey, EncodeError, Encoder, Message, MessagePart, ResponseHeader};
+use odradek_wire::frame::{LENGTH_BYTES, response_parts, response_parts_with_errors};
+use odradek_wire::{ApiKey, EncodeError, Encoder, Message, MessagePart, MessageParts, ResponseHeader};
+use smallvec::{SmallVec, smallvec};
 
 use super::counters::ErrorTally;
 use odradek_broker_replica::ColdStream;
@@ -34,13 +36,16 @@ impl RequestOutcome {
 
 /// A whole frame, its length included.
 pub struct Response {
-    pub parts: Vec<Part>,
+    pub parts: ResponseParts,
     /// The pause that the handler demands (KIP-219). The connection's quotas may lengthen it.
     pub throttle: Duration,
     pub errors: ErrorTally,
     /// Metrics count the fetches of followers apart from those of consumers.
     pub is_for_follower: bool,
 }
+
+/// A response without records has one part, which needs no list.
+pub type ResponseParts = SmallVec<[Part; 1]>;
 
 /// A consecutive part of a response.
 pub enum Part {
@@ -87,13 +92,13 @@ pub struct FilePart {
 /// A response's message, with the file ranges that fill its holes in order.
 pub struct ResponseBody<M> {
     pub message: M,
-    pub files: Vec<FilePart>,
+    pub files: PartitionList<FilePart>,
     pub is_for_follower: bool,
 }
 
 impl<M> From<M> for ResponseBody<M> {
     fn from(message: M) -> Self {
-        Self { message, files: Vec::new(), is_for_follower: false }
+        Self { message, files: PartitionList::new(), is_for_follower: false }
     }
 }
 
@@ -108,9 +113,9 @@ pub struct Envelope {
 /// Encodes the frame of a response.
 pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> RequestOutcome {
     let Envelope { api_key, version, correlation_id } = envelope;
-    let encoded = encode_response(api_key, version, correlation_id, &body.message).or_else(|error| {
+    let encoded = response_parts(api_key, version, correlation_id, &body.message).or_else(|error| {
         log_replaced_part(api_key, &error);
-        encode_response_with_errors(api_key, version, correlation_id, &body.message)
+        response_parts_with_errors(api_key, version, correlation_id, &body.message)
     });
     assemble(api_key, encoded, &body.files, ErrorTally::of(&body.message, version), body.is_for_follower)
 }
@@ -125,12 +130,12 @@ fn log_replaced_part(api_key: ApiKey, error: &EncodeError) {
 /// Fills the holes of an encoded frame with the file ranges. It is not generic, so that all APIs share its code.
 fn assemble(
     api_key: ApiKey,
-    encoded: Result<Vec<MessagePart>, EncodeError>,
+    encoded: Result<MessageParts, EncodeError>,
     files: &[FilePart],
     errors: ErrorTally,
     is_for_follower: bool,
 ) -> RequestOutcome {
-    let parts = match encoded {
+    let encoded = match encoded {
         Ok(parts) => parts,
         Err(error) => {
             tracing::error!(
@@ -141,23 +146,22 @@ fn assemble(
         }
     };
     let mut files = files.iter();
-    let parts: Option<Vec<Part>> = parts
-        .into_iter()
-        .map(|part| match part {
+    let mut parts = ResponseParts::with_capacity(encoded.len());
+    for part in encoded {
+        let part = match part {
             MessagePart::Bytes(bytes) => Some(Part::Bytes(bytes)),
             MessagePart::Outside(len) => files.next().filter(|file| file.len == len).cloned().map(Part::File),
-        })
-        .collect();
-    match parts {
-        Some(parts) => RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower }),
-        None => {
+        };
+        let Some(part) = part else {
             tracing::error!(
                 event = "response.not_encoded", api = %api_key,
                 "a response does not match its file ranges; the connection is closed"
             );
-            RequestOutcome::Close
-        }
+            return RequestOutcome::Close;
+        };
+        parts.push(part);
     }
+    RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower })
 }
 
 /// Encodes a message without a frame. `None`: this version cannot express it, or its records are outside.
@@ -175,7 +179,7 @@ pub fn encode_around(
 ) -> Option<RequestOutcome> {
     let header = ResponseHeader { correlation_id: envelope.correlation_id, ..ResponseHeader::default() };
     let header = encode_body(&header, envelope.api_key.response_header_version(envelope.version))?;
-    let mut parts = vec![Part::Bytes(Bytes::new())];
+    let mut parts: ResponseParts = smallvec![Part::Bytes(Bytes::new())];
     parts.extend(body);
     let body_bytes: usize = parts.iter().filter_map(Part::as_bytes).map(Bytes::len).sum();
     let mut start = BytesMut::with_capacity(LENGTH_BYTES + header.len());

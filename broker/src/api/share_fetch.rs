@@ -233,7 +233,7 @@ impl Api {
             node_endpoints: endpoints.collect(),
             ..ShareFetchResponse::default()
         };
-        ResponseBody { message, files, is_for_follower: false }
+        ResponseBody { message, files: files.into(), is_for_follower: false }
     }
 }
 

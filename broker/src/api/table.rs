@@ -15,7 +15,7 @@ use odradek_wire::{
 
 use super::dispatch::Call;
 use super::order::{BEHIND_COMMITS, BEHIND_PRODUCES, BEHIND_SHARE_POLL, FOLLOWER_ENDS_POLL, FOR_MANY_CLIENTS, Overlap};
-use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, fetch, produce, share_acknowledge, share_fetch};
+use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, share_acknowledge, share_fetch};
 
 /// One API.
 pub struct ServedApi {
@@ -57,8 +57,8 @@ use Permission::{Anyone, AtController, InHandler, OnCluster};
 
 /// By key. A row has the versions, the permission, a method of [`Call`], and rarely an exception from the order of requests.
 pub const APIS: &[ServedApi] = apis! {
-    Produce 3..=13, InHandler, run_with(Api::produce, produce::encode), BEHIND_PRODUCES;
-    Fetch 4..=18, InHandler, run_with(Api::fetch, fetch::encode), FOLLOWER_ENDS_POLL;
+    Produce 3..=13, InHandler, run_to_frame(Api::produce), BEHIND_PRODUCES;
+    Fetch 4..=18, InHandler, run_to_frame(Api::fetch), FOLLOWER_ENDS_POLL;
     ListOffsets 1..=11, InHandler, run(Api::list_offsets), FOR_MANY_CLIENTS;
     Metadata 0..=13, InHandler, run_with_body(Api::metadata);
     OffsetCommit 2..=10, InHandler, run(Api::offset_commit), BEHIND_COMMITS;

@@ -31,7 +31,7 @@ use super::probe::{ClientProbe, reset_wait};
 use super::reauthentication::Reauthentication;
 use super::sending::send_parts;
 use super::write_timeout::WriteTimeout;
-use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response};
+use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response, ResponseParts};
 use crate::memory::{RequestMemory, ResponseMemory};
 
 /// Requests of one connection that may be in progress. Further ones wait; librdkafka and the Java client send five by default.
@@ -492,7 +492,7 @@ impl Connection {
 
     /// Sends the finished responses at the front of the queue.
     async fn send_responses(&mut self) -> Result<(), ConnectionEnd> {
-        let mut parts: Vec<Part> = Vec::new();
+        let mut parts = ResponseParts::new();
         let mut refused = false;
         self.ready_bytes = 0;
         self.together_bytes = 0;
@@ -510,6 +510,7 @@ impl Connection {
                     if parts.is_empty() {
                         parts = more;
                     } else {
+                        parts.reserve(more.len() + self.queue.len());
                         parts.extend(more);
                     }
                 }

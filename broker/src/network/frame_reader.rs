@@ -62,6 +62,8 @@ pub struct FrameReader {
     received: Bytes,
     /// The frame that is being received into memory of its own. `received` is empty meanwhile.
     body: Option<FrameBody>,
+    /// Empty. It has the memory of the last large frame's start, for that of the next one.
+    spare: BytesMut,
     frame_bytes_max: usize,
     last_was_large: bool,
     has_received: bool,
@@ -69,7 +71,14 @@ pub struct FrameReader {
 
 impl FrameReader {
     pub fn new(frame_bytes_max: usize) -> Self {
-        Self { received: Bytes::new(), body: None, frame_bytes_max, last_was_large: false, has_received: false }
+        Self {
+            received: Bytes::new(),
+            body: None,
+            spare: BytesMut::new(),
+            frame_bytes_max,
+            last_was_large: false,
+            has_received: false,
+        }
     }
 
     /// Whether the last frame had memory of its own.
@@ -148,6 +157,13 @@ impl FrameReader {
                 let class = MemoryClass::of(api == Some(ApiKey::Produce), bytes);
                 let start = std::mem::take(&mut self.received);
                 self.body = Some(FrameBody::new(bytes, class, start.get(LENGTH_BYTES..).unwrap_or_default(), memory));
+                if let Ok(mut spare) = start.try_into_mut()
+                    && spare.capacity() == CHUNK_BYTES_AFTER_LARGE
+                    && self.last_was_large
+                {
+                    spare.clear();
+                    self.spare = spare;
+                }
             }
         }
     }
@@ -169,7 +185,10 @@ impl FrameReader {
             return Poll::Ready(Err(ReadError::Closed));
         }
         self.has_received = true;
-        if self.received.is_empty() {
+        if self.received.is_empty() && filled.len() == self.spare.capacity() {
+            self.spare.extend_from_slice(filled);
+            self.received = std::mem::take(&mut self.spare).freeze();
+        } else if self.received.is_empty() {
             self.received = Bytes::copy_from_slice(filled);
         } else {
             // `received` holds less than a small frame, because all others get a `FrameBody`.

@@ -79,7 +79,11 @@ fn gather(mut parts: &[Part]) -> io::Result<(Vec<u8>, Option<&Part>, &[Part])> {
         *end += part.sent_bytes();
         Some(*end)
     });
-    let bytes_max = ends.take_while(|end| *end <= GATHERED_BYTES_MAX).last().unwrap_or(0);
+    let bytes_max = match (ends.take_while(|end| *end <= GATHERED_BYTES_MAX).enumerate().last(), parts.first()) {
+        // Bytes without a neighbour need no copy.
+        (None, _) | (Some((0, _)), Some(Part::Bytes(_) | Part::Shared(_))) => 0,
+        (Some((_, end)), _) => end,
+    };
     let mut buffer = Vec::with_capacity(bytes_max);
     while let Some((part, rest)) = parts.split_first().filter(|_| buffer.len() < bytes_max) {
         match part {
@@ -288,11 +292,18 @@ mod tests {
             ("on disk", range(CACHED, 10)),
             ("partly on disk", range(CACHED - 5, 10)),
         ] {
-            let parts = [bytes(2), stopper, bytes(1)];
+            let parts = [bytes(1), bytes(1), stopper, bytes(1)];
             let (buffer, single, rest) = gather(&parts).unwrap();
             assert_eq!((buffer, single.iter().len() + rest.len()), (vec![255; 2], 2), "{why}");
             assert_eq!(single.is_some(), why.ends_with("on disk"), "a cold range is probed once");
         }
+    }
+
+    #[test]
+    fn a_header_before_a_large_range_is_not_copied() {
+        let parts = [bytes(2), range(0, COPIED_BYTES_MAX + 1)];
+        let (buffer, single, rest) = gather(&parts).unwrap();
+        assert_eq!((buffer.capacity(), single.map(Part::sent_bytes), rest.len()), (0, Some(2), 1));
     }
 
     #[test]

@@ -5,18 +5,19 @@
 
 mod renewal;
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use odradek_wire::frame::{FrameError, LENGTH_BYTES, ResponseFrame, check_length, encode_request};
+use odradek_wire::frame::{FrameError, LENGTH_BYTES, ResponseFrame, check_length, request_parts};
 use odradek_wire::{MessagePart, Request, Str};
+use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, BufReader};
 
 use self::renewal::{Recipient, SessionRenewal, SharedReader};
 use crate::security::sasl::{DialRefusal, Dialed, Dialer, login};
-use crate::world::{Socket, SocketReader, SocketWriter, World, send_vectored};
+use crate::world::{Socket, SocketReader, SocketWriter, World, send_slices};
 
 /// Larger responses are refused. The largest that `fetch.max.bytes` allows by default has 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -119,7 +120,7 @@ impl RequestSender {
             renewal.renew(&mut *self.writer).await?;
         }
         self.correlation_id = (self.correlation_id + 1) % login::CORRELATION_ID;
-        let parts = encode_request(version, self.correlation_id, Some(self.client_id.clone()), request)
+        let parts = request_parts(version, self.correlation_id, Some(self.client_id.clone()), request)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         send_parts(&mut *self.writer, &parts).await?;
         Ok(self.correlation_id)
@@ -145,16 +146,16 @@ impl ResponseReceiver {
 
 /// Sends an encoded frame whose records are in memory.
 pub async fn send_parts(writer: &mut dyn SocketWriter, parts: &[MessagePart]) -> io::Result<()> {
-    let mut buffers = Vec::with_capacity(parts.len());
+    let mut slices = SmallVec::<[IoSlice<'_>; 3]>::with_capacity(parts.len());
     for part in parts {
         match part {
-            MessagePart::Bytes(bytes) => buffers.push(bytes.as_ref()),
+            MessagePart::Bytes(bytes) => slices.push(IoSlice::new(bytes)),
             MessagePart::Outside(_) => {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "records without bytes"));
             }
         }
     }
-    send_vectored(writer, &buffers).await
+    send_slices(writer, &mut slices).await
 }
 
 /// Receives a frame, and returns it without its length.

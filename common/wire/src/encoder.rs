@@ -4,8 +4,11 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use odradek_common::{ErrorCode, Uuid};
+use smallvec::SmallVec;
 
 use crate::message::{Element, RawTaggedField};
 use crate::records::Records;
@@ -14,6 +17,16 @@ use crate::{EncodeError, EncodeErrorKind};
 
 /// Minimum length of referenced records. Copying shorter ones is cheaper than sending them as a separate part.
 const REFERENCE_BYTES_MIN: usize = 512;
+
+/// A buffer up to this size is copied when its frame is complete, and then serves the thread's next frame.
+const SPARE_BYTES_MAX: usize = 1024;
+
+thread_local! {
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// The parts of a frame. Those around the records of one partition need no allocation.
+pub type MessageParts = SmallVec<[MessagePart; 3]>;
 
 /// A consecutive part of the encoded bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +55,7 @@ impl MessagePart {
 pub struct Encoder {
     buffer: Vec<u8>,
     /// Parts outside the buffer, each with its position in the buffer, in ascending order.
-    inserts: Vec<(usize, MessagePart)>,
+    inserts: SmallVec<[(usize, MessagePart); 1]>,
     inserts_bytes: usize,
     /// Whether the buffer starts with four bytes reserved for the frame's length.
     framed: bool,
@@ -51,6 +64,17 @@ pub struct Encoder {
     flexible: bool,
     /// Whether an element that cannot be encoded is replaced by its error, see `Message::encode_with_errors`.
     replaces_elements: bool,
+}
+
+/// `Bytes` would need a second allocation to note the unused room of a buffer, so a small one is copied.
+fn freeze(mut buffer: Vec<u8>) -> Bytes {
+    if buffer.capacity() > SPARE_BYTES_MAX {
+        return buffer.into();
+    }
+    let bytes = Bytes::copy_from_slice(&buffer);
+    buffer.clear();
+    SPARE_BUFFER.set(buffer);
+    bytes
 }
 
 impl Encoder {
@@ -65,7 +89,8 @@ impl Encoder {
 
     /// Reserves four bytes for the frame's length, which `into_parts` sets.
     pub fn for_frame(capacity_bytes: usize) -> Self {
-        let mut encoder = Self::with_capacity(capacity_bytes + 4);
+        let mut encoder = Self { buffer: SPARE_BUFFER.take(), ..Self::default() };
+        encoder.buffer.reserve(capacity_bytes + 4);
         encoder.u32(0);
         encoder.framed = true;
         encoder
@@ -82,10 +107,10 @@ impl Encoder {
 
     /// Returns the non-empty parts in order. The frame's length covers all bytes after it, gaps included. The caller must
     /// have checked that it fits 31 bits (`frame` does).
-    pub fn into_parts(mut self) -> Vec<MessagePart> {
+    pub fn into_parts(mut self) -> MessageParts {
         self.write_frame_length();
-        let mut parts = Vec::with_capacity(2 * self.inserts.len() + 1);
-        let mut rest = Bytes::from(self.buffer);
+        let mut parts = MessageParts::with_capacity(2 * self.inserts.len() + 1);
+        let mut rest = freeze(self.buffer);
         let mut taken = 0;
         for (position, part) in self.inserts {
             if position > taken {

@@ -10,8 +10,8 @@ use odradek_common::optional_assert;
 use thiserror::Error;
 
 use crate::{
-    ApiKey, DecodeError, Decoder, EncodeError, EncodeErrorKind, Encoder, Message, MessagePart, RawTaggedField, Request,
-    RequestHeader, ResponseHeader, Str,
+    ApiKey, DecodeError, Decoder, EncodeError, EncodeErrorKind, Encoder, Message, MessagePart, MessageParts,
+    RawTaggedField, Request, RequestHeader, ResponseHeader, Str,
 };
 
 /// Size of the length field before each frame.
@@ -94,18 +94,28 @@ pub fn encode_response<M: Message>(
     correlation_id: i32,
     body: &M,
 ) -> Result<Vec<MessagePart>, EncodeError> {
+    response_parts(api_key, version, correlation_id, body).map(MessageParts::into_vec)
+}
+
+/// As `encode_response`, without an allocation for the list of parts.
+pub fn response_parts<M: Message>(
+    api_key: ApiKey,
+    version: i16,
+    correlation_id: i32,
+    body: &M,
+) -> Result<MessageParts, EncodeError> {
     let mut out = begin_response(api_key, version, correlation_id)?;
     body.encode(&mut out, version)?;
     finish(out)
 }
 
-/// As `encode_response`, for a body that it has refused: see [`Message::encode_with_errors`].
-pub fn encode_response_with_errors<M: Message>(
+/// As `response_parts`, for a body that it has refused: see [`Message::encode_with_errors`].
+pub fn response_parts_with_errors<M: Message>(
     api_key: ApiKey,
     version: i16,
     correlation_id: i32,
     body: &M,
-) -> Result<Vec<MessagePart>, EncodeError> {
+) -> Result<MessageParts, EncodeError> {
     let mut out = begin_response(api_key, version, correlation_id)?;
     body.encode_with_errors(&mut out, version)?;
     finish(out)
@@ -120,7 +130,7 @@ pub fn frame_response(
 ) -> Result<Vec<MessagePart>, EncodeError> {
     let mut out = begin_response(api_key, version, correlation_id)?;
     out.raw(body);
-    finish(out)
+    finish(out).map(MessageParts::into_vec)
 }
 
 fn begin_response(api_key: ApiKey, version: i16, correlation_id: i32) -> Result<Encoder, EncodeError> {
@@ -137,6 +147,16 @@ pub fn encode_request<R: Request>(
     client_id: Option<Str>,
     body: &R,
 ) -> Result<Vec<MessagePart>, EncodeError> {
+    request_parts(version, correlation_id, client_id, body).map(MessageParts::into_vec)
+}
+
+/// As `encode_request`, without an allocation for the list of parts.
+pub fn request_parts<R: Request>(
+    version: i16,
+    correlation_id: i32,
+    client_id: Option<Str>,
+    body: &R,
+) -> Result<MessageParts, EncodeError> {
     let mut out = Encoder::for_frame(CAPACITY_BYTES);
     RequestHeader {
         request_api_key: R::API_KEY.code(),
@@ -153,7 +173,7 @@ pub fn encode_request<R: Request>(
 /// Initial capacity, enough for most frames with a small body.
 const CAPACITY_BYTES: usize = 256;
 
-fn finish(out: Encoder) -> Result<Vec<MessagePart>, EncodeError> {
+fn finish(out: Encoder) -> Result<MessageParts, EncodeError> {
     let length = out.len() - LENGTH_BYTES;
     if length > i32::MAX as usize {
         return Err(out.error(EncodeErrorKind::TooLong { field: "frame", length }));

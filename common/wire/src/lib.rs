@@ -50,7 +50,7 @@ pub mod support {
 pub use api_key::ApiKey;
 pub use api_versions::{api_versions_entries, unsupported_api_versions_version};
 pub use decoder::Decoder;
-pub use encoder::{Encoder, MessagePart};
+pub use encoder::{Encoder, MessagePart, MessageParts};
 pub use error::{DecodeError, DecodeErrorKind, EncodeError, EncodeErrorKind};
 pub use generated::*;
 #[cfg(feature = "json")]

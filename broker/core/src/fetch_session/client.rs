@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
 use super::{EPOCH_END_POLL, EPOCH_INITIAL, SESSION_NONE, next_epoch};
+use crate::PartitionList;
 
 /// One partition as a follower fetches it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +30,7 @@ pub struct ClientPartition {
 pub struct ClientRequest {
     pub session_id: i32,
     pub session_epoch: i32,
-    pub partitions: Vec<(TopicIdPartition, ClientPartition)>,
+    pub partitions: PartitionList<(TopicIdPartition, ClientPartition)>,
     pub forgotten: Vec<TopicIdPartition>,
     /// Whether the leader may wait for records. `false` while a session is being opened, because a poll can be ended
     /// only in a session, and when another request has to follow.
@@ -134,7 +135,7 @@ impl FetchSessionClient {
         (self.epoch != EPOCH_INITIAL).then(|| ClientRequest {
             session_id: self.session_id,
             session_epoch: EPOCH_END_POLL,
-            partitions: Vec::new(),
+            partitions: PartitionList::new(),
             forgotten: Vec::new(),
             may_wait: false,
         })
@@ -143,7 +144,7 @@ impl FetchSessionClient {
     /// The next request. Before another one, pass in its answer or call [`FetchSessionClient::on_disconnect`].
     pub fn request(&mut self) -> ClientRequest {
         self.request_count += 1;
-        let mut partitions = Vec::new();
+        let mut partitions = PartitionList::with_capacity(self.changes.len());
         let mut forgotten = Vec::new();
         let is_full = self.epoch == EPOCH_INITIAL;
         let mut postponed = Vec::new();

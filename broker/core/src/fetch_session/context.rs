@@ -9,7 +9,7 @@ use super::{
     EPOCH_FINAL, LISTING_INTERVAL, PartitionFacts, RequestedPartition, SESSION_NONE, SessionCell, SessionReader,
     SessionRequest, SessionResponse, SessionSlot, next_epoch,
 };
-use crate::has_repeats;
+use crate::{PartitionList, has_repeats};
 
 #[derive(Clone, Debug)]
 pub(super) enum FetchKind<C> {
@@ -35,7 +35,7 @@ pub struct FetchContext<C: SessionCell> {
     pub(super) kind: FetchKind<C>,
     needs_listing: bool,
     /// In reading order. Without a session these are all partitions; with one, those that are read in any case.
-    pub partitions: Vec<(SessionSlot, RequestedPartition)>,
+    pub partitions: PartitionList<(SessionSlot, RequestedPartition)>,
     /// Partitions that were removed from the session.
     pub forgotten: Vec<SessionSlot>,
     /// The session's set, if there is a session already.
@@ -82,7 +82,7 @@ impl<C: SessionCell> FetchContext<C> {
                 return Ok(Self {
                     kind,
                     needs_listing: true,
-                    partitions: Vec::new(),
+                    partitions: PartitionList::new(),
                     forgotten: Vec::new(),
                     set: None,
                 });
@@ -113,7 +113,7 @@ impl<C: SessionCell> FetchContext<C> {
             FetchKind::Incremental { session_id, epoch, ref cell } => Some(cell.with(|open| {
                 let Some(session) = open.as_mut().filter(|session| session.epoch == epoch) else {
                     let error = ErrorCode::InvalidFetchSessionEpoch;
-                    return SessionResponse { error, session_id, include: Vec::new() };
+                    return SessionResponse { error, session_id, include: PartitionList::new() };
                 };
                 session.is_set_complete = true;
                 let include = facts
@@ -140,17 +140,17 @@ impl<C: SessionCell> FetchContext<C> {
                 (if is_current { ErrorCode::None } else { ErrorCode::InvalidFetchSessionEpoch }, session_id)
             }
         };
-        SessionResponse { error, session_id, include: Vec::new() }
+        SessionResponse { error, session_id, include: PartitionList::new() }
     }
 }
 
 /// Keeps each partition once: in its first place, with the fields of its last one, as Kafka does.
-fn each_once(partitions: Vec<RequestedPartition>) -> Vec<RequestedPartition> {
+fn each_once(partitions: PartitionList<RequestedPartition>) -> PartitionList<RequestedPartition> {
     if !has_repeats(partitions.iter().map(|partition| &partition.key)) {
         return partitions;
     }
     let mut places = HashMap::with_capacity(partitions.len());
-    let mut kept: Vec<RequestedPartition> = Vec::with_capacity(partitions.len());
+    let mut kept: PartitionList<RequestedPartition> = PartitionList::with_capacity(partitions.len());
     for partition in partitions {
         match places.get(&partition.key).and_then(|place: &usize| kept.get_mut(*place)) {
             Some(former) => *former = partition,

@@ -7,9 +7,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use smallvec::SmallVec;
+
 /// Names a partition within its session. Without a session it is the partition's index in the request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SessionSlot(pub u64);
+
+/// Some partitions of a session. A few need no allocation.
+pub type SlotList = SmallVec<[SessionSlot; 4]>;
 
 /// See the module. Each partition is in it at most once.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +32,7 @@ impl ReadQueue {
     }
 
     /// Removes and returns all partitions.
-    pub fn take(&mut self) -> Vec<SessionSlot> {
+    pub fn take(&mut self) -> SlotList {
         assert_eq!(self.order.len(), self.members.len(), "a partition is queued once");
         // `clear` would free the set's memory, which the next request needs again.
         self.order.iter().for_each(|slot| _ = self.members.remove(slot));
@@ -35,9 +40,9 @@ impl ReadQueue {
     }
 
     /// Puts back partitions with more to read, each list in the order in which it was read.
-    pub fn put_back(&mut self, without_records: Vec<SessionSlot>, with_records: Vec<SessionSlot>) {
-        for slot in without_records.into_iter().chain(with_records) {
-            self.add(slot);
+    pub fn put_back(&mut self, without_records: &[SessionSlot], with_records: &[SessionSlot]) {
+        for slot in without_records.iter().chain(with_records) {
+            self.add(*slot);
         }
     }
 
@@ -61,15 +66,15 @@ mod tests {
         for slot in [0, 1, 2, 1] {
             queue.add(SessionSlot(slot));
         }
-        assert_eq!(queue.take(), [SessionSlot(0), SessionSlot(1), SessionSlot(2)]);
+        assert_eq!(queue.take()[..], [SessionSlot(0), SessionSlot(1), SessionSlot(2)]);
         assert!(queue.is_empty());
-        queue.put_back(vec![SessionSlot(1), SessionSlot(2)], vec![SessionSlot(0)]);
+        queue.put_back(&[SessionSlot(1), SessionSlot(2)], &[SessionSlot(0)]);
         // Named again, it keeps its place; a newcomer goes last.
         queue.add(SessionSlot(2));
         queue.add(SessionSlot(3));
-        assert_eq!(queue.take(), [SessionSlot(1), SessionSlot(2), SessionSlot(0), SessionSlot(3)]);
-        queue.put_back(vec![SessionSlot(1), SessionSlot(2), SessionSlot(0)], Vec::new());
+        assert_eq!(queue.take()[..], [SessionSlot(1), SessionSlot(2), SessionSlot(0), SessionSlot(3)]);
+        queue.put_back(&[SessionSlot(1), SessionSlot(2), SessionSlot(0)], &[]);
         queue.move_back([SessionSlot(1)].into());
-        assert_eq!(queue.take(), [SessionSlot(2), SessionSlot(0), SessionSlot(1)]);
+        assert_eq!(queue.take()[..], [SessionSlot(2), SessionSlot(0), SessionSlot(1)]);
     }
 }

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use odradek_common::Offset;
 use odradek_common::time::Instant;
 
-use super::{EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionReader, SessionSlot, next_epoch};
+use super::{
+    EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionReader, SessionSlot, SlotList, next_epoch,
+};
+use crate::PartitionList;
 
 #[derive(Clone, Debug)]
 pub(super) struct CachedPartition {
@@ -79,10 +82,10 @@ impl<S> Session<S> {
     /// Applies a request. Returns the partitions that it names, in its order, and those that it removed.
     pub(super) fn update(
         &mut self,
-        requested: Vec<RequestedPartition>,
+        requested: PartitionList<RequestedPartition>,
         forgotten: &[PartitionKey],
-    ) -> (Vec<SessionSlot>, Vec<SessionSlot>) {
-        let mut named = Vec::with_capacity(requested.len());
+    ) -> (SlotList, Vec<SessionSlot>) {
+        let mut named = SlotList::with_capacity(requested.len());
         for mut partition in requested {
             let known = self.slots.get(&partition.key).copied();
             named.push(match known.and_then(|slot| Some((slot, self.partitions.get_mut(&slot)?))) {
@@ -110,17 +113,19 @@ impl<S> Session<S> {
     }
 
     /// The partitions to read in any case; those that the request names come first, in its order. `named` has no repeats.
-    pub(super) fn to_read(&self, named: Vec<SessionSlot>) -> Vec<(SessionSlot, RequestedPartition)> {
+    pub(super) fn to_read(&self, named: SlotList) -> PartitionList<(SessionSlot, RequestedPartition)> {
         let mut slots = named;
         if !self.is_set_complete || !self.failed.is_empty() {
             let seen: BTreeSet<SessionSlot> = slots.iter().copied().collect();
             if self.is_set_complete {
-                slots.extend(self.failed.difference(&seen));
+                slots.extend(self.failed.difference(&seen).copied());
             } else {
-                slots.extend(self.partitions.keys().filter(|slot| !seen.contains(slot)));
+                slots.extend(self.partitions.keys().filter(|slot| !seen.contains(slot)).copied());
             }
         }
-        slots.into_iter().filter_map(|slot| Some((slot, self.partitions.get(&slot)?.requested.clone()))).collect()
+        let mut partitions = PartitionList::with_capacity(slots.len());
+        partitions.extend(slots.iter().filter_map(|slot| Some((*slot, self.partitions.get(slot)?.requested.clone()))));
+        partitions
     }
 
     /// Returns the partition's key if the response must include it, and remembers the facts as the client's.

@@ -44,7 +44,7 @@ fn request(session_id: i32, session_epoch: i32, partitions: Vec<RequestedPartiti
         is_follower: false,
         connection: 1,
         reader: reader("User:alice", 0),
-        partitions,
+        partitions: partitions.into(),
         forgotten: Vec::new(),
     }
 }
@@ -340,7 +340,7 @@ fn client_and_server_agree() {
     let (sent, count, _) = exchange(&mut client, &[]);
     assert_eq!((sent.partitions.len(), sent.forgotten, sent.may_wait, count), (0, vec![tp(1)], false, 1));
     let (sent, count, sessions) = exchange(&mut client, &[facts(0)]);
-    assert_eq!((sent.partitions, sent.may_wait), (vec![(tp(1), partition(0))], true));
+    assert_eq!((sent.partitions.into_vec(), sent.may_wait), (vec![(tp(1), partition(0))], true));
     assert_eq!((sent.forgotten, count, sessions), (vec![], 2, 1));
     client.remove(tp(1));
     client.remove(tp(2));

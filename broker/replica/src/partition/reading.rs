@@ -236,7 +236,7 @@ impl PartitionState {
                 }
             }
         }
-        let is_far = self.cold_readers.is_some() || cold_readers::is_far(log, &slice);
+        let is_far = self.cold_readers.is_some() || (slice.len > 0 && cold_readers::is_far(log, &slice));
         let stream = params.peer.filter(|_| is_far).and_then(|peer| self.cold_stream(peer, &slice, context));
         if let Some(file) = slice.file
             && slice.len > 0

@@ -10,6 +10,8 @@ use odradek_broker_core::partition::{Isolation, Reader};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::waiting::WokenFetches;
+
 /// The events that partitions have reported to a fetch since its last reading.
 #[derive(Debug, Default)]
 pub struct Notifications(Mutex<Pending>);
@@ -22,6 +24,8 @@ struct Pending {
     is_urgent: bool,
     /// The waiting fetch, and the number of bytes that it waits for.
     waiting: Option<(u64, Arc<Notify>)>,
+    /// That of the last wait. The next one uses its memory if nobody holds it any more.
+    last_notify: Option<Arc<Notify>>,
     /// The last request whose reader has ended its wait (`FetchSet::end_poll`).
     ended: u64,
 }
@@ -49,7 +53,8 @@ impl Notifications {
         let mut pending = self.0.lock();
         let mut slots = std::mem::take(&mut pending.slots);
         slots.drain(..).for_each(|slot| queue.add(slot));
-        *pending = Pending { slots, ended: pending.ended, ..Pending::default() };
+        let last_notify = pending.last_notify.take();
+        *pending = Pending { slots, last_notify, ended: pending.ended, ..Pending::default() };
     }
 
     fn is_waiting(&self) -> bool {
@@ -74,7 +79,12 @@ impl Notifications {
         if pending.is_enough(missing) || pending.ended >= request {
             return None;
         }
-        let notify = Arc::new(Notify::new());
+        let mut notify = pending.last_notify.take().unwrap_or_default();
+        match Arc::get_mut(&mut notify) {
+            Some(unused) => *unused = Notify::new(),
+            None => notify = Arc::default(),
+        }
+        pending.last_notify = Some(notify.clone());
         // Only the last request may wait. An older one is woken, and finds in the table that it is out of date.
         if let Some((_, former)) = pending.waiting.replace((missing, notify.clone())) {
             former.notify_one();
@@ -181,8 +191,8 @@ impl Subscribers {
 
     /// Notifies the readers that the event concerns; `appended` is the partition's count of appended bytes. Returns the
     /// fetches to wake.
-    pub fn notify(&mut self, event: PartitionEvent, appended: u64) -> Vec<Arc<Notify>> {
-        let mut woken = Vec::new();
+    pub fn notify(&mut self, event: PartitionEvent, appended: u64) -> WokenFetches {
+        let mut woken = WokenFetches::new();
         for subscriber in self.all.values_mut() {
             let ReaderInterest { reader, wants_high_watermark } = subscriber.interest;
             let may_read_more = match event {

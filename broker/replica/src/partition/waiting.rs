@@ -11,6 +11,7 @@ use odradek_broker_core::purgatory::{RequestParts, WaiterId};
 use odradek_common::ErrorCode;
 use odradek_node::World;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
 use crate::requests::{AppendResult, DeletedRecords, Outcome};
@@ -72,29 +73,30 @@ impl<T: Clone> Join<T> {
 
 impl<T: Clone + Send + 'static> Join<T> {
     /// All results once every part is settled, or after `timeout`. `guard` is dropped when the wait ends.
-    pub fn outcome(
+    pub fn outcome<R: From<Vec<T>> + Send + 'static>(
         self: Arc<Self>,
         mut receiver: oneshot::Receiver<Vec<T>>,
         guard: impl Send + 'static,
         world: &World,
         timeout: Duration,
-    ) -> Outcome<Vec<T>> {
+    ) -> Outcome<R> {
         if let Ok(results) = receiver.try_recv() {
-            return Outcome::Done(results);
+            return Outcome::Done(R::from(results));
         }
         let timer = world.clock.sleep_until(world.instant() + timeout);
         Outcome::Waiting(Box::pin(async move {
             let _guard = guard;
             let expired = tokio::select! {
                 biased;
-                Ok(results) = &mut receiver => return results,
+                Ok(results) = &mut receiver => return R::from(results),
                 () = timer => self.expire(),
             };
-            match expired {
+            let results = match expired {
                 Some(results) => results,
                 // The last part was settled in this very moment.
                 None => receiver.await.unwrap_or_default(),
-            }
+            };
+            R::from(results)
         }))
     }
 }
@@ -156,12 +158,15 @@ pub enum ProduceWaiterId {
     Flush(WaiterId),
 }
 
+/// Fetches to wake. The followers of a partition need no allocation.
+pub type WokenFetches = SmallVec<[Arc<Notify>; 2]>;
+
 /// Requests to complete or wake once the partition's lock is released.
 #[derive(Debug, Default)]
 #[must_use = "requests that wait are completed only by `fire`"]
 pub struct Wake {
-    pub produces: Vec<(ProduceWaiter, ErrorCode)>,
-    pub fetches: Vec<Arc<Notify>>,
+    pub produces: SmallVec<[(ProduceWaiter, ErrorCode); 1]>,
+    pub fetches: WokenFetches,
     pub deletions: Vec<(DeleteWaiter, DeletedRecords)>,
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::PartitionList;
 use odradek_broker_storage::{AppendOrigin, FirstSequence};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::{Delta, Image};
@@ -81,14 +82,14 @@ impl Appends {
     pub fn append(
         &self,
         origin: AppendOrigin,
-        entries: Vec<AppendEntry>,
+        entries: PartitionList<AppendEntry>,
         acks: i16,
         timeout: Duration,
         mut on_refused: impl FnMut(usize, &AppendEntry, ErrorCode),
-    ) -> Outcome<Vec<AppendResult>> {
+    ) -> Outcome<PartitionList<AppendResult>> {
         if !(-1..=1).contains(&acks) {
             let refused = AppendResult::failed(ErrorCode::InvalidRequiredAcks);
-            return Outcome::Done(vec![refused; entries.len()]);
+            return Outcome::Done(PartitionList::from_elem(refused, entries.len()));
         }
         let image = self.registry.image();
         let mut context = self.registry.context(&image);
@@ -100,7 +101,7 @@ impl Appends {
         let mut join = LazyJoin::new(entries.len());
         let mut guard = ProduceGuard::default();
         // The results of the entries that do not wait, and the places of those that do.
-        let mut results = Vec::with_capacity(entries.len());
+        let mut results = PartitionList::with_capacity(entries.len());
         let mut waiting = SmallVec::<[usize; 4]>::new();
         let mut checks = Vec::new();
         let count = entries.len();

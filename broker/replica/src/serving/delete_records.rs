@@ -89,7 +89,7 @@ impl ReplicaManager {
                 join.settle(part, DeletedRecords::failed(error.code));
             }
         }
-        let outcome = join.outcome(receiver, guard, &self.world, timeout);
+        let outcome: Outcome<Vec<DeletedRecords>> = join.outcome(receiver, guard, &self.world, timeout);
         if dirs.is_empty() {
             return outcome;
         }

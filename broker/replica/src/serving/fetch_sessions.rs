@@ -30,9 +30,21 @@ impl SessionCell for SharedSession {
     }
 }
 
-/// The session that a connection used last, with its id.
+/// What a connection keeps from one fetch to the next.
 #[derive(Default)]
-pub struct HeldSession(Option<(i32, SharedSession)>);
+pub struct HeldSession {
+    /// The session that it used last, with its id.
+    session: Option<(i32, SharedSession)>,
+    topic_name: Option<Arc<str>>,
+}
+
+impl HeldSession {
+    /// A copy of a topic's name for the session, because all threads share the count of the image's.
+    pub fn copy_name(&mut self, name: &str) -> Arc<str> {
+        self.topic_name.take_if(|last| **last != *name);
+        self.topic_name.get_or_insert_with(|| name.into()).clone()
+    }
+}
 
 pub struct FetchSessions {
     cache: CachePadded<Mutex<FetchSessionCache<SharedSession>>>,
@@ -62,12 +74,12 @@ impl FetchSessions {
             return self.cache().resolve(request, now);
         }
         let id = request.session_id;
-        let session = match held.0.take() {
+        let session = match held.session.take() {
             Some((held_id, session)) if held_id == id => session,
             _ => self.cache().cell(id).ok_or(ErrorCode::FetchSessionIdNotFound)?,
         };
         let context = FetchContext::of_session(&session, request, now)?;
-        held.0 = Some((id, session));
+        held.session = Some((id, session));
         if context.needs_listing() {
             self.cache().list(id, now);
         }

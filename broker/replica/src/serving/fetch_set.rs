@@ -23,7 +23,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_broker_core::fetch_session::{ReadQueue, SessionSlot};
+use odradek_broker_core::fetch_session::{ReadQueue, SessionSlot, SlotList};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::partition::Partition;
@@ -100,7 +100,7 @@ impl FetchSet {
     pub(super) fn update(
         &self,
         registry: &PartitionRegistry,
-        named: Vec<(SessionSlot, FetchEntry)>,
+        named: impl IntoIterator<Item = (SessionSlot, FetchEntry)>,
         forgotten: &[SessionSlot],
     ) -> u64 {
         let mut table = self.table();
@@ -128,7 +128,7 @@ impl FetchSet {
 
     /// Removes and returns the partitions to read: the queued ones and those that have notified. `None`: `request` is
     /// no longer the last one.
-    pub(super) fn begin_round(&self, request: u64) -> Option<(MutexGuard<'_, FetchTable>, Vec<SessionSlot>)> {
+    pub(super) fn begin_round(&self, request: u64) -> Option<(MutexGuard<'_, FetchTable>, SlotList)> {
         let mut table = self.table();
         if table.request != request {
             return None;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use odradek_broker_core::fetch_session::SessionSlot;
+use odradek_broker_core::PartitionList;
+use odradek_broker_core::fetch_session::{SessionSlot, SlotList};
 use odradek_broker_core::partition::Reader;
 use odradek_broker_storage::ColdRange;
 use odradek_common::{ErrorCode, TopicIdPartition};
@@ -97,8 +98,7 @@ impl Reads {
             return Outcome::Done(results);
         }
         // It continues as a session of one request. A follower's position has counted already.
-        let mut fetch =
-            Fetch::begin(self, params, FetchSet::default(), (0..).map(SessionSlot).zip(entries).collect(), &[]);
+        let mut fetch = Fetch::begin(self, params, FetchSet::default(), (0..).map(SessionSlot).zip(entries), &[]);
         Outcome::Waiting(Box::pin(async move {
             fetch.read(false);
             let mut results = fetch.run().await;
@@ -113,9 +113,9 @@ impl Reads {
         self: &Arc<Self>,
         params: FetchParams,
         set: FetchSet,
-        named: Vec<(SessionSlot, FetchEntry)>,
+        named: impl IntoIterator<Item = (SessionSlot, FetchEntry)>,
         forgotten: &[SessionSlot],
-    ) -> Outcome<Vec<SessionResult>> {
+    ) -> Outcome<PartitionList<SessionResult>> {
         let mut fetch = Fetch::begin(self, params, set, named, forgotten);
         fetch.read(true);
         if fetch.cold.is_empty() && fetch.is_complete() && !fetch.has_remote() {
@@ -184,7 +184,7 @@ struct Fetch {
     params: FetchParams,
     set: FetchSet,
     request: u64,
-    results: Vec<SessionResult>,
+    results: PartitionList<SessionResult>,
     /// Ranges that must be loaded before the queued partitions can be read.
     cold: Vec<ColdRange>,
     /// A partition has no room for another subscriber, and will not wake this fetch.
@@ -196,7 +196,7 @@ impl Fetch {
         reads: &Arc<Reads>,
         params: FetchParams,
         set: FetchSet,
-        named: Vec<(SessionSlot, FetchEntry)>,
+        named: impl IntoIterator<Item = (SessionSlot, FetchEntry)>,
         forgotten: &[SessionSlot],
     ) -> Self {
         let request = set.update(&reads.registry, named, forgotten);
@@ -205,7 +205,7 @@ impl Fetch {
             params,
             set,
             request,
-            results: Vec::new(),
+            results: PartitionList::new(),
             cold: Vec::new(),
             is_unsubscribed: false,
         }
@@ -228,8 +228,8 @@ impl Fetch {
         let image = self.reads.registry.image();
         let context = self.reads.registry.context(&image);
         let mut room = AnswerRoom::new(&self.params, self.results.iter().map(|(_, _, result)| result.len()).sum());
-        let mut without_records = Vec::new();
-        let mut with_records = Vec::new();
+        let mut without_records = SlotList::new();
+        let mut with_records = SlotList::new();
         for slot in due {
             let Some(fetched) = table.partitions.get_mut(&slot) else { continue };
             let place = fetched.place_in(self.request).unwrap_or(self.results.len());
@@ -250,7 +250,7 @@ impl Fetch {
                 None => self.results.push((slot, entry.partition, result)),
             }
         }
-        table.queue.put_back(without_records, with_records);
+        table.queue.put_back(&without_records, &with_records);
         true
     }
 
@@ -290,7 +290,7 @@ impl Fetch {
     /// Some clients, such as brod, take an empty response below the high watermark for a gap from compaction, and skip the offset.
     /// If a client's response has no records at all, the partitions that could not be read therefore get a retriable error.
     /// A download that takes longer than one fetch is routine, so only the Fetch versions that brod uses get an error for it.
-    async fn run(mut self) -> Vec<SessionResult> {
+    async fn run(mut self) -> PartitionList<SessionResult> {
         let is_current = self.read_cold().await;
         if is_current && self.has_remote() {
             Box::pin(self.run_remote()).await;

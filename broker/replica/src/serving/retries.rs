@@ -4,6 +4,7 @@
 //! requests of the same client need not wait for it.
 
 use bytes::Bytes;
+use odradek_broker_core::PartitionList;
 use odradek_common::Uuid;
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
@@ -24,8 +25,8 @@ pub(super) struct RetryCheck {
 pub(super) fn confirm(
     world: &World,
     checks: Vec<RetryCheck>,
-    outcome: Outcome<Vec<AppendResult>>,
-) -> Outcome<Vec<AppendResult>> {
+    outcome: Outcome<PartitionList<AppendResult>>,
+) -> Outcome<PartitionList<AppendResult>> {
     if checks.is_empty() {
         return outcome;
     }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
@@ -42,7 +43,7 @@ fn begin(cluster: &Cluster, by: By, at: TopicIdPartition, offset: i64, params: F
                 &[],
             );
             assert!(first.is_done());
-            let bytes = |results: Vec<SessionResult>| results.iter().map(|(_, _, result)| result.len()).sum();
+            let bytes = |results: PartitionList<SessionResult>| results.iter().map(|(_, _, result)| result.len()).sum();
             manager.fetch_session(params, set, vec![], &[]).map(bytes)
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::PartitionList;
 use odradek_broker_core::coordinator::AppendKind;
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Offset, TopicId, TopicIdPartition};
@@ -25,7 +26,7 @@ fn next(
     set: &FetchSet,
     params: FetchParams,
     changed: Vec<(u64, FetchEntry)>,
-) -> Outcome<Vec<SessionResult>> {
+) -> Outcome<PartitionList<SessionResult>> {
     let changed = changed.into_iter().map(|(slot, entry)| (SessionSlot(slot), entry)).collect();
     cluster.manager(1).fetch_session(params, set.clone(), changed, &[])
 }
@@ -34,7 +35,7 @@ fn slots(results: &[SessionResult]) -> Vec<u64> {
     results.iter().map(|(slot, _, _)| slot.0).collect()
 }
 
-async fn woken(cluster: &Cluster, outcome: Outcome<Vec<SessionResult>>) -> Vec<SessionResult> {
+async fn woken(cluster: &Cluster, outcome: Outcome<PartitionList<SessionResult>>) -> PartitionList<SessionResult> {
     cluster.world.timeout(LIMIT, outcome.wait()).await.expect("woken long before its time is up")
 }
 

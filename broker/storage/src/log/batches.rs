@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odradek_common::{LeaderEpoch, Offset, TransactionDecision, time::Timestamp};
 use odradek_records::{BatchError, BatchHeader, EndTxnMarker, HEADER_BYTES, slices};
+use smallvec::SmallVec;
 
 use crate::config::LogConfig;
 use crate::error::AppendError;
@@ -92,7 +93,7 @@ impl<'a> CheckedBatch<'a> {
 /// Batches of a leader that have passed all checks that do not need the log.
 #[derive(Debug)]
 pub struct ReplicatedBatches<'a> {
-    pub(super) headers: Vec<BatchHeader>,
+    pub(super) headers: SmallVec<[BatchHeader; 1]>,
     pub(super) records: &'a [u8],
 }
 
@@ -104,7 +105,7 @@ impl<'a> ReplicatedBatches<'a> {
 
     /// Parses the complete batches at the start of `records`. Checks CRCs and the order of offsets and epochs.
     pub fn check(records: &'a [u8]) -> Result<Self, AppendError> {
-        let mut headers: Vec<BatchHeader> = Vec::new();
+        let mut headers = SmallVec::<[BatchHeader; 1]>::new();
         let mut valid = 0;
         for batch in slices(records) {
             let batch = match batch {

@@ -65,15 +65,19 @@ pub(super) async fn connect(fetcher: &FetcherId, context: &FetcherContext) -> Re
     Ok(Connection::open(&context.world, &endpoint.host, endpoint.port, &client_id, REQUEST_TIMEOUT).await?)
 }
 
+/// `topics` lends the memory of an earlier request's lists.
 pub(super) fn fetch_request(
     context: &FetcherContext,
     session: ClientRequest,
     wait_max: Duration,
     response_bytes_max: u32,
+    mut topics: Vec<FetchTopic>,
 ) -> FetchRequest {
     let replication = &context.config.replication;
     let number = |value: u32| i32::try_from(value).unwrap_or(i32::MAX);
-    let mut topics: Vec<FetchTopic> = Vec::new();
+    let mut partitions = topics.pop().map(|topic| topic.partitions).unwrap_or_default();
+    partitions.clear();
+    topics.clear();
     // The order must be kept, so a topic is listed again if its partitions are not adjacent.
     for (id, wanted) in session.partitions {
         let partition = FetchPartition {
@@ -89,7 +93,9 @@ pub(super) fn fetch_request(
         match topics.last_mut() {
             Some(last) if last.topic_id == id.topic_id => last.partitions.push(partition),
             _ => {
-                topics.push(FetchTopic { topic_id: id.topic_id, partitions: vec![partition], ..FetchTopic::default() })
+                partitions.push(partition);
+                let partitions = std::mem::take(&mut partitions);
+                topics.push(FetchTopic { topic_id: id.topic_id, partitions, ..FetchTopic::default() });
             }
         }
     }

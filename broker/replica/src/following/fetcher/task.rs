@@ -10,7 +10,7 @@ use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_node::security::sasl::DialRefusal;
 use odradek_node::{Backoff, Connection};
-use odradek_wire::fetch_request::FetchRequest;
+use odradek_wire::fetch_request::{FetchRequest, FetchTopic};
 use odradek_wire::fetch_response::FetchResponse;
 
 use super::forks::COMPARED_PARTITIONS_MAX;
@@ -26,6 +26,9 @@ use crate::throttle::ReplicationSide;
 /// An open poll may end by itself for this long, before a request ends it. Partitions that come together are then added
 /// together.
 const END_POLL_AFTER: Duration = Duration::from_millis(3);
+
+/// The memory of a request with more partitions is freed.
+const KEPT_PARTITIONS_MAX: usize = 16;
 
 /// Runs for as long as the broker, or as its source.
 pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
@@ -46,6 +49,7 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
         timer,
         contact: None,
         is_refused: false,
+        sent_topics: Vec::new(),
     };
     while !task.fetcher.source.as_ref().is_some_and(|source| source.is_retired()) {
         task.step().await;
@@ -81,6 +85,8 @@ pub(super) struct FetcherTask {
     pub(super) load: FetcherLoad,
     /// For `replica.socket.timeout.ms`.
     timer: StandingTimer,
+    /// The last request's, if they were few. The next one uses their memory.
+    sent_topics: Vec<FetchTopic>,
 }
 
 impl FetcherTask {
@@ -290,7 +296,9 @@ impl FetcherTask {
                 (link.fetch_version, link.fetch_request(&self.context, session, wait_max, source.rate(), window_bytes))
             }
             None => {
-                (FETCH_VERSION, fetch_request(&self.context, session, wait_max, response_bytes_max.max(window_bytes)))
+                let bytes_max = response_bytes_max.max(window_bytes);
+                let topics = std::mem::take(&mut self.sent_topics);
+                (FETCH_VERSION, fetch_request(&self.context, session, wait_max, bytes_max, topics))
             }
         };
         let world = &self.context.world;
@@ -299,6 +307,9 @@ impl FetcherTask {
         let began = world.instant();
         let sent = self.timer.timeout(world, began, time_limit, requests.send(version, &request)).await;
         let correlation_id = sent.map_err(io::Error::from)??;
+        if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() <= KEPT_PARTITIONS_MAX {
+            self.sent_topics = request.topics;
+        }
         let mut ending = None;
         let mut response = {
             let received = responses.receive::<FetchRequest>(version, correlation_id);
@@ -319,7 +330,7 @@ impl FetcherTask {
                 if let Ok(response) = world.timeout(END_POLL_AFTER, &mut received).await {
                     break response.map_err(io::Error::from)??;
                 }
-                let request = fetch_request(&self.context, end_poll, Duration::ZERO, 0);
+                let request = fetch_request(&self.context, end_poll, Duration::ZERO, 0, Vec::new());
                 let sent = world.timeout(time_limit, requests.send(FETCH_VERSION, &request)).await;
                 ending = Some(sent.map_err(io::Error::from)??);
             }

@@ -116,7 +116,8 @@ impl SourceLink {
         window_bytes: u32,
     ) -> FetchRequest {
         let bytes_max = response_bytes_max(Arc::strong_count(&self.links) - 1, bytes_per_second);
-        let mut request = fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max.max(window_bytes));
+        let mut request =
+            fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max.max(window_bytes), Vec::new());
         request.replica_state = ReplicaState::default();
         request.min_bytes = 1;
         let wire = |local| self.source_topics.get(&local).cloned().unwrap_or_default();
