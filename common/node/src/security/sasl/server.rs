@@ -107,10 +107,6 @@ impl SaslServer {
         *self.withheld.lock() = mechanisms;
     }
 
-    pub(super) fn is_withheld(&self, mechanism: &str) -> bool {
-        self.why_withheld(mechanism).is_some()
-    }
-
     /// Returns the reason for which logins by a mechanism must be retried later, if there is one.
     pub(super) fn why_withheld(&self, mechanism: &str) -> Option<&'static str> {
         if self.withheld.lock().iter().any(|withheld| withheld.name() == mechanism) {
