@@ -29,7 +29,7 @@ Brokers and controllers:
 Security:
   user      SCRAM users                   acl       authorization (ACLs)
   quota     client quotas                 token     delegation tokens
-  cert      TLS certificates
+  cert      TLS certificates              whoami    your user and groups
   login     single sign-on                logout    delete the stored login
 Migration and setup:
   mirror    copy from a running Kafka     adopt     take over a stopped Kafka
