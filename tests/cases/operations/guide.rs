@@ -89,8 +89,8 @@ pages! {
 }
 
 /// The tests of the frameworks run the first two pages, those of the log check the third, those of `cli/filter` run the fourth,
-/// and [`securing`] runs the next two. Four more have only tables. The cases of the same names run the last four.
-const RUN_ELSEWHERE: [&str; 14] = [
+/// and [`securing`] runs the next two. Five more have only tables. The cases of the same names run the last four.
+const RUN_ELSEWHERE: [&str; 15] = [
     "integrations.md",
     "connect.md",
     "troubleshooting.md",
@@ -98,6 +98,7 @@ const RUN_ELSEWHERE: [&str; 14] = [
     "securing.md",
     "authority.md",
     "security-reference.md",
+    "signing-in.md",
     "health.md",
     "object-stores.md",
     "production.md",
