@@ -25,7 +25,7 @@ pub async fn cut_logs(context: &FetcherContext, mut cuts: Vec<(Arc<Partition>, F
             let image = registry.image();
             let now = world.timestamp();
             world.on_lane(partition.lane(DiskWork::Open), move || {
-                let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
+                let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, &partition, moved);
                 let result = partition.cut(following, cut, checkpoint, &image, now);
                 (partition, following, result)
             })

@@ -1,7 +1,7 @@
 //! The checkpoint files of log directories: how far each log in one is committed, synced and clean, and where it begins.
 //!
 //! A file has a line for every log in its directory, and is written as a whole. Partitions and found logs
-//! save their lines beforehand, so that no partition is locked while a file is written. The periodic writes look only at the
+//! save their lines beforehand, so that no partition is locked while a file is written. Most writes look only at the
 //! partitions that have changed, and take the other lines from the last write.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,32 +34,24 @@ type FileWrite<T> = fn(&LogDirs, &LogDir, &[PartitionCheckpoint]) -> Result<T, S
 /// The number of departures of logs that a file reflects, from partitions and from the found logs. `None`: it may lack any change.
 type WrittenDepartures = Option<u64>;
 
-/// Checkpoint files that are written again and again.
+/// The two ways to write some of the checkpoint files.
 struct CheckpointFiles {
-    pass: PartitionPass,
     /// With the lines that may have changed.
     update: FileWrite<bool>,
     /// With all lines.
     write: FileWrite<()>,
 }
 
-const HIGH_WATERMARKS: CheckpointFiles = CheckpointFiles {
-    pass: PartitionPass::HighWatermarks,
-    update: LogDirs::update_high_watermarks,
-    write: LogDirs::write_high_watermarks,
-};
-
-const LOG_STARTS: CheckpointFiles = CheckpointFiles {
-    pass: PartitionPass::LogStarts,
-    update: LogDirs::update_log_starts,
-    write: LogDirs::write_log_starts,
-};
-
-const ALL_OFFSETS: CheckpointFiles = CheckpointFiles {
-    pass: PartitionPass::LogOffsets,
-    update: LogDirs::update_all_checkpoints,
-    write: LogDirs::write_all_checkpoints,
-};
+const HIGH_WATERMARKS: CheckpointFiles =
+    CheckpointFiles { update: LogDirs::update_high_watermarks, write: LogDirs::write_high_watermarks };
+const RECOVERY_POINTS: CheckpointFiles =
+    CheckpointFiles { update: LogDirs::update_recovery_points, write: LogDirs::write_recovery_points };
+const LOG_STARTS: CheckpointFiles =
+    CheckpointFiles { update: LogDirs::update_log_starts, write: LogDirs::write_log_starts };
+const CLEANED_TO: CheckpointFiles =
+    CheckpointFiles { update: LogDirs::update_cleaned_to, write: LogDirs::write_cleaned_to };
+const ALL_OFFSETS: CheckpointFiles =
+    CheckpointFiles { update: LogDirs::update_all_checkpoints, write: LogDirs::write_all_checkpoints };
 
 /// The writes of one directory's log starts. Callers that wait at the same time share one.
 #[derive(Default)]
@@ -103,6 +95,28 @@ impl DirectoryCheckpoints {
         write(&self.dirs, dir, &lines)
     }
 
+    /// Writes the files in which the saved lines of these partitions differ from the last write.
+    fn update<'a>(
+        &self,
+        dir: &LogDir,
+        partitions: impl IntoIterator<Item = &'a Partition>,
+        files: &CheckpointFiles,
+    ) -> Result<(), StorageError> {
+        let order = dir.order_checkpoints();
+        // The name of a partition that is gone may be that of another log by now.
+        let is_current = |one: &&Partition| self.registry.get(one.id).is_some_and(|now| std::ptr::eq(&*now, *one));
+        let lines =
+            Vec::from_iter(partitions.into_iter().filter(is_current).filter_map(|one| one.saved_checkpoint(dir)));
+        let is_updated = (files.update)(&self.dirs, dir, &lines)?;
+        drop(order);
+        if is_updated { Ok(()) } else { self.write(dir, files.write) }
+    }
+
+    /// Stores how far a partition is clean.
+    pub fn store_cleaned_to(&self, dir: &LogDir, partition: &Partition) -> Result<(), StorageError> {
+        self.update(dir, [partition], &CLEANED_TO)
+    }
+
     // ---- log starts ----
 
     /// Stores the starts that the logs of a directory have saved by now. Call it on the disk pool.
@@ -113,7 +127,7 @@ impl DirectoryCheckpoints {
         let (completed, written) = &mut *guard;
         if *completed <= begun_before {
             let number = writes.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            let changed = self.registry.take_listed_in(LOG_STARTS.pass, dir.id);
+            let changed = self.registry.take_listed_in(PartitionPass::LogStarts, dir.id);
             *written = Some(self.write_changed(dir, &changed, written.take(), &LOG_STARTS)?);
             *completed = number;
         }
@@ -144,28 +158,18 @@ impl DirectoryCheckpoints {
 
     /// Writes the offsets that a truncation has moved back. On a full disk the checkpoint is owed, and the partition takes no records before
     /// it is written.
-    pub fn write_truncated(&self, dir: &LogDir, moved: MovedBack) -> Result<(), StorageError> {
+    pub fn write_truncated(&self, dir: &LogDir, partition: &Partition, moved: MovedBack) -> Result<(), StorageError> {
         if moved.log_start.is_gt() {
             self.request_starts(dir.id);
         }
-        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark && moved.log_start.is_ge() {
-            return Ok(());
-        }
-        let written = self.write(dir, |dirs, dir, lines| {
-            if moved.log_start.is_lt() {
-                dirs.write_log_starts(dir, lines)?;
-            }
-            if moved.recovery_point {
-                dirs.write_recovery_points(dir, lines)?;
-            }
-            if moved.cleaned_to {
-                dirs.write_cleaned_to(dir, lines)?;
-            }
-            if moved.high_watermark {
-                dirs.write_high_watermarks(dir, lines)?;
-            }
-            Ok(())
-        });
+        let files = [
+            (moved.log_start.is_lt(), &LOG_STARTS),
+            (moved.recovery_point, &RECOVERY_POINTS),
+            (moved.cleaned_to, &CLEANED_TO),
+            (moved.high_watermark, &HIGH_WATERMARKS),
+        ];
+        let mut outdated = files.into_iter().filter(|(has_moved, _)| *has_moved);
+        let written = outdated.try_for_each(|(_, file)| self.update(dir, [partition], file));
         if written.as_ref().is_err_and(StorageError::is_full) {
             self.owing.lock().insert(dir.id);
         }
@@ -187,17 +191,8 @@ impl DirectoryCheckpoints {
         if owing.is_empty() {
             return true;
         }
-        let is_paid = self
-            .write_truncated(
-                dir,
-                MovedBack {
-                    recovery_point: true,
-                    cleaned_to: true,
-                    high_watermark: true,
-                    log_start: std::cmp::Ordering::Less,
-                },
-            )
-            .is_ok();
+        let files = [LOG_STARTS, RECOVERY_POINTS, CLEANED_TO, HIGH_WATERMARKS];
+        let is_paid = files.iter().all(|file| self.write(dir, file.write).is_ok());
         if is_paid {
             owing.iter().for_each(|partition| partition.checkpoint_is_paid());
         }
@@ -222,7 +217,7 @@ impl DirectoryCheckpoints {
             let directories = directories.clone();
             let work = move || {
                 directories.report_ended_logs(&of);
-                own.refresh(&of, written, &HIGH_WATERMARKS)
+                own.refresh(&of, PartitionPass::HighWatermarks, written, &HIGH_WATERMARKS)
             };
             written = self.world.on_lane(DiskWork::Upkeep.on(dir.id), work).await;
         }
@@ -239,14 +234,20 @@ impl DirectoryCheckpoints {
             pause = interval;
             let own = self.clone();
             let of = dir.clone();
-            let work = move || own.refresh(&of, written, &ALL_OFFSETS);
+            let work = move || own.refresh(&of, PartitionPass::LogOffsets, written, &ALL_OFFSETS);
             written = self.world.on_lane(DiskWork::Upkeep.on(dir.id), work).await;
         }
     }
 
     /// Brings the lines of the partitions that have changed up to date, and writes them.
-    fn refresh(&self, dir: &LogDir, written: WrittenDepartures, files: &CheckpointFiles) -> WrittenDepartures {
-        let changed = self.registry.take_listed_in(files.pass, dir.id);
+    fn refresh(
+        &self,
+        dir: &LogDir,
+        pass: PartitionPass,
+        written: WrittenDepartures,
+        files: &CheckpointFiles,
+    ) -> WrittenDepartures {
+        let changed = self.registry.take_listed_in(pass, dir.id);
         changed.iter().for_each(|partition| partition.refresh_checkpoint());
         if dir.failure().is_some() {
             return None;
@@ -260,8 +261,8 @@ impl DirectoryCheckpoints {
         }
     }
 
-    /// Writes the files in which the lines of these partitions differ. It collects the lines of all logs only the first time, after a
-    /// failure, and after a log has left. Returns the number of departures that the files now reflect.
+    /// As [`DirectoryCheckpoints::update`], but it collects the lines of all logs the first time, after a failure, and after a log has
+    /// left. Returns the number of departures that the files now reflect.
     fn write_changed(
         &self,
         dir: &LogDir,
@@ -271,12 +272,10 @@ impl DirectoryCheckpoints {
     ) -> Result<u64, StorageError> {
         let departures = self.registry.passes.departures.load(Ordering::Acquire) + self.found.line_changes();
         if written == Some(departures) {
-            let _order = dir.order_checkpoints();
-            let lines = Vec::from_iter(changed.iter().filter_map(|partition| partition.saved_checkpoint(dir)));
-            if (files.update)(&self.dirs, dir, &lines)? {
-                return Ok(departures);
-            }
+            self.update(dir, changed.iter().map(Arc::as_ref), files)?;
+        } else {
+            self.write(dir, files.write)?;
         }
-        self.write(dir, files.write).map(|()| departures)
+        Ok(departures)
     }
 }

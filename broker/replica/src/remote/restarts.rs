@@ -197,7 +197,7 @@ impl RemoteRestarts {
         let store = StoreEvidence { head, restart: at.offset, unstored, is_refused: refused.is_some() };
         let cut = Cut { reason: CutReason::Stored(store), fetched_from: refused, producers: at.producers };
         let cut = context.world.on_lane(partition.lane(DiskWork::Open), move || {
-            let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
+            let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, &on, moved);
             on.cut(following, cut, checkpoint, &image, now)
         });
         let result = cut.await;

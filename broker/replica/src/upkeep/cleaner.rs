@@ -349,8 +349,7 @@ impl LogCleaner {
     /// Writes the checkpoint of the partition's directory.
     fn write_cleaned_to(&self, partition: &Partition) {
         let Some(dir) = partition.saved_dir() else { return };
-        let written = self.checkpoints.write(&dir, |dirs, dir, saved| dirs.write_cleaned_to(dir, saved));
-        if let Err(error) = written {
+        if let Err(error) = self.checkpoints.store_cleaned_to(&dir, partition) {
             tracing::error!(event = "disk.checkpoint_failed", %error, "the cleaner's checkpoint was not written");
         }
     }

@@ -83,12 +83,22 @@ impl LogDirs {
         self.update_checkpoint(dir, LOG_STARTS, logs, |log| log.log_start)
     }
 
+    /// As [`LogDirs::update_high_watermarks`], for the recovery points.
+    pub fn update_recovery_points(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
+        self.update_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))
+    }
+
+    /// As [`LogDirs::update_high_watermarks`], for the ends of the last cleanings.
+    pub fn update_cleaned_to(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
+        self.update_checkpoint(dir, CLEANED_TO, logs, |log| log.cleaned_to)
+    }
+
     /// As [`LogDirs::update_high_watermarks`], for all files.
     pub fn update_all_checkpoints(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<bool, StorageError> {
-        Ok(self.update_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))?
+        Ok(self.update_recovery_points(dir, logs)?
             && self.update_high_watermarks(dir, logs)?
             && self.update_log_starts(dir, logs)?
-            && self.update_checkpoint(dir, CLEANED_TO, logs, |log| log.cleaned_to)?)
+            && self.update_cleaned_to(dir, logs)?)
     }
 
     fn update_checkpoint(
