@@ -3,11 +3,14 @@
 //!
 //! A leader leaves throttled partitions out of its responses to followers that are not in sync. A follower that lags
 //! does not fetch throttled partitions until its quota allows more. Members of an ISR are never throttled.
+//! A fetch that a leader has held back continues when the quota allows it. If it waited for `replica.fetch.wait.max.ms`, the bytes
+//! of that time would follow in a burst.
 //!
 //! The balancer writes none of these configs. Its moves carry a mark, and `odradek.balance.bytes.per.second` limits them in the same
 //! way, with quotas of their own.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use odradek_broker_core::replication_quota::ReplicationQuota;
 use odradek_common::BrokerId;
@@ -95,6 +98,12 @@ impl Quotas {
             ReplicationSide::Follower => &self.follower,
         };
         quota.lock()
+    }
+
+    /// The time until the first of the leader's exceeded quotas allows a transfer again. Zero: none is exceeded.
+    pub fn leader_wait(&self, now: Instant) -> Duration {
+        let waits = [&self.leader, &self.balancer_sent].map(|quota| quota.lock().wait(now));
+        waits.into_iter().filter(|wait| !wait.is_zero()).min().unwrap_or_default()
     }
 
     pub fn set_balancer_rate(&self, rate: u64, now: Instant) {

@@ -48,6 +48,8 @@ pub struct FetchResult {
     pub(crate) has_wanted_high_watermark: bool,
     /// There is no more for this reader now; its fetch set will be notified of the partition's next event.
     pub(crate) is_idle: bool,
+    /// A throttle of the leader has held records back.
+    pub(crate) is_throttled: bool,
     /// Present with records. A fetch that waits reads them again, so they count only when they are sent.
     pub(crate) counted_in: Option<(Arc<Partition>, Recipient)>,
 }
@@ -92,6 +94,7 @@ impl FetchResult {
             continues: false,
             has_wanted_high_watermark: false,
             is_idle: false,
+            is_throttled: false,
             counted_in: None,
         }
     }

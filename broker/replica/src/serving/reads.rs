@@ -6,12 +6,13 @@ mod remote;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::{SessionSlot, SlotList};
 use odradek_broker_core::partition::Reader;
 use odradek_broker_storage::ColdRange;
-use odradek_common::{ErrorCode, TopicIdPartition};
+use odradek_common::{ErrorCode, TopicIdPartition, bulk};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use thread_local::ThreadLocal;
@@ -31,6 +32,9 @@ use crate::throttle::{Quotas, ReplicationSide};
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it
 /// would otherwise wait for ever. See [`Fetch::run`] for what a client gets then.
 pub const COLD_ROUNDS_MAX: usize = 8;
+
+/// A throttled fetch reads its partitions no more often, however soon its quota allows another byte.
+const THROTTLE_WAIT_MIN: Duration = Duration::from_millis(5);
 
 /// The result of one partition of a session.
 pub type SessionResult = (SessionSlot, TopicIdPartition, FetchResult);
@@ -151,7 +155,8 @@ impl Reads {
             AnswerRoom { bytes: room.bytes.min(entry.bytes_max), ..*room }
         };
         let read = PartitionRead { entry, params, room: room_here, counts, subscription };
-        let (result, effects) = partition.read(read, context);
+        let (mut result, effects) = partition.read(read, context);
+        result.is_throttled = is_held && entry.fetch_offset < result.bound;
         if effects.is_newly_awaited {
             self.fetchers.on_awaited(partition.id);
         }
@@ -313,15 +318,24 @@ impl Fetch {
         self.results
     }
 
+    /// When to read again what a throttle has held back.
+    fn throttle_wait(&self) -> Option<Duration> {
+        let is_throttled = self.results.iter().any(|(_, _, result)| result.is_throttled);
+        let wait = is_throttled.then(|| self.reads.quotas.leader_wait(self.reads.world.instant()))?;
+        Some(wait.min(self.params.wait_max).max(THROTTLE_WAIT_MIN))
+    }
+
     async fn wait(&mut self, timer: &mut StandingTimer) {
         let began = self.reads.world.instant();
         loop {
+            let throttled = self.throttle_wait();
             let is_over = match self.set.notifications().wait(self.request, self.missing_bytes()) {
                 _ if self.is_unsubscribed => true,
                 Some(notify) => tokio::select! {
                     biased;
                     () = notify.notified() => false,
                     () = timer.sleep(&self.reads.world, began, self.params.wait_max) => true,
+                    () = self.reads.world.sleep(throttled.unwrap_or_default()), if throttled.is_some() => false,
                 },
                 None => false,
             };
@@ -344,7 +358,8 @@ async fn warm(world: &World, ranges: Vec<ColdRange>) {
         by_disk.entry(range.disk()).or_default().push(range);
     }
     let disks = by_disk.into_iter().map(|(disk, ranges)| {
-        let lane = Lane { work: DiskWork::Request, disk };
+        let is_bulk = ranges.iter().map(ColdRange::unchecked_bytes).sum::<usize>() > bulk::STEP_BYTES;
+        let lane = Lane { work: if is_bulk { DiskWork::Backlog } else { DiskWork::Request }, disk };
         world.on_lane(lane, move || ranges.iter().for_each(ColdRange::warm))
     });
     futures::future::join_all(disks).await;

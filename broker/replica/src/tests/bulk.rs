@@ -65,3 +65,19 @@ async fn only_a_replica_that_catches_up_writes_on_a_bulk_thread_and_without_its_
         assert!(!written.is_empty() && written.iter().all(|could| *could == is_bulk), "{name}: {written:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fetch_that_the_leader_has_throttled_continues_when_the_quota_allows_it() {
+    // The records need four seconds' worth of the quota. Three polls that run their full time would exceed the test's limit.
+    let mut cluster = Cluster::start(2, "replica.fetch.max.bytes=1024\nreplica.fetch.wait.max.ms=20000").await;
+    let configs = [("leader.replication.throttled.replicas", "*"), ("min.insync.replicas", "1")];
+    let at = tp(cluster.create_topic("t", &[&[1]], &configs), 0);
+    cluster.until_leads(1, at).await;
+    let value = "x".repeat(1_000);
+    for _ in 0..40 {
+        assert_eq!(cluster.produced(1, at, batch(&[&value]), -1).await.error, ErrorCode::None);
+    }
+    cluster.set_broker_config(1, "leader.replication.throttled.rate", "10000");
+    cluster.assign(at, &[1, 2], &[1]);
+    cluster.until_log_ends(2, at, 40).await;
+}
