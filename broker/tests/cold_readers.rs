@@ -95,6 +95,11 @@ async fn a_cold_reader_passes_through_the_page_cache_and_nobody_waits_for_its_di
     read_all(&mut connection, topic).await;
     assert_eq!(cache.waits(), [], "reads that waited for the disk where others are served");
     assert!(cache.fetched_bytes() < all + all / 10, "once each: {} of {all}", cache.fetched_bytes());
+    assert!(
+        cache.backlog_jobs() >= (all - TAIL_BYTES) >> 20,
+        "each MiB is checked on a bulk thread: {}",
+        cache.backlog_jobs()
+    );
     // The last of its work is done beside its last answer.
     let settled = async {
         while cache.cached_bytes(".log") > TAIL_BYTES + IN_HAND_BYTES {

@@ -29,6 +29,7 @@ struct CacheState {
     waits: Vec<(PathBuf, u64)>,
     dropped: u64,
     request_jobs: u64,
+    backlog_jobs: u64,
     /// Nothing is read because of advice.
     is_deaf: bool,
     /// Passed ranges stay.
@@ -77,6 +78,11 @@ impl PageCache {
         self.lock().request_jobs
     }
 
+    /// Those of them that ran on bulk threads.
+    pub fn backlog_jobs(&self) -> u64 {
+        self.lock().backlog_jobs
+    }
+
     pub fn fetched_bytes(&self) -> u64 {
         self.lock().fetched * PAGE_BYTES
     }
@@ -102,7 +108,9 @@ struct Pool(Arc<dyn DiskPool>, PageCache);
 
 impl DiskPool for Pool {
     fn execute(&self, lane: Lane, work: DiskJob) {
-        self.1.lock().request_jobs += u64::from(lane.work == DiskWork::Request && lane.disk.is_some());
+        let is_awaited = matches!(lane.work, DiskWork::Request | DiskWork::Backlog) && lane.disk.is_some();
+        self.1.lock().request_jobs += u64::from(is_awaited);
+        self.1.lock().backlog_jobs += u64::from(lane.work == DiskWork::Backlog);
         let work = || {
             MAY_WAIT.set(true);
             work();

@@ -11,7 +11,7 @@ use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
 use odradek_common::config::BrokerConfig;
 use odradek_common::remote::RemoteStore;
-use odradek_common::time::Timestamp;
+use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::losses::Loss;
 use odradek_metadata::{Delta, Image};
@@ -472,6 +472,11 @@ impl ReplicaManager {
         timeout: Duration,
     ) -> Outcome<Vec<AppendResult>> {
         self.appends.append(origin, entries.into(), acks, timeout, |_, _, _| ()).map(PartitionList::into_vec)
+    }
+
+    /// Whether records have just arrived that a client or an acknowledgement waits for.
+    pub fn has_live_traffic(&self, now: Instant) -> bool {
+        self.appends.are_recent(now)
     }
 
     /// Where on the disk pool these appends are to be made. `None`: in place.

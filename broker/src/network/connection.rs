@@ -537,6 +537,7 @@ impl Connection {
 
     /// Later requests go on while the write waits. They may hold memory of the budget, which a slow reader must not keep.
     async fn send(&mut self, parts: &[Part]) -> io::Result<()> {
+        let has_live_traffic = self.api.replicas.has_live_traffic(self.last_request);
         let Self { api, writer, response_memory, idle_max, client, queue, .. } = self;
         let held = parts.iter().map(Part::own_bytes).sum();
         let timeout = WriteTimeout {
@@ -547,7 +548,7 @@ impl Connection {
             busy: client.busy_time(),
             has_progress: AtomicBool::new(false),
         };
-        let mut sending = pin!(send_parts(&mut **writer, parts, &timeout));
+        let mut sending = pin!(send_parts(&mut **writer, parts, has_live_traffic, &timeout));
         std::future::poll_fn(|cx| {
             let sent = sending.as_mut().poll(cx);
             if sent.is_pending() {

@@ -4,6 +4,7 @@
 
 use std::io::{self, IoSlice};
 
+use odradek_common::bulk;
 use odradek_common::fs::{Advice, File};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane, SocketWriter, send_file, send_slices};
@@ -34,6 +35,7 @@ const GATHERED_BYTES_MAX: usize = 32 * 1024;
 pub(super) async fn send_parts(
     writer: &mut dyn SocketWriter,
     mut parts: &[Part],
+    has_live_traffic: bool,
     timeout: &WriteTimeout<'_>,
 ) -> io::Result<()> {
     let writer = &mut WatchedWriter { writer, has_progress: &timeout.has_progress };
@@ -55,7 +57,7 @@ pub(super) async fn send_parts(
         }
         drop(gathered);
         match single {
-            Some(Part::File(range)) => timeout.with(send_range(timeout.world, writer, range)).await?,
+            Some(Part::File(range)) => timeout.with(send_range(timeout.world, writer, range, has_live_traffic)).await?,
             Some(Part::Bytes(bytes) | Part::Shared(bytes)) => {
                 timeout.with(send_slices(writer, &mut [IoSlice::new(bytes)])).await?
             }
@@ -113,10 +115,29 @@ fn copy_cached(range: &FilePart, buffer: &mut Vec<u8>) -> io::Result<bool> {
     Ok(false)
 }
 
-async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePart) -> io::Result<()> {
+/// Whether the range's reader is far behind the log's end. A file outside of all logs is a chunk from tiered storage.
+fn is_backlog(range: &FilePart) -> bool {
+    range.stream.is_some() || range.file.disk().is_none()
+}
+
+fn piece_bytes_max(range: &FilePart, has_live_traffic: bool) -> usize {
+    if has_live_traffic && is_backlog(range) {
+        bulk::STEP_BYTES
+    } else if range.stream.as_ref().is_some_and(|stream| stream.is_cold()) {
+        WARM_BYTES
+    } else {
+        PIECE_BYTES
+    }
+}
+
+async fn send_range(
+    world: &World,
+    writer: &mut dyn SocketWriter,
+    range: &FilePart,
+    has_live_traffic: bool,
+) -> io::Result<()> {
     // Reads from disk run on the disk pool, not on this task.
-    let is_cold = range.stream.as_ref().is_some_and(|stream| stream.is_cold());
-    let piece_max = if is_cold { WARM_BYTES } else { PIECE_BYTES };
+    let piece_max = piece_bytes_max(range, has_live_traffic);
     let mut offset = range.offset;
     let mut left = range.len;
     let mut is_checked = false;
@@ -176,7 +197,7 @@ async fn check(world: &World, range: &FilePart) -> io::Result<()> {
 
 /// The lane of the disk pool on which a request waits for the range.
 fn lane(range: &FilePart) -> Lane {
-    Lane { work: DiskWork::Request, disk: range.file.disk() }
+    Lane { work: if is_backlog(range) { DiskWork::Backlog } else { DiskWork::Request }, disk: range.file.disk() }
 }
 
 /// Reads a part of the range into the page cache on the disk pool, unless it is there.
@@ -304,6 +325,13 @@ mod tests {
         let parts = [bytes(2), range(0, COPIED_BYTES_MAX + 1)];
         let (buffer, single, rest) = gather(&parts).unwrap();
         assert_eq!((buffer.capacity(), single.map(Part::sent_bytes), rest.len()), (0, Some(2), 1));
+    }
+
+    #[test]
+    fn a_chunk_from_tiered_storage_is_sent_in_small_steps_only_beside_live_traffic() {
+        let chunk = FilePart { file: Arc::new(PatternFile), offset: 0, len: PIECE_BYTES, stream: None };
+        assert_eq!([true, false].map(|is_live| piece_bytes_max(&chunk, is_live)), [bulk::STEP_BYTES, PIECE_BYTES]);
+        assert_eq!(lane(&chunk).work, DiskWork::Backlog);
     }
 
     #[test]

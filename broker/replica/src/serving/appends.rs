@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use odradek_broker_core::PartitionList;
 use odradek_broker_storage::{AppendOrigin, FirstSequence};
+use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
@@ -153,6 +154,10 @@ impl Appends {
             join.settle(part, result);
         }
         retries::confirm(&self.world, checks, join.outcome(receiver, guard, &self.world, timeout))
+    }
+
+    pub fn are_recent(&self, now: Instant) -> bool {
+        self.load.is_busy(now)
     }
 
     /// Where on the disk pool these appends are to be made, as one is large, or has to wait until another large one is written.
