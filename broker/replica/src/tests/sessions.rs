@@ -27,7 +27,7 @@ fn next(
     params: FetchParams,
     changed: Vec<(u64, FetchEntry)>,
 ) -> Outcome<PartitionList<SessionResult>> {
-    let changed = changed.into_iter().map(|(slot, entry)| (SessionSlot(slot), entry)).collect();
+    let changed = changed.into_iter().map(|(slot, entry)| (SessionSlot(slot), entry));
     cluster.manager(1).fetch_session(params, set.clone(), changed, &[])
 }
 
