@@ -28,9 +28,10 @@ async function signIn(page, user) {
  * @param {(typeof PEOPLE)[number]} person
  */
 async function visitConsole(browser, origin, { name, own, record, other, secret }) {
-  const page = await browser.newPage({ baseURL: origin, locale: "en-GB", timezoneId: "UTC", viewport: { width: 1400, height: 900 } });
+  const place = { locale: "en-GB", timezoneId: "UTC" };
+  const page = await browser.newPage({ ...place, baseURL: origin, viewport: { width: 1400, height: 900 } });
   page.setDefaultTimeout(TIMEOUT_MS);
-  const session = new BrowserSession(page, { name, locale: "en-GB", timezoneId: "UTC", colorScheme: "light", usesPhone: false }, origin);
+  const session = new BrowserSession(page, { ...place, name, colorScheme: "light", usesPhone: false }, origin);
   let callback = "";
   page.on("request", (request) => {
     if (request.url().startsWith(`${origin}/login/callback`)) callback = request.url();
@@ -50,7 +51,8 @@ async function visitConsole(browser, origin, { name, own, record, other, secret 
   await page.locator("main").getByText(record).first().waitFor();
   for (const path of [`/messages?topic=${other}`, `/topics/topic?name=${other}`]) {
     const status = (await page.goto(path))?.status() ?? 0;
-    if (status < 400 || status >= 500 || (await text()).includes(secret)) session.fault(`status ${status}: ${await text()}`);
+    const shown = await text();
+    if (status < 400 || status >= 500 || shown.includes(secret)) session.fault(`status ${status}: ${shown}`);
   }
   await session.check("other-team");
 
