@@ -12,6 +12,7 @@ use odradek_common::config::SignInSettings;
 use odradek_common::security::Secret;
 use odradek_node::World;
 use odradek_node::security::sasl::TokenSupplier;
+use odradek_node::world::Clock;
 use tokio::sync::Mutex;
 
 use super::SignInError;
@@ -26,7 +27,7 @@ const PAUSE_MS_MAX: i64 = 30_000;
 /// Clones share the login.
 #[derive(Clone)]
 pub struct SignInSession {
-    world: World,
+    clock: Arc<dyn Clock>,
     state: Arc<Mutex<SessionState>>,
 }
 
@@ -54,13 +55,13 @@ impl SignInSession {
         let due_at_ms = tokens.as_ref().map_or(0, |tokens| tokens.refresh_at_ms);
         let state =
             SessionState { settings: settings.clone(), file, tokens, failure: SignInError::NotSignedIn, due_at_ms };
-        Self { world: world.clone(), state: Arc::new(Mutex::new(state)) }
+        Self { clock: world.clock.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// A token that has not expired. Refreshes it if that is due.
     pub async fn current(&self) -> Result<Secret, SignInError> {
         let mut state = self.state.clone().lock_owned().await;
-        if self.world.timestamp().0 >= state.due_at_ms {
+        if self.clock.now().wall.0 >= state.due_at_ms {
             // The work goes on if this future is dropped, and a command's runtime waits for it before the process ends.
             let work = tokio::task::spawn_blocking(move || {
                 state.refresh_on_this_thread();
@@ -69,7 +70,7 @@ impl SignInSession {
             state = work.await.map_err(|error| SignInError::Unusable(format!("the refresh has failed: {error}")))?;
         }
         match &state.tokens {
-            Some(tokens) if self.world.timestamp().0 < tokens.expires_at_ms => Ok(Secret::new(tokens.token.as_str())),
+            Some(tokens) if self.clock.now().wall.0 < tokens.expires_at_ms => Ok(Secret::new(tokens.token.as_str())),
             _ => Err(state.failure.clone()),
         }
     }
