@@ -293,8 +293,11 @@ fn next_data(file: &std::fs::File, offset: u64) -> io::Result<Option<u64>> {
 
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        bulk::give_way();
-        self.1.read(&self.0, buffer, offset)
+        if bulk::may_give_way() {
+            steps::read(buffer, offset, |step, start| self.1.read(&self.0, step, start))
+        } else {
+            self.1.read(&self.0, buffer, offset)
+        }
     }
 
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {

@@ -10,6 +10,27 @@ use crate::bulk::{self, STEP_BYTES};
 /// The pages of a smaller file are freed quickly enough by its removal.
 const RELEASED_BYTES_MIN: u64 = 16 << 20;
 
+/// Calls `read` for each step, until one is short. Like the kernel, it returns an error only if it has read nothing.
+pub(super) fn read(
+    buffer: &mut [u8],
+    offset: u64,
+    mut read: impl FnMut(&mut [u8], u64) -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut total = 0;
+    for step in buffer.chunks_mut(STEP_BYTES) {
+        bulk::give_way();
+        let count = match read(step, offset.saturating_add(total as u64)) {
+            Err(_) if total > 0 => 0,
+            result => result?,
+        };
+        total += count;
+        if count < step.len() {
+            break;
+        }
+    }
+    Ok(total)
+}
+
 /// Calls `write` for each step. Steps end at multiples of their size, so that the page cache uses large folios for them.
 pub(super) fn write(
     buffers: &[IoSlice<'_>],
@@ -57,6 +78,22 @@ pub(super) fn release_pages(path: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_in_steps_ends_where_the_file_ends_or_fails() {
+        let bytes = Vec::from_iter((0..2 * STEP_BYTES + 9).map(|at| (at % 251) as u8));
+        let mut buffer = vec![0; 4 * STEP_BYTES];
+        let copy = |step: &mut [u8], start: u64| {
+            assert_eq!(step.len(), STEP_BYTES);
+            io::Read::read(&mut &bytes[start as usize..], step)
+        };
+        let count = read(&mut buffer, 7, copy).expect("read");
+        assert!(buffer[..count] == bytes[7..]);
+        let first_only =
+            |step: &mut [u8], start: u64| if start == 0 { Ok(step.len()) } else { Err(io::Error::other("bad")) };
+        assert_eq!(read(&mut buffer, 0, first_only).expect("a short read"), STEP_BYTES);
+        assert!(read(&mut buffer, 1, first_only).is_err());
+    }
 
     #[test]
     fn a_write_is_divided_at_multiples_of_the_step() {
