@@ -106,7 +106,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     all_protocols_use_the_login(cluster, &carol)?;
     one_of_many_commands_refreshes(&carol)?;
     only_invalid_grant_ends_a_login(&carol)?;
-    a_consumer_outlives_its_token(cluster, &carol)?;
+    commands_outlive_their_token(cluster, &carol)?;
     carol.says("logout", 0, "Signed out")?;
     ensure!(carol.file().is_err());
     carol.says("logout", 0, "You were not signed in")?;
@@ -184,7 +184,7 @@ fn only_invalid_grant_ends_a_login(carol: &Workstation) -> Result<()> {
     carol.says("whoami", 1, NOT_SIGNED_IN).map(drop)
 }
 
-fn a_consumer_outlives_its_token(cluster: &Cluster, carol: &Workstation) -> Result<()> {
+fn commands_outlive_their_token(cluster: &Cluster, carol: &Workstation) -> Result<()> {
     carol.provider.state().lifetime_s = SHORT_LIFETIME_S;
     let (login, url) = carol.begin("login --device")?;
     carol.provider.visit(&url)?;
@@ -192,6 +192,10 @@ fn a_consumer_outlives_its_token(cluster: &Cluster, carol: &Workstation) -> Resu
 
     let consumer = carol.start("consume orders --from earliest --max-messages 1")?;
     let before = carol.provider.state().refreshes;
+    // The end of a token must not look like the end of the controller's process.
+    cluster.broker_cli().ok("acl grant carol --observer --cluster --topic * --group *")?;
+    let roll = format!("cluster roll --role controller --command true --stop-timeout {}", SHORT_LIFETIME_S + 1);
+    carol.says(&roll, 1, "still runs its old process")?;
     wait_for("the first token expires", LIMIT, || Ok((carol.provider.state().refreshes >= before + 3).then_some(())))?;
     cluster.broker_cli().ok("perf produce orders --records 1 --record-bytes 10")?;
     carol.provider.state().lifetime_s = 3600;

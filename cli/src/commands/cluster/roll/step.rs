@@ -54,7 +54,7 @@ impl RollRun<'_> {
         };
         let ready = self.wait(Some(node), depth, args.step_timeout, hindrance).await;
         let survey = ready.map_err(|error| error.with_remedy(&format!("{node} was not restarted")))?;
-        let mut witness = match survey.controllers.get(&node.id).filter(|own| own.responds) {
+        let witness = match survey.controllers.get(&node.id).filter(|own| own.responds) {
             Some(own) => Some(ProcessWitness::open(&context.world, &own.address, context.options.timeout).await?),
             None => None,
         };
@@ -64,7 +64,7 @@ impl RollRun<'_> {
         self.report("restarting", Some(node), &format!("restarting {node}"))?;
         self.run_command(node, &survey).await?;
         let has_stopped = async |_: &mut Self, survey: &ClusterSurvey| {
-            let runs = match &mut witness {
+            let runs = match &witness {
                 Some(witness) => !witness.has_ended(),
                 None if node.role.has(RollRole::Controller) => false,
                 None => survey.active.is_none() || survey.is_serving(node.id) && survey.incarnation(node.id) == old,

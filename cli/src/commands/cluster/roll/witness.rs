@@ -2,14 +2,18 @@
 //!
 //! The metadata has no id of that process, and a restart may be over between two polls. A `Watch` of gRPC's health service, which
 //! every version serves, lasts as long as the process does. A broken network ends it too.
+//!
+//! So would the expiry of a token or of a SASL session. With a login, the witness therefore keeps moving to a new connection.
 
-use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Buf;
 use futures::FutureExt;
 use odradek_client::error::ClientError;
 use odradek_common::config::HostPort;
+use odradek_node::world::TaskHandle;
 use odradek_node::{World, grpc};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -17,36 +21,81 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+/// Shorter than any useful session.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
 pub struct ProcessWitness {
-    /// `None` after the end.
-    stream: Option<Streaming<()>>,
-    _client: Grpc<Channel>,
+    has_ended: Arc<AtomicBool>,
+    task: TaskHandle,
 }
 
 impl ProcessWitness {
     pub async fn open(world: &World, address: &HostPort, limit: Duration) -> Result<Self, ClientError> {
-        let mut client = Grpc::new(grpc::channel(world, &address.host, address.port));
-        let unwatched = |cause: &dyn Display| {
-            ClientError::unreachable(format!("the controller at {address} cannot be watched: {cause}"))
-        };
-        let watch = async {
-            client.ready().await.map_err(|error| unwatched(&error))?;
-            let path = PathAndQuery::from_static("/grpc.health.v1.Health/Watch");
-            let response = client.server_streaming(Request::new(()), path, EmptyCodec).await;
-            response.map_err(|status| unwatched(&grpc::cause(&status)))
-        };
-        let response = world.timeout(limit, watch).await.map_err(|elapsed| unwatched(&elapsed))??;
-        Ok(Self { stream: Some(response.into_inner()), _client: client })
+        let watch = HealthWatch::open(world, address, limit).await?;
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let following = watch.follow(world.clone(), address.clone(), limit);
+        let flag = has_ended.clone();
+        let task = world.spawn("witness", async move {
+            following.await;
+            flag.store(true, Ordering::Relaxed);
+        });
+        Ok(Self { has_ended, task })
     }
 
-    pub fn has_ended(&mut self) -> bool {
-        while let Some(message) = self.stream.as_mut().and_then(|stream| stream.message().now_or_never()) {
-            if !matches!(message, Ok(Some(()))) {
-                self.stream = None;
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for ProcessWitness {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// A stream on a connection of its own.
+struct HealthWatch {
+    stream: Streaming<()>,
+    client: Grpc<Channel>,
+}
+
+impl HealthWatch {
+    async fn open(world: &World, address: &HostPort, limit: Duration) -> Result<Self, ClientError> {
+        let mut client = Grpc::new(grpc::channel(world, &address.host, address.port));
+        let unwatched =
+            |cause: String| ClientError::unreachable(format!("the controller at {address} cannot be watched: {cause}"));
+        let opened =
+            world.timeout(limit, watch(&mut client)).await.map_err(|elapsed| unwatched(elapsed.to_string()))?;
+        Ok(Self { stream: opened.map_err(|status| unwatched(grpc::cause(&status)))?, client })
+    }
+
+    /// Returns when the process has ended.
+    async fn follow(mut self, world: World, address: HostPort, limit: Duration) {
+        while world.timeout(RENEWAL_INTERVAL, self.end()).await.is_err() {
+            if !world.dialers.controllers.has_login() {
+                continue;
+            }
+            let Ok(next) = Self::open(&world, &address, limit).await else { continue };
+            // The new stream is of the same process only if the old connection still responds after it has begun.
+            let responds = matches!(world.timeout(limit, watch(&mut self.client)).await, Ok(Ok(_)));
+            if self.end().now_or_never().is_some() {
+                return;
+            }
+            if responds {
+                self = next;
             }
         }
-        self.stream.is_none()
     }
+
+    async fn end(&mut self) {
+        while let Ok(Some(())) = self.stream.message().await {}
+    }
+}
+
+async fn watch(client: &mut Grpc<Channel>) -> Result<Streaming<()>, Status> {
+    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let path = PathAndQuery::from_static("/grpc.health.v1.Health/Watch");
+    Ok(client.server_streaming(Request::new(()), path, EmptyCodec).await?.into_inner())
 }
 
 /// Sends messages without fields, and discards the fields of those that it receives.
