@@ -1,13 +1,11 @@
 //! The threads and descriptors of a process that runs nodes: one broker, one controller, or several of them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::diagnostics::memory;
 use crate::world::{BoxFuture, DiskThreads, ServingThreads, cores};
 use crate::{Shutdown, World, program};
 
@@ -20,9 +18,6 @@ pub(crate) const STACK_BYTES: usize = 512 * 1024;
 
 /// Logs may use one part in this many of the process's file descriptors; the others are for connections.
 const LOGS_SHARE: usize = 2;
-
-/// By this time a node has usually run the code that only its start needs.
-const START_DURATION: Duration = Duration::from_secs(2);
 
 /// The workers and disk threads of the nodes in this process.
 pub struct NodeRuntime {
@@ -61,7 +56,6 @@ impl NodeRuntime {
         let Self { runtime, world } = self;
         let result = runtime.block_on(async {
             let stop = program::handle_signals(&world).await?;
-            world.spawn("end of the start", unmap_after_start(world.clone()));
             nodes(world, stop).await
         });
         // A hanging disk or a long deletion must not keep the process alive.
@@ -73,13 +67,6 @@ impl NodeRuntime {
     pub fn detach(self) -> World {
         std::mem::forget(self.runtime);
         self.world
-    }
-}
-
-async fn unmap_after_start(world: World) {
-    world.sleep(START_DURATION).await;
-    if let Err(error) = world.on_disk(memory::unmap_program).await {
-        tracing::debug!(%error, "the code of the start stays mapped");
     }
 }
 
