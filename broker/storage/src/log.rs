@@ -156,6 +156,11 @@ impl Log {
         self.recovery.as_deref().unwrap_or(NOTHING)
     }
 
+    /// Frees that result. After a crash, every log has one.
+    pub fn forget_recovery(&mut self) {
+        self.recovery = None;
+    }
+
     /// The first offset that can be read from this log. A tiered partition may have earlier ones in its store.
     pub fn log_start(&self) -> Offset {
         self.log_start

@@ -7,6 +7,7 @@ impl Partition {
     /// returns the log.
     pub fn opened(&self, mut log: Log, context: PartitionContext<'_>) -> Result<PartitionEffects, Box<Log>> {
         self.recover_mirrored(&mut log, context.now.wall);
+        log.forget_recovery();
         let mut inner = self.inner.lock();
         if matches!(inner.role, Role::Gone { .. }) {
             return Err(Box::new(log));
