@@ -138,13 +138,13 @@ fn a_session_follows_its_provider(browsers: &Browsers) -> Result<()> {
 
     provider.state().is_away = true;
     let page = console.wait_for("/topics", "Your sign-in cannot be renewed now")?;
-    ensure!(page.status == 503 && !page.body.contains("orders"), "{page}");
+    ensure!(page.status == 503 && !page.text().contains("orders"), "{page}");
     provider.state().is_away = false;
     console.wait_for("/topics", "orders")?;
 
     provider.state().groups = vec!["payroll"];
     let page = console.wait_for("/topics", "salaries")?;
-    ensure!(!page.body.contains("orders"), "{page}");
+    ensure!(!page.text().contains("orders"), "{page}");
 
     provider.state().refresh_tokens.clear();
     wait_for("the session ends", LIMIT, || Ok((console.get("/topics")?.status == 401).then_some(())))
