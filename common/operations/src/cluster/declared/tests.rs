@@ -141,6 +141,12 @@ fn each_mistake_is_named_with_its_file_and_line() {
 }
 
 #[test]
+fn a_bare_star_is_explained() {
+    let found = mistakes(&["acls:\n- principal: *\n"]);
+    assert!(found[0].starts_with("a:2: ") && found[0].ends_with("needs quotes"), "{found:?}");
+}
+
+#[test]
 fn files_may_not_declare_one_thing_twice() {
     let first = "topics:\n- {name: a.b, partitions: 1}\nquotas:\n- {user: u, request_percentage: 5}";
     let second = "quotas: [{user: 'User:u', request_percentage: 5}]\n---\nkind: KafkaTopic\nmetadata: {name: a.b}";

@@ -65,11 +65,15 @@ pub fn documents(source: &str) -> Result<Vec<YamlNode>, LineMistake> {
     let parsed =
         serde_saphyr::from_multiple_with_options::<Spanned<ParsedValue>>(source, options).map_err(|error| {
             let cause = UserMessageFormatter.format_message(error.original_error());
+            let line = error.location().map_or(1, |location| location.line().max(1));
+            let has_star =
+                source.lines().nth(line as usize - 1).is_some_and(|text| text.contains(" *") || text.contains("[*"));
             let problem = match error.budget_breach() {
                 Some(_) => format!("{cause}; split the file, or use fewer aliases"),
+                None if has_star => format!("invalid YAML: {cause}; a name that begins with * needs quotes"),
                 None => format!("invalid YAML: {cause}"),
             };
-            LineMistake { line: error.location().map_or(1, |location| location.line().max(1)), problem }
+            LineMistake { line, problem }
         })?;
     parsed.into_iter().map(|root| YamlNode::of(source, "a document", root.referenced.line(), root)).collect()
 }
