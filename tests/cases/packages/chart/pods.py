@@ -264,10 +264,10 @@ class Pod:
         """Starts the next container or the same one again, and probes it."""
         if self.process and (code := self.process.poll()) is not None:
             self.process, self.has_started, self.is_ready = None, False, False
-            if self.spec.get("restartPolicy") == "Never":
-                self.exit_code = code
-            elif code == 0 and len(self.waiting) > 1:
+            if code == 0 and len(self.waiting) > 1:
                 self.waiting.pop(0)
+            elif self.spec.get("restartPolicy") == "Never":
+                self.exit_code = code
             else:
                 self.restarts += 1
                 assert self.restarts < 10, f"{self.name} keeps ending:\n{self.log.read_text()}"

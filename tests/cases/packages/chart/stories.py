@@ -297,8 +297,8 @@ def secure_cluster(shop: Installation) -> None:
     shop.change(shop.render(brokers_replicas=1))
     assert [broker["broker_id"] for broker in shop.brokers()] == [0]
 
-    file = "topics: [{name: 007, partitions: 2}]\nacls: [{principal: bob, roles: producer, topics: 007}]"
-    shop.values["apply"] = {"file": file}
+    topics = "topics: [{name: 007, partitions: 2, replication-factor: 1}]"
+    shop.values["apply"] = {"file": topics + "\nacls: [{principal: bob, roles: producer, topics: 007}]"}
     declared = shop.render(brokers_replicas=1)
     shop.apply(declared)
     succeeds, log = shop.hook(declared, "post-upgrade")
