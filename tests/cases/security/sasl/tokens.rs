@@ -63,6 +63,7 @@ fn only_tokens_wait_for_the_provider(cluster: &Cluster, registry: &RegistryClien
         let error = with_token(cluster, protocol, &token(1)).err().context("a token is accepted without keys")?;
         let is_final = DialRefusal::of(&*error).is_some_and(|refusal| refusal.kind == RefusalKind::Login);
         ensure!(!is_final, "a client would not retry: {error:#}");
+        ensure!(format!("{error:#}").contains(MISSING), "{error:#}");
     }
     let (status, body) = registry.with_token(&token(1)).call("GET", "/subjects", Value::Null)?;
     ensure!(status == 503 && body.to_string().contains(MISSING), "{status} {body}");

@@ -210,7 +210,8 @@ async fn log_in(
         let message = format!("authentication{user} with {mechanism} failed ({reason}): {remedy}");
         io::Error::from(DialRefusal::new(RefusalKind::Login, message))
     };
-    check_handshake(mechanism, &handshake(channel, mechanism).await?)?;
+    let offer = handshake(channel, mechanism).await.map_err(|error| explain_withheld(login, error))?;
+    check_handshake(mechanism, &offer)?;
     let (mut exchange, mut message) = login.begin();
     loop {
         let response = authenticate(channel, message).await?;
@@ -229,6 +230,16 @@ async fn log_in(
             None => return Ok(lifetime_in(&response)),
         }
     }
+}
+
+/// A node that withholds OAUTHBEARER closes the connection without a response. The error keeps its kind, so that it is retried.
+fn explain_withheld(login: &ClientLogin, error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::UnexpectedEof || !matches!(login, ClientLogin::Bearer { .. }) {
+        return error;
+    }
+    let message = "it closed the connection when asked for OAUTHBEARER, as a node does while it cannot load the \
+                   identity provider's keys";
+    io::Error::new(io::ErrorKind::UnexpectedEof, message)
 }
 
 async fn authenticate(channel: &mut impl LoginChannel, message: Vec<u8>) -> io::Result<SaslAuthenticateResponse> {
