@@ -73,6 +73,7 @@ fn execute(mut args: ConsoleArgs) -> anyhow::Result<ExitCode> {
     start_log(args.log_file.as_deref())?;
     let _last_lines = log::start();
     let result = runtime.block_on(serve(args, client, &dir));
+    odradek_operations::sign_in::SignInSession::finish_refreshes();
     runtime.shutdown_background();
     result.map(|()| ExitCode::SUCCESS)
 }

@@ -52,6 +52,7 @@ pub async fn complete(shell: Shell, words: Vec<String>) -> Result<(), ClientErro
         (Shell::Fish, _) => candidates(&words).await.iter().map(|found| found.line(found.word.clone(), '\t')).collect(),
     };
     let _ = output::verbatim(&lines.into_iter().map(|line| line + "\n").collect::<String>());
+    odradek_operations::sign_in::SignInSession::finish_refreshes();
     // The runtime would wait for a name lookup that has not returned.
     std::process::exit(0)
 }

@@ -4,7 +4,7 @@
 //! and no caller can abandon it. A token is refreshed only when somebody asks for it. While the provider is away, the former token
 //! serves until it expires, and the login continues afterwards.
 
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -23,6 +23,9 @@ use super::tokens::{IssuedTokens, TokenClaims};
 /// The pause between two refreshes. It is long after a failure, but ends with the former token.
 const PAUSE_MS_MIN: i64 = 1000;
 const PAUSE_MS_MAX: i64 = 30_000;
+
+/// Each running refresh of this process holds a share.
+static REFRESHES: RwLock<()> = RwLock::new(());
 
 /// Clones share the login.
 #[derive(Clone)]
@@ -75,6 +78,11 @@ impl SignInSession {
         }
     }
 
+    /// Blocks until no refresh runs, and lets no further one begin. Call this before an exit that does not wait for the runtime.
+    pub fn finish_refreshes() {
+        std::mem::forget(REFRESHES.write());
+    }
+
     /// `None` once the login has ended.
     pub async fn tokens(&self) -> Option<IssuedTokens> {
         self.state.lock().await.tokens.clone()
@@ -98,6 +106,7 @@ impl TokenSupplier for SignInSession {
 impl SessionState {
     /// Has a runtime of its own, because the caller's may be shutting down.
     fn refresh_on_this_thread(&mut self) {
+        let _running = REFRESHES.read();
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 runtime.block_on(async { self.refresh(&World::real()).await });

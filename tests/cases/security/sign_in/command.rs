@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use odradek_common::config::SecurityProtocol::SaslPlaintext;
@@ -105,6 +106,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     only_the_own_state_is_accepted(&carol)?;
     all_protocols_use_the_login(cluster, &carol)?;
     one_of_many_commands_refreshes(&carol)?;
+    a_completion_that_gives_up_keeps_the_login(&carol)?;
     only_invalid_grant_ends_a_login(&carol)?;
     commands_outlive_their_token(cluster, &carol)?;
     carol.says("logout", 0, "Signed out")?;
@@ -167,6 +169,15 @@ fn one_of_many_commands_refreshes(carol: &Workstation) -> Result<()> {
     }
     ensure_eq!(carol.provider.state().refreshes, 1);
     Ok(())
+}
+
+fn a_completion_that_gives_up_keeps_the_login(carol: &Workstation) -> Result<()> {
+    carol.provider.state().delay = Duration::from_secs(1);
+    carol.expire()?;
+    let file = carol.dir.join("client.properties");
+    carol.says(&format!("__complete fish -- odradek --command-config {} topic describe o", file.display()), 0, "")?;
+    carol.provider.state().delay = Duration::ZERO;
+    carol.says("whoami", 0, "User:carol").map(drop)
 }
 
 fn only_invalid_grant_ends_a_login(carol: &Workstation) -> Result<()> {

@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use aws_lc_rs::digest;
@@ -35,6 +36,8 @@ pub struct ProviderState {
     /// The description with which the provider denies a sign-in.
     pub denial: Option<&'static str>,
     pub is_away: bool,
+    /// The time between issuing tokens and sending them.
+    pub delay: Duration,
     /// As Google: access tokens are opaque, and a refresh token stays valid and is not issued again.
     pub is_like_google: bool,
     pub refreshes: usize,
@@ -109,6 +112,8 @@ fn serve(mut stream: &TcpStream, state: &Mutex<ProviderState>) -> io::Result<()>
     let form: Form = pairs.map(|(name, value)| (name.to_owned(), decode(value))).collect();
     let is_client = head.contains(&format!("Basic {}", STANDARD.encode("tool:hush")));
     let (status, body) = state.lock().respond(&format!("http://{}", stream.local_addr()?), path, form, is_client);
+    let delay = if path == "/token" { state.lock().delay } else { Duration::ZERO };
+    std::thread::sleep(delay);
     let location = body.as_str().map(|url| format!("location: {url}\r\n")).unwrap_or_default();
     let body = body.to_string();
     stream

@@ -62,6 +62,7 @@ impl Interrupt {
 
     pub fn exit_if_caught(&self) {
         if let Some(code) = *self.0.borrow() {
+            odradek_operations::sign_in::SignInSession::finish_refreshes();
             std::process::exit(code);
         }
     }
