@@ -197,8 +197,8 @@ fn calls(cluster: &Cluster) -> anyhow::Result<()> {
     // The broker decides on a relayed call too, by the groups that the controller passes on.
     let producers =
         || message!(DescribeProducersRequest { topics: vec![message!(TopicPartitions { topic: PAYMENTS })] });
-    ensure_eq!(code_of(with(&many).ask(producers())), Code::Ok);
-    ensure_eq!(code_of(with(&token(&["search"])).ask(producers())), Code::PermissionDenied);
+    ensure_eq!(with(&many).ask(producers())?.partitions[0].error, "");
+    ensure_eq!(with(&token(&["search"])).ask(producers())?.partitions[0].error, "TOPIC_AUTHORIZATION_FAILED");
     ensure_eq!(code_of(with(&token_with(2, &json!({"groups": ["payments"]}))).ask(producers())), Code::Unauthenticated);
 
     let brief = with(&token_with(1, &json!({"groups": ["ops"], "exp": now_ms() / 1000 + 3})));
