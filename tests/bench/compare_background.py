@@ -385,7 +385,7 @@ def live_load(name: str, about: str, phase: Phase, **more: Any) -> Load:
 LOADS = [
     *(live_load(name, about, PHASE, run=in_round(work), has_kafka=name not in TIERED) for name, about, work in ROUND),
     live_load(CATCH_UP, "while a restarted broker catches up", PHASE, series=catch_ups),
-    # Kafka needs three descriptors and two mappings for each replica, which is more than Linux allows by default.
+    # Kafka keeps a descriptor and a mapping for each replica, and its default heap is not meant for so many.
     live_load(FEW, "beside 5,000 idle partitions", PARTITIONS, series=idle_partitions, has_kafka=False),
     live_load(MANY, "beside 50,000 idle partitions", PARTITIONS, series=idle_partitions, has_kafka=False),
 ]

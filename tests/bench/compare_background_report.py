@@ -20,11 +20,11 @@ TITLES = {
 }
 # A side is short of CPU if fewer cores than this stay idle.
 FREE_CORES_MIN = 0.25
-# Pauses of the host decide the p99 if they take more than this share of a window.
+# Pauses of the machine decide the p99 if they take more than this share of a window.
 PAUSED_SHARE_MAX = 0.01
 MARKS = {
     "¹": f"The machine was short of CPU: less than {FREE_CORES_MIN} cores stayed idle.",
-    "²": f"The host paused the machine for more than {PAUSED_SHARE_MAX:.0%} of the time, which alone raises the p99.",
+    "²": f"The host or the kernel delayed even a sleeping thread for more than {PAUSED_SHARE_MAX:.0%} of the time.",
     "³": "A round was not fair: other programs ran, the JVM still compiled, or the live load fell behind.",
 }
 COLORS = dict(zip(SIDES, ("#b3541e", "#8a8f98"), strict=True))
@@ -75,7 +75,7 @@ def section(run: Run, markdown: bool) -> str:
             for figure in ("seconds", "paused_share", "longest_pause_us")
         )
         notes.append(
-            f"{name} had {len(seconds)} windows of at least {min(seconds):.0f} s. The host paused the machine for at "
+            f"{name} had {len(seconds)} windows of at least {min(seconds):.0f} s. A sleeping thread was late for at "
             f"most {max(paused):.1%} of a window, and for at most {max(longest) / 1000:.0f} ms at a time."
         )
     table = (markdown_table if markdown else text_table)([["Background work", *headings], *rows])

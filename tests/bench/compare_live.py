@@ -56,6 +56,7 @@ class LiveWindow:
         self.consumers: subprocess.Popen[str] | None = None
         self.measured: list[host_pauses.Interval] = []
         self.idle_seconds = 0.0
+        self.stolen_seconds = 0.0
 
     def measured_seconds(self) -> float:
         return sum(end - begin for begin, end in self.measured)
@@ -65,7 +66,7 @@ class LiveWindow:
 
     def during(self, is_working: Callable[[], bool]) -> float:
         """Produces until the work has ended or the window is full. Returns the seconds."""
-        begun, idle = time.monotonic(), steady.idle_seconds()
+        begun, idle, stolen = time.monotonic(), steady.idle_seconds(), host_pauses.stolen_seconds()
         if not self.consumers:
             self.consumers = steady.consumers(self.side, TOPIC, round(RATE * self.seconds), 0, self.stack)
         with started(*steady.sat(self.side, TOPIC, RATE, RATE * WAIT_SECONDS_MAX, batch_records=1)) as producer:
@@ -74,6 +75,7 @@ class LiveWindow:
                     raise Failed("the live producer has ended; its error is printed above")
                 time.sleep(POLL_SECONDS)
         self.idle_seconds += steady.idle_seconds() - idle
+        self.stolen_seconds += host_pauses.stolen_seconds() - stolen
         self.measured.append((begun, time.monotonic()))
         return time.monotonic() - begun
 
@@ -87,6 +89,7 @@ class LiveWindow:
             "seconds": seconds,
             "is_rate_carried": found["p50_us"] <= MEDIAN_US_MAX,
             "free_cores": self.idle_seconds / seconds,
+            "stolen_cores": self.stolen_seconds / seconds,
             "paused_share": sum(overlap for overlap in overlaps if overlap > 0) / seconds,
             "longest_pause_us": 1e6 * max([0, *overlaps]),
         }

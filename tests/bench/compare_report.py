@@ -49,8 +49,9 @@ COLUMNS = {
     "p99_more_us": ("p99 ms more than at rest", 1e-3, 2),
     "background_mib_s": ("MiB/s of the background work", 1, 1),
     "repetitions": ("repetitions of that work", 1, 0),
-    "paused_share": ("% of the time that the host paused", 100, 2),
-    "longest_pause_us": ("the host's longest pause, ms", 1e-3, 1),
+    "paused_share": ("% of the time that a sleeping thread was late", 100, 2),
+    "stolen_cores": ("cores that the hypervisor withheld", 1, 2),
+    "longest_pause_us": ("its longest pause, ms", 1e-3, 1),
     "create_s": ("s to create the partitions", 1, 1),
     "create_s_over_few": ("creation, over that of a tenth", 1, 1),
     "full_isrs_s": ("s from a start after kill -9 to full ISRs", 1, 2),
@@ -72,7 +73,7 @@ LATENCIES = ("p50_us", "p99_us", "p999_us", "worst_us")
 TAILS_AT_FULL_SPEED = ("produce/64k/p6/all/rf1", "produce/64k/p6/all/rf3")
 # These figures describe the conditions of a round.
 WITHOUT_RATIO = ("round_trip_us", "deleted_share", "relay_cores", "free_cores", "p99_more_us", "repetitions", "paused_share",
-                 "longest_pause_us")
+                 "longest_pause_us", "stolen_cores")
 STEADY = {"steady/sat": "sat", "steady/java": "Java", "steady/librdkafka": "librdkafka"}
 
 # What is to be reached: what it says, load, figure, what the figure is divided by, and the bound. The divisor is Kafka's figure of

@@ -1,7 +1,7 @@
-"""A thread that only sleeps, and records when it wakes late: then the host has paused the machine, and no server is at fault.
+"""A thread that only sleeps, and records when it wakes late: such pauses delay every program of the machine.
 
 It has a process of its own, so it never waits for the benchmark's interpreter. With real-time priority, which needs root, it does not
-wait for other programs either.
+wait for other programs either. It cannot tell a pause of the host from a long system call in a kernel without preemption.
 """
 
 import contextlib
@@ -28,6 +28,12 @@ def recorded() -> Iterator[list[Interval]]:
         sleeper.stdout.readline()
         yield pauses
         pauses += map(tuple, json.loads(sleeper.communicate()[0]))
+
+
+def stolen_seconds() -> float:
+    """The time that the hypervisor reports to have withheld from all cores together."""
+    with open("/proc/stat") as file:
+        return int(file.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def sleep_until_input_ends() -> None:
