@@ -23,7 +23,7 @@ import slow_store
 from clusters import MIB, Failed, Figures, started
 from compare_live import FOLLOWER, LiveWindow, Work, WorkDone, create, odradek, wait_until
 from compare_machine import REPLICATED
-from compare_side import GIB, PATIENT, Load, Phase, Side, Site, Variant
+from compare_side import GIB, Load, Phase, Side, Site, Variant
 from network import Network, inside
 
 REST, CATCH_UP = "background/rest", "background/catch-up"
@@ -234,7 +234,7 @@ def catch_up(side: Side, window: LiveWindow) -> WorkDone:
         shutil.rmtree(directory)
     side.cluster.again(FOLLOWER)
     done = copies.measure(window, lambda: not all(copies.are_complete()))
-    side.sat("settle", "--topic", f"{BEHIND},{live.TOPIC}", "--seconds", 600, seconds=600)
+    side.sat("settle", "--topic", f"{BEHIND},{live.TOPIC}", "--seconds", live.WAIT_SECONDS_MAX, seconds=60)
     return done
 
 
@@ -351,6 +351,7 @@ def completed(chosen: list[str]) -> set[str]:
 def add_arguments(parser: argparse.ArgumentParser, positive: Callable[[type], Callable[[str], Any]]) -> None:
     for name, kind, default, unit, about in [
         ("seconds", float, 30, "SECONDS", "of each window of the background loads"),
+        ("batch", int, 5, "RECORDS", "in each batch of their live load"),
         ("mib", int, 1_024, "MIB", "of the tiered topic; the other topics of the background loads grow with it"),
         ("partitions", int, 5_000, "N", "that are idle in background/partitions/few; many are ten times as many"),
     ]:
@@ -363,7 +364,7 @@ PHASE = Phase(
     "background",
     BROKERS,
     Variant(("log.cleaner.backoff.ms=100",), prepare=join_session),
-    kafka_settings=PATIENT,
+    restarts_kafka=True,
     site=with_store,
 )
 PARTITIONS = Phase("partitions", BROKERS, Variant(prepare=join_session), is_in_turn=True)

@@ -1,5 +1,8 @@
 """The live load of `background/*`: 1,000 records of 1 KiB a second with RF 3 and acks=all, timed from due to consumed.
 
+They come in batches of five by default, as from a producer with linger.ms=5. Kafka serves one request of a connection at a time, so
+with single records it would have to replicate each within 2 ms, or fall behind even at rest.
+
 Its consumers stay for a whole window, but its producer runs only while the background work does. So work that ends early is repeated
 until the window is full, and no sample comes from the time in between.
 """
@@ -21,7 +24,9 @@ from compare_side import Side, ask
 TOPIC, RATE = "live", 1_000
 # The third broker leads nothing, so it can be restarted while the clients keep their connections.
 ASSIGNMENT, FOLLOWER = "1:2:3,2:3:1,1:3:2,2:1:3,1:2:3,2:3:1", "broker-3"
-POLL_SECONDS, WAIT_SECONDS_MAX = 0.05, 600
+POLL_SECONDS, WAIT_SECONDS_MAX = 0.05, 180
+# A window is given up when it has taken twice its time and so much more.
+LATE_SECONDS = 5
 
 
 def odradek(side: Side, *words: Any) -> str:
@@ -55,6 +60,7 @@ class LiveWindow:
         self.stack = stack
         self.consumers: subprocess.Popen[str] | None = None
         self.measured: list[host_pauses.Interval] = []
+        self.is_overrun = False
         self.idle_seconds = 0.0
         self.stolen_seconds = 0.0
 
@@ -62,17 +68,22 @@ class LiveWindow:
         return sum(end - begin for begin, end in self.measured)
 
     def is_full(self) -> bool:
-        return bool(self.consumers and self.consumers.poll() is not None)
+        return self.is_overrun or bool(self.consumers and self.consumers.poll() is not None)
 
     def during(self, is_working: Callable[[], bool]) -> float:
         """Produces until the work has ended or the window is full. Returns the seconds."""
         begun, idle, stolen = time.monotonic(), steady.idle_seconds(), host_pauses.stolen_seconds()
         if not self.consumers:
             self.consumers = steady.consumers(self.side, TOPIC, round(RATE * self.seconds), 0, self.stack)
-        with started(*steady.sat(self.side, TOPIC, RATE, RATE * WAIT_SECONDS_MAX, batch_records=1)) as producer:
+        limit = 2 * self.seconds + LATE_SECONDS
+        late_at = begun + limit - self.measured_seconds()
+        command = steady.sat(self.side, TOPIC, RATE, round(2 * limit * RATE), self.side.options.background_batch)
+        with started(*command) as producer:
             while is_working() and not self.is_full():
                 if producer.poll() is not None:
                     raise Failed("the live producer has ended; its error is printed above")
+                if time.monotonic() > late_at:
+                    self.is_overrun = True
                 time.sleep(POLL_SECONDS)
         self.idle_seconds += steady.idle_seconds() - idle
         self.stolen_seconds += host_pauses.stolen_seconds() - stolen
@@ -81,6 +92,10 @@ class LiveWindow:
 
     def figures(self, pauses: list[host_pauses.Interval]) -> Figures:
         assert self.consumers
+        if self.is_overrun:
+            raise Failed(
+                f"it fell behind the live load, with {self.idle_seconds / self.measured_seconds():.2f} idle cores"
+            )
         found = steady.last_figures(self.consumers)
         seconds = self.measured_seconds()
         overlaps = [min(end, to) - max(begin, since) for begin, end in pauses for since, to in self.measured]
@@ -124,4 +139,6 @@ def measure(side: Side, work: Work, seconds: float) -> Figures:
 
 def beside(found: Figures, base: Figures) -> Figures:
     """Adds how the latency compares with that of a window without the work."""
+    if not base["is_rate_carried"]:
+        return found
     return found | {"p99_over_rest": found["p99_us"] / base["p99_us"], "p99_more_us": found["p99_us"] - base["p99_us"]}

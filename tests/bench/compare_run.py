@@ -146,7 +146,8 @@ class Comparison:
         say(f"network: {self.network}")
         for phase in self.phases:
             names = self.side_names(self.loads_of(phase))
-            for group in [[name] for name in names] if phase.is_in_turn else [names]:
+            is_in_turn = phase.is_in_turn or (phase.restarts_kafka and self.options.peer)
+            for group in [[name] for name in names] if is_in_turn else [names]:
                 try:
                     with self.clusters(phase, group) as sides:
                         self.measure(phase, sides)

@@ -265,6 +265,8 @@ class Phase:
     has_console: bool = False
     # One side is started after the other has ended, because a frozen interval would change how it detects failures.
     is_in_turn: bool = False
+    # The same, but only beside Kafka. A restarted broker waits for the end of its old session, so that cannot be PATIENT.
+    restarts_kafka: bool = False
     site: Callable[[argparse.Namespace, Network], contextlib.AbstractContextManager[Site]] | None = None
 
 

@@ -8,6 +8,7 @@ import contextlib
 import json
 import os
 import select
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -37,6 +38,7 @@ def stolen_seconds() -> float:
 
 
 def sleep_until_input_ends() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     with contextlib.suppress(PermissionError):
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     print("READY", flush=True)
