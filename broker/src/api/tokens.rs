@@ -1,6 +1,7 @@
 //! DescribeDelegationToken, from this broker's metadata (KIP-48, KIP-373). The active controller answers the other three APIs.
 //!
 //! The response has each token's HMAC, which is its password: the right to describe a token is the right to act as its owner.
+//! A caller with groups would escape their denials that way. It receives the token's id instead, which serves only to expire it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,9 +32,8 @@ impl Api {
             HandlerOutcome::Done(DescribeDelegationTokenResponse { error_code: error.code(), ..Default::default() })
         };
         let image = self.cache.image();
-        // The response has the HMACs, with which a member could log in without its groups, and so escape their denials.
         let has_groups = image.are_groups_active() && !context.identity.groups.is_empty();
-        if !context.is_authenticated || context.identity.is_by_token || has_groups {
+        if !context.is_authenticated || context.identity.is_by_token {
             return refusal(ErrorCode::DelegationTokenRequestNotAllowed);
         }
         let Some(key) = &self.config.security.tokens.secret_key else {
@@ -52,7 +52,7 @@ impl Api {
                 || self.allows(&context, Operation::DescribeTokens, Resource::User(&token.owner))
         };
         let tokens = image.delegation_tokens().filter(|token| is_wanted(token) && is_visible(token));
-        let tokens = tokens.map(|token| describe(token, key, version)).collect();
+        let tokens = tokens.map(|token| describe(token, (!has_groups).then_some(key), version)).collect();
         HandlerOutcome::Done(DescribeDelegationTokenResponse { tokens, ..Default::default() })
     }
 }
@@ -62,7 +62,8 @@ fn principals(token: &DelegationToken) -> impl Iterator<Item = &str> {
     [&token.owner, &token.requester].into_iter().chain(&token.renewers).map(|principal| &**principal)
 }
 
-fn describe(token: &DelegationToken, key: &Secret, version: i16) -> DescribedDelegationToken {
+/// Without a `key`, the id takes the place of the HMAC.
+fn describe(token: &DelegationToken, key: Option<&Secret>, version: i16) -> DescribedDelegationToken {
     let (principal_type, principal_name) = split(&token.owner);
     let (token_requester_principal_type, token_requester_principal_name) =
         if version >= WITH_REQUESTER { split(&token.requester) } else { Default::default() };
@@ -79,7 +80,7 @@ fn describe(token: &DelegationToken, key: &Secret, version: i16) -> DescribedDel
         expiry_timestamp: token.expires_at.0,
         max_timestamp: token.expires_at_max.0,
         token_id: token.id.as_ref().into(),
-        hmac: odradek_sasl::token::hmac(key, &token.id).into(),
+        hmac: key.map_or_else(|| token.id.as_bytes().to_vec(), |key| odradek_sasl::token::hmac(key, &token.id)).into(),
         renewers: renewers.collect(),
         ..Default::default()
     }

@@ -5,7 +5,7 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{DelegationToken, ScramMechanism, Secret};
 use odradek_operations::cluster::BrokerClient;
 use odradek_operations::cluster::tokens::{self, HeldToken};
-use odradek_terminal::output::{self, Page, Table, dash};
+use odradek_terminal::output::{self, OutputFormat, Page, Table, dash};
 use serde::Serialize;
 
 use super::Context;
@@ -18,7 +18,7 @@ struct TokensReport {
 }
 
 #[derive(Serialize)]
-struct TokenEntry {
+pub(super) struct TokenEntry {
     token_id: String,
     owner: String,
     requester: String,
@@ -29,7 +29,7 @@ struct TokenEntry {
 }
 
 impl TokenEntry {
-    fn of(token: &DelegationToken) -> Self {
+    pub(super) fn of(token: &DelegationToken) -> Self {
         Self {
             token_id: token.id.to_string(),
             owner: token.owner.to_string(),
@@ -122,12 +122,15 @@ async fn list(context: &Context, brokers: &mut BrokerClient, owner: Option<&str>
     let format = context.output;
     let tokens = tokens::list(brokers, owner).await?.iter().map(|held| TokenEntry::of(&held.token)).collect();
     output::print(format, &TokensReport { tokens }, |report| {
-        let row = |one: &TokenEntry| {
-            let [expires, until] = [one.expires_at_ms, one.renewable_until_ms].map(|time| format.time(time));
-            [one.token_id.clone(), one.owner.clone(), dash(&one.renewers.join(",")), expires, until]
-        };
-        Table::new(&["TOKEN", "OWNER", "RENEWERS", "EXPIRES", "RENEWABLE UNTIL"], report.tokens.iter().map(row))
-            .optional(&["RENEWABLE UNTIL", "RENEWERS"])
-            .if_empty("there are no tokens; `odradek token create` makes one")
+        table(&report.tokens, format).if_empty("there are no tokens; `odradek token create` makes one")
     })
+}
+
+pub(super) fn table(tokens: &[TokenEntry], format: OutputFormat) -> Table {
+    let row = |one: &TokenEntry| {
+        let [expires, until] = [one.expires_at_ms, one.renewable_until_ms].map(|time| format.time(time));
+        [one.token_id.clone(), one.owner.clone(), dash(&one.renewers.join(",")), expires, until]
+    };
+    Table::new(&["TOKEN", "OWNER", "RENEWERS", "EXPIRES", "RENEWABLE UNTIL"], tokens.iter().map(row))
+        .optional(&["RENEWABLE UNTIL", "RENEWERS"])
 }

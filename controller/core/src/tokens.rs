@@ -81,7 +81,7 @@ impl Decider {
     }
 
     fn new_token(&mut self, context: &mut Context<'_>, request: NewToken) -> Result<DelegationToken, ErrorCode> {
-        let requester = token_caller(context, &self.overlay)?;
+        let requester = caller_without_groups(context, &self.overlay)?;
         let NewToken { owner, renewers, lifetime_max_ms } = request;
         let owner = owner.unwrap_or_else(|| requester.clone());
         if owner != requester {
@@ -124,7 +124,7 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let renewed = token_caller(context, &self.overlay).and_then(|caller| {
+        let renewed = caller_without_groups(context, &self.overlay).and_then(|caller| {
             let token = self.find_token(hmac)?;
             check_alive(&token, now)?;
             check_renewer(&token, &caller)?;
@@ -134,6 +134,8 @@ impl Decider {
     }
 
     /// Moves the expiry of a token to `period_ms` from now, and returns it. A negative period removes the token.
+    ///
+    /// A caller with groups cannot read HMACs, so it may give the token's id instead. It can only shorten a token's life.
     ///
     /// # Errors
     /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, _AUTH_DISABLED, _NOT_FOUND, _OWNER_MISMATCH, _EXPIRED.
@@ -145,15 +147,21 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let expired = token_caller(context, &self.overlay).and_then(|caller| {
-            let token = self.find_token(hmac)?;
+        let is_member = has_groups(context, &self.overlay);
+        let expired = token_caller(context).and_then(|caller| {
+            let id = if is_member { std::str::from_utf8(hmac).ok() } else { None };
+            let token = match id.and_then(|id| self.overlay.delegation_token(id)).cloned() {
+                Some(token) => token,
+                None => self.find_token(hmac)?,
+            };
             check_renewer(&token, &caller)?;
             if period_ms < 0 {
                 self.remove_token(&mut draft, &token.id);
                 return Ok(now);
             }
             check_alive(&token, now)?;
-            Ok(draft.move_expiry(&token, after(now, period_ms)))
+            let wanted = after(now, period_ms);
+            Ok(draft.move_expiry(&token, if is_member { wanted.min(token.expires_at) } else { wanted }))
         });
         self.decide(draft, expired)
     }
@@ -200,13 +208,20 @@ impl Draft {
     }
 }
 
-/// The principal of a caller that may manage tokens: it has logged in, and not with a token. A token has no groups, so a
-/// member of one would escape its denials.
-fn token_caller(context: &Context<'_>, image: &Image) -> Result<Arc<str>, ErrorCode> {
+/// The principal of a caller that may manage tokens: it has logged in, and not with a token.
+fn token_caller(context: &Context<'_>) -> Result<Arc<str>, ErrorCode> {
     let identity =
         context.access.identity().filter(|identity| context.access.is_authenticated() && !identity.is_by_token);
-    let identity = identity.filter(|identity| identity.groups.is_empty() || !image.are_groups_active());
     identity.map(|identity| identity.principal.clone()).ok_or(ErrorCode::DelegationTokenRequestNotAllowed)
+}
+
+/// The principal of a caller that may create and renew tokens. A token has no groups, so a member would escape their denials.
+fn caller_without_groups(context: &Context<'_>, image: &Image) -> Result<Arc<str>, ErrorCode> {
+    if has_groups(context, image) { Err(ErrorCode::DelegationTokenRequestNotAllowed) } else { token_caller(context) }
+}
+
+fn has_groups(context: &Context<'_>, image: &Image) -> bool {
+    image.are_groups_active() && context.access.identity().is_some_and(|identity| !identity.groups.is_empty())
 }
 
 fn check_alive(token: &DelegationToken, now: Timestamp) -> Result<(), ErrorCode> {

@@ -22,6 +22,7 @@ const WITH_OWNER: i16 = 3;
 /// A token with its secret.
 pub struct HeldToken {
     pub token: DelegationToken,
+    /// For a caller with groups, a substitute that serves only to expire the token.
     pub hmac: Bytes,
 }
 
@@ -126,7 +127,7 @@ fn check(subject: &str, code: i16) -> Result<(), ClientError> {
         }
         ErrorCode::DelegationTokenRequestNotAllowed => {
             "this requires authentication with a password, a certificate or OAuth, not a delegation token or an \
-             anonymous connection; a login with groups is refused too, because a delegation token has none"
+             anonymous connection; a user with groups can only list and expire tokens, because a token has no groups"
         }
         ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
         ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",
@@ -138,5 +139,5 @@ fn check(subject: &str, code: i16) -> Result<(), ClientError> {
         _ => return odradek_client::kafka::relaying::check(subject, code, None),
     };
     let kind = if error == ErrorCode::DelegationTokenNotFound { ErrorKind::NotFound } else { ErrorKind::Failed };
-    Err(ClientError::new(kind, format!("{subject}: {problem} ({})", error.name())))
+    Err(ClientError { code: Some(error), ..ClientError::new(kind, format!("{subject}: {problem} ({})", error.name())) })
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use odradek_common::security::{DelegationToken, Secret};
+use odradek_common::security::{DelegationToken, Identity, Secret, UserGroups};
 use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, Uuid};
+use odradek_controller_core::access::Access;
 use odradek_controller_core::request_outcomes::{Attempt, Recollection};
 use odradek_controller_core::tokens::NewToken;
 use odradek_controller_core::{Context, Decider, Decision, ForwardedRequest, Settings};
@@ -75,6 +76,31 @@ fn a_token_lives_within_its_limits() {
         let moved = run(&mut cluster, caller, |decider, context| decide(decider, context, &hmac(&id), period));
         assert_eq!(moved, expected.map(Timestamp), "step {number}");
         assert_eq!(cluster.records.len(), usize::from(moved.is_ok()));
+    }
+}
+
+#[test]
+fn a_member_of_a_group_can_only_shorten_the_life_of_its_token() {
+    let mut cluster = Cluster::new(with_key());
+    let id = create(&mut cluster, 0, NewToken::default()).expect("created").id;
+    let renew = false;
+    let expire = true;
+    let steps = [
+        ("alice", renew, 50, Err(ErrorCode::DelegationTokenRequestNotAllowed)),
+        ("bob", expire, -1, Err(ErrorCode::DelegationTokenOwnerMismatch)),
+        ("alice", expire, 500, Ok(100)),
+        ("alice", expire, 50, Ok(50)),
+        ("alice", expire, -1, Ok(0)),
+        ("alice", expire, -1, Err(ErrorCode::DelegationTokenNotFound)),
+    ];
+    for (number, (name, expires, period, expected)) in steps.into_iter().enumerate() {
+        let decide = if expires { Decider::expire_token } else { Decider::renew_token };
+        let moved = run(&mut cluster, (name, 0), |decider, context| {
+            let member = Identity { groups: UserGroups::of_names(["payments"]), ..Identity::of_user(name) };
+            context.access = Access::new(None, member, [127, 0, 0, 1].into());
+            decide(decider, context, id.as_bytes(), period)
+        });
+        assert_eq!(moved, expected.map(Timestamp), "step {number}");
     }
 }
 

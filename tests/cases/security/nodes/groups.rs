@@ -158,7 +158,7 @@ fn requests(cluster: &Cluster) -> anyhow::Result<()> {
         let of_tokens = if groups.is_empty() { allowed } else { ErrorCode::DelegationTokenRequestNotAllowed };
         let created = member.call(2, message!(CreateDelegationTokenRequest { max_lifetime_ms: -1 }))?;
         let described = member.call(2, DescribeDelegationTokenRequest::default())?;
-        ensure_eq!([created.error_code, described.error_code], [of_tokens.code(); 2], "{groups:?}");
+        ensure_eq!([created.error_code, described.error_code], [of_tokens.code(), 0], "{groups:?}");
     }
     Ok(())
 }

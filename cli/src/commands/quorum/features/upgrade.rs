@@ -11,13 +11,14 @@ use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::security::group_name;
 use odradek_metadata::features::{self, KRAFT_VERSION, METADATA_VERSION, RECORDS, SHARE_VERSION, STREAMS_VERSION};
-use odradek_operations::cluster::acls;
+use odradek_operations::cluster::{acls, tokens};
 use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFeatureRequest, UpgradeType};
-use odradek_terminal::output::{self, Page, Table};
+use odradek_terminal::output::{self, OutputFormat, Page, Table};
 use serde::Serialize;
 
 use crate::args::features::FeaturesUpgradeArgs;
 use crate::commands::acl::{self, AclEntry};
+use crate::commands::token::{self, TokenEntry};
 use crate::commands::{Context, quorum};
 
 /// The longest wait for the active controller, which only improves a message.
@@ -42,11 +43,22 @@ const LEVELS: &[(&str, i16, &str)] = &[
 struct FeatureUpgradeReport {
     features: Vec<FeatureUpgradeEntry>,
     changed: bool,
+    #[serde(flatten)]
+    groups: GroupEffects,
+}
+
+/// What to review before the groups of users count.
+#[derive(Default, Serialize)]
+struct GroupEffects {
     /// The ACLs of groups, which have had no effect so far.
     awakening_acls: Vec<AclEntry>,
     /// Why they are not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     acls_error: Option<String>,
+    /// The live tokens that the caller may see. They have no groups, so they escape a DENY for a group of their owner.
+    delegation_tokens: Vec<TokenEntry>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tokens_error: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -64,36 +76,53 @@ pub async fn execute(context: &Context, args: &FeaturesUpgradeArgs) -> Result<()
     for entry in &features {
         raise(context, entry, true).await.map_err(|error| with_outcome("no level is changed", error))?;
     }
-    let (awakening_acls, acls_error) = match awakening_acls(context, &features).await {
-        Ok(acls) => (acls, None),
-        Err(error) => (Vec::new(), Some(error.message)),
-    };
+    let groups = group_effects(context, &features).await;
     if args.execute {
         for entry in &features {
             let raised = raise(context, entry, false).await;
             raised.map_err(|error| with_outcome("the upgrade is incomplete; repeat the command", error))?;
         }
     }
-    let report =
-        FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features, awakening_acls, acls_error };
-    output::print(context.output, &report, |report| page(report, args.dry_run))
+    let report = FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features, groups };
+    output::print(context.output, &report, |report| page(report, args.dry_run, context.output))
 }
 
-/// An upgrade needs no broker, so it continues without this list.
-async fn awakening_acls(context: &Context, plan: &[FeatureUpgradeEntry]) -> Result<Vec<AclEntry>, ClientError> {
-    let level = i32::from(features::GROUP_ACL_RECORD_LEVEL);
-    if !plan.iter().any(|entry| entry.feature == RECORDS && entry.from_level < level) {
-        return Ok(Vec::new());
+/// An upgrade needs no broker, so it continues without these lists.
+async fn group_effects(context: &Context, plan: &[FeatureUpgradeEntry]) -> GroupEffects {
+    let mut effects = GroupEffects::default();
+    let is_below =
+        |level: i16| plan.iter().any(|entry| entry.feature == RECORDS && entry.from_level < i32::from(level));
+    if !is_below(features::GROUP_ACL_RECORD_LEVEL) {
+        return effects;
     }
-    let listed = match context.within(ACLS_TIMEOUT).brokers().await {
-        Ok(mut brokers) => acls::list(&mut brokers).await,
-        Err(error) => Err(error),
+    let mut brokers = match context.within(ACLS_TIMEOUT).brokers().await {
+        Ok(brokers) => brokers,
+        Err(error) => {
+            let problem = Some(error.message);
+            return GroupEffects { acls_error: problem.clone(), tokens_error: problem, ..effects };
+        }
     };
-    match listed {
-        Ok(all) => Ok(AclEntry::sorted(all.iter().filter(|acl| group_name(&acl.principal).is_some()))),
-        Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(Vec::new()),
-        Err(error) => Err(error),
+    match acls::list(&mut brokers).await {
+        Ok(all) => {
+            effects.awakening_acls = AclEntry::sorted(all.iter().filter(|acl| group_name(&acl.principal).is_some()));
+        }
+        // Without an authorizer, a token has no denial to escape.
+        Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => return effects,
+        Err(error) => effects.acls_error = Some(error.message),
     }
+    if is_below(features::SECURITY_RECORD_LEVEL) {
+        return effects;
+    }
+    match tokens::list(&mut brokers, None).await {
+        Ok(all) => {
+            let now = context.world.timestamp();
+            let live = all.iter().filter(|held| held.token.expires_at >= now);
+            effects.delegation_tokens = live.map(|held| TokenEntry::of(&held.token)).collect();
+        }
+        Err(error) if error.code == Some(ErrorCode::DelegationTokenAuthDisabled) => {}
+        Err(error) => effects.tokens_error = Some(error.message),
+    }
+    effects
 }
 
 /// A node of an older version does not list a new feature, which is then at level 0.
@@ -141,7 +170,7 @@ fn with_outcome(outcome: &str, error: ClientError) -> ClientError {
     error.reworded(|cause| format!("{outcome}: {cause}"))
 }
 
-fn page(report: &FeatureUpgradeReport, is_dry_run: bool) -> Page {
+fn page(report: &FeatureUpgradeReport, is_dry_run: bool, format: OutputFormat) -> Page {
     if report.features.is_empty() {
         return Page::of("The upgrade is complete already.");
     }
@@ -153,14 +182,28 @@ fn page(report: &FeatureUpgradeReport, is_dry_run: bool) -> Page {
         })
     });
     let mut page = Page::default().table(Table::new(&["FEATURE", "FROM", "TO", "BRINGS"], rows));
-    if !report.awakening_acls.is_empty() {
+    let groups = &report.groups;
+    if !groups.awakening_acls.is_empty() {
         let when = if report.changed { "now" } else { "after the upgrade" };
         let intro = format!("These ACLs of groups have had no effect. They apply {when}, also to open connections:");
-        page = page.line("").line(intro).table(acl::table(&report.awakening_acls)).line("");
+        page = page.line("").line(intro).table(acl::table(&groups.awakening_acls)).line("");
+    }
+    if !groups.delegation_tokens.is_empty() {
+        page = page
+            .lines(groups.awakening_acls.is_empty().then(String::new))
+            .line(
+                "These delegation tokens have no groups, so a DENY for a group of their owner does not apply to them:",
+            )
+            .table(token::table(&groups.delegation_tokens, format))
+            .line("Ask each owner who is in a group to run `odradek token expire TOKEN`, or deny that user by name.")
+            .line("");
     }
     let unknown =
         |error: &String| format!("The ACLs of groups that the upgrade puts into effect could not be listed: {error}");
-    let page = page.lines(report.acls_error.as_ref().map(unknown));
+    let unknown_tokens =
+        |error: &String| format!("Delegation tokens escape a DENY for a group, and could not be listed: {error}");
+    let page =
+        page.lines(groups.acls_error.as_ref().map(unknown)).lines(groups.tokens_error.as_ref().map(unknown_tokens));
     if report.changed {
         return page.line("The upgrade is complete. No node can return to an older version.");
     }

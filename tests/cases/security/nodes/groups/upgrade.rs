@@ -27,6 +27,11 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
         wait_for("the finding", LIMIT, || admin.says("status", 1, dormant).map(Some))?;
         let mut member = MemberConnection::open(cluster, &["payments"])?;
         ensure_eq!([member.produce(PAYMENTS)?, member.produce(SEARCH)?], [DENIED, ErrorCode::None]);
+        let created = member.call(2, message!(CreateDelegationTokenRequest { max_lifetime_ms: -1 }))?;
+        ensure_eq!(created.error_code, 0);
+        let owner = cli_of(cluster, &["payments"])?;
+        let id = created.token_id.as_str();
+        wait_for("the token", LIMIT, || owner.says("token list", 0, id).map(Some))?;
 
         let preview = admin.json("quorum features upgrade")?;
         let awakening = preview["awakening_acls"].as_array().context("a list")?;
@@ -36,6 +41,11 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
             ensure_eq!([member.produce(PAYMENTS)?, member.produce(SEARCH)?], [ErrorCode::None, DENIED]);
             Ok(Some(()))
         })?;
+        // The owner can still end the token, but no longer learns its password.
+        let described = member.call(2, DescribeDelegationTokenRequest::default())?;
+        ensure_eq!(Vec::from_iter(described.tokens.iter().map(|token| &token.hmac[..])), [id.as_bytes()]);
+        owner.says(&format!("token renew -- {id}"), 1, "can only list and expire")?;
+        owner.says(&format!("token expire -- {id}"), 0, "has expired")?;
         wait_for("the end of the finding", LIMIT, || {
             let status = admin.run("status")?;
             Ok((!status.out.is_empty() && !status.text().contains(dormant)).then_some(()))
