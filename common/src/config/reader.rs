@@ -90,6 +90,8 @@ pub(super) struct ConfigReader<'a> {
     pub errors: Vec<ConfigError>,
     /// Those of the JVM's options. `attempt` does not excuse them.
     pub jvm_errors: Vec<ConfigError>,
+    /// The problems of secret configs that the secret itself would not solve. They count even where secrets may be missing.
+    pub problems_beside_secrets: Vec<String>,
     warnings: Vec<ConfigWarning>,
     /// The security configs that were read. The others have no effect.
     used: BTreeSet<&'a str>,
@@ -105,6 +107,7 @@ impl<'a> ConfigReader<'a> {
             properties,
             errors: Vec::new(),
             jvm_errors: Vec::new(),
+            problems_beside_secrets: Vec::new(),
             warnings: Vec::new(),
             used: BTreeSet::new(),
             skipped: BTreeSet::new(),
@@ -262,7 +265,10 @@ impl<'a> ConfigReader<'a> {
                 None => {}
             }
         }
-        self.errors.retain(|error| !(self.properties.may_lack_secrets && warnings::is_password(&error.name)));
+        if self.properties.may_lack_secrets {
+            let beside_secrets = &self.problems_beside_secrets;
+            self.errors.retain(|error| !warnings::is_password(&error.name) || beside_secrets.contains(&error.problem));
+        }
         for error in self.jvm_options().general_errors().into_iter().chain(self.jvm_errors) {
             if !self.errors.contains(&error) {
                 self.errors.push(error);

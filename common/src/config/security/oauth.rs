@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::KAFKA_OAUTH;
 use super::jaas::JaasEntry;
 use super::jvm::TlsUser;
+use super::names::security_definition;
 use super::sasl::{ENABLED_MECHANISMS, JAAS_CONFIG, SaslMechanism, SaslVerifier, refuse_entry};
 use super::scope::ConfigScope;
 use super::strimzi;
@@ -88,7 +89,10 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -
         strimzi::warn_of_options(scope, entries);
     } else if !strimzi::refuse_options(scope, entries) && entry.is_some_and(|it| it.option(CONFLUENT_KEY).is_some()) {
         let problem = format!("Confluent's option {CONFLUENT_KEY} is not supported: replace it with {JWKS_URL}");
-        scope.refuse(JAAS_CONFIG, problem);
+        scope.refuse_beside_secrets(JAAS_CONFIG, problem);
+    }
+    if !is_named && !has_keys {
+        refuse_forgotten_keys(scope);
     }
     if handler == Some(UNSECURED) || (!is_named && !has_keys) {
         return SaslVerifier::UnsecuredJwt(unsecured(scope, entry));
@@ -137,7 +141,28 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -
             scope.refuse(expected, problem);
         }
     }
+    strimzi::refuse_lost_checks(scope, entries, &settings);
     SaslVerifier::Jwt(Box::new(settings))
+}
+
+/// Refuses a listener without keys whose file shows that it is meant to verify signatures.
+fn refuse_forgotten_keys(scope: &mut ConfigScope<'_, '_>) {
+    let mut names = scope.reader.entries().iter().map(|entry| entry.name.as_str());
+    let mistyped = names.find(|name| name.contains("oauthbearer.jwk") && security_definition(name).is_none());
+    // A line without a prefix may be meant for another listener.
+    let listeners = scope.reader.text("listeners").unwrap_or_default().split(',');
+    let has_other_keys = listeners.filter_map(|listener| listener.trim().split_once("://")).any(|(name, _)| {
+        ConfigScope::of_listener(scope.reader, name).of_mechanism(SaslMechanism::OAuthBearer).is_set(JWKS_URL)
+    });
+    let expected = ["sasl.oauthbearer.expected.issuer", "sasl.oauthbearer.expected.audience"]
+        .into_iter()
+        .find(|&base| scope.is_set(base) && (!has_other_keys || scope.name(base) != base));
+    let remedy = match (mistyped, expected) {
+        (Some(name), _) => format!("correct {name}, which is unknown"),
+        (None, Some(base)) => format!("set it, or remove {}, which is not checked without it", scope.name(base)),
+        (None, None) => return,
+    };
+    scope.refuse(JWKS_URL, format!("is missing, so tokens without a signature would be accepted; {remedy}"));
 }
 
 fn claim_name(scope: &mut ConfigScope<'_, '_>, base: &'static str) -> String {

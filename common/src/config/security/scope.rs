@@ -54,6 +54,11 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         self.prefixes.first().and_then(|prefix| self.lookup(prefix, base)).is_some()
     }
 
+    /// Whether a config has a value. This does not count as a use of its line.
+    pub fn is_set(&self, base: &str) -> bool {
+        self.entry(base).is_some_and(|entry| !entry.value.trim().is_empty())
+    }
+
     /// The trimmed value, which may be empty.
     pub fn written(&mut self, base: &str) -> Option<&'a str> {
         let entry = self.entry(base)?;
@@ -96,7 +101,8 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         found.and_then(|name| name.rsplit('.').next())
     }
 
-    fn name(&self, base: &str) -> String {
+    /// The name of the line that counts, or else the name with the longest prefix.
+    pub fn name(&self, base: &str) -> String {
         self.entry(base).map_or_else(|| self.own_name(base), |entry| entry.name.clone())
     }
 
@@ -106,6 +112,12 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         if !self.reader.errors.iter().any(|error| error.name == name) {
             self.reader.refuse(&name, problem);
         }
+    }
+
+    /// Refuses a config that holds secrets, also for a command that needs none of them.
+    pub fn refuse_beside_secrets(&mut self, base: &str, problem: String) {
+        self.refuse(base, &problem);
+        self.reader.problems_beside_secrets.push(problem);
     }
 
     pub fn warn(&mut self, base: &str, problem: impl Into<String>) {

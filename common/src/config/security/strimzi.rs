@@ -1,9 +1,10 @@
 //! The JAAS options `oauth.*` of Strimzi's OAuth library, which only its Java classes read.
 //!
-//! They never have an effect here. Where nothing else does their work, as on a listener that would take unsigned tokens
-//! instead, they are refused. Beside complete settings of Kafka's they cause a warning.
+//! They never have an effect here. They are refused where a listener would accept tokens that they reject: unsigned ones, or
+//! those that fail a check which no setting of Kafka's repeats. Otherwise they cause a warning.
 
 use super::jaas::JaasEntry;
+use super::oauth::JwtSettings;
 use super::sasl::{ENABLED_MECHANISMS, JAAS_CONFIG};
 use super::scope::ConfigScope;
 
@@ -13,7 +14,7 @@ const COUNTERPARTS: &[(&str, &str)] = &[
     ("client.id", "sasl.oauthbearer.client.credentials.client.id"),
     ("client.secret", "sasl.oauthbearer.client.credentials.client.secret"),
     ("check.audience", "sasl.oauthbearer.expected.audience"),
-    ("check.issuer", "sasl.oauthbearer.allow.unverified.issuer"),
+    ("check.issuer", "sasl.oauthbearer.expected.issuer, or sasl.oauthbearer.allow.unverified.issuer"),
     ("connect.timeout.seconds", "sasl.login.connect.timeout.ms"),
     ("groups.claim", "sasl.oauthbearer.groups.claim.name"),
     ("introspection.endpoint.uri", "sasl.oauthbearer.jwks.endpoint.url, as there is no introspection"),
@@ -32,23 +33,47 @@ const COUNTERPARTS: &[(&str, &str)] = &[
 
 /// Returns whether the entries have such options.
 pub(super) fn refuse_options(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -> bool {
-    let Some(advice) = advice(entries) else { return false };
-    scope.refuse(JAAS_CONFIG, format!("Strimzi's options are not supported: {advice}"));
+    let Some(advice) = advice(names(entries)) else { return false };
+    scope.refuse_beside_secrets(JAAS_CONFIG, format!("Strimzi's options are not supported: {advice}"));
     true
 }
 
-/// An ignored option may have been a check of tokens.
+/// Refuses the options that restrict who may connect, unless `settings` make the same check.
+pub(super) fn refuse_lost_checks(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry], settings: &JwtSettings) {
+    let value = |name: &str| entries.iter().find_map(|entry| entry.option(&format!("{PREFIX}{name}"))).map(str::trim);
+    let is_off = |name: &str| {
+        value(name).is_some_and(|text| ["", "false", "no", "n", "0"].iter().any(|off| text.eq_ignore_ascii_case(off)))
+    };
+    let lost = names(entries).filter(|&name| match name {
+        _ if is_off(name) => false,
+        "check.issuer" | "valid.issuer.uri" => settings.issuer.is_none() && !is_off("check.issuer"),
+        "check.audience" => settings.audiences.is_empty(),
+        _ => matches!(name, "check.access.token.type" | "custom.claim.check" | "valid.token.type"),
+    });
+    if let Some(advice) = advice(lost) {
+        let problem = format!(
+            "Strimzi's options are not supported, so tokens that they reject would be accepted: {advice}. ACLs can \
+             restrict access by user or group"
+        );
+        scope.refuse_beside_secrets(JAAS_CONFIG, problem);
+    }
+}
+
 pub(super) fn warn_of_options(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) {
-    if let Some(advice) = advice(entries) {
+    if let Some(advice) = advice(names(entries)) {
         // A warning needs a line of the properties, which an entry of the login file does not have.
         let line = if scope.has_own(JAAS_CONFIG) { JAAS_CONFIG } else { ENABLED_MECHANISMS };
         scope.warn_unsafe(line, format!("Strimzi's JAAS options have no effect: {advice}"));
     }
 }
 
-fn advice(entries: &[JaasEntry]) -> Option<String> {
-    let options = entries.iter().flat_map(|entry| entry.prefixed(PREFIX));
-    let steps = options.map(|(name, _)| match COUNTERPARTS.iter().find(|(known, _)| *known == name) {
+/// The names of the options, without their prefix.
+fn names(entries: &[JaasEntry]) -> impl Iterator<Item = &str> {
+    entries.iter().flat_map(|entry| entry.prefixed(PREFIX)).map(|(name, _)| name)
+}
+
+fn advice<'a>(options: impl Iterator<Item = &'a str>) -> Option<String> {
+    let steps = options.map(|name| match COUNTERPARTS.iter().find(|(known, _)| *known == name) {
         Some((_, counterpart)) => format!("replace {PREFIX}{name} with {counterpart}"),
         None => format!("remove {PREFIX}{name}, which has no counterpart"),
     });

@@ -223,20 +223,60 @@ fn options_of_other_validators_never_lead_to_unsigned_tokens() {
     let error = broker("SASL_PLAINTEXT", &with("publicKeyPath=k")).expect_err("unsigned tokens");
     assert!(error.contains("publicKeyPath is not supported: replace it with sasl.oauthbearer.jwks"), "{error}");
 
-    // These files verify tokens, or ask for unsigned ones by name.
+    // This file asks for unsigned tokens by name.
     let handler = format!(
         "listener.name.c.oauthbearer.sasl.server.callback.handler.class=\
          {KAFKA_OAUTH}internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler"
     );
-    for more in [JWKS, handler.as_str()] {
-        let (_, warnings) = broker("SASL_PLAINTEXT", &format!("{strimzi}{more}")).expect(more);
-        assert!(warnings.contains("have no effect") && warnings.contains(advice), "{warnings}");
+    let (_, warnings) = broker("SASL_PLAINTEXT", &format!("{strimzi}{handler}")).expect("unsigned tokens");
+    assert!(warnings.contains("have no effect") && warnings.contains(advice), "{warnings}");
+
+    let unchecked = "sasl.oauthbearer.jwks.endpoint.url=https://idp/keys\nsasl.oauthbearer.allow.unverified.issuer=true\n\
+                     sasl.oauthbearer.allow.unverified.audience=true";
+    for (options, more, starts) in [
+        ("oauth.valid.issuer.uri=idp oauth.check.audience=true oauth.username.claim=a", JWKS, true),
+        ("oauth.valid.issuer.uri=idp oauth.check.issuer=false oauth.check.audience=false", unchecked, true),
+        ("oauth.check.access.token.type=false", JWKS, true),
+        ("oauth.valid.issuer.uri=idp", unchecked, false),
+        ("oauth.check.audience=true", unchecked, false),
+        ("oauth.check.access.token.type=true", JWKS, false),
+        ("oauth.custom.claim.check=a", JWKS, false),
+    ] {
+        let loaded = broker("SASL_PLAINTEXT", &format!("{}{more}", with(options)));
+        assert_eq!(loaded.is_ok(), starts, "{options}");
+        let text = loaded.map_or_else(|error| error, |(_, warnings)| warnings);
+        assert!(text.contains("Strimzi's"), "{options}: {text}");
     }
+
+    // `odradek storage format` reads a file in this way.
+    let text = format!(
+        "node.id=1\ncontroller.quorum.voters=9@c:1\nlisteners=PLAINTEXT://:1,C://:2\n\
+         listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,C:SASL_PLAINTEXT\n{strimzi}"
+    );
+    let properties = Properties::parse(&text, "f").expect("parsed").without_need_of_secrets();
+    let error = BrokerConfig::from_properties(&properties).map(drop).expect_err("unsigned tokens").to_string();
+    assert!(error.contains(advice), "{error}");
 
     let text =
         format!("security.protocol=SASL_SSL\nsasl.mechanism=OAUTHBEARER\nsasl.jaas.config={OAUTH} oauth.client.id=a;");
     let error = client(&text).expect_err("no token");
     assert!(error.contains("replace oauth.client.id with sasl.oauthbearer.client.credentials.client.id"), "{error}");
+}
+
+#[test]
+fn a_mistyped_url_of_the_keys_does_not_lead_to_unsigned_tokens() {
+    let unsecured =
+        format!("sasl.enabled.mechanisms=OAUTHBEARER\nlistener.name.c.oauthbearer.sasl.jaas.config={OAUTH};\n");
+    let of_listener = |name: &str| format!("{unsecured}listener.name.{name}.{JWKS}");
+    for (more, remedy) in [
+        (format!("{unsecured}{}", JWKS.replace(".url", ".uri")), "correct sasl.oauthbearer.jwks.endpoint.uri"),
+        (format!("{unsecured}sasl.oauthbearer.expected.audience=a"), "remove sasl.oauthbearer.expected.audience"),
+        (of_listener("unknown"), "remove sasl.oauthbearer.expected.issuer"),
+    ] {
+        let error = broker("SASL_PLAINTEXT", &more).expect_err(&more);
+        assert!(error.contains("sasl.oauthbearer.jwks.endpoint.url: is missing") && error.contains(remedy), "{error}");
+    }
+    assert!(matches!(verifier(&of_listener("plaintext")), SaslVerifier::UnsecuredJwt(_)));
 }
 
 #[test]
