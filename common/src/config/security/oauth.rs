@@ -122,7 +122,7 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -
         clock_skew: scope.value("sasl.oauthbearer.clock.skew.seconds"),
         subject_claim: claim_name(scope, "sasl.oauthbearer.sub.claim.name"),
         scope_claim: claim_name(scope, "sasl.oauthbearer.scope.claim.name"),
-        groups_claim: scope.string(GROUPS_CLAIM),
+        groups_claim: groups_claim(scope),
     };
     if settings.refresh.is_zero() {
         scope.refuse("sasl.oauthbearer.jwks.endpoint.refresh.ms", "must be at least 1");
@@ -173,6 +173,20 @@ fn claim_name(scope: &mut ConfigScope<'_, '_>, base: &'static str) -> String {
     name
 }
 
+/// A JSONPath, as Strimzi takes it, would match no claim, and so disable every DENY for a group.
+fn groups_claim(scope: &mut ConfigScope<'_, '_>) -> Option<String> {
+    let name = scope.text(GROUPS_CLAIM)?;
+    if name.starts_with("$.") || name.starts_with("$[") {
+        let is_plain = |path: &&str| !path.contains(['[', '*', '/', '~']) && !path.split('.').any(str::is_empty);
+        let pointer = match name.strip_prefix("$.").filter(is_plain) {
+            Some(path) => format!("/{}", path.replace('.', "/")),
+            None => "the claim's name, or a JSON pointer such as /realm_access/roles".to_owned(),
+        };
+        scope.refuse(GROUPS_CLAIM, format!("{name} is a JSONPath, which is not supported; write {pointer}"));
+    }
+    Some(name.to_owned())
+}
+
 fn unsecured(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> UnsecuredJwtSettings {
     match entry {
         None => {
@@ -198,7 +212,7 @@ fn unsecured(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> Unse
     UnsecuredJwtSettings {
         principal_claim: option("unsecuredValidatorPrincipalClaimName").unwrap_or("sub").to_owned(),
         scope_claim: option("unsecuredValidatorScopeClaimName").unwrap_or("scope").to_owned(),
-        groups_claim: scope.string(GROUPS_CLAIM),
+        groups_claim: groups_claim(scope),
         required_scope: required_scope.map(str::to_owned).collect(),
         clock_skew: Duration::from_millis(skew_ms),
     }

@@ -289,6 +289,13 @@ fn the_claim_with_groups_is_set_only_in_files() {
     assert_eq!(claim(""), None);
     assert_eq!(claim(&format!("{name}=a\n{own}=/b/c")).as_deref(), Some("/b/c"));
     assert_eq!(claim(&format!("{name}=a\n{own}=")), None);
+    for (path, remedy) in
+        [("$.groups", "write /groups"), ("$.a.b", "write /a/b"), ("$['a.b']", "JSON pointer"), ("$..a", "JSON pointer")]
+    {
+        let more = format!("sasl.enabled.mechanisms=OAUTHBEARER\n{JWKS}{name}={path}");
+        let error = broker("SASL_PLAINTEXT", &more).expect_err(path);
+        assert!(error.contains(remedy), "{error}");
+    }
     for name in [name, own.as_str()] {
         assert_eq!(crate::config::update_mode(name), Some(crate::config::UpdateMode::ReadOnly), "{name}");
     }
