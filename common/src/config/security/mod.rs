@@ -39,7 +39,7 @@ pub use unusable::{DependentLogins, UnusableSecurityConfig, is_security_config};
 use super::listener::{Listener, SecurityProtocol};
 use super::node::{controller_listener_names, mapped_protocol, protocols};
 use super::reader::{ConfigReader, settings};
-use crate::security::{ScramMechanism, Secret};
+use crate::security::{ScramMechanism, Secret, group_name};
 
 const KAFKA_SECURITY: &str = "org.apache.kafka.common.security.";
 const KAFKA_OAUTH: &str = "org.apache.kafka.common.security.oauthbearer.";
@@ -366,6 +366,13 @@ impl AuthorizerSettings {
         }
         if super_users.iter().any(|user| user.split(',').skip(1).any(|part| part.trim().starts_with("User:"))) {
             scope.warn("super.users", "has a comma within a principal; semicolons separate the principals");
+        }
+        for group in super_users.iter().filter(|user| group_name(user).is_some()) {
+            let problem = format!(
+                "{group} has no effect, because only users can be super users; list its members as User:NAME, or give \
+                 it permissions with `odradek acl grant {group}`"
+            );
+            scope.warn("super.users", problem);
         }
         Some(Self { super_users, allows_if_no_acl: scope.value("allow.everyone.if.no.acl.found") })
     }

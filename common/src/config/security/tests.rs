@@ -206,6 +206,13 @@ fn kafkas_own_classes_are_accepted() {
 }
 
 #[test]
+fn a_group_among_the_super_users_causes_a_warning() {
+    let more = format!("authorizer.class.name={STANDARD_AUTHORIZER}\nsuper.users=User:a;Group:admins");
+    let (_, warnings) = broker("PLAINTEXT", &more).expect("valid");
+    assert!(warnings.contains("super.users: Group:admins has no effect"), "{warnings}");
+}
+
+#[test]
 fn options_of_other_validators_never_lead_to_unsigned_tokens() {
     let with = |options: &str| {
         format!(
