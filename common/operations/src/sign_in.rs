@@ -5,6 +5,7 @@
 //!
 //! Nothing here verifies a token. The brokers judge it, and name its user. No message contains a token.
 
+mod exit;
 mod file;
 mod provider;
 mod session;

@@ -4,7 +4,7 @@
 //! and no caller can abandon it. A token is refreshed only when somebody asks for it. While the provider is away, the former token
 //! serves until it expires, and the login continues afterwards.
 
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -16,6 +16,7 @@ use odradek_node::world::Clock;
 use tokio::sync::Mutex;
 
 use super::SignInError;
+use super::exit::ExitDelay;
 use super::file::{LOCK_TIMEOUT, LoginFile};
 use super::provider::{DISCOVERY_TIMEOUT, IdentityProvider, TOKEN_TIMEOUT};
 use super::tokens::{IssuedTokens, TokenClaims};
@@ -23,9 +24,6 @@ use super::tokens::{IssuedTokens, TokenClaims};
 /// The pause between two refreshes. It is long after a failure, but ends with the former token.
 const PAUSE_MS_MIN: i64 = 1000;
 const PAUSE_MS_MAX: i64 = 30_000;
-
-/// Each running refresh of this process holds a share.
-static REFRESHES: RwLock<()> = RwLock::new(());
 
 /// Clones share the login.
 #[derive(Clone)]
@@ -78,9 +76,9 @@ impl SignInSession {
         }
     }
 
-    /// Blocks until no refresh runs, and lets no further one begin. Call this before an exit that does not wait for the runtime.
+    /// Blocks until no refresh token is in use, and lets no further use begin. Call this before an exit that does not wait for the runtime.
     pub fn finish_refreshes() {
-        std::mem::forget(REFRESHES.write());
+        ExitDelay::finish_all();
     }
 
     /// `None` once the login has ended.
@@ -106,7 +104,6 @@ impl TokenSupplier for SignInSession {
 impl SessionState {
     /// Has a runtime of its own, because the caller's may be shutting down.
     fn refresh_on_this_thread(&mut self) {
-        let _running = REFRESHES.read();
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 runtime.block_on(async { self.refresh(&World::real()).await });
@@ -119,7 +116,7 @@ impl SessionState {
     async fn refresh(&mut self, world: &World) {
         let outcome = match self.file.clone() {
             Some(file) => self.refresh_stored(world, &file).await,
-            None => self.ask_provider(world).await,
+            None => self.ask_provider(world, &mut None).await,
         };
         let now_ms = world.timestamp().0;
         match outcome {
@@ -148,7 +145,8 @@ impl SessionState {
             return Ok(());
         }
         let former = self.tokens.clone();
-        let outcome = self.ask_provider(world).await;
+        let mut exit_delay = None;
+        let outcome = self.ask_provider(world, &mut exit_delay).await;
         if matches!(outcome, Err(SignInError::Ended(_))) {
             self.tokens = None;
         }
@@ -164,10 +162,15 @@ impl SessionState {
         Ok(world.timestamp().0 < tokens.refresh_at_ms)
     }
 
-    async fn ask_provider(&mut self, world: &World) -> Result<(), SignInError> {
+    /// The caller keeps `exit_delay` until it has stored the tokens.
+    async fn ask_provider(&mut self, world: &World, exit_delay: &mut Option<ExitDelay>) -> Result<(), SignInError> {
         let Some(tokens) = &mut self.tokens else { return Err(self.failure.clone()) };
         match tokens.final_expiry_ms() {
-            None => IdentityProvider::discover(world, &self.settings).await?.refresh(tokens).await,
+            None => {
+                let provider = IdentityProvider::discover(world, &self.settings).await?;
+                *exit_delay = Some(ExitDelay::begin());
+                provider.refresh(tokens).await
+            }
             Some(end_ms) if world.timestamp().0 < end_ms => {
                 tokens.refresh_at_ms = end_ms;
                 Ok(())

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use odradek_common::config::SecurityProtocol::SaslPlaintext;
 use odradek_tests::cli::CliOutput;
 use odradek_tests::process::Process;
 use odradek_tests::{Cli, Cluster, ensure_eq, http, wait_for};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::provider::{OpenIdProvider, USER_CODE};
@@ -107,6 +109,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     all_protocols_use_the_login(cluster, &carol)?;
     one_of_many_commands_refreshes(&carol)?;
     a_completion_that_gives_up_keeps_the_login(&carol)?;
+    a_slow_refresh_survives_a_signal(&carol)?;
     only_invalid_grant_ends_a_login(&carol)?;
     commands_outlive_their_token(cluster, &carol)?;
     carol.says("logout", 0, "Signed out")?;
@@ -177,6 +180,19 @@ fn a_completion_that_gives_up_keeps_the_login(carol: &Workstation) -> Result<()>
     let file = carol.dir.join("client.properties");
     carol.says(&format!("__complete fish -- odradek --command-config {} topic describe o", file.display()), 0, "")?;
     carol.provider.state().delay = Duration::ZERO;
+    carol.says("whoami", 0, "User:carol").map(drop)
+}
+
+fn a_slow_refresh_survives_a_signal(carol: &Workstation) -> Result<()> {
+    carol.provider.state().delay = Duration::from_secs(5);
+    carol.pass(&["refresh_at_ms"])?;
+    let before = carol.provider.state().refreshes;
+    let mut refreshing = carol.start("whoami")?;
+    wait_for("the refresh begins", LIMIT, || Ok((carol.provider.state().refreshes > before).then_some(())))?;
+    refreshing.signal(Signal::TERM)?;
+    ensure_eq!(refreshing.wait(LIMIT)?.signal(), Some(Signal::TERM.as_raw()));
+    carol.provider.state().delay = Duration::ZERO;
+    carol.expire()?;
     carol.says("whoami", 0, "User:carol").map(drop)
 }
 

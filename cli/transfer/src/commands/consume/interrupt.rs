@@ -41,6 +41,7 @@ impl Interrupt {
                 // `timeout` signals both the process and its group, which is one request.
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 let _ = tokio::time::timeout(GRACE, tokio::signal::ctrl_c()).await;
+                odradek_operations::sign_in::SignInSession::finish_refreshes();
                 std::process::exit(code)
             })
         })?;
