@@ -101,20 +101,25 @@ impl LoginFile {
     }
 
     pub(super) async fn lock(&self, world: &World) -> Result<Box<dyn Send + Sync>, SignInError> {
-        self.path.parent().map_or(Ok(()), |dir| world.fs.create_dir_all(dir)).map_err(|error| self.failure(&error))?;
         let deadline = world.instant() + LOCK_TIMEOUT;
         loop {
-            match world.fs.lock(&self.path.with_extension("lock")) {
-                Ok(lock) => return Ok(lock),
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(self.failure(&error)),
-                Err(_) if world.instant() >= deadline => {
-                    return Err(
-                        self.failure(&io::Error::other("another command holds its lock; resume or end that one"))
-                    );
-                }
-                Err(_) => {}
+            if let Some(lock) = self.try_lock(&*world.fs)? {
+                return Ok(lock);
+            }
+            if world.instant() >= deadline {
+                return Err(self.failure(&io::Error::other("another command holds its lock; resume or end that one")));
             }
             world.sleep(LOCK_INTERVAL).await;
+        }
+    }
+
+    /// `None` while another command holds the lock.
+    pub(super) fn try_lock(&self, fs: &dyn Fs) -> Result<Option<Box<dyn Send + Sync>>, SignInError> {
+        self.path.parent().map_or(Ok(()), |dir| fs.create_dir_all(dir)).map_err(|error| self.failure(&error))?;
+        match fs.lock(&self.path.with_extension("lock")) {
+            Ok(lock) => Ok(Some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(self.failure(&error)),
         }
     }
 

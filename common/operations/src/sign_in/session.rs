@@ -139,10 +139,24 @@ impl SessionState {
         if self.read_is_fresh(world, file)? {
             return Ok(());
         }
-        let _lock = file.lock(world).await?;
+        let known_outage = self.outage();
+        let _lock = match file.try_lock(&*world.fs)? {
+            Some(lock) => lock,
+            None => {
+                let now_ms = world.timestamp().0;
+                if self.tokens.as_mut().is_some_and(|tokens| tokens.postpone_refresh(now_ms, PAUSE_MS_MIN)) {
+                    return Ok(());
+                }
+                file.lock(world).await?
+            }
+        };
         // The former holder of the lock may have used the refresh token.
         if self.read_is_fresh(world, file)? {
             return Ok(());
+        }
+        // Its failure counts for all who have waited for it.
+        if let Some((_, reason)) = self.outage().filter(|outage| Some(outage) != known_outage.as_ref()) {
+            return Err(SignInError::Unreachable(reason));
         }
         let former = self.tokens.clone();
         let mut exit_delay = None;
@@ -150,10 +164,19 @@ impl SessionState {
         if matches!(outcome, Err(SignInError::Ended(_))) {
             self.tokens = None;
         }
+        if let (Err(SignInError::Unreachable(reason)), Some(tokens)) = (&outcome, &mut self.tokens) {
+            let now_ms = world.timestamp().0;
+            tokens.outage = Some((now_ms, reason.clone()));
+            tokens.postpone_refresh(now_ms, PAUSE_MS_MAX);
+        }
         if self.tokens != former {
             file.update(&*world.fs, self.tokens.as_ref())?;
         }
         outcome
+    }
+
+    fn outage(&self) -> Option<(i64, String)> {
+        self.tokens.as_ref()?.outage.clone()
     }
 
     /// Takes the file's tokens, and returns whether they need no refresh.

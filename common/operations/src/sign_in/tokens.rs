@@ -10,6 +10,8 @@ use serde_json::Value;
 
 /// For a token whose expiry is not stated.
 const LIFETIME_ASSUMED_MS: i64 = 60_000;
+/// A token with less time left might expire before a broker has checked it.
+const EXPIRY_MARGIN_MS: i64 = 2000;
 
 /// Times are on this machine's clock. The fields are those of a [`super::LoginFile`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +22,8 @@ pub struct IssuedTokens {
     /// After half of the lifetime, so that the token outlasts a short outage of the provider.
     pub(super) refresh_at_ms: i64,
     pub(super) expires_at_ms: i64,
+    /// The time and the reason of the last refresh that has not reached the provider.
+    pub(super) outage: Option<(i64, String)>,
 }
 
 impl IssuedTokens {
@@ -30,7 +34,13 @@ impl IssuedTokens {
         let lifetimes = stated.into_iter().chain(claimed).filter(|lifetime| *lifetime > 0);
         let lifetime = lifetimes.min().unwrap_or(LIFETIME_ASSUMED_MS);
         let refresh_at_ms = now_ms.saturating_add(lifetime / 2);
-        Self { token, refresh_token, refresh_at_ms, expires_at_ms: now_ms.saturating_add(lifetime) }
+        Self { token, refresh_token, refresh_at_ms, expires_at_ms: now_ms.saturating_add(lifetime), outage: None }
+    }
+
+    /// Puts the refresh off by at most `pause_ms`. Returns false if the token expires too soon for that.
+    pub(super) fn postpone_refresh(&mut self, now_ms: i64, pause_ms: i64) -> bool {
+        self.refresh_at_ms = self.expires_at_ms.saturating_sub(EXPIRY_MARGIN_MS).min(now_ms + pause_ms);
+        now_ms < self.refresh_at_ms
     }
 
     /// The time at which the login ends, if the provider has issued no refresh token.
@@ -96,6 +106,14 @@ mod tests {
         ] {
             let tokens = IssuedTokens::new(token, None, expires_in.map(Duration::from_secs), 1_000_000);
             assert_eq!(tokens.expires_at_ms, expected, "{expires_in:?}");
+        }
+    }
+
+    #[test]
+    fn a_refresh_is_not_postponed_to_the_end_of_the_token() {
+        let mut tokens = IssuedTokens::new("opaque".to_owned(), None, Some(Duration::from_secs(100)), 0);
+        for (now_ms, expected) in [(50_000, (true, 80_000)), (90_000, (true, 98_000)), (99_000, (false, 98_000))] {
+            assert_eq!((tokens.postpone_refresh(now_ms, 30_000), tokens.refresh_at_ms), expected);
         }
     }
 

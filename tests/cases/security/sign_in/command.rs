@@ -189,6 +189,8 @@ fn a_slow_refresh_survives_a_signal(carol: &Workstation) -> Result<()> {
     let before = carol.provider.state().refreshes;
     let mut refreshing = carol.start("whoami")?;
     wait_for("the refresh begins", LIMIT, || Ok((carol.provider.state().refreshes > before).then_some(())))?;
+    carol.says("whoami", 0, "User:carol")?;
+    ensure!(refreshing.exited().is_none(), "a command with a valid token has waited for the refresh");
     refreshing.signal(Signal::TERM)?;
     ensure_eq!(refreshing.wait(LIMIT)?.signal(), Some(Signal::TERM.as_raw()));
     carol.provider.state().delay = Duration::ZERO;
@@ -200,6 +202,10 @@ fn only_invalid_grant_ends_a_login(carol: &Workstation) -> Result<()> {
     carol.provider.state().is_away = true;
     carol.pass(&["refresh_at_ms"])?;
     carol.says("whoami", 0, "User:carol")?;
+    // The next command does not repeat the attempt.
+    let stored = fs::read(carol.file()?)?;
+    carol.says("whoami", 0, "User:carol")?;
+    ensure!(fs::read(carol.file()?)? == stored && String::from_utf8(stored)?.contains("status 503"));
     carol.expire()?;
     carol.says("whoami", 3, "the identity provider does not respond")?;
     carol.provider.state().is_away = false;
