@@ -36,6 +36,10 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
         let preview = admin.json("quorum features upgrade")?;
         let awakening = preview["awakening_acls"].as_array().context("a list")?;
         ensure_eq!(Vec::from_iter(awakening.iter().map(|acl| &acl["resource_name"])), [PAYMENTS, SEARCH]);
+        // An anonymous caller may not list tokens, and must not conclude that there are none.
+        ensure!(preview["tokens_error"].is_string(), "{preview}");
+        let super_user = cluster.secured().cli(&Login::sasl_ssl(SaslMechanism::Plain, "admin"))?;
+        wait_for("the token in the preview", LIMIT, || super_user.says("quorum features upgrade", 0, id).map(Some))?;
         admin.says("quorum features upgrade --execute", 0, "They apply now, also to open connections")?;
         wait_for("the effect of the groups", LIMIT, || {
             ensure_eq!([member.produce(PAYMENTS)?, member.produce(SEARCH)?], [ErrorCode::None, DENIED]);
@@ -43,9 +47,10 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
         })?;
         // The owner can still end the token, but no longer learns its password.
         let described = member.call(2, DescribeDelegationTokenRequest::default())?;
-        ensure_eq!(Vec::from_iter(described.tokens.iter().map(|token| &token.hmac[..])), [id.as_bytes()]);
-        owner.says(&format!("token renew -- {id}"), 1, "can only list and expire")?;
-        owner.says(&format!("token expire -- {id}"), 0, "has expired")?;
+        let own = described.tokens.iter().find(|token| token.token_id.as_str() == id).context("the token")?;
+        ensure_eq!(own.hmac.to_vec(), id.as_bytes().to_vec());
+        owner.says(&format!("token renew {id}"), 1, "can only list and expire")?;
+        owner.says(&format!("token expire {id}"), 0, "has expired")?;
         wait_for("the end of the finding", LIMIT, || {
             let status = admin.run("status")?;
             Ok((!status.out.is_empty() && !status.text().contains(dormant)).then_some(()))
