@@ -7,6 +7,7 @@ use crate::Context;
 use crate::output::quote;
 
 const GRANT: &str = "odradek acl grant";
+const CHECK: &str = "odradek acl check";
 
 /// `grant` has the flags of `odradek acl grant`, and `flag` names the client settings. The result is no denial any more, so it gets
 /// no second remedy.
@@ -18,7 +19,7 @@ pub fn explain(context: &Context, error: ClientError, grant: &str, flag: &str) -
             let known = Some(grant_flags(&error.missing_rights)).filter(|grants| !grants.is_empty());
             let grants = known.unwrap_or_else(|| vec![grant.to_owned()]);
             let commands = Vec::from_iter(grants.iter().map(|grant| format!("`{}`", command(context, grant))));
-            format!("an administrator can allow it: {}", commands.join(" and "))
+            format!("an administrator can allow it: {}; {}", commands.join(" and "), deny_hint(context, &grants))
         }
         (Some(_), Some(path)) => format!("the settings are in {path} ({flag})"),
         (Some(_), None) => format!("give the cluster's client.properties with {flag} FILE"),
@@ -34,13 +35,33 @@ pub fn of_items<'a>(errors: impl IntoIterator<Item = &'a str>, message: String) 
 
 /// The command that grants these rights to the user of the context.
 pub fn command(context: &Context, grant: &str) -> String {
+    format!("{GRANT} {} {grant}", user_word(context))
+}
+
+/// A broker's refusal does not say whether an ALLOW is missing or a DENY applies.
+fn deny_hint(context: &Context, grants: &[String]) -> String {
+    let check = match grants {
+        // A check takes single names.
+        [grant] if !grant.contains('*') => format!("{CHECK} {} {grant}", user_word(context)),
+        _ => CHECK.to_owned(),
+    };
+    if context.client_settings().and_then(|settings| settings.mechanism()) == Some("OAUTHBEARER") {
+        format!(
+            "a DENY for the user or one of its groups overrides that, and `{check}` shows the deciding ACL, with --member-of \
+             for each group in `odradek whoami`"
+        )
+    } else {
+        format!("a DENY overrides that, and `{check}` shows the deciding ACL")
+    }
+}
+
+fn user_word(context: &Context) -> String {
     let is_anonymous = context.client_settings().is_none_or(|settings| !settings.security.has_identity());
-    let user = match context.user() {
+    match context.user() {
         Some(user) => word_for(&format!("User:{user}")),
         None if is_anonymous => "ANONYMOUS".to_owned(),
         None => "USER".to_owned(),
-    };
-    format!("{GRANT} {user} {grant}")
+    }
 }
 
 /// A principal as a word of a suggested command.

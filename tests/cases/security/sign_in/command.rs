@@ -157,6 +157,8 @@ fn all_protocols_use_the_login(cluster: &Cluster, carol: &Workstation) -> Result
     fs::write(&schema, r#"{"type": "record", "name": "Order", "fields": []}"#)?;
     carol.says(&format!("schema register orders-value {}", schema.display()), 0, "orders-value")?;
     carol.says(&format!("schema register salaries-value {}", schema.display()), 1, "acl grant")?;
+    let hint = "one of its groups overrides that, and `odradek acl check USER --operation read --topic salaries`";
+    carol.says("consume salaries --exit-at-end", 1, hint)?;
     let token = carol.says("login --print-token", 0, ".eyJ")?;
     ensure!(token.lines().count() == 1 && fs::read_to_string(carol.file()?)?.contains(token.trim()));
     // The cluster has not named this address.
