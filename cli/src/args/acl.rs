@@ -51,7 +51,8 @@ Examples:
   odradek acl check alice --member-of payments --producer --topic payments.orders
   odradek acl check bob --operation delete --group billing --host 10.1.2.3
 
-The cluster stores no members, so only the groups of --member-of count. The exit code is 0 if everything is allowed, and 1 if not.")]
+The cluster stores no members, so only the groups of --member-of count. Without that flag, a check of your own user counts the
+groups in your token. The exit code is 0 if everything is allowed, and 1 if not.")]
     Check(AclCheckArgs),
 }
 

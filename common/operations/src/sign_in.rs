@@ -11,7 +11,7 @@ mod provider;
 mod session;
 mod tokens;
 
-use odradek_client::error::{ClientError, Denial};
+use odradek_client::error::{ClientError, Denial, ErrorKind};
 use serde::Serialize;
 
 pub use self::file::LoginFile;
@@ -68,5 +68,17 @@ impl SignedInUser {
             // Apache Kafka and older releases have accepted the token, but do not say for whom.
             None => Self { user: TokenClaims::of(token.expose()).subject().to_owned(), groups: Vec::new() },
         })
+    }
+}
+
+/// The names of the groups in the caller's token if `principal` is the caller. The cluster knows no other user's groups.
+pub async fn known_groups(brokers: &mut BrokerClient, principal: &str) -> Result<Vec<String>, ClientError> {
+    match own_principals(brokers).await {
+        Ok(Some(own)) if *own.identity.principal == *principal => {
+            Ok(own.identity.groups.names().map(str::to_owned).collect())
+        }
+        // Old brokers of Apache Kafka lack the request.
+        Err(error) if error.kind != ErrorKind::Failed => Err(error),
+        _ => Ok(Vec::new()),
     }
 }

@@ -5,6 +5,7 @@ use odradek_client::error::ClientError;
 use odradek_common::security::group_name;
 use odradek_operations::cluster::BrokerClient;
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
+use odradek_operations::sign_in;
 use odradek_proto::admin::{AccessDecision, AccessRule};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
@@ -38,13 +39,17 @@ struct AclDecision {
 
 pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: AclCheckArgs) -> Result<(), ClientError> {
     let wanted = Vec::from_iter(command.rights.expand(&command.resources.patterns()?)?);
-    let Judged { outcome, are_settings_assumed } =
-        acls::explain(brokers, &command.principal, &command.member_of, command.host, &wanted).await?;
     let mut caveats = Vec::new();
+    let mut member_of = command.member_of;
+    if member_of.is_empty() {
+        member_of = sign_in::known_groups(brokers, &command.principal).await?;
+    }
+    let Judged { outcome, are_settings_assumed } =
+        acls::explain(brokers, &command.principal, &member_of, command.host, &wanted).await?;
     if are_settings_assumed {
         caveats.push(format!("The broker does not reveal {SUPER_USERS} and {IS_OPEN}; their defaults are assumed."));
     }
-    let has_groups = !command.member_of.is_empty() || group_name(&command.principal).is_some();
+    let has_groups = !member_of.is_empty() || group_name(&command.principal).is_some();
     if has_groups && outcome.member_of.is_empty() {
         caveats.push(
             "No group is counted. Groups need Odradek's feature upgrade: `odradek quorum features upgrade`.".to_owned(),

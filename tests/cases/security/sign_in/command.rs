@@ -112,6 +112,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     a_slow_refresh_survives_a_signal(&carol)?;
     only_invalid_grant_ends_a_login(&carol)?;
     commands_outlive_their_token(cluster, &carol)?;
+    a_check_counts_the_own_groups(&carol)?;
     carol.says("logout", 0, "Signed out")?;
     ensure!(carol.file().is_err());
     carol.says("logout", 0, "You were not signed in")?;
@@ -235,6 +236,17 @@ fn commands_outlive_their_token(cluster: &Cluster, carol: &Workstation) -> Resul
     cluster.broker_cli().ok("perf produce orders --records 1 --record-bytes 10")?;
     carol.provider.state().lifetime_s = 3600;
     ended(consumer, 0, "").map(drop)
+}
+
+fn a_check_counts_the_own_groups(carol: &Workstation) -> Result<()> {
+    for (who, code, words) in [
+        ("carol", 0, "to Group:shop"),
+        ("carol --member-of payroll", 1, "no ACL allows it"),
+        ("bob", 1, "--member-of NAME includes"),
+    ] {
+        carol.says(&format!("acl check {who} --producer --topic orders"), code, words)?;
+    }
+    Ok(())
 }
 
 fn an_id_token_replaces_an_opaque_one(cluster: &Cluster, carol: &Workstation) -> Result<()> {

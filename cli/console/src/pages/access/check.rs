@@ -6,6 +6,7 @@ use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AccessRight};
 use odradek_common::security::{GROUPS_MAX, group_name};
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
+use odradek_operations::sign_in;
 use odradek_proto::admin::{AccessDecision, AccessRule, DescribeAccessResponse, ListAclsRequest};
 
 use super::grants::AddAcls;
@@ -52,7 +53,7 @@ impl AccessQuestion {
 pub async fn show(v: &Visit) -> PageResult {
     let mut brokers = brokers(v).await?;
     let title = v.t("Check a permission", "检查权限");
-    let question = match v.has("right").then(|| AccessQuestion::of(v)) {
+    let mut question = match v.has("right").then(|| AccessQuestion::of(v)) {
         Some(Ok(question)) => question,
         unasked => {
             if let Err(error) = acls::page(&mut brokers, &ListAclsRequest { limit: 1, ..Default::default() }).await {
@@ -67,6 +68,9 @@ pub async fn show(v: &Visit) -> PageResult {
             });
         }
     };
+    if question.member_of.is_empty() {
+        question.member_of = sign_in::known_groups(&mut brokers, &question.principal).await?;
+    }
     let Judged { outcome, are_settings_assumed } =
         match acls::explain(&mut brokers, &question.principal, &question.member_of, question.host, &question.wanted)
             .await
