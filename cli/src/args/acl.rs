@@ -116,7 +116,7 @@ pub struct AclCheckArgs {
     /// A user's name, a principal such as User:CN=alice, or Group:NAME for a member of that group.
     #[arg(value_name = "USER", value_parser = stored_principal)]
     pub principal: String,
-    /// A group that the user's OAuth token names. Can be repeated.
+    /// A group that the user's OAuth token names. Repeat the flag for each group; a comma is part of the name.
     #[arg(long, value_name = "NAME", value_parser = group)]
     pub member_of: Vec<String>,
     /// The client's address. Default: one that no ACL names.

@@ -41,6 +41,10 @@ pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: Acl
     let wanted = Vec::from_iter(command.rights.expand(&command.resources.patterns()?)?);
     let mut caveats = Vec::new();
     let mut member_of = command.member_of;
+    // The name of a group may contain commas, as a distinguished name does.
+    if let Some(name) = member_of.iter().find(|name| name.contains(',')) {
+        caveats.push(format!("{} counts as one group; repeat --member-of for each group.", output::quote(name)));
+    }
     if member_of.is_empty() {
         member_of = sign_in::known_groups(brokers, &command.principal).await?;
     }

@@ -242,6 +242,7 @@ fn a_check_counts_the_own_groups(carol: &Workstation) -> Result<()> {
     for (who, code, words) in [
         ("carol", 0, "to Group:shop"),
         ("carol --member-of payroll", 1, "no ACL allows it"),
+        ("bob --member-of shop,payroll", 1, "counts as one group; repeat --member-of"),
         ("bob", 1, "--member-of NAME includes"),
     ] {
         carol.says(&format!("acl check {who} --producer --topic orders"), code, words)?;
