@@ -3,7 +3,6 @@
 use odradek_common::security::Secret;
 
 use super::cookies::Cookie;
-use super::visit::Visitor;
 use super::{TOKEN_FIELD, sign_on};
 use crate::login::LoginFailure;
 use crate::prelude::*;
@@ -41,6 +40,7 @@ pub(super) fn page(v: &Visit) -> Page {
     Page::new(log_in, say!(v, { "Log in to "(name) }, { "登录 "(name) }))
         .lead(lead)
         .body(html! {
+            @if v.is_guest() { (logout_button(v)) }
             @if let Some(link) = &sign_on {
                 (link)
                 p.alternative { (v.t("or with a password of the cluster", "或使用集群中的密码")) }
@@ -105,10 +105,10 @@ pub(super) async fn log_out(v: &Visit) -> PageResult<Reply> {
     Ok(reply)
 }
 
-/// The button beside the user's name.
+/// The button beside the user's name, and on the page of a suspended session.
 pub(super) fn logout_button(v: &Visit) -> Markup {
     html! {
-        @if matches!(v.origin.visitor, Visitor::User(_)) {
+        @if v.origin.login_cookie.is_some() {
             form.logout method="post" action=(Url::new(LOGOUT_PATH)) {
                 input type="hidden" name=(TOKEN_FIELD) value=(v.token());
                 button { (v.t("Log out", "退出登录")) }

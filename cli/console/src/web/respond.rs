@@ -52,8 +52,10 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
     // Without the user's own console, the request stays unanswered and gets status 503.
     let Ok((console, visitor)) = identify(server, &request).await else { return };
     let v = visit(server, &request, &session, console, visitor);
-    let is_barred = v.is_guest() && !GUEST_PATHS.contains(&request.path.as_str());
-    let is_suspended = is_barred && request.session.as_ref().is_some_and(|session| !session.is_over());
+    let has_session = v.origin.login_cookie.is_some();
+    let is_open = GUEST_PATHS.contains(&request.path.as_str()) || has_session && request.path == login::LOGOUT_PATH;
+    let is_barred = v.is_guest() && !is_open;
+    let is_suspended = is_barred && has_session;
     let route = admit(&v, &request, server.routes.pages.get(request.path.as_str()));
     drop(request);
 
@@ -114,11 +116,16 @@ fn visit(server: &WebServer, request: &PageRequest, session: &str, console: Arc<
     let PageRequest { head, path, peer, body, .. } = request;
     let fields = form_urlencoded::parse(body.as_deref().unwrap_or_default()).into_owned().take(FIELDS_MAX + 1);
     let input = FormInput { url: Url::of_request(path, head.uri.query().unwrap_or("")), fields: fields.collect() };
-    let user = match &visitor {
-        Visitor::User(session) => Some(session.account.name.clone()),
-        Visitor::Anybody | Visitor::Guest => server.policy.user(&head.headers, *peer),
+    let own_session = match &visitor {
+        Visitor::User(session) => Some(session),
+        // The reader of a suspended session is a guest, but can still log out.
+        Visitor::Anybody | Visitor::Guest => request.session.as_ref().filter(|session| !session.is_over()),
     };
-    let login_cookie = Cookie::Login.read(&head.headers).filter(|_| matches!(visitor, Visitor::User(_)));
+    let user = match own_session {
+        Some(session) => Some(session.account.name.clone()),
+        None => server.policy.user(&head.headers, *peer),
+    };
+    let login_cookie = own_session.and(Cookie::Login.read(&head.headers));
     let origin = VisitOrigin {
         peer: *peer,
         who: user.clone().unwrap_or_else(|| peer.to_string()),

@@ -32,7 +32,7 @@ pub(super) struct VisitOrigin {
     pub client: IpAddr,
     pub visitor: Visitor,
     pub logins: Option<Arc<Logins>>,
-    /// Present while it is valid.
+    /// Present while its session lasts, also if that is suspended.
     pub login_cookie: Option<String>,
     pub user: Option<String>,
     pub who: String,

@@ -65,6 +65,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     a_state_serves_one_browser_once(&browsers)?;
     logins_of_one_name_are_separate(&browsers)?;
     a_session_follows_its_provider(&browsers)?;
+    a_suspended_session_can_log_out(&browsers)?;
     let log = browsers.console.log_text();
     ensure!(log.contains("action=login outcome=done who=\"carol\"") && !log.contains(".eyJ"), "{log}");
     Ok(())
@@ -148,4 +149,19 @@ fn a_session_follows_its_provider(browsers: &Browsers) -> Result<()> {
 
     provider.state().refresh_tokens.clear();
     wait_for("the session ends", LIMIT, || Ok((console.get("/topics")?.status == 401).then_some(())))
+}
+
+fn a_suspended_session_can_log_out(browsers: &Browsers) -> Result<()> {
+    let Browsers { console, provider } = browsers;
+    for is_from_before in [false, true] {
+        let before = browsers.sign_in()?;
+        let cookies = console.cookies();
+        provider.state().is_away = true;
+        let suspended = console.wait_for("/topics", "Your sign-in cannot be renewed now")?;
+        let page = console.submit(if is_from_before { &before } else { &suspended }, "Log out", &[])?;
+        ensure!(page.status == 401 && !page.text().contains("Log out"), "{page}");
+        provider.state().is_away = false;
+        ensure_eq!(browsers.get_with(&cookies, "/topics")?.status, 401);
+    }
+    Ok(())
 }
