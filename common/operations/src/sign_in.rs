@@ -18,6 +18,7 @@ pub use self::file::LoginFile;
 pub use self::provider::{CodeFlow, IdentityProvider};
 pub use self::session::SignInSession;
 pub use self::tokens::{IssuedTokens, TokenClaims};
+use crate::Client;
 use crate::cluster::BrokerClient;
 use crate::cluster::acls::own_principals;
 
@@ -46,6 +47,17 @@ impl From<SignInError> for ClientError {
             _ => Self::failed(error.to_string()),
         }
     }
+}
+
+/// Replaces the error of a running command whose stored login has no token any more with the one that it would get at its start. A
+/// connection reports the missing token as a refused login, and a producer as a broker that does not respond.
+pub async fn explain_failure(client: &Client, error: ClientError) -> ClientError {
+    let is_stored = client.client_settings().is_some_and(|settings| settings.security.uses_stored_login());
+    if !is_stored || !matches!(error.kind, ErrorKind::Unreachable | ErrorKind::Denied(Denial::Login)) {
+        return error;
+    }
+    let cause = client.world.dialers.brokers.http_authorization(&client.world).await.err();
+    cause.and_then(|cause| cause.downcast::<SignInError>().ok()).map_or(error, ClientError::from)
 }
 
 /// The holder of a token, as the brokers see it.

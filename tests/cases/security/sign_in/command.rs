@@ -112,6 +112,7 @@ pub fn all(cluster: &Cluster, provider: &OpenIdProvider) -> Result<()> {
     a_slow_refresh_survives_a_signal(&carol)?;
     only_invalid_grant_ends_a_login(&carol)?;
     commands_outlive_their_token(cluster, &carol)?;
+    running_commands_report_an_absent_provider(&carol)?;
     a_check_counts_the_own_groups(&carol)?;
     carol.says("logout", 0, "Signed out")?;
     ensure!(carol.file().is_err());
@@ -236,6 +237,22 @@ fn commands_outlive_their_token(cluster: &Cluster, carol: &Workstation) -> Resul
     cluster.broker_cli().ok("perf produce orders --records 1 --record-bytes 10")?;
     carol.provider.state().lifetime_s = 3600;
     ended(consumer, 0, "").map(drop)
+}
+
+fn running_commands_report_an_absent_provider(carol: &Workstation) -> Result<()> {
+    carol.provider.state().lifetime_s = SHORT_LIFETIME_S;
+    for line in ["consume orders", "perf produce orders --records 100000 --record-bytes 10 --throughput 20 --timeout 5"]
+    {
+        carol.expire()?;
+        let before = carol.provider.state().refreshes;
+        let running = carol.start(line)?;
+        wait_for("a second refresh", LIMIT, || Ok((carol.provider.state().refreshes >= before + 2).then_some(())))?;
+        carol.provider.state().is_away = true;
+        ended(running, 3, "odradek: the identity provider does not respond")?;
+        carol.provider.state().is_away = false;
+    }
+    carol.provider.state().lifetime_s = 3600;
+    Ok(())
 }
 
 fn a_check_counts_the_own_groups(carol: &Workstation) -> Result<()> {
