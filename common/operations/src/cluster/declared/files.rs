@@ -2,6 +2,9 @@
 //!
 //! A mistake ends only its own entry, so that one run names the mistakes of all files.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,6 +33,10 @@ const ACLS_MAX: usize = 200_000;
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 const STRIMZI_TOPIC: &str = "KafkaTopic";
+const SPEC_KEYS: [&str; 4] = ["topicName", "partitions", "replicas", "config"];
+/// The fields of Kubernetes' `ObjectMeta`.
+const METADATA_KEYS: &str = "name namespace labels annotations generateName uid resourceVersion generation selfLink \
+    creationTimestamp deletionTimestamp deletionGracePeriodSeconds finalizers ownerReferences managedFields clusterName";
 /// The keys of an ACL's resources.
 pub(super) const RESOURCE_KEYS: [(&str, ResourceKind); 5] = [
     ("topics", ResourceKind::Topic),
@@ -170,10 +177,9 @@ impl DeclarationReader {
     }
 
     fn add_strimzi_topic(&mut self, resource: &YamlNode) -> Result<(), LineMistake> {
-        resource.check_keys(&["apiVersion", "kind", "metadata", "spec", "status"])?;
+        check_strimzi_keys(resource)?;
         self.has_document = true;
         let spec = resource.get("spec");
-        spec.map_or(Ok(()), |spec| spec.check_keys(&["topicName", "partitions", "replicas", "config"]))?;
         let of_spec = |key: &str| spec?.get(key);
         let metadata = resource.require("metadata")?;
         let name = of_spec("topicName").map_or_else(|| metadata.require("name"), Ok)?;
@@ -312,6 +318,23 @@ fn files_in(directory: &Path) -> Result<BTreeSet<PathBuf>, ClientError> {
         }
     }
     Ok(paths)
+}
+
+/// All of `spec` is optional, so a part of it with the wrong indentation would give a topic with defaults.
+fn check_strimzi_keys(resource: &YamlNode) -> Result<(), LineMistake> {
+    let metadata = resource.get("metadata");
+    let of_metadata = |key: &str| metadata?.get(key);
+    let parents = [metadata, of_metadata("labels"), of_metadata("annotations"), resource.get("status")];
+    if let Some(spec) = parents.into_iter().flatten().find_map(|parent| parent.get("spec")) {
+        return Err(spec.mistake("spec is indented too far; align it with metadata"));
+    }
+    let misplaced = |key: &str| resource.get(key).or_else(|| of_metadata(key));
+    if let Some(entry) = SPEC_KEYS.into_iter().find_map(misplaced) {
+        return Err(entry.mistake(format!("{} belongs under spec", entry.key)));
+    }
+    resource.check_keys(&["apiVersion", "kind", "metadata", "spec", "status"])?;
+    metadata.map_or(Ok(()), |metadata| metadata.check_keys(&Vec::from_iter(METADATA_KEYS.split(' '))))?;
+    resource.get("spec").map_or(Ok(()), |spec| spec.check_keys(&SPEC_KEYS))
 }
 
 fn topic_name(node: &YamlNode) -> Result<&str, LineMistake> {
