@@ -7,15 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::access::rights::{self, ResourcePattern};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::check;
+use odradek_client::text::quote;
 use odradek_client::text::units::config_text;
 use odradek_common::ErrorCode;
 use odradek_common::config::topic_definition;
 use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, QuotaKey, Resource, ResourceKind};
-use odradek_metadata::quota_entity::{self, USER};
+use odradek_metadata::quota_entity;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::files::RESOURCE_KEYS;
+use super::files::{RESOURCE_KEYS, acl_pattern, acl_principal, quota_name};
 use super::state::{self, PresentTopic};
 use super::{OptionalPart, is_throttle};
 use crate::Client;
@@ -111,7 +112,8 @@ impl ExportedFile {
                 let holder = (&*acl.principal, acl.permission, &*acl.host);
                 operations.entry((holder, ResourcePattern::of(acl))).or_default().insert(acl.operation);
             } else {
-                self.notes.push(format!("the ACL {} is left out, because it matches no request", name_of_acl(acl)));
+                self.notes
+                    .push(format!("the ACL {} is left out, because `cluster apply` would refuse it", name_of_acl(acl)));
             }
         }
         let mut entries = BTreeMap::<_, Vec<(ResourceKind, String)>>::new();
@@ -121,7 +123,7 @@ impl ExportedFile {
             } else {
                 pattern.name.clone()
             };
-            let is_short = ResourcePattern::parse(pattern.kind, &short, None).as_ref() == Ok(&pattern);
+            let is_short = acl_pattern(pattern.kind, &short, None).as_ref() == Ok(&pattern);
             let (chosen, name) = if is_short { (None, short) } else { (Some(pattern.pattern), pattern.name) };
             entries.entry((holder, operations, chosen)).or_default().push((pattern.kind, name));
         }
@@ -153,15 +155,21 @@ impl ExportedFile {
     }
 
     pub(super) fn add_quotas(&mut self, quotas: &ClusterQuotas) {
-        for entity in BTreeSet::from_iter(quotas.keys().map(|(entity, _)| entity)) {
+        'entities: for entity in BTreeSet::from_iter(quotas.keys().map(|(entity, _)| entity)) {
             let mut entry = ExportedEntry::default();
             for (kind, name) in quota_entity::parts(entity) {
-                match name {
-                    None => entry.set(&format!("default-{kind}"), true),
-                    // The reader removes this prefix once.
-                    Some(name) if kind == USER && name.starts_with("User:") => entry.set(kind, format!("User:{name}")),
-                    Some(name) => entry.set(kind, name),
-                }
+                let Some(name) = name else {
+                    entry.set(&format!("default-{kind}"), true);
+                    continue;
+                };
+                let is_read_back = |text: &String| quota_name(kind, text).is_ok_and(|read| read == name);
+                let Some(text) = [name.to_owned(), format!("User:{name}")].into_iter().find(is_read_back) else {
+                    let name = quote(name);
+                    self.notes
+                        .push(format!("a quota of {kind} {name} is left out, because `cluster apply` would refuse it"));
+                    continue 'entities;
+                };
+                entry.set(kind, text);
             }
             for key in QuotaKey::ALL {
                 if let Some(limit) = quotas.get(&(entity.clone(), key)) {
@@ -193,14 +201,12 @@ fn unquoted(text: &str) -> Value {
 
 /// Kafka stores ACLs that `odradek acl grant` refuses, such as WRITE on a group.
 fn is_expressible(acl: &AclBinding) -> bool {
-    let is_principal = |text: &str| rights::principal(text).is_ok_and(|read| read == text);
     let is_named = match acl.resource_kind {
         ResourceKind::Cluster => ResourcePattern::single(Resource::Cluster).is_of(acl),
-        ResourceKind::User => &*acl.resource_name == "*" || is_principal(&acl.resource_name),
-        _ => true,
+        kind => acl_pattern(kind, &acl.resource_name, Some(acl.pattern)).is_ok_and(|read| read.is_of(acl)),
     };
     is_named
-        && is_principal(&acl.principal)
+        && acl_principal(&acl.principal).is_ok_and(|read| read == *acl.principal)
         && rights::host(&acl.host).is_ok_and(|host| host == *acl.host)
         && rights::has_operation(acl.resource_kind, acl.operation)
 }

@@ -31,6 +31,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// An entry stands for the product of its resources, operations and hosts.
 const ACLS_MAX: usize = 200_000;
 const TOPIC_NAME_BYTES_MAX: usize = 249;
+const TOPIC_NAME_RULE: &str = "1 to 249 of the characters a-z, A-Z, 0-9, dot, underscore and hyphen";
+const SURROUNDING_SPACES: &str = "remove the spaces around the name";
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 const STRIMZI_TOPIC: &str = "KafkaTopic";
 const SPEC_KEYS: [&str; 4] = ["topicName", "partitions", "replicas", "config"];
@@ -248,16 +250,17 @@ impl DeclarationReader {
     fn add_acls(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
         let others = ["principal", "roles", "operations", "cluster", "hosts", "permission", "pattern-type"];
         entry.check_keys(&[&others[..], &RESOURCE_KEYS.map(|(key, _)| key)[..]].concat())?;
-        let principal = parsed(entry.require("principal")?, rights::principal)?;
+        let principal = parsed(entry.require("principal")?, acl_principal)?;
         let permission = choice(entry, "permission", [("allow", AclPermission::Allow), ("deny", AclPermission::Deny)])?;
         let hosts = match entry.get("hosts") {
             Some(hosts) if hosts.items()?.is_empty() => {
                 return Err(hosts.mistake("hosts is empty; leave it out for all"));
             }
-            Some(_) => each_parsed(entry, "hosts", rights::host)?,
+            Some(_) => each_parsed(entry, "hosts", |text| rights::host(text).map_err(in_keys))?,
             None => vec!["*".to_owned()],
         };
-        let wanted = acl_rights(entry)?.expand(&acl_patterns(entry)?).map_err(|error| entry.mistake(in_keys(error)))?;
+        let patterns = acl_patterns(entry)?;
+        let wanted = acl_rights(entry)?.expand(&patterns).map_err(|error| entry.mistake(in_keys(error)))?;
         if self.declared.acls.len() + wanted.len() * hosts.len() > ACLS_MAX {
             return Err(
                 entry.mistake(format!("the files have more than {ACLS_MAX} ACLs; use prefixes such as orders*"))
@@ -265,6 +268,11 @@ impl DeclarationReader {
         }
         if !rights::can_match(&principal) {
             self.note(entry, &format!("no client has a principal of the type of {principal}"));
+        }
+        for ResourcePattern { name, pattern, .. } in &patterns {
+            if name.contains('*') && (name != "*" || *pattern == PatternKind::Prefixed) {
+                self.note(entry, &format!("with pattern-type, the * in {} is not a wildcard", quote(name)));
+            }
         }
         let at = self.position(entry);
         for acl in rights::bindings(&wanted, &principal, &hosts, permission.unwrap_or(AclPermission::Allow)) {
@@ -279,15 +287,14 @@ impl DeclarationReader {
         entry.check_keys(&[&holders[..], &limits[..]].concat())?;
         let mut parts = Vec::new();
         for kind in [USER, CLIENT_ID, IP] {
-            let name = entry.get(kind).map(YamlNode::text).transpose()?;
-            let name = name.map(|name| if kind == USER { name.strip_prefix("User:").unwrap_or(name) } else { name });
+            let name = entry.get(kind).map(|node| parsed(node, |text| quota_name(kind, text))).transpose()?;
             match (name, entry.is_on(&format!("default-{kind}"))?) {
                 (Some(_), true) => return Err(entry.mistake(format!("{kind} and default-{kind} exclude each other"))),
                 (None, false) => {}
                 (name, _) => parts.push((kind, name)),
             }
         }
-        let entity = quota_entity::of_parts(parts)
+        let entity = quota_entity::of_parts(parts.iter().map(|(kind, name)| (*kind, name.as_deref())))
             .ok_or_else(|| entry.mistake("a quota needs a user, a client-id, both, or only an ip"))?;
         if limits.iter().all(|key| entry.get(key).is_none()) {
             return Err(entry.mistake(format!("a quota needs one of {}", limits.join(", "))));
@@ -337,12 +344,15 @@ fn check_strimzi_keys(resource: &YamlNode) -> Result<(), LineMistake> {
     resource.get("spec").map_or(Ok(()), |spec| spec.check_keys(&SPEC_KEYS))
 }
 
+fn can_begin_topic(text: &str) -> bool {
+    text.len() <= TOPIC_NAME_BYTES_MAX
+        && text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"._-".contains(&letter))
+}
+
 fn topic_name(node: &YamlNode) -> Result<&str, LineMistake> {
     let name = node.text()?;
-    let is_legal = name.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"._-".contains(&letter));
-    if !is_legal || name.len() > TOPIC_NAME_BYTES_MAX || ["", ".", ".."].contains(&name) {
-        let rule = "1 to 249 of the characters a-z, A-Z, 0-9, dot, underscore and hyphen";
-        return Err(node.mistake(format!("{} is not a valid topic name, which has {rule}", quote(name))));
+    if !can_begin_topic(name) || ["", ".", ".."].contains(&name) {
+        return Err(node.mistake(format!("{} is not a valid topic name, which has {TOPIC_NAME_RULE}", quote(name))));
     }
     match internal_contents(name) {
         Some(_) => Err(node.mistake(format!("{name} is an internal topic, which the cluster manages itself"))),
@@ -371,7 +381,8 @@ fn topic_config(node: &YamlNode) -> Result<String, LineMistake> {
 }
 
 fn acl_rights(entry: &YamlNode) -> Result<AclRights, LineMistake> {
-    let mut given = AclRights { operation: each_parsed(entry, "operations", rights::operation)?, ..Default::default() };
+    let operation = each_parsed(entry, "operations", |text| rights::operation(text).map_err(in_keys))?;
+    let mut given = AclRights { operation, ..Default::default() };
     for role in entry.get("roles").map(YamlNode::items).transpose()?.unwrap_or_default() {
         match role.text()? {
             "producer" => given.producer = true,
@@ -389,12 +400,72 @@ fn acl_patterns(entry: &YamlNode) -> Result<Vec<ResourcePattern>, LineMistake> {
         choice(entry, "pattern-type", [("literal", PatternKind::Literal), ("prefixed", PatternKind::Prefixed)])?;
     let mut patterns = Vec::from_iter(entry.is_on("cluster")?.then(|| ResourcePattern::single(Resource::Cluster)));
     for (key, kind) in RESOURCE_KEYS {
-        patterns.extend(each_parsed(entry, key, |text| match kind {
-            ResourceKind::User if text != "*" => ResourcePattern::parse(kind, &rights::principal(text)?, chosen),
-            _ => ResourcePattern::parse(kind, text, chosen),
-        })?);
+        patterns.extend(each_parsed(entry, key, |text| acl_pattern(kind, text, chosen))?);
     }
     Ok(patterns)
+}
+
+/// Only topics have a rule for their names. With a `chosen` kind of pattern, other names are taken as they are written.
+pub(super) fn acl_pattern(
+    kind: ResourceKind,
+    text: &str,
+    chosen: Option<PatternKind>,
+) -> Result<ResourcePattern, String> {
+    let is_principal = kind == ResourceKind::User && text != "*";
+    let full = if is_principal { rights::principal(text).map_err(in_keys)? } else { text.to_owned() };
+    let read = ResourcePattern::parse(kind, &full, chosen).map_err(in_keys)?;
+    let is_all = read.name == "*" && read.pattern == PatternKind::Literal;
+    let is_illegal = kind == ResourceKind::Topic && !is_all && !can_begin_topic(&read.name);
+    if is_illegal && read.name.ends_with('*') {
+        Err("no topic has a * in its name; remove pattern-type to make it a wildcard".to_owned())
+    } else if is_illegal {
+        Err(format!("the name of a topic has {TOPIC_NAME_RULE}"))
+    } else if chosen.is_none() && text != text.trim() {
+        Err(format!("{SURROUNDING_SPACES}, or add `pattern-type: literal`"))
+    } else if chosen.is_none() && resembles_list(text) {
+        Err("write a list as [a, b], or add `pattern-type: literal` if this is one name".to_owned())
+    } else {
+        Ok(read)
+    }
+}
+
+pub(super) fn acl_principal(text: &str) -> Result<String, String> {
+    let principal = rights::principal(text).map_err(in_keys)?;
+    let name = principal.split_once(':').map_or("", |(_, name)| name);
+    if name != name.trim() {
+        Err(SURROUNDING_SPACES.to_owned())
+    } else if name != "*" && name.ends_with('*') {
+        Err("the name of a user has no wildcard; write an entry for each user".to_owned())
+    } else if name.split(',').skip(1).any(|part| rights::can_match(part.trim())) {
+        Err("write an entry for each principal".to_owned())
+    } else if name == text && resembles_list(name) {
+        Err(format!("write an entry for each user, or {} if this is one name", quote(&principal)))
+    } else {
+        Ok(principal)
+    }
+}
+
+/// The name of a user, a client or an address. A user may be given as its principal.
+pub(super) fn quota_name(kind: &str, text: &str) -> Result<String, String> {
+    let name = if kind == USER {
+        let principal = acl_principal(text)?;
+        let name = principal.strip_prefix("User:");
+        name.ok_or("quotas apply only to users; write an entry for each user, or `default-user: true`")?.to_owned()
+    } else {
+        text.to_owned()
+    };
+    if name != name.trim() {
+        Err(SURROUNDING_SPACES.to_owned())
+    } else if name.ends_with('*') || name == "<default>" {
+        Err(format!("a quota has one exact name; for all others, write `default-{kind}: true`"))
+    } else {
+        Ok(name)
+    }
+}
+
+/// The commas in the subject of a certificate separate the parts of one name.
+fn resembles_list(text: &str) -> bool {
+    text.contains(',') && !text.contains('=')
 }
 
 fn choice<T: Copy>(entry: &YamlNode, key: &str, choices: [(&str, T); 2]) -> Result<Option<T>, LineMistake> {
@@ -409,16 +480,16 @@ fn choice<T: Copy>(entry: &YamlNode, key: &str, choices: [(&str, T); 2]) -> Resu
 fn each_parsed<T>(
     entry: &YamlNode,
     key: &str,
-    parse: impl Fn(&str) -> Result<T, AccessInputError>,
+    parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, LineMistake> {
     let items = entry.get(key).map(YamlNode::items).transpose()?.unwrap_or_default();
     items.iter().map(|item| parsed(item, &parse)).collect()
 }
 
-fn parsed<T>(node: &YamlNode, parse: impl Fn(&str) -> Result<T, AccessInputError>) -> Result<T, LineMistake> {
+fn parsed<T>(node: &YamlNode, parse: impl Fn(&str) -> Result<T, String>) -> Result<T, LineMistake> {
     match node.text()? {
         "" => Err(node.mistake(format!("{} has an empty name", node.key))),
-        text => parse(text).map_err(|error| node.mistake(format!("{}: {}: {}", node.key, quote(text), in_keys(error)))),
+        text => parse(text).map_err(|error| node.mistake(format!("{}: {}: {error}", node.key, quote(text)))),
     }
 }
 
@@ -426,6 +497,9 @@ fn parsed<T>(node: &YamlNode, parse: impl Fn(&str) -> Result<T, AccessInputError
 fn in_keys(error: AccessInputError) -> String {
     use AccessInputError::*;
     let text = match error {
+        Wildcard { kind: ResourceKind::Topic, .. } => {
+            "an ACL has one name, or a prefix with * at its end; write a list as [a, b] for more"
+        }
         Wildcard { .. } => {
             "an ACL has one name, or a prefix with * at its end; write a list for more, or add `pattern-type: literal`"
         }
