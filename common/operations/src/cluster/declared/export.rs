@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::access::rights::{self, ResourcePattern};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::check;
-use odradek_client::text::quote;
 use odradek_client::text::units::config_text;
 use odradek_common::ErrorCode;
 use odradek_common::config::topic_definition;
@@ -16,7 +15,7 @@ use odradek_metadata::quota_entity;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::files::{RESOURCE_KEYS, acl_pattern, acl_principal, quota_name};
+use super::files::{EXACT_NAMES, RESOURCE_KEYS, acl_pattern, acl_principal, quota_name};
 use super::state::{self, PresentTopic};
 use super::{OptionalPart, is_throttle};
 use crate::Client;
@@ -130,6 +129,9 @@ impl ExportedFile {
         for (((principal, permission, host), operations, chosen), resources) in entries {
             let mut entry = ExportedEntry::default();
             entry.set("principal", principal);
+            if acl_principal(principal).is_err() {
+                entry.set(EXACT_NAMES, true);
+            }
             if permission == AclPermission::Deny {
                 entry.set("permission", "deny");
             }
@@ -155,21 +157,19 @@ impl ExportedFile {
     }
 
     pub(super) fn add_quotas(&mut self, quotas: &ClusterQuotas) {
-        'entities: for entity in BTreeSet::from_iter(quotas.keys().map(|(entity, _)| entity)) {
+        for entity in BTreeSet::from_iter(quotas.keys().map(|(entity, _)| entity)) {
             let mut entry = ExportedEntry::default();
+            let mut is_plain = true;
             for (kind, name) in quota_entity::parts(entity) {
-                let Some(name) = name else {
+                if let Some(name) = name {
+                    is_plain &= !name.is_empty() && quota_name(kind, name).is_ok_and(|read| read == name);
+                    entry.set(kind, name);
+                } else {
                     entry.set(&format!("default-{kind}"), true);
-                    continue;
-                };
-                let is_read_back = |text: &String| quota_name(kind, text).is_ok_and(|read| read == name);
-                let Some(text) = [name.to_owned(), format!("User:{name}")].into_iter().find(is_read_back) else {
-                    let name = quote(name);
-                    self.notes
-                        .push(format!("a quota of {kind} {name} is left out, because `cluster apply` would refuse it"));
-                    continue 'entities;
-                };
-                entry.set(kind, text);
+                }
+            }
+            if !is_plain {
+                entry.set(EXACT_NAMES, true);
             }
             for key in QuotaKey::ALL {
                 if let Some(limit) = quotas.get(&(entity.clone(), key)) {
@@ -206,7 +206,7 @@ fn is_expressible(acl: &AclBinding) -> bool {
         kind => acl_pattern(kind, &acl.resource_name, Some(acl.pattern)).is_ok_and(|read| read.is_of(acl)),
     };
     is_named
-        && acl_principal(&acl.principal).is_ok_and(|read| read == *acl.principal)
+        && rights::principal(&acl.principal).is_ok_and(|read| read == *acl.principal)
         && rights::host(&acl.host).is_ok_and(|host| host == *acl.host)
         && rights::has_operation(acl.resource_kind, acl.operation)
 }

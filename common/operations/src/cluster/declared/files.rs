@@ -33,6 +33,8 @@ const ACLS_MAX: usize = 200_000;
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 const TOPIC_NAME_RULE: &str = "1 to 249 of the characters a-z, A-Z, 0-9, dot, underscore and hyphen";
 const SURROUNDING_SPACES: &str = "remove the spaces around the name";
+/// The key that turns off the checks of an entry's principal, user or client id.
+pub(super) const EXACT_NAMES: &str = "exact-names";
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 const STRIMZI_TOPIC: &str = "KafkaTopic";
 const SPEC_KEYS: [&str; 4] = ["topicName", "partitions", "replicas", "config"];
@@ -248,9 +250,15 @@ impl DeclarationReader {
     }
 
     fn add_acls(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
-        let others = ["principal", "roles", "operations", "cluster", "hosts", "permission", "pattern-type"];
+        let others =
+            ["principal", "roles", "operations", "cluster", "hosts", "permission", "pattern-type", EXACT_NAMES];
         entry.check_keys(&[&others[..], &RESOURCE_KEYS.map(|(key, _)| key)[..]].concat())?;
-        let principal = parsed(entry.require("principal")?, acl_principal)?;
+        let named = entry.require("principal")?;
+        let principal = if entry.is_on(EXACT_NAMES)? {
+            parsed(named, |text| rights::principal(text).map_err(in_keys))?
+        } else {
+            parsed(named, |text| acl_principal(text).map_err(or_exact))?
+        };
         let permission = choice(entry, "permission", [("allow", AclPermission::Allow), ("deny", AclPermission::Deny)])?;
         let hosts = match entry.get("hosts") {
             Some(hosts) if hosts.items()?.is_empty() => {
@@ -284,10 +292,15 @@ impl DeclarationReader {
     fn add_quotas(&mut self, entry: &YamlNode) -> Result<(), LineMistake> {
         let holders = [USER, CLIENT_ID, IP, "default-user", "default-client-id", "default-ip"];
         let limits = QuotaKey::ALL.map(QuotaKey::name);
-        entry.check_keys(&[&holders[..], &limits[..]].concat())?;
+        entry.check_keys(&[&holders[..], &limits[..], &[EXACT_NAMES][..]].concat())?;
+        let is_exact = entry.is_on(EXACT_NAMES)?;
         let mut parts = Vec::new();
         for kind in [USER, CLIENT_ID, IP] {
-            let name = entry.get(kind).map(|node| parsed(node, |text| quota_name(kind, text))).transpose()?;
+            let name = match entry.get(kind) {
+                Some(node) if is_exact => Some(node.text()?.to_owned()),
+                Some(node) => Some(parsed(node, |text| quota_name(kind, text).map_err(or_exact))?),
+                None => None,
+            };
             match (name, entry.is_on(&format!("default-{kind}"))?) {
                 (Some(_), true) => return Err(entry.mistake(format!("{kind} and default-{kind} exclude each other"))),
                 (None, false) => {}
@@ -461,6 +474,10 @@ pub(super) fn quota_name(kind: &str, text: &str) -> Result<String, String> {
     } else {
         Ok(name)
     }
+}
+
+fn or_exact(problem: String) -> String {
+    format!("{problem}; if this is really the name, add `{EXACT_NAMES}: true`")
 }
 
 /// The commas in the subject of a certificate separate the parts of one name.

@@ -43,6 +43,7 @@ fn names_that_cannot_be_meant_are_refused() {
         ("principal: a, groups: 'a '", "spaces"),
         ("principal: 'User: a', topics: t", "spaces"),
         ("principal: 'a*', topics: t", "no wildcard"),
+        ("principal: 'a*', topics: t", "add `exact-names: true`"),
         ("principal: 'a,b', topics: t", "or User:a,b if"),
         ("principal: 'User:a, User:b', topics: t", "each principal"),
     ] {
@@ -73,16 +74,7 @@ fn an_export_leaves_out_only_what_would_be_refused() {
         operation: Operation::Read,
         permission: AclPermission::Allow,
     };
-    // Whether each name is kept as that of a topic, and as that of a user.
-    for (name, of_topic, of_user) in [
-        ("a", true, true),
-        ("a,b", false, true),
-        ("CN=a,O=b", false, true),
-        ("User:a", false, true),
-        ("Group:a", false, true),
-        ("a*", false, false),
-        (" a", false, false),
-    ] {
+    for name in ["a", "a,b", "CN=a,O=b", "User:a", "Group:a", "a*", " a", "<default>"] {
         let acls =
             [(ResourceKind::Topic, name, "u"), (ResourceKind::Group, name, "u"), (ResourceKind::Topic, "t", name)];
         let acls = acls.map(|(kind, resource, user)| acl(kind, resource, user));
@@ -91,8 +83,8 @@ fn an_export_leaves_out_only_what_would_be_refused() {
         file.add_acls(&BTreeSet::from(acls.clone()));
         file.add_quotas(&BTreeMap::from([(quota.clone(), 1.0)]));
         let declared = read(&file.yaml().expect("serializable")).expect(name);
-        assert_eq!(acls.map(|acl| declared.acls.contains_key(&acl)), [of_topic, true, of_user], "{name}");
-        assert_eq!(declared.quotas.contains_key(&quota), of_user, "{name}");
+        assert_eq!(acls.map(|acl| declared.acls.contains_key(&acl)), [name == "a", true, true], "{name}");
+        assert!(declared.quotas.contains_key(&quota), "{name}");
         assert_eq!(declared.acls.len() + declared.quotas.len() + file.notes.len(), 4, "{name}");
     }
 }
