@@ -75,7 +75,7 @@ async fn run(context: &Context, args: DevArgs) -> Result<(), ClientError> {
     let ready = tokio::select! {
         biased;
         signal = signals.next_stop() => Ok(Some(signal)),
-        ready = wait_until_ready(context, &mut cluster, &addresses, &args.topic, declared.as_ref()) => ready.map(|()| None),
+        ready = wait_until_ready(context, &mut cluster, &addresses, &args, declared.as_ref()) => ready.map(|()| None),
     };
     let status = match (ready, args.command.is_empty()) {
         (Err(error), _) => Err(error),
@@ -131,17 +131,17 @@ async fn wait_until_ready(
     context: &Context,
     cluster: &mut DevCluster,
     addresses: &ClusterAddresses,
-    topics: &[FirstTopic],
+    args: &DevArgs,
     declared: Option<&Declarations>,
 ) -> Result<(), ClientError> {
     cluster.ready(&[]).await.map_err(failed)?;
-    let mut names = Vec::from_iter(topics.iter().map(|topic| topic.name.clone()));
+    let mut names = Vec::from_iter(args.topic.iter().map(|topic| topic.name.clone()));
     if let Some(declared) = declared {
-        Box::pin(apply::run(context, addresses, declared)).await?;
+        Box::pin(apply::run(context, args, addresses, declared)).await?;
         names.extend(declared.topics.keys().cloned());
     }
     let mut admin = Admin::new(&context.world, addresses.controllers.clone(), context.options.timeout);
-    for FirstTopic { name, partitions } in topics {
+    for FirstTopic { name, partitions } in &args.topic {
         let request = CreateTopicRequest { name: name.clone(), partitions: *partitions, ..Default::default() };
         match admin.call(name, request).await {
             Err(error) if error.kind != ErrorKind::Exists => {

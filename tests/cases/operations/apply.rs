@@ -1,12 +1,17 @@
 //! `odradek cluster apply` and `cluster export`.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use odradek_tests::cluster::{Permit, bin_dir};
+use odradek_tests::process::run;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Spec, ensure_eq};
 
 use super::backup::OperatorShell;
+use crate::protocol::transactions::LIMIT;
 
 const ORDERS: &str =
     "topics:\n- name: shop.orders\n  partitions: 2\n  replication-factor: 1\n  configs:\n    retention.ms: 7d\n";
@@ -76,4 +81,29 @@ fn files_change_a_cluster_only_when_nothing_speaks_against_it() {
         ensure_eq!(fs::read_to_string(dir.join("again"))?, fs::read_to_string(dir.join("exported"))?);
         Ok(())
     });
+}
+
+/// Runs a line of the shell in `dir`, and returns its output.
+fn typed(dir: &Path, line: &str, status: i32) -> anyhow::Result<String> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).current_dir(dir).env_clear().env("HOME", dir);
+    shell.env("PATH", format!("{}:/usr/bin:/bin", bin_dir().display()));
+    let ended = run(shell, LIMIT)?;
+    ensure!(ended.status.code() == Some(status), "{line}: {}: {}", ended.status, ended.output);
+    Ok(ended.output)
+}
+
+#[test]
+fn dev_names_the_command_that_confirms_a_risky_file() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let scratch = tempfile::tempdir()?;
+    let dir = scratch.path();
+    let start = "odradek dev --dir data --apply 'my shop.yaml' -- true";
+    let production = format!("{}{ACCESS}", ORDERS.replace("factor: 1", "factor: 3"));
+    fs::write(dir.join("my shop.yaml"), &production)?;
+    typed(dir, start, 0)?;
+    fs::write(dir.join("my shop.yaml"), production.replace("7d", "1d"))?;
+    let refusal = typed(dir, start, 1)?;
+    typed(dir, refusal.split('`').find(|part| part.starts_with("odradek dev")).context("a remedy")?, 0)?;
+    typed(dir, start, 0).map(drop)
 }

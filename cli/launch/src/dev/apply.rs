@@ -3,11 +3,13 @@
 use odradek_client::ClusterOptions;
 use odradek_client::error::ClientError;
 use odradek_client::target::{ClusterAddresses, joined};
+use odradek_common::config::is_secret_config;
 use odradek_operations::Client;
 use odradek_operations::cluster::declared::{self, ApplyMode, ApplyOptions, Declarations, OptionalPart};
 use odradek_terminal::{Context, output};
 
 use super::DevArgs;
+use super::config::has_authorizer;
 
 /// Reads the files before the cluster starts. `None` without any.
 pub fn read(args: &DevArgs) -> Result<Option<Declarations>, ClientError> {
@@ -16,14 +18,19 @@ pub fn read(args: &DevArgs) -> Result<Option<Declarations>, ClientError> {
     }
     let mut declared = Declarations::read(&args.apply).map_err(|error| error.report(output::note))?;
     declared.notes.iter().for_each(|note| output::note(note));
-    if !declared.acls.is_empty() && !args.set.iter().any(|set| set.trim().starts_with("authorizer.class.name")) {
+    if !declared.acls.is_empty() && !has_authorizer(&args.set) {
         output::note("--apply: the ACLs are skipped, because this cluster has no authorizer");
         declared.leave_out(&[OptionalPart::Acls]);
     }
     Ok(Some(declared))
 }
 
-pub async fn run(context: &Context, addresses: &ClusterAddresses, declared: &Declarations) -> Result<(), ClientError> {
+pub async fn run(
+    context: &Context,
+    args: &DevArgs,
+    addresses: &ClusterAddresses,
+    declared: &Declarations,
+) -> Result<(), ClientError> {
     // The environment may describe another cluster.
     let own = ClusterOptions { bootstrap: Some(joined(&addresses.brokers)), ..context.options.clone() };
     let client = Client::other_cluster(own).await?;
@@ -32,7 +39,20 @@ pub async fn run(context: &Context, addresses: &ClusterAddresses, declared: &Dec
     match outcome.risks() {
         None => Ok(()),
         Some(risks) => Err(ClientError::failed(format!(
-            "--apply: {risks}; start without --apply and run `odradek cluster apply --yes`, or use a new --dir"
+            "--apply: {risks}; use a new --dir, or confirm this once with `{}`",
+            confirming_command(args)
         ))),
     }
+}
+
+/// The command that applies the files to the same cluster in the same way, despite their risks.
+fn confirming_command(args: &DevArgs) -> String {
+    let dir = String::from_iter(args.dir.iter().map(|dir| format!(" --dir {}", output::quote(&dir.to_string_lossy()))));
+    let sets = String::from_iter(args.set.iter().map(|set| match set.split_once('=') {
+        Some((name, _)) if is_secret_config(name.trim()) => format!(" --set {}=SECRET", name.trim()),
+        _ => format!(" --set {}", output::quote(set)),
+    }));
+    let files = Vec::from_iter(args.apply.iter().map(|file| output::quote(&file.to_string_lossy()))).join(" ");
+    let without = if has_authorizer(&args.set) { "" } else { " --without acls" };
+    format!("odradek dev{dir}{sets} -- odradek cluster apply {files} --reduce-replicas{without} --yes")
 }

@@ -46,6 +46,16 @@ pub fn with_own_store(sets: &[String], cluster_id: &str) -> Vec<String> {
     moved.collect()
 }
 
+/// The value that counts for `name` among the `NAME=VALUE`s of the command line.
+fn value_of<'a>(sets: &'a [String], name: &str) -> Option<&'a str> {
+    let mut pairs = sets.iter().filter_map(|set| set.split_once('='));
+    pairs.rfind(|(other, _)| other.trim() == name).map(|(_, value)| value.trim())
+}
+
+pub fn has_authorizer(sets: &[String]) -> bool {
+    value_of(sets, "authorizer.class.name").is_some_and(|class| !class.is_empty())
+}
+
 /// The places of a cluster's nodes.
 pub struct ClusterLayout {
     /// Holds one directory for each node.
