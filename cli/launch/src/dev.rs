@@ -103,6 +103,9 @@ async fn run(context: &Context, args: DevArgs) -> Result<(), ClientError> {
 async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyReport), ClientError> {
     let plan = DevPlan::prepare(args.clone()).await.map_err(failed)?;
     plan.warnings.iter().for_each(|warning| output::note(&warning.to_string()));
+    if let Some(note) = config::authorizer_note(&args.set) {
+        output::note(&note);
+    }
     if plan.is_exposed {
         output::note(&format!("other machines can reach --host {}, without authentication by default", args.host));
     }

@@ -107,3 +107,15 @@ fn dev_names_the_command_that_confirms_a_risky_file() -> anyhow::Result<()> {
     typed(dir, refusal.split('`').find(|part| part.starts_with("odradek dev")).context("a remedy")?, 0)?;
     typed(dir, start, 0).map(drop)
 }
+
+#[test]
+fn dev_applies_acls_with_only_an_authorizer_set() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let scratch = tempfile::tempdir()?;
+    fs::write(scratch.path().join("shop.yaml"), format!("{ORDERS}{ACCESS}"))?;
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let line = format!("odradek dev --set {authorizer} --apply shop.yaml -- odradek cluster apply shop.yaml --check");
+    let output = typed(scratch.path(), &line, 0)?;
+    ensure!(output.contains("a super user") && output.contains("1 topic, 5 ACLs"), "{output}");
+    Ok(())
+}

@@ -13,6 +13,9 @@ const CONTROLLER_ID: i32 = 101;
 /// The origin of the derived configs, in messages.
 const SOURCE: &str = "odradek dev";
 
+/// The principal of the nodes and of all clients, unless `--set` turns on authentication.
+const ANONYMOUS: &str = "User:ANONYMOUS";
+
 /// Configs that `--set` cannot change, each with the alternative.
 const FIXED: [(&[&str], &str); 7] = [
     (&["listeners"], "use --host and --port"),
@@ -56,6 +59,27 @@ pub fn has_authorizer(sets: &[String]) -> bool {
     value_of(sets, "authorizer.class.name").is_some_and(|class| !class.is_empty())
 }
 
+/// Whether the authorizer would refuse the nodes themselves, unless they are super users.
+fn denies_by_default(sets: &[String]) -> bool {
+    let is_open = value_of(sets, "allow.everyone.if.no.acl.found").is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    has_authorizer(sets) && !is_open
+}
+
+/// Explains what an authorizer means for a cluster without authentication.
+pub fn authorizer_note(sets: &[String]) -> Option<String> {
+    if !denies_by_default(sets) || value_of(sets, "listener.security.protocol.map").is_some() {
+        return None;
+    }
+    match value_of(sets, "super.users") {
+        None => Some(format!(
+            "the nodes and all clients are {ANONYMOUS}, a super user here, so no ACL restricts them; `odradek acl check` \
+             shows what another user may do"
+        )),
+        Some(users) if users.split(';').any(|user| user.trim() == ANONYMOUS) => None,
+        Some(_) => Some(format!("the brokers connect as {ANONYMOUS}; if they are refused, add it to super.users")),
+    }
+}
+
 /// The places of a cluster's nodes.
 pub struct ClusterLayout {
     /// Holds one directory for each node.
@@ -78,6 +102,10 @@ impl ClusterLayout {
     /// Returns the properties of the controller, and those of the brokers. `sets` are the `NAME=VALUE`s of the command line.
     pub fn properties(&self, sets: &[String]) -> anyhow::Result<(Properties, Vec<Properties>)> {
         self.check(&Properties::load("", SOURCE, sets)?)?;
+        let mut of_all_nodes = self.of_all_nodes();
+        if denies_by_default(sets) {
+            of_all_nodes += &property_line("super.users", ANONYMOUS);
+        }
         let of_brokers = (1_u16..).zip(&self.brokers).map(|(id, address)| {
             let advertised = HostPort { host: self.advertised_host.clone(), port: address.port };
             let own = format!(
@@ -85,7 +113,7 @@ impl ClusterLayout {
                 property_line("log.dirs", &broker_dir(&self.root, id).to_string_lossy())
             );
             let registry = self.registries.get(usize::from(id) - 1).map(|address| property_line(REGISTRY_LISTENER, &address.to_string()));
-            Properties::load(&(own + &registry.unwrap_or_default() + &self.of_all_nodes()), SOURCE, sets)
+            Properties::load(&(own + &registry.unwrap_or_default() + &of_all_nodes), SOURCE, sets)
         });
         let own = format!(
             "process.roles=controller\nnode.id={CONTROLLER_ID}\n{}",
@@ -99,7 +127,7 @@ impl ClusterLayout {
         }
         let is_shared = |set: &&String| !OF_ONE_BROKER.contains(&set.split('=').next().unwrap_or_default().trim());
         let shared: Vec<String> = sets.iter().filter(is_shared).cloned().collect();
-        let of_controller = Properties::load(&(own + &self.of_all_nodes()), SOURCE, &shared)?;
+        let of_controller = Properties::load(&(own + &of_all_nodes), SOURCE, &shared)?;
         Ok((of_controller, of_brokers.collect::<Result<_, _>>()?))
     }
 
@@ -140,7 +168,7 @@ impl ClusterLayout {
 
 #[cfg(test)]
 mod tests {
-    use odradek_common::config::{BrokerConfig, ControllerConfig};
+    use odradek_common::config::{BrokerConfig, ControllerConfig, STANDARD_AUTHORIZER};
 
     use super::*;
 
@@ -186,6 +214,23 @@ mod tests {
         assert_eq!(ControllerConfig::from_properties(&controller)?.1, []);
         let store = BrokerConfig::from_properties(&brokers[0])?.0.remote_store();
         assert_eq!(store.map(|store| store.location.to_string()).as_deref(), Some("file:///store/dev-ID"));
+        Ok(())
+    }
+
+    #[test]
+    fn the_nodes_are_super_users_only_if_the_authorizer_would_refuse_them() -> anyhow::Result<()> {
+        for (more, expected, has_note) in [
+            ("num.partitions=1", Some(ANONYMOUS), true),
+            ("super.users=User:a", Some("User:a"), true),
+            ("super.users=User:a; User:ANONYMOUS", Some("User:a; User:ANONYMOUS"), false),
+            ("allow.everyone.if.no.acl.found=true", None, false),
+            ("authorizer.class.name=", None, false),
+        ] {
+            let sets = [format!("authorizer.class.name={STANDARD_AUTHORIZER}"), more.to_owned()];
+            let (controller, brokers) = layout(1).properties(&sets)?;
+            let users = [&controller, &brokers[0]].map(|node| node.get("super.users").map(|it| it.value.as_str()));
+            assert_eq!((users, authorizer_note(&sets).is_some()), ([expected; 2], has_note), "{more}");
+        }
         Ok(())
     }
 
