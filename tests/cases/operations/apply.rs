@@ -77,6 +77,12 @@ fn files_change_a_cluster_only_when_nothing_speaks_against_it() {
         admin.says("cluster apply exported --prune configs,acls,quotas", 0, &["agrees with the files: 2 topics, 6 ACLs"])?;
         admin.says("cluster apply carol --prune acls --yes", 0, &["applied 5 changes"])?;
         admin.says("cluster apply exported", 0, &["applied 5 changes"])?;
+        for (flags, file) in [("-o json", "chosen"), ("", "named.json")] {
+            admin.says(format!("cluster export {file} {flags}").trim_end(), 0, &[])?;
+            let json: serde_json::Value = serde_json::from_slice(&fs::read(dir.join(file))?)?;
+            ensure_eq!(json["topics"][0]["name"].as_str(), Some("hidden"));
+            admin.says(&format!("cluster apply {file} --check --prune configs,acls,quotas"), 0, &["agrees"])?;
+        }
         admin.says("cluster export again", 0, &[])?;
         ensure_eq!(fs::read_to_string(dir.join("again"))?, fs::read_to_string(dir.join("exported"))?);
         Ok(())

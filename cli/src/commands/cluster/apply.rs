@@ -100,7 +100,13 @@ pub async fn export(context: &Context, args: ExportArgs) -> Result<(), ClientErr
             _ => output::verbatim(&exported.yaml()?),
         };
     };
-    let text = exported.yaml()?;
+    let is_json =
+        context.output == OutputFormat::Json || path.extension().is_some_and(|end| end.eq_ignore_ascii_case("json"));
+    let text = if is_json {
+        serde_json::to_string_pretty(&exported).map_err(|error| ClientError::failed(error.to_string()))? + "\n"
+    } else {
+        exported.yaml()?
+    };
     let file = OpenOptions::new().write(true).create(true).truncate(true).create_new(!args.force).open(&path);
     file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => ClientError::of_path(&path, "the file exists; replace it with --force"),
