@@ -125,3 +125,14 @@ fn dev_applies_acls_with_only_an_authorizer_set() -> anyhow::Result<()> {
     ensure!(output.contains("a super user") && output.contains("1 topic, 5 ACLs"), "{output}");
     Ok(())
 }
+
+#[test]
+fn dev_refuses_a_topic_flag_that_the_file_contradicts() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let scratch = tempfile::tempdir()?;
+    fs::write(scratch.path().join("shop.yaml"), ORDERS)?;
+    let start = |count: i32| format!("odradek dev --apply shop.yaml --topic shop.orders:{count} -- true");
+    let refusal = typed(scratch.path(), &start(6), 2)?;
+    ensure!(refusal.contains("differs from the topic at shop.yaml:2"), "{refusal}");
+    typed(scratch.path(), &start(2), 0).map(drop)
+}

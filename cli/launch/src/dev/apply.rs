@@ -9,6 +9,7 @@ use odradek_operations::cluster::declared::{self, ApplyMode, ApplyOptions, Decla
 use odradek_terminal::{Context, output};
 
 use super::DevArgs;
+use super::args::FirstTopic;
 use super::config::has_authorizer;
 
 /// Reads the files before the cluster starts. `None` without any.
@@ -17,6 +18,15 @@ pub fn read(args: &DevArgs) -> Result<Option<Declarations>, ClientError> {
         return Ok(None);
     }
     let mut declared = Declarations::read(&args.apply).map_err(|error| error.report(output::note))?;
+    for FirstTopic { name, partitions } in &args.topic {
+        if let Some(count) = *partitions
+            && let Some(at) = declared.with_other_partitions(name, count)
+        {
+            return Err(ClientError::usage(format!(
+                "--topic {name}:{count} differs from the topic at {at}; remove the flag, or set that number in the file"
+            )));
+        }
+    }
     declared.notes.iter().for_each(|note| output::note(note));
     if !declared.acls.is_empty() && !has_authorizer(&args.set) {
         output::note("--apply: the ACLs are skipped, because this cluster has no authorizer");

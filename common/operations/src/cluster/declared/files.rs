@@ -75,6 +75,11 @@ impl Declarations {
         }
         reader.finish()
     }
+
+    /// The position of a topic that is declared, but not with this number of partitions.
+    pub fn with_other_partitions(&self, name: &str, partitions: i32) -> Option<&FilePosition> {
+        self.topics.get(name).filter(|topic| topic.partitions != Some(partitions)).map(|topic| &topic.at)
+    }
 }
 
 impl DeclarationReader {
