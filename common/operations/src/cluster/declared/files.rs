@@ -41,6 +41,12 @@ const SPEC_KEYS: [&str; 4] = ["topicName", "partitions", "replicas", "config"];
 /// The fields of Kubernetes' `ObjectMeta`.
 const METADATA_KEYS: &str = "name namespace labels annotations generateName uid resourceVersion generation selfLink \
     creationTimestamp deletionTimestamp deletionGracePeriodSeconds finalizers ownerReferences managedFields clusterName";
+/// The topic configs that Kafka 4.0 has removed, each with its remedy.
+const REMOVED_CONFIGS: [(&str, &str); 3] = [
+    ("message.format.version", "delete it, because all records are written in format v2"),
+    ("message.downconversion.enable", "delete it, because records are never converted to an older format"),
+    ("message.timestamp.difference.max.ms", "use message.timestamp.before.max.ms and message.timestamp.after.max.ms"),
+];
 /// The keys of an ACL's resources.
 pub(super) const RESOURCE_KEYS: [(&str, ResourceKind); 5] = [
     ("topics", ResourceKind::Topic),
@@ -382,6 +388,9 @@ fn topic_name(node: &YamlNode) -> Result<&str, LineMistake> {
 fn topic_config(node: &YamlNode) -> Result<String, LineMistake> {
     let name = node.key.as_str();
     let Some(definition) = topic_definition(name) else {
+        if let Some((_, remedy)) = REMOVED_CONFIGS.iter().find(|(removed, _)| *removed == name) {
+            return Err(node.mistake(format!("the topic config {name} was removed in Kafka 4.0; {remedy}")));
+        }
         let near = suggestion(name, topic_definitions().iter().map(|definition| definition.name));
         let hint = near.unwrap_or_else(|| "`odradek config get topic/NAME --all` lists all".to_owned());
         return Err(node.mistake(format!("unknown topic config {name}; {hint}")));

@@ -88,3 +88,11 @@ fn an_export_leaves_out_only_what_would_be_refused() {
         assert_eq!(declared.acls.len() + declared.quotas.len() + file.notes.len(), 4, "{name}");
     }
 }
+
+#[test]
+fn a_config_that_kafka_has_removed_is_refused_with_its_remedy() {
+    for (name, remedy) in REMOVED_CONFIGS {
+        let text = format!("topics: [{{name: t, partitions: 1, configs: {{{name}: 1}}}}]");
+        assert_refused(&text, &format!("a:1: the topic config {name} was removed in Kafka 4.0; {remedy}"));
+    }
+}
