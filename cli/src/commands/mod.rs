@@ -47,6 +47,7 @@ mod user;
 mod whoami;
 
 use odradek_client::error::ClientError;
+use odradek_operations::sign_in;
 pub use odradek_terminal::Context;
 
 use self::access::ClusterAccess;
@@ -67,7 +68,9 @@ pub async fn execute(Args { global, command }: Args) -> Result<(), ClientError> 
         Some(access) => access.run(&context, work).await,
         None => work.await,
     };
-    result.map_err(|error| denials::explain(&context, error, &grant, "--command-config"))
+    let Err(error) = result else { return Ok(()) };
+    let error = sign_in::explain_failure(&context, error).await;
+    Err(denials::explain(&context, error, &grant, "--command-config"))
 }
 
 async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError> {

@@ -11,7 +11,6 @@ mod template;
 use futures::future::LocalBoxFuture;
 use odradek_client::error::ClientError;
 pub use odradek_filter::HeaderNumber;
-use odradek_operations::sign_in;
 use odradek_terminal::Context;
 
 use crate::args::records::TopicCopyArgs;
@@ -21,30 +20,20 @@ type RunningCommand<'a> = LocalBoxFuture<'a, Result<(), ClientError>>;
 
 #[inline(never)]
 pub fn produce(context: &Context, command: ProduceArgs) -> RunningCommand<'_> {
-    explained(context, Box::pin(commands::produce::execute(context, command)))
+    Box::pin(commands::produce::execute(context, command))
 }
 
 #[inline(never)]
 pub fn consume(context: &Context, command: ConsumeArgs) -> RunningCommand<'_> {
-    explained(context, Box::pin(commands::consume::execute(context, command)))
+    Box::pin(commands::consume::execute(context, command))
 }
 
 #[inline(never)]
 pub fn copy(context: &Context, command: TopicCopyArgs) -> RunningCommand<'_> {
-    explained(context, Box::pin(commands::copy::run(context, command)))
+    Box::pin(commands::copy::run(context, command))
 }
 
 #[inline(never)]
 pub fn perf(context: &Context, command: PerfCommand) -> RunningCommand<'_> {
-    explained(context, Box::pin(commands::perf::execute(context, command)))
-}
-
-/// These commands may outlast the token of a stored login.
-fn explained<'a>(context: &'a Context, command: RunningCommand<'a>) -> RunningCommand<'a> {
-    Box::pin(async move {
-        match command.await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(sign_in::explain_failure(context, error).await),
-        }
-    })
+    Box::pin(commands::perf::execute(context, command))
 }
