@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use odradek_client::error::ClientError;
+use odradek_client::text::some_of;
 use odradek_client::text::units::config_text;
 use odradek_operations::Client;
 use odradek_operations::cluster::backup::diff::{ItemChange, ItemKind};
@@ -49,9 +50,8 @@ pub async fn execute(context: &Context, args: ApplyArgs) -> Result<(), ClientErr
         let counts = [(declared.topics.len(), "topic"), (declared.acls.len(), "ACL"), (declared.quotas.len(), "quota")];
         let counts = counts.map(|(count, noun)| counted(count, noun)).join(", ");
         let table = table(&outcome.changes, context.output);
-        let lost = outcome.loss.iter().flat_map(|loss| question::lost_records(loss, "deletes up to"));
-        let page = Page::from(table.if_empty(format!("the cluster agrees with the files: {counts}"))).lines(lost);
-        page.lines(summary(&outcome, mode))
+        let page = Page::from(table.if_empty(format!("the cluster agrees with the files: {counts}")));
+        page.lines(lost_records(&outcome)).lines(summary(&outcome, mode))
     })?;
     match outcome.risks() {
         _ if args.check && !same => Err(output::reported()),
@@ -60,6 +60,16 @@ pub async fn execute(context: &Context, args: ApplyArgs) -> Result<(), ClientErr
         }
         _ => Ok(()),
     }
+}
+
+fn lost_records(outcome: &ApplyOutcome) -> Vec<String> {
+    let Some(loss) = &outcome.loss else { return Vec::new() };
+    if outcome.uncounted.is_empty() {
+        return question::lost_records(loss, "deletes up to");
+    }
+    let mut lines = if loss.is_nothing() { Vec::new() } else { question::lost_records(loss, "deletes up to") };
+    lines.push(format!("The changes of {} may delete records that are not counted here.", some_of(&outcome.uncounted)));
+    lines
 }
 
 fn summary(outcome: &ApplyOutcome, mode: ApplyMode) -> Option<String> {

@@ -15,7 +15,7 @@ mod tests;
 mod writes;
 mod yaml;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -118,6 +118,9 @@ pub struct ApplyOutcome {
     pub changes: Vec<PlannedChange>,
     /// The records that shorter retentions would delete now. Only in a preview.
     pub loss: Option<RecordLoss>,
+    /// The topics that may lose records which `loss` does not count, for example by compaction.
+    #[serde(skip)]
+    pub uncounted: BTreeSet<String>,
     pub notes: Vec<String>,
 }
 
@@ -160,7 +163,7 @@ pub async fn apply(
         let mut brokers = client.within(PREVIEW_TIMEOUT).brokers().await?;
         loss = brokers.relayed(async |relay| RecordLoss::read(relay, &plan.shortened).await).await.ok();
     }
-    Ok(ApplyOutcome { applied, changes: plan.changes, loss, notes })
+    Ok(ApplyOutcome { applied, changes: plan.changes, loss, uncounted: plan.uncounted, notes })
 }
 
 impl ApplyOutcome {

@@ -22,6 +22,8 @@ const POLICY: &str = "cleanup.policy";
 const RETENTION: [&str; 2] = ["retention.bytes", "retention.ms"];
 /// A lower value lets compaction remove records sooner.
 const COMPACTION: [&str; 3] = ["delete.retention.ms", "max.compaction.lag.ms", "min.compaction.lag.ms"];
+/// The only risk whose records a preview can count.
+const SHORTENS: &str = "deletes older records";
 
 #[derive(Default)]
 pub struct ApplyPlan {
@@ -37,6 +39,8 @@ pub struct ApplyPlan {
     pub removed_acls: BTreeSet<AclBinding>,
     /// The topics that will keep less than before.
     pub shortened: BTreeMap<String, KeptRecords>,
+    /// The topics that may lose records which the preview of `shortened` does not count.
+    pub uncounted: BTreeSet<String>,
 }
 
 impl ApplyPlan {
@@ -137,18 +141,31 @@ impl ApplyPlan {
             }
         }
         for (config, value) in &edits {
-            let risk = if unknown.contains(config) {
-                Some("may delete records, because the brokers' default cannot be read")
+            let risks = if unknown.contains(config) {
+                vec!["may delete records, because the brokers' default cannot be read"]
             } else {
-                risk_of(config, &topic.effective, &after)
+                risks_of(config, &topic.effective, &after)
             };
-            self.add_field(ItemKind::Topic, name, config, [*value, topic.own.get(*config)], risk);
+            if risks.iter().any(|risk| *risk != SHORTENS) {
+                self.uncounted.insert(name.to_owned());
+            }
+            self.add_field(ItemKind::Topic, name, config, [*value, topic.own.get(*config)], risks.first().copied());
         }
-        if KeptRecords::of(&after).is_less_than(KeptRecords::of(&topic.effective)) {
-            self.shortened.insert(name.to_owned(), KeptRecords::of(&after));
-        }
+        self.shorten(name, &topic.effective, &after);
         let changes = edits.into_iter().map(|(config, value)| set_or_delete(config, value.cloned()));
         self.configs.push((name.to_owned(), changes.collect()));
+    }
+
+    fn shorten(&mut self, name: &str, before: &ConfigValues, after: &ConfigValues) {
+        let kept = KeptRecords::of(after);
+        if !kept.is_less_than(KeptRecords::of(before)) {
+            return;
+        }
+        self.shortened.insert(name.to_owned(), kept);
+        // Brokers report only the size of their local logs.
+        if is_on(after, TIERED) && kept.bytes.is_some() {
+            self.uncounted.insert(name.to_owned());
+        }
     }
 
     fn limit(&mut self, declared: &Declarations, present: &ClusterQuotas, prunes: bool) {
@@ -209,21 +226,21 @@ pub fn is_guarded(config: &str) -> bool {
     [POLICY, TIERED, UNCLEAN].contains(&config) || RETENTION.contains(&config) || COMPACTION.contains(&config)
 }
 
-/// The risk of changing one config. `before` and `after` have all effective values that are guarded.
-fn risk_of(config: &str, before: &ConfigValues, after: &ConfigValues) -> Option<&'static str> {
+/// The risks of changing one config. `before` and `after` have all effective values that are guarded.
+fn risks_of(config: &str, before: &ConfigValues, after: &ConfigValues) -> Vec<&'static str> {
     // A negative limit is none.
     let limit = |values: &ConfigValues| values.get(config).and_then(|it| it.parse::<u64>().ok()).unwrap_or(u64::MAX);
     let is_lower = limit(after) < limit(before);
     let gains = |policy| config == POLICY && has_policy(after, policy) && !has_policy(before, policy);
     let keeps_less = KeptRecords::of(after).is_less_than(KeptRecords::of(before));
     let risks = [
-        (keeps_less && (gains("delete") || RETENTION.contains(&config) && is_lower), "deletes older records"),
+        (keeps_less && (gains("delete") || RETENTION.contains(&config) && is_lower), SHORTENS),
         (gains("compact"), "deletes all records of a key but the last"),
         (COMPACTION.contains(&config) && is_lower && has_policy(after, "compact"), "compacts records away sooner"),
         (config == TIERED && is_on(before, TIERED) && !is_on(after, TIERED), "deletes the records in the object store"),
         (config == UNCLEAN && is_on(after, UNCLEAN) && !is_on(before, UNCLEAN), "lets elections lose records"),
     ];
-    risks.into_iter().find_map(|(applies, risk)| applies.then_some(risk))
+    risks.into_iter().filter_map(|(applies, risk)| applies.then_some(risk)).collect()
 }
 
 /// One spelling for equal values. A broker may report `1.0` for `1`, and `true` for `TRUE`.

@@ -197,10 +197,7 @@ fn every_change_that_can_lose_records_has_a_risk() {
         ("remote.storage.enable=true", "", "remote.storage.enable!"),
         ("", "unclean.leader.election.enable: true", "unclean.leader.election.enable!"),
     ] {
-        let declared =
-            read(&[&format!("topics: [{{name: t, partitions: 2, configs: {{{configs}}}}}]")]).expect(configs);
-        let plan = ApplyPlan::new(&declared, &cluster_with(own), &options(&[PrunedPart::Configs]));
-        assert_eq!(changes(&plan), expected, "from {own} to {configs}");
+        assert_eq!(changes(&configured(configs, &cluster_with(own))), expected, "from {own} to {configs}");
     }
     let declared = read(&["topics: [{name: t, partitions: 2}]"]).expect("valid");
     let hidden = PresentState { defaults: None, ..cluster_with("retention.ms=1000") };
@@ -240,6 +237,25 @@ fn acls_are_pruned_only_with_all_files() {
     assert_eq!(pruned.mistakes.len(), 0);
     for files in [&["topics: []"][..], &[own, ""], &[own, "kind: KafkaUser"]] {
         assert_eq!(plan(files).mistakes.len(), 1, "{files:?}");
+    }
+}
+
+/// The plan for these configs of topic `t`, with all others pruned.
+fn configured(configs: &str, present: &PresentState) -> ApplyPlan {
+    let declared = read(&[&format!("topics: [{{name: t, partitions: 2, configs: {{{configs}}}}}]")]).expect(configs);
+    ApplyPlan::new(&declared, present, &options(&[PrunedPart::Configs]))
+}
+
+#[test]
+fn only_the_loss_by_retention_is_counted() {
+    for (own, configs, is_uncounted) in [
+        ("", "retention.ms: 1d", false),
+        ("", "retention.ms: 1d, cleanup.policy: [compact, delete]", true),
+        ("remote.storage.enable=true", "retention.ms: 1d", true),
+        ("remote.storage.enable=true", "remote.storage.enable: true, retention.bytes: 1GiB", true),
+    ] {
+        let plan = configured(configs, &cluster_with(own));
+        assert_eq!((plan.shortened.len(), plan.uncounted.contains("t")), (1, is_uncounted), "from {own} to {configs}");
     }
 }
 
