@@ -1,11 +1,15 @@
 //! The value that a config takes when its owner's own value is removed. Only a broker knows it, because it may be in the broker's file.
 
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
 use odradek_client::error::ClientError;
 use odradek_client::relay::Relay;
+use odradek_common::BrokerId;
 use odradek_common::config::{broker_synonym, dynamic_definition, topic_definition, unit_synonyms};
 use odradek_proto::admin::{ConfigResourceType, ConfigSource, ConfigSynonym, EffectiveConfig};
 
-use crate::cluster::BrokerClient;
+use crate::cluster::{BrokerClient, Image};
 
 /// The value that applies if the stronger sources hold none.
 #[derive(Debug, PartialEq)]
@@ -33,6 +37,23 @@ impl BrokerConfigs {
             Err(error) if error.lacks_permission() => Ok(None),
             found => found.map(Some),
         }
+    }
+
+    /// The configs of each broker, whose files may differ. `None` stands for one that is down or refuses.
+    pub(crate) async fn of_each(relay: &Relay) -> Vec<Option<Self>> {
+        let image = relay.image();
+        let mut all = Vec::new();
+        let mut reads = Vec::new();
+        for id in known_brokers(&image) {
+            if image.is_alive(id) {
+                reads.push(Self::read(relay, Some(id.0)));
+            } else {
+                all.push(None);
+            }
+        }
+        let found = join_all(reads).await;
+        all.extend(found.into_iter().map(Result::ok));
+        all
     }
 
     /// Reads one broker, or any for `None`.
@@ -68,6 +89,12 @@ impl BrokerConfigs {
             },
         }
     }
+}
+
+/// All brokers, including those that are down. Before Kafka 4.0, only their replicas reveal those.
+pub(crate) fn known_brokers(image: &Image) -> BTreeSet<BrokerId> {
+    let holders = image.partitions().flat_map(|(_, _, partition)| partition.replicas.iter().copied());
+    image.brokers().map(|broker| broker.id).chain(holders).collect()
 }
 
 fn in_unit_of(name: &str, found: &ConfigSynonym) -> Option<String> {

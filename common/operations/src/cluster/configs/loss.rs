@@ -2,7 +2,7 @@
 //!
 //! A broker's config reaches the topics that inherit it. As every preview of a loss, this one marks what it cannot read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::relay::Relay;
 use odradek_common::BrokerId;
@@ -52,7 +52,7 @@ pub struct ConfigLoss {
     pub purged: Vec<String>,
     /// The partitions without a leader that get an unclean election.
     pub unclean_partitions: usize,
-    /// A default or a topic cannot be read, so the loss may be larger.
+    /// A default or a topic cannot be read, or the defaults of the brokers differ, so the loss may be larger.
     pub is_partial: bool,
     #[serde(skip)]
     pub reached: Vec<ReachedTopic>,
@@ -140,9 +140,12 @@ impl ConfigLoss {
         if changes.is_empty() {
             return;
         }
-        let mut defaults = None;
+        let mut defaults = Vec::new();
         if changes.iter().any(|(_, change)| change.operation() == ConfigOperation::Delete) {
-            defaults = BrokerConfigs::read(relay, edits.broker()).await.ok();
+            defaults = match edits.broker() {
+                Some(id) => vec![BrokerConfigs::read(relay, Some(id)).await.ok()],
+                None => BrokerConfigs::of_each(relay).await,
+            };
         }
         let topics = Vec::from_iter(edits.topics(relay).into_iter().map(|name| (ConfigResourceType::Topic, name)));
         for chunk in topics.chunks(RESOURCES_AT_ONCE) {
@@ -153,7 +156,7 @@ impl ConfigLoss {
             };
             self.is_partial |= response.is_none();
             for result in response.into_iter().flat_map(|response| response.results) {
-                self.add_reached(result, edits, &changes, defaults.as_ref());
+                self.add_reached(result, edits, &changes, &defaults);
             }
         }
     }
@@ -163,7 +166,7 @@ impl ConfigLoss {
         result: DescribeConfigsResult,
         edits: ConfigEdits<'_>,
         changes: &[(&str, &ConfigChange)],
-        defaults: Option<&BrokerConfigs>,
+        defaults: &[Option<BrokerConfigs>],
     ) {
         if result.error_code != 0 {
             self.is_partial = true;
@@ -185,7 +188,12 @@ impl ConfigLoss {
             let present = before.get(*name).map_or("", String::as_str);
             let value = match change.operation() {
                 ConfigOperation::Delete if source != edits.source() as i8 => Some(present.to_owned()),
-                ConfigOperation::Delete => defaults.and_then(|known| known.below(edits.source(), &change.name).value),
+                ConfigOperation::Delete => {
+                    let values = defaults.iter().flatten().map(|known| known.below(edits.source(), &change.name).value);
+                    let mut values = BTreeSet::from_iter(values);
+                    self.is_partial |= values.len() > 1;
+                    values.pop_first().flatten()
+                }
                 ConfigOperation::Set => Some(change.value().to_owned()),
                 // Kafka edits the built-in list for an owner without a value.
                 _ if source != edits.source() as i8 => {

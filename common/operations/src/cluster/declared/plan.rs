@@ -14,6 +14,7 @@ use super::state::{PresentState, PresentTopic};
 use super::{ApplyOptions, Declarations, DeclaredTopic, PlannedChange, PrunedPart, is_throttle};
 use crate::cluster::backup::diff::{self, ItemChange, ItemDifference, ItemKind};
 use crate::cluster::configs::changes::set_or_delete;
+use crate::cluster::configs::inherited::BrokerConfigs;
 use crate::cluster::configs::loss::{ConfigValues, TIERED, UNCLEAN, has_policy, is_on};
 use crate::cluster::quotas::{ClusterQuotas, QuotaChanges};
 use crate::cluster::record_loss::KeptRecords;
@@ -130,28 +131,21 @@ impl ApplyPlan {
         if edits.is_empty() {
             return;
         }
-        let mut after = topic.effective.clone();
-        let mut unknown = BTreeSet::new();
-        for (config, value) in edits.iter().filter(|(config, _)| is_guarded(config)) {
-            let inherited = || of.defaults.as_ref()?.below(ConfigSource::DynamicTopicConfig, config).value;
-            if let Some(value) = value.cloned().or_else(inherited) {
-                after.insert((*config).clone(), value);
-            } else {
-                unknown.insert(*config);
-            }
-        }
+        let views = broker_views(topic, &edits, &of.defaults);
         for (config, value) in &edits {
-            let risks = if unknown.contains(config) {
-                vec!["may delete records, because the brokers' default cannot be read"]
+            let risks = if is_guarded(config) && views.iter().any(|(_, after)| !after.contains_key(*config)) {
+                vec!["may delete records, because the default of a broker cannot be read"]
             } else {
-                risks_of(config, &topic.effective, &after)
+                Vec::from_iter(views.iter().flat_map(|(before, after)| risks_of(config, before, after)))
             };
             if risks.iter().any(|risk| *risk != SHORTENS) {
                 self.uncounted.insert(name.to_owned());
             }
             self.add_field(ItemKind::Topic, name, config, [*value, topic.own.get(*config)], risks.first().copied());
         }
-        self.shorten(name, &topic.effective, &after);
+        for (before, after) in &views {
+            self.shorten(name, before, after);
+        }
         let changes = edits.into_iter().map(|(config, value)| set_or_delete(config, value.cloned()));
         self.configs.push((name.to_owned(), changes.collect()));
     }
@@ -161,7 +155,9 @@ impl ApplyPlan {
         if !kept.is_less_than(KeptRecords::of(before)) {
             return;
         }
-        self.shortened.insert(name.to_owned(), kept);
+        let least = self.shortened.entry(name.to_owned()).or_default();
+        least.ms = least.ms.into_iter().chain(kept.ms).min();
+        least.bytes = least.bytes.into_iter().chain(kept.bytes).min();
         // Brokers report only the size of their local logs.
         if is_on(after, TIERED) && kept.bytes.is_some() {
             self.uncounted.insert(name.to_owned());
@@ -224,6 +220,34 @@ impl ApplyPlan {
 /// Whether some value of this config of a topic makes it lose records.
 pub fn is_guarded(config: &str) -> bool {
     [POLICY, TIERED, UNCLEAN].contains(&config) || RETENTION.contains(&config) || COMPACTION.contains(&config)
+}
+
+/// The guarded values of a topic before and after its edits, on each broker. A pruned config whose default is unknown has no value.
+fn broker_views(
+    topic: &PresentTopic,
+    edits: &BTreeMap<&String, Option<&String>>,
+    defaults: &[BrokerConfigs],
+) -> Vec<(ConfigValues, ConfigValues)> {
+    let brokers = if defaults.is_empty() { vec![None] } else { Vec::from_iter(defaults.iter().map(Some)) };
+    let mut views = Vec::new();
+    for broker in brokers {
+        let inherited = |config: &str| broker?.below(ConfigSource::DynamicTopicConfig, config).value;
+        let mut before = topic.effective.clone();
+        for (config, value) in before.iter_mut().filter(|(config, _)| !topic.own.contains_key(*config)) {
+            if let Some(default) = inherited(config) {
+                *value = default;
+            }
+        }
+        let mut after = before.clone();
+        for (config, value) in edits.iter().filter(|(config, _)| is_guarded(config)) {
+            match value.cloned().or_else(|| inherited(config)) {
+                Some(value) => after.insert((*config).clone(), value),
+                None => after.remove(*config),
+            };
+        }
+        views.push((before, after));
+    }
+    views
 }
 
 /// The risks of changing one config. `before` and `after` have all effective values that are guarded.

@@ -31,8 +31,8 @@ pub struct PresentState {
     /// `None` if the files have none, or if they cannot be read.
     pub acls: Option<BTreeSet<AclBinding>>,
     pub quotas: Option<ClusterQuotas>,
-    /// Only if a pruned config needs them, and the caller may read them.
-    pub defaults: Option<BrokerConfigs>,
+    /// Those of each broker. Empty unless a pruned config needs them, and all of them can be read.
+    pub defaults: Vec<BrokerConfigs>,
 }
 
 #[derive(Default)]
@@ -72,7 +72,8 @@ impl PresentState {
             topic.own.keys().any(|config| is_guarded(config) && !declared.topics[name].configs.contains_key(config))
         };
         if prunes && state.topics.iter().any(loses_guarded) {
-            state.defaults = BrokerConfigs::if_allowed(brokers).await?;
+            let each = brokers.relayed(async |relay| BrokerConfigs::of_each(relay).await).await?;
+            state.defaults = each.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
         }
         if let Some(at) = declared.acls.values().min_by_key(|at| (&at.file, at.line)) {
             match acls::list(brokers).await {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::security::{AclPermission, Operation, PatternKind, QuotaName, ResourceKind};
+use odradek_proto::admin::{ConfigSource, ConfigSynonym, EffectiveConfig};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -51,7 +52,7 @@ fn cluster_with(own: &str) -> PresentState {
     let inherited = "cleanup.policy=delete retention.ms=604800000 retention.bytes=-1 delete.retention.ms=86400000";
     let effective = pairs(&format!("{inherited} {own}"));
     let topic = PresentTopic { replicas: [(0, 2), (1, 2)].into(), own: pairs(own), effective };
-    let defaults = Some(BrokerConfigs(Vec::new()));
+    let defaults = vec![BrokerConfigs(Vec::new())];
     PresentState { brokers: 3, topics: [("t".to_owned(), topic)].into(), defaults, ..Default::default() }
 }
 
@@ -200,7 +201,7 @@ fn every_change_that_can_lose_records_has_a_risk() {
         assert_eq!(changes(&configured(configs, &cluster_with(own))), expected, "from {own} to {configs}");
     }
     let declared = read(&["topics: [{name: t, partitions: 2}]"]).expect("valid");
-    let hidden = PresentState { defaults: None, ..cluster_with("retention.ms=1000") };
+    let hidden = PresentState { defaults: Vec::new(), ..cluster_with("retention.ms=1000") };
     assert_eq!(changes(&ApplyPlan::new(&declared, &hidden, &options(&[PrunedPart::Configs]))), "retention.ms!");
     assert_eq!(changes(&ApplyPlan::new(&declared, &hidden, &options(&[]))), "");
 }
@@ -256,6 +257,25 @@ fn only_the_loss_by_retention_is_counted() {
     ] {
         let plan = configured(configs, &cluster_with(own));
         assert_eq!((plan.shortened.len(), plan.uncounted.contains("t")), (1, is_uncounted), "from {own} to {configs}");
+    }
+}
+
+#[test]
+fn the_strictest_default_of_all_brokers_decides() {
+    let broker = |retention_ms: &str| {
+        let name = "log.retention.ms".to_owned();
+        let source = ConfigSource::StaticBrokerConfig.into();
+        let synonyms = vec![ConfigSynonym { name: name.clone(), value: Some(retention_ms.to_owned()), source }];
+        BrokerConfigs(vec![EffectiveConfig { name, synonyms, ..Default::default() }])
+    };
+    for (own, defaults, expected, kept_ms) in [
+        ("retention.ms=5000", ["-1", "9000", "5000"], "retention.ms", None),
+        ("retention.ms=5000", ["-1", "1000", "2000"], "retention.ms!", Some(1000)),
+        ("cleanup.policy=compact", ["-1", "-1", "1000"], "cleanup.policy!", Some(1000)),
+    ] {
+        let plan = configured("", &PresentState { defaults: defaults.map(broker).into(), ..cluster_with(own) });
+        let found = plan.shortened.get("t").and_then(|kept| kept.ms);
+        assert_eq!((changes(&plan).as_str(), found), (expected, kept_ms), "{own} with {defaults:?}");
     }
 }
 
