@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::relay::Relay;
 use odradek_common::BrokerId;
-use odradek_common::config::{broker_synonym, dynamic_definition, topic_definition};
+use odradek_common::config::{ConfigType, broker_synonym, dynamic_definition, topic_definition};
 use odradek_proto::admin::{
     self as proto, ConfigChange, ConfigOperation, ConfigResourceType, ConfigSource, DeletedTopic,
 };
@@ -201,8 +201,8 @@ impl ConfigLoss {
                 }
                 _ => Some(edited(present, change)),
             };
-            self.is_partial |= value.is_none();
-            after.extend(value.map(|value| ((*name).to_owned(), value)));
+            self.is_partial |= value.as_ref().is_none_or(|value| is_unreadable(name, value));
+            after.extend(value.map(|value| ((*name).to_owned(), as_read(name, &value))));
         }
         if is_reached {
             self.reached.push(ReachedTopic { name: result.resource_name.into(), before, after });
@@ -287,6 +287,17 @@ fn edited(list: &str, change: &ConfigChange) -> String {
     items.join(",")
 }
 
+/// The value of a topic's config as a broker reads it, such as `0` for `-0`.
+pub(crate) fn as_read(name: &str, value: &str) -> String {
+    topic_definition(name).map_or_else(|| value.to_owned(), |definition| definition.printed(value))
+}
+
+/// Whether a topic's config has a number whose effect is unknown. Apache Kafka also accepts the digits of other scripts.
+pub(crate) fn is_unreadable(name: &str, value: &str) -> bool {
+    topic_definition(name).is_some_and(|definition| definition.kind == ConfigType::Long)
+        && value.trim().parse::<i64>().is_err()
+}
+
 pub fn has_policy(values: &ConfigValues, policy: &str) -> bool {
     values.get("cleanup.policy").is_some_and(|list| list.split(',').any(|item| item.trim() == policy))
 }
@@ -298,6 +309,18 @@ pub(crate) fn is_on(values: &ConfigValues, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limit_is_read_as_a_broker_reads_it() {
+        for (value, kept_ms, expected) in
+            [("-0", Some(0), false), (" +05", Some(5), false), ("-1", None, false), ("\u{660}", None, true)]
+        {
+            let values = [("cleanup.policy", "delete"), ("retention.ms", value)];
+            let values = ConfigValues::from(values.map(|(name, value)| (name.to_owned(), as_read(name, value))));
+            let found = (KeptRecords::of(&values).ms, is_unreadable("retention.ms", value));
+            assert_eq!(found, (kept_ms, expected), "{value}");
+        }
+    }
 
     #[test]
     fn only_a_lower_limit_of_a_deleting_policy_keeps_less() {

@@ -15,7 +15,7 @@ use super::{ApplyOptions, Declarations, DeclaredTopic, PlannedChange, PrunedPart
 use crate::cluster::backup::diff::{self, ItemChange, ItemDifference, ItemKind};
 use crate::cluster::configs::changes::set_or_delete;
 use crate::cluster::configs::inherited::BrokerConfigs;
-use crate::cluster::configs::loss::{ConfigValues, TIERED, UNCLEAN, has_policy, is_on};
+use crate::cluster::configs::loss::{ConfigValues, TIERED, UNCLEAN, as_read, has_policy, is_on, is_unreadable};
 use crate::cluster::quotas::{ClusterQuotas, QuotaChanges};
 use crate::cluster::record_loss::KeptRecords;
 
@@ -245,6 +245,9 @@ fn broker_views(
                 None => after.remove(*config),
             };
         }
+        for (config, value) in before.iter_mut().chain(&mut after) {
+            *value = as_read(config, value);
+        }
         views.push((before, after));
     }
     views
@@ -252,12 +255,15 @@ fn broker_views(
 
 /// The risks of changing one config. `before` and `after` have all effective values that are guarded.
 fn risks_of(config: &str, before: &ConfigValues, after: &ConfigValues) -> Vec<&'static str> {
-    // A negative limit is none.
+    // A negative limit is none. `as_read` has turned -0 into 0.
     let limit = |values: &ConfigValues| values.get(config).and_then(|it| it.parse::<u64>().ok()).unwrap_or(u64::MAX);
     let is_lower = limit(after) < limit(before);
     let gains = |policy| config == POLICY && has_policy(after, policy) && !has_policy(before, policy);
     let keeps_less = KeptRecords::of(after).is_less_than(KeptRecords::of(before));
+    let is_unknown =
+        [before, after].iter().any(|values| values.get(config).is_some_and(|value| is_unreadable(config, value)));
     let risks = [
+        (is_unknown, "may delete records, because a limit is not a number"),
         (keeps_less && (gains("delete") || RETENTION.contains(&config) && is_lower), SHORTENS),
         (gains("compact"), "deletes all records of a key but the last"),
         (COMPACTION.contains(&config) && is_lower && has_policy(after, "compact"), "compacts records away sooner"),
