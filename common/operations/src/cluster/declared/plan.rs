@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::error::ClientError;
 use odradek_common::config::{ConfigType, topic_definition};
-use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
+use odradek_common::security::{AclBinding, AclPermission, QuotaEntity, QuotaKey};
 use odradek_proto::admin::{ConfigChange, ConfigSource, CreateTopicRequest};
 
 use super::state::{PresentState, PresentTopic};
@@ -169,10 +169,12 @@ impl ApplyPlan {
         if prunes {
             all.extend(present.keys());
         }
+        let entities = BTreeSet::from_iter(declared.quotas.keys().map(|(entity, _)| entity));
         for quota @ (entity, key) in all {
             let limits = [declared.quotas.get(quota).map(|(limit, _)| *limit), present.get(quota).copied()];
             if limits[0] != limits[1] {
-                self.add_field(ItemKind::Quota, &diff::name_of_entity(entity), key.name(), limits, None);
+                let risk = (!entities.contains(entity)).then_some("prunes an entity that no file names");
+                self.add_field(ItemKind::Quota, &diff::name_of_entity(entity), key.name(), limits, risk);
                 self.quotas.entry(entity.clone()).or_default().push((*key, limits[0]));
             }
         }
@@ -188,8 +190,12 @@ impl ApplyPlan {
         }
         let principals = BTreeSet::from_iter(declared.acls.keys().map(|acl| &acl.principal));
         for acl in present.iter().filter(|acl| !declared.acls.contains_key(*acl)) {
-            // The file of another team may have been forgotten.
-            let risk = (!principals.contains(&acl.principal)).then_some("prunes a principal that no file names");
+            let risk = if acl.permission == AclPermission::Deny {
+                Some("prunes a denial, which can grant access")
+            } else {
+                // The file of another team may have been forgotten.
+                (!principals.contains(&acl.principal)).then_some("prunes a principal that no file names")
+            };
             self.add_item(ItemKind::Acl, diff::name_of_acl(acl), ItemChange::OnlyInCluster, risk);
             self.removed_acls.insert(acl.clone());
         }

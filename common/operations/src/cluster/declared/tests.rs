@@ -283,6 +283,20 @@ fn the_strictest_default_of_all_brokers_decides() {
     }
 }
 
+#[test]
+fn pruning_a_denial_or_the_quota_of_an_unnamed_entity_has_a_risk() {
+    let own = "acls: [{principal: alice, operations: read, topics: a}]\nquotas: [{user: alice, request_percentage: 5}]";
+    let others = "acls: [{principal: alice, permission: deny, operations: read, topics: b}]\n\
+                  quotas: [{user: alice, producer_byte_rate: 5}, {user: bob, consumer_byte_rate: 5}]";
+    let all = read(&[own, others]).expect("valid");
+    let acls = Some(all.acls.into_keys().collect());
+    let quotas = Some(all.quotas.into_iter().map(|(key, (limit, _))| (key, limit)).collect());
+    let present = PresentState { acls, quotas, ..Default::default() };
+    let plan =
+        ApplyPlan::new(&read(&[own]).expect("valid"), &present, &options(&[PrunedPart::Acls, PrunedPart::Quotas]));
+    assert_eq!(changes(&plan), "producer_byte_rate, consumer_byte_rate!, DENY User:alice READ on TOPIC LITERAL b!");
+}
+
 fn awkward_name() -> impl Strategy<Value = String> {
     let words =
         vec!["no", "null", "~", "007", "1e3", "*", "a*", "a,b", "<<", "- a", "a: b", "#", " a ", "User:a", "a\nb"];
