@@ -1,13 +1,15 @@
 //! Topics, ACLs and quotas that are declared in files: `odradek cluster apply` and `cluster export`.
 //!
 //! `files` reads the [`Declarations`] from the tree of `yaml`. `state` reads their counterparts in the cluster, `plan` compares both
-//! without I/O, and `writes` has the cluster validate that plan and then carries it out. `export` is the opposite of `files`.
+//! without I/O, and `writes` has the cluster validate that plan and then carries it out. `lockout` protects the caller's own
+//! permissions. `export` is the opposite of `files`.
 //!
 //! Unlike a backup, the files cover only a part of the cluster, and their owner may have permissions on that part only. So all
 //! of this works in Kafka's protocol. Nothing here deletes a topic.
 
 mod export;
 mod files;
+mod lockout;
 mod plan;
 mod state;
 #[cfg(test)]
@@ -145,7 +147,7 @@ pub async fn apply(
     let notes = Vec::from_iter(acls::dormant_groups_warning(&mut brokers, declared.acls.keys()).await);
     let mut writer = PlanWriter { client, admin: client.admin()?, brokers, declared, refusals: mistakes };
     if options.mode != ApplyMode::Compare {
-        writer.validate(&mut plan).await?;
+        writer.validate(&mut plan, &present, &options.prune).await?;
     }
     if !writer.refusals.is_empty() {
         return Err(ApplyError::Mistakes(writer.refusals));

@@ -78,7 +78,10 @@ impl PresentState {
         if let Some(at) = declared.acls.values().min_by_key(|at| (&at.file, at.line)) {
             match acls::list(brokers).await {
                 Ok(acls) => state.acls = Some(acls),
-                Err(error) if error.lacks_permission() => mistakes.push(at.locate(error)),
+                Err(error) if error.lacks_permission() => {
+                    let remedy = "if an ACL denies this, no grant helps until `odradek acl revoke` removes that ACL";
+                    mistakes.push(at.locate(error.with_remedy(remedy)));
+                }
                 Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => {
                     mistakes.push(at.locate(error.with_remedy("`--without acls` leaves them out")));
                 }
@@ -128,6 +131,21 @@ impl PresentState {
         }
         Ok(())
     }
+}
+
+/// The permissions without which the caller could not apply files with ACLs again, or undo them.
+pub fn needed_rights(declared: &Declarations, prune: &[PrunedPart]) -> Vec<AccessRight> {
+    let mut rights = vec![acls::on_cluster(Operation::Alter), acls::on_cluster(Operation::Describe)];
+    if !declared.quotas.is_empty() {
+        rights.push(acls::on_cluster(Operation::DescribeConfigs));
+    }
+    for (name, topic) in &declared.topics {
+        rights.push(on_topic(name, Operation::Describe));
+        if prune.contains(&PrunedPart::Configs) || !topic.configs.is_empty() {
+            rights.push(on_topic(name, Operation::DescribeConfigs));
+        }
+    }
+    rights
 }
 
 impl PresentTopic {

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::security::{AclPermission, Operation, PatternKind, QuotaName, ResourceKind};
+use odradek_common::security::{AclPermission, Identity, Operation, PatternKind, QuotaName, ResourceKind};
+use odradek_metadata::acls::AclPolicy;
 use odradek_proto::admin::{ConfigSource, ConfigSynonym, EffectiveConfig};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::files::DeclarationReader;
-use super::state::PresentTopic;
+use super::lockout::OwnAccess;
+use super::state::{PresentTopic, needed_rights};
 use super::*;
 use crate::cluster::backup::diff::name_of_acl;
 use crate::cluster::configs::inherited::BrokerConfigs;
@@ -295,6 +297,52 @@ fn pruning_a_denial_or_the_quota_of_an_unnamed_entity_has_a_risk() {
     let plan =
         ApplyPlan::new(&read(&[own]).expect("valid"), &present, &options(&[PrunedPart::Acls, PrunedPart::Quotas]));
     assert_eq!(changes(&plan), "producer_byte_rate, consumer_byte_rate!, DENY User:alice READ on TOPIC LITERAL b!");
+}
+
+#[test]
+fn the_caller_keeps_what_it_needs_to_apply_the_files_again() {
+    let alter = "{principal: ci, operations: alter, cluster: true}";
+    let topics = "{principal: ci, operations: [read, describe-configs], topics: 't*'}";
+    let denial = "principal: '*', permission: deny, operations: describe, cluster: true";
+    let file = |acls: &str| {
+        read(&[&format!("topics: [{{name: t, partitions: 2, configs: {{flush.ms: 1}}}}]\nacls: [{acls}]")]).expect(acls)
+    };
+    let acls = BTreeSet::from_iter(file(&format!("{alter}, {topics}")).acls.into_keys());
+    let present = PresentState { acls: Some(acls.clone()), ..Default::default() };
+    let losses = |declared: &str, super_user: &str| {
+        let declared = file(declared);
+        let plan = ApplyPlan::new(&declared, &present, &options(&[PrunedPart::Acls]));
+        let policy = AclPolicy { super_users: [super_user.to_owned()].into(), is_open_without_acls: false };
+        let own = OwnAccess { identity: Identity::of_user("ci"), policy, are_groups_active: true, is_assumed: false };
+        own.losses(&acls, &plan, &needed_rights(&declared, &[]))
+    };
+    for (declared, expected) in [
+        (format!("{alter}, {{principal: '*', operations: all, topics: t}}"), vec![]),
+        (
+            format!("{alter}, {topics}, {{{denial}}}"),
+            vec![("DESCRIBE on the cluster", "narrow the one for User:*", true)],
+        ),
+        (
+            format!("{alter}, {topics}, {{{denial}, hosts: 10.0.0.0/8}}"),
+            vec![("DESCRIBE on the cluster", "narrow the one for User:*", false)],
+        ),
+        (
+            alter.to_owned(),
+            vec![
+                ("DESCRIBE on topic t", "`operations: [describe]` and `topics: [t]`", true),
+                ("DESCRIBE_CONFIGS on topic t", "`operations: [describe-configs]`", true),
+            ],
+        ),
+    ] {
+        let found = losses(&declared, "User:admin");
+        assert_eq!(found.len(), expected.len(), "{declared}");
+        for (lost, (right, remedy, is_certain)) in found.iter().zip(expected) {
+            let message = lost.error().message;
+            assert!(message.contains(right) && message.contains(remedy), "{message}");
+            assert_eq!(lost.is_certain, is_certain, "{message}");
+        }
+        assert_eq!(losses(&declared, "User:ci").len(), 0, "{declared}");
+    }
 }
 
 fn awkward_name() -> impl Strategy<Value = String> {

@@ -3,7 +3,7 @@
 //! Each request sets a state, so a run that is repeated plans only what is left. As in a restore, quotas and ACLs come last,
 //! because they may slow or restrict the caller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::check;
@@ -14,9 +14,10 @@ use odradek_proto::admin::{
 };
 use odradek_wire::CreateTopicsRequest;
 
+use super::lockout::{LostRight, OwnAccess};
 use super::plan::ApplyPlan;
-use super::state::{on_topic, unanswered};
-use super::{Declarations, FilePosition};
+use super::state::{PresentState, needed_rights, on_topic, unanswered};
+use super::{Declarations, FilePosition, PrunedPart};
 use crate::Client;
 use crate::cluster::acls::{self, on_cluster};
 use crate::cluster::backup::diff::{ItemKind, name_of_acl};
@@ -39,10 +40,16 @@ pub struct PlanWriter<'a> {
 
 impl PlanWriter<'_> {
     /// Adds the cluster's objections to `refusals`. Fails only if the cluster does not respond.
-    pub async fn validate(&mut self, plan: &mut ApplyPlan) -> Result<(), ClientError> {
+    pub async fn validate(
+        &mut self,
+        plan: &mut ApplyPlan,
+        present: &PresentState,
+        prune: &[PrunedPart],
+    ) -> Result<(), ClientError> {
         self.write_topics(plan, true).await?;
         self.validate_quotas(plan).await?;
-        self.validate_acls(plan).await
+        let Some(acls) = &present.acls else { return Ok(()) };
+        self.validate_acls(plan, acls, prune).await
     }
 
     pub async fn write(&mut self, plan: &ApplyPlan) -> Result<(), ClientError> {
@@ -173,13 +180,17 @@ impl PlanWriter<'_> {
         Ok(())
     }
 
-    async fn validate_acls(&mut self, plan: &mut ApplyPlan) -> Result<(), ClientError> {
+    async fn validate_acls(
+        &mut self,
+        plan: &mut ApplyPlan,
+        present: &BTreeSet<AclBinding>,
+        prune: &[PrunedPart],
+    ) -> Result<(), ClientError> {
         let changed = || plan.added_acls.iter().chain(&plan.removed_acls);
         if changed().next().is_none() {
             return Ok(());
         }
         let declared = self.declared;
-        let is_of_cluster = |acl: &&AclBinding| acl.resource_kind == ResourceKind::Cluster;
         let first = plan.added_acls.first().and_then(|acl| declared.acls.get(acl));
         let judged = match self.check_alters_cluster("ACLs").await {
             Ok(()) => acls::alter(self.client, &plan.added_acls, &plan.removed_acls, true, true).await,
@@ -189,18 +200,28 @@ impl PlanWriter<'_> {
             Ok(judged) => judged,
             Err(error) => return self.refuse(first, error),
         };
+        let own = OwnAccess::read(self.client, &mut self.brokers).await?;
+        let needed = needed_rights(declared, prune);
+        let mut losses = own.as_ref().map(|own| own.losses(present, plan, &needed)).unwrap_or_default();
+        // The cluster's verdict on this right replaces ours, because it knows the caller's address.
+        let right = on_cluster(Operation::Alter);
+        let denial = losses.iter().find(|lost| lost.right == right).and_then(|lost| lost.denial.clone());
+        losses.retain(|lost| lost.right != right);
         if judged.outcome.locks_out_caller {
-            let at = plan.added_acls.iter().find(is_of_cluster).and_then(|acl| declared.acls.get(acl));
-            let message = "this command's user would lose ALTER on the cluster, and could not undo that; declare an ACL \
-                           with `operations: [alter]` and `cluster: true` for it, and none that denies this";
-            return self.refuse(at, ClientError::failed(message));
+            losses.insert(0, LostRight { right, denial, is_certain: true });
         }
-        if judged.are_settings_assumed {
-            let names = Vec::from_iter(changed().filter(is_of_cluster).map(name_of_acl));
-            let acls = plan.changes.iter_mut().filter(|change| change.difference.kind == ItemKind::Acl);
-            for change in acls.filter(|change| names.contains(&change.difference.name)) {
-                change.risk = Some("may lock this user out, which this cluster cannot check".to_owned());
-            }
+        for lost in losses.iter().filter(|lost| lost.is_certain) {
+            self.refuse(lost.denial.as_ref().and_then(|acl| declared.acls.get(acl)), lost.error())?;
+        }
+        let is_unchecked = judged.are_settings_assumed || own.is_none();
+        let is_doubtful = |acl: &&AclBinding| {
+            is_unchecked && acl.resource_kind == ResourceKind::Cluster
+                || losses.iter().any(|lost| !lost.is_certain && lost.right.0.overlaps(acl))
+        };
+        let names = BTreeSet::from_iter(changed().filter(is_doubtful).map(name_of_acl));
+        let acls = plan.changes.iter_mut().filter(|change| change.difference.kind == ItemKind::Acl);
+        for change in acls.filter(|change| names.contains(&change.difference.name)) {
+            change.risk = Some("may lock this user out, which cannot be checked".to_owned());
         }
         Ok(())
     }

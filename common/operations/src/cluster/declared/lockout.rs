@@ -1,0 +1,109 @@
+//! Finds the permissions that a plan takes from its own caller, who needs them to apply the same files again.
+//!
+//! The cluster's own guard covers only ALTER on the cluster. This one makes the authorizer's decisions before and after the plan.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use odradek_client::access::decision::UNNAMED_ADDRESS;
+use odradek_client::access::rights::{AccessRight, ResourcePattern};
+use odradek_client::access::selection::applies_to_caller;
+use odradek_client::error::ClientError;
+use odradek_common::security::{AclBinding, Identity, Operation, Resource, ResourceKind};
+use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
+use odradek_proto::admin::AccessRule;
+
+use super::plan::ApplyPlan;
+use crate::Client;
+use crate::cluster::{BrokerClient, acls};
+
+/// A name that no ACL is likely to match. The decision on it shows the settings of the authorizer.
+const PROBE: &str = "odradek-apply-probe";
+
+/// The caller, and the rules by which the cluster judges it.
+pub struct OwnAccess {
+    pub identity: Identity,
+    pub policy: AclPolicy,
+    pub are_groups_active: bool,
+    /// The cluster has not revealed `policy`.
+    pub is_assumed: bool,
+}
+
+pub struct LostRight {
+    pub right: AccessRight,
+    /// `None` if the right is no longer granted.
+    pub denial: Option<AclBinding>,
+    /// False if the loss depends on the caller's address, which is unknown, or on assumed settings.
+    pub is_certain: bool,
+}
+
+impl OwnAccess {
+    /// `None` if neither the cluster nor the client settings name the caller.
+    pub async fn read(client: &Client, brokers: &mut BrokerClient) -> Result<Option<Self>, ClientError> {
+        let own = acls::own_principals(brokers).await?;
+        let are_groups_active = own.as_ref().is_some_and(|own| own.are_groups_active);
+        let identity = own.map(|own| own.identity).or_else(|| client.user().map(Identity::of_user));
+        let Some(identity) = identity else { return Ok(None) };
+        let probes = [Resource::Topic(PROBE), Resource::TransactionalId(PROBE), Resource::DelegationToken(PROBE)];
+        let probes = probes.map(|probe| (ResourcePattern::single(probe), Operation::Describe));
+        let groups = Vec::from_iter(identity.groups.names().map(str::to_owned));
+        let judged = acls::explain(brokers, &identity.principal, &groups, None, &probes).await?;
+        let has = |rule: AccessRule| judged.outcome.decisions.iter().any(|decision| decision.rule() == rule);
+        let policy = AclPolicy {
+            super_users: BTreeSet::from_iter(has(AccessRule::SuperUser).then(|| identity.principal.to_string())),
+            is_open_without_acls: has(AccessRule::OpenResource),
+        };
+        Ok(Some(Self { identity, policy, are_groups_active, is_assumed: judged.are_settings_assumed }))
+    }
+
+    /// Those of the `needed` rights that the caller has with the `present` ACLs, and lacks after the plan.
+    pub fn losses(&self, present: &BTreeSet<AclBinding>, plan: &ApplyPlan, needed: &[AccessRight]) -> Vec<LostRight> {
+        let mut before = AclIndex::default();
+        before.are_groups_active = self.are_groups_active;
+        present.iter().for_each(|acl| before.insert(acl));
+        let mut after = before.clone();
+        plan.removed_acls.iter().for_each(|acl| after.remove(acl));
+        plan.added_acls.iter().for_each(|acl| after.insert(acl));
+        let own = present.iter().chain(&plan.added_acls).filter(|acl| applies_to_caller(acl, &self.identity));
+        let named = own.filter_map(|acl| acl.host.split('/').next()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        let addresses = BTreeSet::from_iter(named.chain([UNNAMED_ADDRESS]));
+        let mut losses = Vec::new();
+        for right @ (pattern, operation) in needed {
+            let Some(target) = pattern.resource() else { continue };
+            let mut verdicts = Vec::new();
+            for address in &addresses {
+                let caller = Caller { identity: &self.identity, address: *address };
+                if self.policy.decide(&before, caller, *operation, target).is_allowed() {
+                    verdicts.push(self.policy.decide(&after, caller, *operation, target));
+                }
+            }
+            let Some(refusal) = verdicts.iter().find(|verdict| !verdict.is_allowed()) else { continue };
+            let denial = if let Verdict::Acl(matched) = refusal { Some(matched.binding()) } else { None };
+            let is_certain = !self.is_assumed && verdicts.iter().all(|verdict| !verdict.is_allowed());
+            losses.push(LostRight { right: right.clone(), denial, is_certain });
+        }
+        losses
+    }
+}
+
+impl LostRight {
+    pub fn error(&self) -> ClientError {
+        let (pattern, operation) = &self.right;
+        let (place, key) = match pattern.kind {
+            ResourceKind::Cluster => ("the cluster".to_owned(), "cluster: true".to_owned()),
+            _ => (pattern.text(), format!("topics: [{}]", pattern.name)),
+        };
+        let remedy = match &self.denial {
+            Some(denial) => {
+                format!("a denial overrides every grant, so remove or narrow the one for {}", denial.principal)
+            }
+            None => {
+                let word = operation.to_string().to_ascii_lowercase().replace('_', "-");
+                format!("declare an ACL with `operations: [{word}]` and `{key}` for this user, and none that denies it")
+            }
+        };
+        ClientError::failed(format!(
+            "this command's user would lose {operation} on {place}, which it needs to apply these files; {remedy}"
+        ))
+    }
+}
