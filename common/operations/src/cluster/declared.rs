@@ -101,7 +101,7 @@ pub enum ApplyMode {
 pub struct ApplyOptions {
     pub mode: ApplyMode,
     pub prune: Vec<PrunedPart>,
-    /// A new topic gets no more replicas than there are brokers.
+    /// A new topic gets no more replicas than there are brokers, including those that are down.
     pub reduce_replicas: bool,
 }
 
@@ -141,7 +141,7 @@ pub async fn apply(
 ) -> Result<ApplyOutcome, ApplyError> {
     let mut brokers = client.brokers().await?;
     let mut mistakes = Vec::new();
-    let present = PresentState::read(&mut brokers, declared, &options.prune, &mut mistakes).await?;
+    let present = PresentState::read(&mut brokers, declared, options, &mut mistakes).await?;
     let mut plan = ApplyPlan::new(declared, &present, options);
     mistakes.append(&mut plan.mistakes);
     let notes = Vec::from_iter(acls::dormant_groups_warning(&mut brokers, declared.acls.keys()).await);

@@ -113,6 +113,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_broker_that_is_down_is_known_by_its_replicas() {
+        use odradek_wire::metadata_response::{
+            MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+        };
+        let broker = |node_id| MetadataResponseBroker { node_id, host: "a".into(), port: 9092, ..Default::default() };
+        let partition = MetadataResponsePartition {
+            leader_id: 1,
+            replica_nodes: vec![1, 3],
+            isr_nodes: vec![1],
+            ..Default::default()
+        };
+        let topic = MetadataResponseTopic { name: Some("t".into()), partitions: vec![partition], ..Default::default() };
+        let metadata = odradek_wire::MetadataResponse {
+            brokers: vec![broker(1), broker(2)],
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let image = odradek_client::kafka::image::of_metadata(metadata).expect("consistent");
+        assert_eq!(known_brokers(&image), BTreeSet::from([1, 2, 3].map(BrokerId)));
+    }
+
+    #[test]
     fn the_default_is_the_strongest_weaker_value_in_the_configs_unit() {
         let config = |name: &str, values: &[(ConfigSource, &str)]| {
             let synonyms = values.iter().map(|(source, value)| ConfigSynonym {

@@ -54,7 +54,7 @@ impl ApplyPlan {
             if present.absent.contains(name) {
                 plan.create(name, wanted, if is_reduced { Some(brokers) } else { wanted.replication_factor });
             } else if let Some(topic) = present.topics.get(name) {
-                // A broker that is down must not cost an existing topic its replicas.
+                // An existing topic never loses replicas this way.
                 plan.resize(name, wanted, topic, if is_reduced { None } else { wanted.replication_factor });
                 plan.configure(name, wanted, topic, prunes(PrunedPart::Configs), present);
             }

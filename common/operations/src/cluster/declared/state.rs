@@ -14,8 +14,8 @@ use odradek_wire::CreateTopicsRequest;
 use odradek_wire::metadata_response::MetadataResponseTopic;
 
 use super::plan::is_guarded;
-use super::{Declarations, PrunedPart};
-use crate::cluster::configs::inherited::BrokerConfigs;
+use super::{ApplyOptions, Declarations, PrunedPart};
+use crate::cluster::configs::inherited::{BrokerConfigs, known_brokers};
 use crate::cluster::configs::loss::{ConfigValues, POLICY_CONFIGS};
 use crate::cluster::quotas::ClusterQuotas;
 use crate::cluster::{BrokerClient, acls, configs, partitions, quotas};
@@ -24,6 +24,7 @@ const TOPICS_AT_ONCE: usize = 2_000;
 
 #[derive(Default)]
 pub struct PresentState {
+    /// Including those that are down. Only read for `reduce_replicas`.
     pub brokers: usize,
     /// A declared topic that is neither here nor `absent` cannot be read.
     pub topics: BTreeMap<String, PresentTopic>,
@@ -49,13 +50,16 @@ impl PresentState {
     pub async fn read(
         brokers: &mut BrokerClient,
         declared: &Declarations,
-        prune: &[PrunedPart],
+        options: &ApplyOptions,
         mistakes: &mut Vec<ClientError>,
     ) -> Result<Self, ClientError> {
         catch_up(brokers).await?;
         let mut state = Self::default();
         state.read_topics(brokers, declared, mistakes).await?;
-        let prunes = prune.contains(&PrunedPart::Configs);
+        if options.reduce_replicas {
+            state.brokers = known_brokers(&brokers.read_image().await?).len();
+        }
+        let prunes = options.prune.contains(&PrunedPart::Configs);
         let configured =
             Vec::from_iter(declared.topics.iter().filter(|(_, topic)| prunes || !topic.configs.is_empty()));
         let mut keys = BTreeSet::new();
@@ -106,7 +110,6 @@ impl PresentState {
     ) -> Result<(), ClientError> {
         for names in Vec::from_iter(declared.topics.keys().map(String::as_str)).chunks(TOPICS_AT_ONCE) {
             let metadata = brokers.metadata(Some(names)).await?;
-            self.brokers = metadata.brokers.len();
             let found = BTreeMap::from_iter(metadata.topics.iter().filter_map(|one| Some((one.name.as_deref()?, one))));
             for name in names.iter().copied() {
                 let topic = found.get(name).ok_or_else(|| unanswered(name))?;
