@@ -4,15 +4,17 @@
 //! because they may slow or restrict the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::kafka::relaying::check;
+use odradek_client::kafka::relaying::{check, only};
+use odradek_common::ErrorCode;
 use odradek_common::security::{AclBinding, Operation, ResourceKind};
 use odradek_proto::admin::{
-    AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ConfigResource, ConfigResourceType,
-    CreatePartitionsRequest, CreateTopicRequest,
+    AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ConfigResource, ConfigResourceType, CreateTopicRequest,
 };
-use odradek_wire::CreateTopicsRequest;
+use odradek_wire::create_partitions_request::CreatePartitionsTopic;
+use odradek_wire::{CreatePartitionsRequest, CreateTopicsRequest};
 
 use super::lockout::{LostRight, OwnAccess};
 use super::plan::ApplyPlan;
@@ -22,13 +24,15 @@ use crate::Client;
 use crate::cluster::acls::{self, on_cluster};
 use crate::cluster::backup::diff::{ItemKind, name_of_acl};
 use crate::cluster::partitions::moves;
-use crate::cluster::topics::changes::add_partitions;
+use crate::cluster::topics::changes::count_partitions;
 use crate::cluster::topics::{await_partitions, creatable};
 use crate::cluster::{BrokerClient, ClusterAdmin, quotas};
 
 const TOPICS_AT_ONCE: usize = 200;
 /// A controller refuses a change with more than 10,000 records. Each partition and each config is one.
 const RECORDS_AT_ONCE: usize = 2_000;
+/// A response may round a short throttle time down to 0.
+const THROTTLE_TIME_MIN: Duration = Duration::from_millis(50);
 
 pub struct PlanWriter<'a> {
     pub client: &'a Client,
@@ -74,9 +78,7 @@ impl PlanWriter<'_> {
             self.configure(topics, validate_only).await?;
         }
         for (name, count) in &plan.partitions {
-            let request =
-                CreatePartitionsRequest { name: name.clone(), partitions: *count, validate_only, ..Default::default() };
-            let added = add_partitions(&mut self.admin, request).await;
+            let added = self.grow(name, *count, validate_only).await;
             let added = added.map_err(|error| error.for_lack_of([on_topic(name, Operation::Alter)]));
             self.settle(name, added, validate_only)?;
         }
@@ -103,28 +105,68 @@ impl PlanWriter<'_> {
     }
 
     async fn create(&mut self, topics: &[CreateTopicRequest], validate_only: bool) -> Result<(), ClientError> {
-        let request = CreateTopicsRequest {
-            topics: topics.iter().map(creatable).collect(),
-            timeout_ms: self.brokers.timeout_ms(),
-            validate_only,
-            ..Default::default()
-        };
-        let results = self.brokers.call((5, 7), &request).await?.topics;
-        let results = BTreeMap::from_iter(results.iter().map(|result| (result.name.as_str(), result)));
-        // An earlier attempt, whose response was lost, may have created them.
-        let is_repeated = self.brokers.in_doubt && !validate_only;
-        for CreateTopicRequest { name, .. } in topics {
-            let result = results.get(name.as_str()).ok_or_else(|| unanswered(name))?;
-            let created = match check(name, result.error_code, result.error_message.clone()) {
-                Err(error) if error.kind == ErrorKind::Exists && is_repeated => Ok(()),
-                created => created.map_err(|error| error.for_lack_of([on_topic(name, Operation::Create)])),
+        let mut left = Vec::from_iter(topics);
+        loop {
+            let request = CreateTopicsRequest {
+                topics: left.iter().copied().map(creatable).collect(),
+                timeout_ms: self.brokers.timeout_ms(),
+                validate_only,
+                ..Default::default()
             };
-            self.settle(name, created, validate_only)?;
+            let response = self.brokers.call((5, 7), &request).await?;
+            let results = BTreeMap::from_iter(response.topics.iter().map(|result| (result.name.as_str(), result)));
+            // An earlier attempt, whose response was lost, may have created them.
+            let is_repeated = self.brokers.in_doubt && !validate_only;
+            for topic in std::mem::take(&mut left) {
+                let name = &topic.name;
+                let result = results.get(name.as_str()).ok_or_else(|| unanswered(name))?;
+                if is_throttled(result.error_code) {
+                    left.push(topic);
+                    continue;
+                }
+                let created = match check(name, result.error_code, result.error_message.clone()) {
+                    Err(error) if error.kind == ErrorKind::Exists && is_repeated => Ok(()),
+                    created => created.map_err(|error| error.for_lack_of([on_topic(name, Operation::Create)])),
+                };
+                self.settle(name, created, validate_only)?;
+            }
+            if left.is_empty() {
+                break;
+            }
+            self.client.world.sleep(throttle_time(response.throttle_time_ms)).await;
         }
         if !validate_only && let Some(last) = topics.last() {
             await_partitions(&mut self.brokers, &last.name, last.partitions.unwrap_or(1)).await;
         }
         Ok(())
+    }
+
+    /// Adds partitions. The errors of `add_partitions` lack the throttle time.
+    async fn grow(&mut self, name: &str, count: i32, validate_only: bool) -> Result<(), ClientError> {
+        let request = CreatePartitionsRequest {
+            topics: vec![CreatePartitionsTopic { name: name.into(), count, assignments: None, ..Default::default() }],
+            timeout_ms: self.brokers.timeout_ms(),
+            validate_only,
+            ..Default::default()
+        };
+        let added = loop {
+            let response = self.brokers.call((0, 3), &request).await?;
+            let pause = throttle_time(response.throttle_time_ms);
+            let result = only(response.results)?;
+            if !is_throttled(result.error_code) {
+                break check(name, result.error_code, result.error_message);
+            }
+            self.client.world.sleep(pause).await;
+        };
+        if validate_only {
+            return added;
+        }
+        // An earlier attempt, whose response was lost, may have succeeded.
+        if added.is_ok() || self.brokers.in_doubt && count_partitions(&mut self.admin, name).await? == count {
+            await_partitions(&mut self.brokers, name, count).await;
+            return Ok(());
+        }
+        added
     }
 
     async fn configure(
@@ -259,6 +301,15 @@ fn batch_length(topics: &[CreateTopicRequest]) -> usize {
         records <= RECORDS_AT_ONCE
     });
     fitting.count().max(1)
+}
+
+/// Whether the caller has exceeded its `controller_mutation_rate`, so that nothing was changed (KIP-599).
+fn is_throttled(error_code: i16) -> bool {
+    ErrorCode::from_code(error_code) == ErrorCode::ThrottlingQuotaExceeded
+}
+
+fn throttle_time(throttle_time_ms: i32) -> Duration {
+    Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0)).max(THROTTLE_TIME_MIN)
 }
 
 /// The outcome of one item of a batch.
