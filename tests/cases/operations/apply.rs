@@ -67,6 +67,8 @@ fn files_change_a_cluster_only_when_nothing_speaks_against_it() {
         // Pruning spares the caller.
         write("carol", "acls: [{principal: carol, operations: [create], topics: shop.*}]")?;
         shell("dave")?.says("cluster apply carol --prune acls --yes", 1, &["would lose ALTER on the cluster"])?;
+        write("blind", "acls: [{principal: dave, permission: deny, operations: [describe], cluster: true}]")?;
+        shell("dave")?.says("cluster apply blind --yes", 1, &["blind:1: ", "would lose DESCRIBE on the cluster"])?;
         admin.says("cluster apply bare --prune acls --yes", 2, &["the files have none"])?;
         admin.says("cluster apply carol --prune acls", 1, &["no file names", "add --yes"])?;
         admin.says("cluster apply all/access.yaml", 0, &["agrees"])?;
@@ -85,6 +87,14 @@ fn files_change_a_cluster_only_when_nothing_speaks_against_it() {
         }
         admin.says("cluster export again", 0, &[])?;
         ensure_eq!(fs::read_to_string(dir.join("again"))?, fs::read_to_string(dir.join("exported"))?);
+
+        // The first topic exceeds the quota, and the second one exceeds it again.
+        write("slow", "quotas: [{user: carol, controller_mutation_rate: 1}]")?;
+        admin.says("cluster apply slow", 0, &["applied 1 change"])?;
+        let topics = [("shop.a", 13), ("shop.b", 2), ("shop.orders", 4)];
+        let topics = topics.map(|(name, count)| format!("- {{name: {name}, partitions: {count}, replication-factor: 2}}\n"));
+        write("many", &format!("topics:\n{}", topics.concat()))?;
+        carol.says("cluster apply many --yes", 0, &["applied 3 changes"])?;
         Ok(())
     });
 }

@@ -241,8 +241,9 @@ impl KeptRecords {
         if !has_policy(values, "delete") {
             return Self::default();
         }
-        // -1 is no limit, and is no `u64` either.
-        let limit = |name: &str| values.get(name)?.trim().parse::<u64>().ok().filter(|limit| *limit < i64::MAX as u64);
+        // A negative number is no limit, but -0 is 0.
+        let number = |name: &str| values.get(name)?.trim().parse::<i64>().ok().filter(|limit| *limit < i64::MAX);
+        let limit = |name: &str| u64::try_from(number(name)?).ok();
         Self { ms: limit("retention.ms"), bytes: limit("retention.bytes") }
     }
 

@@ -152,7 +152,16 @@ impl DeclarationReader {
             return self.add_resource(document);
         }
         let expected = |_| document.mistake("expected the keys topics, acls or quotas, or a KafkaTopic");
-        self.add_each(document.entries().map_err(expected)?, Self::add_section);
+        let sections = document.entries().map_err(expected)?;
+        // A generator that has failed leaves such a file.
+        let is_empty = |section: &YamlNode| section.items().is_ok_and(|items| items.is_empty());
+        if let Some(list) = sections.iter().find(|one| ["acls", "quotas"].contains(&one.key.as_str()) && is_empty(one))
+        {
+            self.declared.gap = Some(format!("the list {} at {} is empty", list.key, self.position(list)));
+        } else if sections.iter().all(is_empty) {
+            self.declared.gap = Some(format!("the document at {} is empty", self.position(document)));
+        }
+        self.add_each(sections, Self::add_section);
         Ok(())
     }
 
