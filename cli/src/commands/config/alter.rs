@@ -87,7 +87,7 @@ pub async fn alter(
 
 fn loss_lines(loss: &ConfigLoss) -> Vec<String> {
     let mut lines =
-        Vec::from_iter(loss.retention.iter().flat_map(|records| question::lost_records(records, "deletes up to")));
+        loss.shown_retention().map(|records| question::lost_records(records, "deletes up to")).unwrap_or_default();
     if loss.reached.len() > 1
         && let Some(records) = &loss.retention
         && !records.topics.is_empty()

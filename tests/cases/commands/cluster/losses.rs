@@ -15,6 +15,8 @@ fn fill(operator: &Operator) -> anyhow::Result<()> {
 
 pub fn previews(operator: &Operator) -> anyhow::Result<()> {
     fill(operator)?;
+    let both = operator.ok("odradek config set topic/fragile retention.ms=2d cleanup.policy+=compact --dry-run")?;
+    anyhow::ensure!(both.contains("but the last in fragile") && !both.contains("no existing records"), "{both}");
     operator.types(&[
         ("config set topic/fragile retention.ms=1h --dry-run", 0, "This deletes up to 10 records"),
         ("config set topic/fragile retention.ms=1h --dry-run", 0, "Group slow loses 6 unread records"),

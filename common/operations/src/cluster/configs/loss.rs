@@ -135,6 +135,11 @@ impl ConfigLoss {
             && !self.is_partial
     }
 
+    /// The loss by retention. "No records" is left out beside another loss, because it would read as the verdict on the whole change.
+    pub fn shown_retention(&self) -> Option<&RecordLoss> {
+        self.retention.as_ref().filter(|records| !records.is_nothing() || self.is_nothing())
+    }
+
     async fn find_reached(&mut self, relay: &Relay, edits: ConfigEdits<'_>) {
         let changes = edits.of_topics();
         if changes.is_empty() {

@@ -158,7 +158,7 @@ impl DeclarationReader {
         if let Some(list) = sections.iter().find(|one| ["acls", "quotas"].contains(&one.key.as_str()) && is_empty(one))
         {
             self.declared.gap = Some(format!("the list {} at {} is empty", list.key, self.position(list)));
-        } else if sections.iter().all(is_empty) {
+        } else if sections.iter().all(|section| is_empty(section) || section.key.starts_with("x-")) {
             self.declared.gap = Some(format!("the document at {} is empty", self.position(document)));
         }
         self.add_each(sections, Self::add_section);

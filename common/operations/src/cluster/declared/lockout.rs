@@ -99,7 +99,9 @@ impl LostRight {
             }
             None => {
                 let word = operation.to_string().to_ascii_lowercase().replace('_', "-");
-                format!("declare an ACL with `operations: [{word}]` and `{key}` for this user, and none that denies it")
+                format!(
+                    "declare an ACL with `operations: [{word}]` and `{key}` for this user (see `odradek whoami`), and none that denies it"
+                )
             }
         };
         ClientError::failed(format!(

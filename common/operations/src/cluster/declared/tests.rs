@@ -245,7 +245,7 @@ fn acls_are_pruned_only_with_all_files() {
     for files in [&["topics: []"][..], &[own, ""], &[own, "kind: KafkaUser"]] {
         assert_eq!(plan(files).mistakes.len(), 1, "{files:?}");
     }
-    for empty in ["{}", "acls:", "acls: []", "topics: [{name: t, partitions: 1}]\nacls:"] {
+    for empty in ["{}", "x-a: {b: c}", "acls:", "acls: []", "topics: [{name: t, partitions: 1}]\nacls:"] {
         assert_eq!(plan(&[own, empty]).mistakes.len(), 1, "{empty}");
     }
 }

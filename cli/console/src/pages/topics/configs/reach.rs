@@ -35,7 +35,7 @@ pub async fn topic_effects(
 }
 
 fn loss_effects(v: &Reader, loss: &ConfigLoss) -> Vec<ActionEffect> {
-    let mut effects = loss.retention.as_ref().map(|records| loss::effects(v, records, true)).unwrap_or_default();
+    let mut effects = loss.shown_retention().map(|records| loss::effects(v, records, true)).unwrap_or_default();
     if !loss.compacted.is_empty() {
         let text = v.t("Compaction deletes all records of a key but the last", "压缩会删除每个键除最后一条以外的记录");
         let note = v.t("Records without a key are refused.", "没有键的记录会被拒绝。");
