@@ -73,7 +73,7 @@ const BATCHES: usize = 50;
 /// written from it; fetch has none of the records' size, as they never come into this process's memory; a follower has one
 /// again, for the answer.
 const PRODUCE_MAX: (f64, f64) = (6.5, BATCH_BYTES as f64 + 8_192.0);
-const FETCH_MAX: (f64, f64) = (28.0, 16_384.0);
+const FETCH_MAX: (f64, f64) = (14.0, 16_384.0);
 const REPLICATE_MAX: (f64, f64) = (20.5, BATCH_BYTES as f64 + 32_768.0);
 
 /// A connection that owns its buffers.

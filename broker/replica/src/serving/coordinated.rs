@@ -76,7 +76,16 @@ impl ReplicaManager {
             let mut room = AnswerRoom { bytes: bytes_max, min_one: true };
             let image = self.registry.image();
             let context = self.registry.context(&image);
-            let mut result = self.reads.read_entry(Some(&partition), &entry, &params, &mut room, false, None, context);
+            let mut result = self.reads.read_entry(
+                Some(&partition),
+                &entry,
+                &params,
+                &mut room,
+                &mut Default::default(),
+                false,
+                None,
+                context,
+            );
             match result.cold.take() {
                 // On this thread, while the partition serves others.
                 Some(range) => range.warm(),

@@ -39,6 +39,10 @@ const THROTTLE_WAIT_MIN: Duration = Duration::from_millis(5);
 /// The result of one partition of a session.
 pub type SessionResult = (SessionSlot, TopicIdPartition, FetchResult);
 
+/// For each partition of one request, the bytes that the leader's throttles have been charged for. A fetch that waits reads its
+/// partitions again. If it paid for the same records each time, it would use up the quota and send nothing.
+pub type PaidBytes = BTreeMap<TopicIdPartition, usize>;
+
 /// The bytes that these results lack to reach the fetch's minimum.
 fn missing_bytes<'a>(results: impl Iterator<Item = &'a FetchResult>, params: &FetchParams) -> u64 {
     let bytes: usize = results.map(|result| result.len() + result.left_out_bytes).sum();
@@ -93,8 +97,18 @@ impl Reads {
         let mut room = AnswerRoom::new(&params, 0);
         let mut results: Vec<FetchResult> = Vec::with_capacity(entries.len());
         let partitions = self.registry.get_each(entries.iter().map(|entry| entry.partition));
+        let mut paid = PaidBytes::new();
         for (entry, partition) in entries.iter().zip(partitions) {
-            results.push(self.read_entry(partition.as_ref(), entry, &params, &mut room, true, None, context));
+            results.push(self.read_entry(
+                partition.as_ref(),
+                entry,
+                &params,
+                &mut room,
+                &mut paid,
+                true,
+                None,
+                context,
+            ));
         }
         let is_cold = results.iter().any(|result| result.cold.is_some() || result.remote.is_some());
         let is_complete = entries.is_empty() || params.wait_max.is_zero() || is_enough(results.iter(), &params);
@@ -103,6 +117,7 @@ impl Reads {
         }
         // It continues as a session of one request. A follower's position has counted already.
         let mut fetch = Fetch::begin(self, params, FetchSet::default(), (0..).map(SessionSlot).zip(entries), &[]);
+        fetch.paid = paid;
         Outcome::Waiting(Box::pin(async move {
             fetch.read(false);
             let mut results = fetch.run().await;
@@ -128,7 +143,7 @@ impl Reads {
         Outcome::Waiting(Box::pin(fetch.run()))
     }
 
-    /// Reads a partition of a fetch. If the leader's throttle holds it back, the result has no records.
+    /// Reads a partition of a fetch. If the leader's throttle holds it back, the result has only the records that are `paid`.
     #[allow(clippy::too_many_arguments)]
     pub fn read_entry(
         &self,
@@ -136,6 +151,7 @@ impl Reads {
         entry: &FetchEntry,
         params: &FetchParams,
         room: &mut AnswerRoom,
+        paid: &mut PaidBytes,
         counts: bool,
         subscription: Option<Subscription<'_>>,
         context: PartitionContext<'_>,
@@ -149,11 +165,12 @@ impl Reads {
         // Less credit would let a trickle of records release whole fetches.
         let lacks_credit = credit.is_some_and(|credit| credit < (entry.bytes_max as u64).max(1));
         let is_held = is_held || lacks_credit && self.quotas.balancer_sent.lock().is_exceeded(now);
-        let room_here = if is_held {
-            AnswerRoom { bytes: 0, min_one: false }
-        } else {
-            AnswerRoom { bytes: room.bytes.min(entry.bytes_max), ..*room }
-        };
+        let paid_before = paid.get(&partition.id).copied().unwrap_or(0);
+        let mut room_here = AnswerRoom { bytes: room.bytes.min(entry.bytes_max), ..*room };
+        if is_held {
+            room_here =
+                AnswerRoom { bytes: room_here.bytes.min(paid_before), min_one: room.min_one && paid_before > 0 };
+        }
         let read = PartitionRead { entry, params, room: room_here, counts, subscription };
         let (mut result, effects) = partition.read(read, context);
         result.is_throttled = is_held && entry.fetch_offset < result.bound;
@@ -170,11 +187,14 @@ impl Reads {
         if counts {
             partition.traffic.count_fetch(result.error);
         }
-        if throttle.is_some() && !result.is_empty() {
-            self.quotas.lock(ReplicationSide::Leader).record(result.len() as u64, now);
+        let unpaid = result.len().saturating_sub(paid_before) as u64;
+        if throttle.is_some() && unpaid > 0 {
+            paid.insert(partition.id, result.len());
+            self.quotas.lock(ReplicationSide::Leader).record(unpaid, now);
         }
-        if credit.is_some() && !result.is_empty() {
-            let charged = partition.charge_sent(result.len() as u64);
+        if credit.is_some() && unpaid > 0 {
+            paid.insert(partition.id, result.len());
+            let charged = partition.charge_sent(unpaid);
             self.quotas.balancer_sent.lock().record(charged, now);
         }
         // Batches that wait for their check keep their room, or a request would have many responses checked.
@@ -192,6 +212,7 @@ struct Fetch {
     results: PartitionList<SessionResult>,
     /// Ranges that must be loaded before the queued partitions can be read.
     cold: Vec<ColdRange>,
+    paid: PaidBytes,
     /// A partition has no room for another subscriber, and will not wake this fetch.
     is_unsubscribed: bool,
 }
@@ -212,6 +233,7 @@ impl Fetch {
             request,
             results: PartitionList::new(),
             cold: Vec::new(),
+            paid: PaidBytes::new(),
             is_unsubscribed: false,
         }
     }
@@ -241,10 +263,17 @@ impl Fetch {
             fetched.place = Some((self.request, place));
             let FetchedPartition { entry, partition, subscriber, .. } = fetched;
             let subscription = Subscription { notifications: self.set.notifications(), slot, subscriber };
-            let reads = &self.reads;
-            let params = &self.params;
-            let result =
-                reads.read_entry(partition.as_ref(), entry, params, &mut room, counts, Some(subscription), context);
+            let Self { reads, params, paid, .. } = self;
+            let result = reads.read_entry(
+                partition.as_ref(),
+                entry,
+                params,
+                &mut room,
+                paid,
+                counts,
+                Some(subscription),
+                context,
+            );
             self.is_unsubscribed |= !result.error.is_error() && subscriber.is_none();
             self.cold.extend(result.cold.clone());
             if !result.error.is_error() && !result.is_idle {

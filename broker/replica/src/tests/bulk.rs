@@ -81,3 +81,23 @@ async fn a_fetch_that_the_leader_has_throttled_continues_when_the_quota_allows_i
     cluster.assign(at, &[1, 2], &[1]);
     cluster.until_log_ends(2, at, 40).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_throttled_fetch_that_waits_for_its_minimum_keeps_the_records_that_it_has_paid_for() {
+    let mut cluster = Cluster::start(2, "replica.fetch.min.bytes=1000000").await;
+    let configs = [("leader.replication.throttled.replicas", "*"), ("min.insync.replicas", "1")];
+    let topic = cluster.create_topic("t", &[&[1][..]; 60], &configs);
+    let partitions = Vec::from_iter((0..60).map(|index| tp(topic, index)));
+    let value = "x".repeat(1_000);
+    for &at in &partitions {
+        cluster.until_leads(1, at).await;
+        assert_eq!(cluster.produced(1, at, batch(&[&value]), -1).await.error, ErrorCode::None);
+    }
+    cluster.set_broker_config(1, "leader.replication.throttled.rate", "15000");
+    for &at in &partitions {
+        cluster.assign(at, &[1, 2], &[1]);
+    }
+    for &at in &partitions {
+        cluster.until_log_ends(2, at, 1).await;
+    }
+}
