@@ -36,7 +36,6 @@ impl Clone for SearchHint {
 #[derive(Clone, Debug)]
 pub(crate) struct IndexFile<const N: usize> {
     pub base: i64,
-    suffix: &'static str,
     file: LazyFile,
     /// Number of entries in the file.
     stored: u32,
@@ -48,17 +47,22 @@ pub(crate) struct IndexFile<const N: usize> {
 }
 
 impl<const N: usize> IndexFile<N> {
+    const SUFFIX: &str = match N {
+        crate::offset_index::ENTRY_BYTES => crate::offset_index::SUFFIX,
+        crate::time_index::ENTRY_BYTES => crate::time_index::SUFFIX,
+        _ => panic!("no index has such entries"),
+    };
+
     /// An index with an existing file of this length.
-    pub fn existing(base: i64, suffix: &'static str, bytes: u64) -> Self {
+    pub fn existing(base: i64, bytes: u64) -> Self {
         let stored = u32::try_from(bytes / N as u64).unwrap_or(u32::MAX);
-        Self { dirty: false, is_missing: false, stored, ..Self::new(base, suffix) }
+        Self { dirty: false, is_missing: false, stored, ..Self::new(base) }
     }
 
     /// The index of a new segment. Its file is created with the first entry.
-    pub fn new(base: i64, suffix: &'static str) -> Self {
+    pub fn new(base: i64) -> Self {
         Self {
             base,
-            suffix,
             file: LazyFile::default(),
             stored: 0,
             pending: Vec::new(),
@@ -74,11 +78,11 @@ impl<const N: usize> IndexFile<N> {
     }
 
     pub fn path(&self, dir: &PartitionDir) -> std::path::PathBuf {
-        dir.file(self.base, self.suffix)
+        dir.file(self.base, Self::SUFFIX)
     }
 
     fn open(&self, dir: &PartitionDir, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        self.file.get(&dir.log_dir, || dir.open(self.base, self.suffix, mode))
+        self.file.get(&dir.log_dir, || dir.open(self.base, Self::SUFFIX, mode))
     }
 
     /// Closes the file. The next lookup opens it again.

@@ -37,11 +37,11 @@ fn relative(entry: &[u8; ENTRY_BYTES]) -> u32 {
 
 impl OffsetIndex {
     pub fn existing(base: i64, bytes: u64) -> Self {
-        Self { file: IndexFile::existing(base, SUFFIX, bytes) }
+        Self { file: IndexFile::existing(base, bytes) }
     }
 
     pub fn new(base: i64) -> Self {
-        Self { file: IndexFile::new(base, SUFFIX) }
+        Self { file: IndexFile::new(base) }
     }
 
     fn decode(&self, entry: [u8; ENTRY_BYTES]) -> OffsetPosition {

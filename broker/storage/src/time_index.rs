@@ -34,11 +34,11 @@ fn relative(entry: &[u8; ENTRY_BYTES]) -> u32 {
 
 impl TimeIndex {
     pub fn existing(base: i64, bytes: u64) -> Self {
-        Self { file: IndexFile::existing(base, SUFFIX, bytes), last: None }
+        Self { file: IndexFile::existing(base, bytes), last: None }
     }
 
     pub fn new(base: i64) -> Self {
-        Self { file: IndexFile::new(base, SUFFIX), last: Some(None) }
+        Self { file: IndexFile::new(base), last: Some(None) }
     }
 
     fn decode(&self, entry: &[u8; ENTRY_BYTES]) -> (i64, i64) {

@@ -99,7 +99,7 @@ pub struct LeaderState {
     partition_epoch: PartitionEpoch,
     /// The committed ISR. Invariant: holds `local` (the controller sees to it).
     isr: Replicas,
-    pending: Option<PendingIsrChange>,
+    pending: Option<Box<PendingIsrChange>>,
     propose_after: Instant,
     /// On the heap, as most partitions of a large broker are followers or have none.
     followers: Vec<FollowerProgress>,
@@ -327,7 +327,7 @@ impl LeaderState {
             return None;
         }
         let proposal = self.proposal(&stay);
-        self.pending = Some(PendingIsrChange::Shrink { proposal: proposal.clone() });
+        self.pending = Some(Box::new(PendingIsrChange::Shrink { proposal: proposal.clone() }));
         Some(proposal)
     }
 
@@ -492,11 +492,12 @@ impl LeaderState {
 
     /// Whether a replica is in the ISR, or its admission has been proposed.
     pub fn is_in_maximal_isr(&self, id: BrokerId) -> bool {
-        self.isr.contains(&id) || matches!(&self.pending, Some(PendingIsrChange::Expand { added, .. }) if *added == id)
+        self.isr.contains(&id)
+            || matches!(self.pending.as_deref(), Some(PendingIsrChange::Expand { added, .. }) if *added == id)
     }
 
     fn maximal_isr_len(&self) -> usize {
-        self.isr.len() + usize::from(matches!(self.pending, Some(PendingIsrChange::Expand { .. })))
+        self.isr.len() + usize::from(matches!(self.pending.as_deref(), Some(PendingIsrChange::Expand { .. })))
     }
 
     /// Moves the high watermark to the least log end of the maximal ISR. It also waits for a follower that is caught up
@@ -542,7 +543,7 @@ impl LeaderState {
         let mut isr = self.isr.clone();
         isr.push(added);
         let proposal = self.proposal(&isr);
-        self.pending = Some(PendingIsrChange::Expand { added, proposal: proposal.clone() });
+        self.pending = Some(Box::new(PendingIsrChange::Expand { added, proposal: proposal.clone() }));
         Some(proposal)
     }
 

@@ -21,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use odradek_common::{LeaderEpoch, Offset, TopicId, TopicPartition, Uuid, time::Timestamp};
+use odradek_common::{LeaderEpoch, Offset, TopicId, Uuid, time::Timestamp};
 
 use crate::checkpoints;
 use crate::config::{LogConfig, ProducerStateConfig};
@@ -128,11 +128,11 @@ impl Log {
         let loader = Loader::of_parts(dir, config.clone(), segments, epochs, producers, now);
         let partition = location.partition.clone();
         let topic_id = Uuid(*topic_id);
-        let mut log = Self::of_loader(loader, log_end, partition.clone(), topic_id, *recovery, false);
+        let mut log = Self::of_loader(loader, log_end, partition, topic_id, *recovery, false);
         log.set_high_watermark(request.high_watermark);
         let digest = log.digest();
         let recovery = *recovery;
-        log.dir.check_later(Box::new(SummaryCheck { partition, topic_id, config, recovery, now, digest }));
+        log.dir.check_later(Box::new(SummaryCheck { topic_id, config, recovery, now, digest }));
         Some(log)
     }
 
@@ -174,7 +174,6 @@ fn segment(rest: &mut &[u8], now: Timestamp) -> Option<Segment> {
 /// Opens a log's files as a start without the summary does, and compares the two logs.
 #[derive(Debug)]
 struct SummaryCheck {
-    partition: TopicPartition,
     topic_id: TopicId,
     config: Arc<LogConfig>,
     recovery: Recovery,
@@ -203,8 +202,9 @@ impl FileCheck for SummaryCheck {
 
 impl SummaryCheck {
     fn open(&self, dir: &PartitionDir) -> Result<Log, LogError> {
-        let location =
-            LogLocation { fs: dir.fs.clone(), log_dir: dir.log_dir.clone(), partition: self.partition.clone() };
+        let partition = dir.path.file_name().and_then(|name| crate::names::parse_partition(name.to_str()?));
+        let partition = partition.expect("a log from a summary is in the directory that has its name");
+        let location = LogLocation { fs: dir.fs.clone(), log_dir: dir.log_dir.clone(), partition };
         moving::remove_mark(&*dir.fs, &location);
         let Self { topic_id, recovery, now, .. } = *self;
         let config = self.config.clone();
