@@ -47,9 +47,10 @@ pub(crate) struct IndexFile<const N: usize> {
 }
 
 impl<const N: usize> IndexFile<N> {
-    const SUFFIX: &str = match N {
-        crate::offset_index::ENTRY_BYTES => crate::offset_index::SUFFIX,
-        crate::time_index::ENTRY_BYTES => crate::time_index::SUFFIX,
+    /// The size of an entry tells the two indexes apart, so that no partition has to store the name.
+    pub const SUFFIX: &str = match N {
+        8 => ".index",
+        12 => ".timeindex",
         _ => panic!("no index has such entries"),
     };
 

@@ -10,7 +10,7 @@ use crate::index_file::IndexFile;
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
 
-pub(crate) const SUFFIX: &str = ".index";
+pub(crate) const SUFFIX: &str = IndexFile::<ENTRY_BYTES>::SUFFIX;
 pub(crate) const ENTRY_BYTES: usize = 8;
 
 /// An offset and the position of its batch in the segment.

@@ -9,7 +9,7 @@ use crate::index_file::IndexFile;
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
 
-pub(crate) const SUFFIX: &str = ".timeindex";
+pub(crate) const SUFFIX: &str = IndexFile::<ENTRY_BYTES>::SUFFIX;
 pub(crate) const ENTRY_BYTES: usize = 12;
 
 #[derive(Clone, Debug)]
