@@ -195,7 +195,7 @@ fn a_follower_with_unknown_damage_is_repaired_before_it_becomes_the_only_replica
             damage.apply(&segments(cluster, 2, topic, 0)?[3])?;
             cluster.cli().ok(&format!("reassign run {topic}:0=2"))?;
             cluster.client().wait_isr(topic, 0, &[2])?;
-            check_records(&read_replica(cluster, 2, topic, 0)?)?;
+            wait_whole(cluster, topic, &[2])?;
         }
         Ok(())
     });
@@ -212,9 +212,8 @@ fn two_replicas_with_the_same_unknown_damage_are_repaired_before_the_third_is_re
             }
             cluster.cli().ok(&format!("reassign run {topic}:0=1,2"))?;
             cluster.client().wait_isr(topic, 0, &[1, 2])?;
-            for broker in [1, 2] {
-                check_records(&read_replica(cluster, broker, topic, 0)?)?;
-            }
+            // The high watermark of a former follower lags by one fetch. No replica is left from which lost records could return.
+            wait_whole(cluster, topic, &[1, 2])?;
         }
         Ok(())
     });
