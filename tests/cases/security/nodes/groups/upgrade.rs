@@ -46,7 +46,7 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
             Ok(Some(()))
         })?;
         // The owner can still end the token, but no longer learns its password.
-        let described = member.call(2, DescribeDelegationTokenRequest::default())?;
+        let described = member.call(2, message!(DescribeDelegationTokenRequest { owners: None }))?;
         let own = described.tokens.iter().find(|token| token.token_id.as_str() == id).context("the token")?;
         ensure_eq!(own.hmac.to_vec(), id.as_bytes().to_vec());
         owner.says(&format!("token renew {id}"), 1, "can only list and expire")?;
