@@ -74,7 +74,9 @@ def run_isolated(podman: str, programs: list[str], command: list[str]) -> int:
         (directory / "bin/podman").symlink_to(podman)
         for program in (*HELPERS, *programs):
             (directory / "bin" / program).symlink_to(provide("tool", program))
-        (directory / "bin/iptables").symlink_to("iptables-nft")
+        # Netavark asks ip6tables for its version even if all networks use IPv4.
+        for alias in ("iptables", "ip6tables"):
+            (directory / "bin" / alias).symlink_to("iptables-nft")
         unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         # The shell stays the first process, and reaps the orphans.
         code = subprocess.run([*unshare, "bash", "-c", '"$@"; exit $?', "-", *command, name], check=False).returncode
