@@ -46,15 +46,10 @@ pub fn bin_dir() -> PathBuf {
 
 /// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else as [`first_release_bin_dir`].
 pub fn released_bin_dir() -> Option<PathBuf> {
-    bin_dir_of_release("0.3.0")
-}
-
-/// As [`released_bin_dir`], with this release in place of the default one.
-pub fn bin_dir_of_release(version: &str) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    built_release(version)
+    built_release("0.4.0")
 }
 
 /// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`,

@@ -223,7 +223,7 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         };
         check_kinds(recorded, kind)?;
         compare()?;
-        let has_ledger = expected.contains("feature odradek.metadata.records 4\n");
+        let has_ledger = record_level(&expected) >= 4;
         check_errors(cluster, has_ledger && kind.is_killed)?;
         // The second start reads the files that the present programs wrote over the old ones.
         end(cluster, false)?;
@@ -276,12 +276,18 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     })
 }
 
+/// The level of `odradek.metadata.records` in recorded content.
+fn record_level(content: &str) -> i16 {
+    let level = content.lines().find_map(|line| line.strip_prefix("feature odradek.metadata.records "));
+    level.map_or(0, |level| level.parse().expect("a number"))
+}
+
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
 fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     let mirror = format!("mirror create m --source {} --topics *", cluster.bootstrap());
-    let is_at = |level: i16| expected.contains(&format!("feature odradek.metadata.records {level}\n"));
-    let mut too_early = Vec::from_iter((!is_at(4)).then_some("loss list"));
-    if !is_at(3) && !is_at(4) {
+    let level = record_level(expected);
+    let mut too_early = Vec::from_iter((level < 4).then_some("loss list"));
+    if level < 3 {
         too_early.extend([
             &mirror,
             "topic create tiered --config remote.storage.enable=true",

@@ -13,6 +13,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::json;
 
 use super::load::UpgradeLoad;
+use super::replicas::{await_scrubs, with_aged_logs};
 use super::{replace, run_released};
 use crate::operations::tiering::disasters::{begin_without_records, with_backups};
 use crate::protocol::transactions::LIMIT;
@@ -115,11 +116,12 @@ fn register(cluster: &Cluster, known: &mut Vec<(u32, String)>) -> Result<()> {
     Ok(())
 }
 
-/// The balancer moves nothing while the cluster can go back. Afterwards it replaces the replicas of a dead broker.
+/// The balancer has kept its pause through all versions. Afterwards it replaces the replicas of a dead broker.
 fn finalize_and_lose_a_broker(cluster: &Cluster) -> Result<()> {
     let cli = cluster.cli();
-    ensure!(!cli.ok("changes")?.contains("the balancer moves"), "the release cannot read a move of the balancer");
     cli.ok("quorum features upgrade --execute")?;
+    ensure_eq!(cli.json("balance")?["state"], json!("paused"));
+    cli.ok("balance resume")?;
     cluster.broker(4).kill()?;
     cli.ok("config set brokers odradek.balance.absence.ms=1s")?;
     wait_for("the replacement of all replicas", LIMIT, || {
@@ -129,7 +131,7 @@ fn finalize_and_lose_a_broker(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn tiered_topics_a_queue_and_a_mirror_go_up_and_back_and_up_under_load() -> Result<()> {
+fn compacted_and_tiered_topics_a_queue_a_mirror_and_schemas_go_up_and_back_and_up_under_load() -> Result<()> {
     let Some(released) = released_bin_dir() else { return Ok(()) };
     let store = tempfile::tempdir()?;
     let spec = with_backups(Spec::new(3, 4), store.path()).with_registry().set("default.replication.factor", 3);
@@ -138,28 +140,34 @@ fn tiered_topics_a_queue_and_a_mirror_go_up_and_back_and_up_under_load() -> Resu
     // The release's programs are not optimised, and cannot close several segments a second.
     let spec = spec.set("remote.log.manager.task.interval.ms", 1_000).set("log.retention.check.interval.ms", 1_000);
     let spec = spec.set("odradek.remote.max.loss.ms", 40_000).set("odradek.remote.delete.delay.ms", 10_000);
+    // Followers close a busy segment only for its age or size.
+    let spec =
+        spec.set("log.roll.ms", 5_000).set("log.cleaner.backoff.ms", 200).set("odradek.scrub.interval.ms", 5_000);
     let roll = |cluster: &Cluster, load: &UpgradeLoad, queue: &QueueLoad| {
-        for topic in TOPICS {
-            // Followers close a busy segment only for its age or size.
-            cluster.cli().ok(&format!("config set topic/{topic} segment.ms=5s"))?;
-        }
         wait_for("the release has tiered records", LIMIT, || check_start_is_remote(cluster).map(Some))?;
         let present = bin_dir();
         let mut schemas = Vec::new();
-        for programs in [&present, &released, &present] {
-            for node in cluster.nodes() {
-                replace(cluster, load, node, programs)?;
-                queue.await_progress().with_context(|| format!("after the restart of {}", node.name))?;
-            }
-            if *programs == present {
+        with_aged_logs(cluster, || {
+            register(cluster, &mut schemas)?;
+            for programs in [&present, &released, &present] {
+                for node in cluster.nodes() {
+                    replace(cluster, load, node, programs)?;
+                    queue.await_progress().with_context(|| format!("after the restart of {}", node.name))?;
+                }
+                if *programs == present {
+                    await_scrubs(cluster)?;
+                }
                 register(cluster, &mut schemas)?;
             }
-        }
+            Ok(())
+        })?;
         finalize_and_lose_a_broker(cluster)?;
         register(cluster, &mut schemas)?;
         load.await_progress().and_then(|()| queue.await_progress())
     };
     run_released(spec, &released, |cluster| {
+        // A move would be a reason to copy a log.
+        cluster.cli().ok("balance pause")?;
         Spec::new(1, 1).run_beside(cluster, |source| {
             QueueLoad::during(cluster, source, |queue| UpgradeLoad::during(cluster, |load| roll(cluster, load, queue)))
         })?;

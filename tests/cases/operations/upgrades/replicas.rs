@@ -1,4 +1,5 @@
-//! The logs of release 0.4.0, which neither stored every log's start nor checked its closed segments.
+//! Logs of a release that a later version might take for corrupt. Release 0.4.0 neither stored every log's start nor checked its
+//! closed segments.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,18 +11,18 @@ use bytes::Bytes;
 use odradek_common::time::Timestamp;
 use odradek_records::{Batches, RecordBatchBuilder};
 use odradek_tests::client::{FetchOptions, NewTopic};
-use odradek_tests::cluster::{Node, bin_dir, bin_dir_of_release};
+use odradek_tests::cluster::Node;
 use odradek_tests::wire::now_ms;
-use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
+use odradek_tests::{Cluster, ensure_eq, wait_for};
 use serde_json::json;
 
-use super::load::UpgradeLoad;
-use super::{replace, run_released};
 use crate::protocol::transactions::LIMIT;
 use crate::values;
 
 const COMPACTED: &str = "compacted";
 const TRIMMED: &str = "trimmed";
+/// The brokers of the compacted topic.
+const REPLICAS: [i32; 3] = [1, 2, 3];
 
 type LastValues = BTreeMap<Bytes, Bytes>;
 
@@ -71,7 +72,7 @@ fn read_keys(cluster: &Cluster, broker: &Node) -> Result<Vec<(Bytes, Option<Byte
 fn age_logs(cluster: &Cluster) -> Result<()> {
     cluster.client().produce(TRIMMED, 0, &values("trimmed", 100, 20))?;
     cluster.cli().ok(&format!("records delete {TRIMMED} --before 30"))?;
-    for broker in cluster.brokers() {
+    for broker in REPLICAS.map(|id| cluster.broker(id)) {
         wait_for("the release forgets a tombstone", LIMIT, || {
             let keys = Vec::from_iter(read_keys(cluster, broker)?.into_iter().map(|(key, _)| key));
             Ok((keys.contains(&"single-15".into()) && !keys.contains(&"single-0".into())).then_some(()))
@@ -97,40 +98,34 @@ fn check_untouched(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn no_log_of_0_4_0_is_copied_again_or_called_corrupt_and_the_release_opens_them_afterwards() {
-    let Some(released) = bin_dir_of_release("0.4.0") else { return };
-    let spec = Spec::new(1, 3).set("log.cleaner.backoff.ms", 200).set("log.roll.ms", 2_000);
-    // The release ignores this.
-    let spec = spec.set("odradek.scrub.interval.ms", 1_000);
-    run_released(spec, &released, |cluster| {
-        let compacted = NewTopic::new(COMPACTED, 1, 3).config("cleanup.policy", "compact").config("segment.ms", 500);
-        let compacted = compacted.config("min.cleanable.dirty.ratio", 0).config("delete.retention.ms", 100);
-        cluster.client().create_topic(&compacted.config("min.insync.replicas", 2))?;
-        cluster.client().create_topic(&NewTopic::new(TRIMMED, 1, 3))?;
-        let roll = |load: &UpgradeLoad| {
-            age_logs(cluster)?;
-            cluster.nodes().iter().try_for_each(|node| replace(cluster, load, node, &bin_dir()))?;
-            for broker in cluster.brokers() {
-                wait_for("a whole scrub", LIMIT, || Ok(broker.log_text().find("scrub.completed")))?;
-            }
-            check_untouched(cluster)?;
-            cluster.nodes().iter().try_for_each(|node| replace(cluster, load, node, &released))
-        };
-        let stops = AtomicBool::new(false);
-        let expected = std::thread::scope(|scope| {
-            let writer = scope.spawn(|| write_keys(cluster, &stops));
-            let rolled = UpgradeLoad::during(cluster, roll);
-            stops.store(true, Relaxed);
-            rolled.and(writer.join().expect("no panic"))
-        })?;
-        for broker in cluster.brokers() {
-            let last =
-                BTreeMap::from_iter(wait_for("a replica is read", LIMIT, || read_keys(cluster, broker).map(Some))?);
-            let live = LastValues::from_iter(last.into_iter().filter_map(|(key, value)| Some((key, value?))));
-            ensure_eq!(&live, &expected, "{}", broker.name);
-        }
-        ensure_eq!(cluster.client().read_all(TRIMMED, 0, 30)?.len(), 70);
-        check_untouched(cluster)
-    });
+/// Runs `body` while a compacted topic is written. No broker may copy a log again or report it as corrupt.
+pub fn with_aged_logs(cluster: &Cluster, body: impl FnOnce() -> Result<()>) -> Result<()> {
+    let compacted = NewTopic::assigned(COMPACTED, &[&REPLICAS]).config("cleanup.policy", "compact");
+    let compacted = compacted.config("min.cleanable.dirty.ratio", 0).config("delete.retention.ms", 100);
+    cluster.client().create_topic(&compacted.config("segment.ms", 500).config("min.insync.replicas", 2))?;
+    cluster.client().create_topic(&NewTopic::new(TRIMMED, 1, 3))?;
+    let stops = AtomicBool::new(false);
+    let expected = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_keys(cluster, &stops));
+        let outcome = age_logs(cluster).and_then(|()| body());
+        stops.store(true, Relaxed);
+        outcome.and(writer.join().expect("no panic"))
+    })?;
+    for broker in REPLICAS.map(|id| cluster.broker(id)) {
+        let last = BTreeMap::from_iter(wait_for("a replica is read", LIMIT, || read_keys(cluster, broker).map(Some))?);
+        let live = LastValues::from_iter(last.into_iter().filter_map(|(key, value)| Some((key, value?))));
+        ensure_eq!(&live, &expected, "{}", broker.name);
+    }
+    ensure_eq!(cluster.client().read_all(TRIMMED, 0, 30)?.len(), 70);
+    check_untouched(cluster)
+}
+
+/// Waits until each broker has checked all of its logs since its last start.
+pub fn await_scrubs(cluster: &Cluster) -> Result<()> {
+    cluster.brokers().try_for_each(|broker| {
+        wait_for("a whole scrub", LIMIT, || {
+            let log = broker.log_text();
+            Ok((log.rfind("scrub.completed") > log.rfind("node.started")).then_some(()))
+        })
+    })
 }
