@@ -53,8 +53,15 @@ pub(super) fn create_assigned(
     configs: &'static [(&'static str, &'static str)],
 ) {
     let hosts = cluster.bootstrap();
+    // In a new cluster, a broker that is unfenced a moment late would not lead, and would not be in the first ISR.
+    let is_new = cluster.elapsed().is_zero();
+    let starting = hosts.iter().filter(|(host, _)| is_new && cluster.is_up(host)).count();
     ask(cluster, "a topic is created", move |world| async move {
+        let (host, port) = hosts[0].clone();
         let mut client = Client::new(world.clone(), hosts);
+        while is_new && !client.metadata_of(&host, port).await.is_ok_and(|known| known.brokers.len() >= starting) {
+            world.sleep(RETRY_PAUSE).await;
+        }
         loop {
             match client.create_assigned(name, replicas, configs).await {
                 Ok(_) | Err(RequestFailure::Kafka(ErrorCode::TopicAlreadyExists)) => return,
