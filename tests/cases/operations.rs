@@ -6,7 +6,7 @@ mod apply;
 mod backup;
 mod balance;
 pub mod compat;
-mod disk_moves;
+pub mod disk_moves;
 pub mod guide;
 pub mod logs;
 mod memory;

@@ -57,7 +57,7 @@ impl RepairState {
             Self::CopyingAnew => "none is needed: the broker is copying the compacted log again from its leader",
             Self::AwaitsLeader => {
                 "a compacted log is copied again once an intact replica leads and the ISR is larger than \
-                 min.insync.replicas: start stopped brokers, or add a replica"
+                 min.insync.replicas: start stopped brokers, complete a rolling upgrade, or add a replica"
             }
             Self::AwaitsPeer => {
                 "start or upgrade the brokers of the other replicas, and check the object store; unregister a broker that \
@@ -67,7 +67,9 @@ impl RepairState {
                 "no replica has these records: restore the segment's file now, or they enter the data loss ledger"
             }
             Self::AwaitsRoom => "free disk space for one segment in the log directory",
-            Self::DailyLimit => "replace the disk, or raise odradek.repair.partitions.per.day",
+            Self::DailyLimit => {
+                "reassign the partition to another broker and replace the disk, or raise odradek.repair.partitions.per.day"
+            }
             Self::PeersDisagree => {
                 "compare the replicas with `odradek topic verify`, and reassign the partition away from the wrong one"
             }
@@ -166,13 +168,15 @@ pub fn peers(image: &Image, partition: &PartitionRegistration, local: BrokerId) 
     partition.replicas.iter().copied().filter(|id| *id != local && image.broker(*id).is_some()).collect()
 }
 
-/// Whether a reassignment keeps this replica, removes others, and makes no new copy. It could erase the last whole one, so the controller
-/// waits until the remaining replicas have checked their logs. They begin when all are in sync, as the reassignment cannot end before.
+/// Whether a reassignment keeps this replica and removes others, and either makes no new copy or leaves only one replica. It could erase
+/// the last whole copy, so the controller waits until the remaining replicas have checked their logs. They begin when all are in sync, as
+/// the reassignment cannot end before.
 pub fn is_last_replica(partition: &PartitionRegistration, local: BrokerId) -> bool {
     let mut remaining = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+    let is_alone = remaining.clone().count() == 1;
     !partition.removing.is_empty()
         && remaining.clone().any(|id| *id == local)
-        && remaining.all(|id| partition.isr.contains(id) && !partition.adding.contains(id))
+        && remaining.all(|id| partition.isr.contains(id) && (is_alone || !partition.adding.contains(id)))
 }
 
 pub fn decide(facts: &DamageFacts<'_>) -> RepairStep {
@@ -262,18 +266,22 @@ impl DamageFacts<'_> {
 
     /// Batches of two compacted logs do not mix: one side may have dropped the tombstone of a value that the other still has.
     fn about_compacted(&self) -> RepairStep {
-        let PartitionRegistration { leader, isr, removing, balance_goal, .. } = self.partition;
+        let PartitionRegistration { leader, isr, adding, removing, balance_goal, .. } = self.partition;
+        // A new replica cannot catch up while all of its sources are corrupt.
+        let has_marked_peer = self.answers().any(|(_, answer)| answer.check == LogCheck::Marked);
+        let is_no_source = |(id, answer): &(BrokerId, &PeerAnswer)| {
+            answer.check == LogCheck::Marked || (has_marked_peer && adding.contains(id) && !isr.contains(id))
+        };
         // An operator keeps this replica alone. It need not lead, because leadership moves only to a whole replica.
         let is_chosen = balance_goal.is_none()
             && (*leader == self.local || isr.contains(&self.local))
             && !removing.contains(&self.local)
             && self.replies.iter().all(|(id, reply)| removing.contains(id) && matches!(reply, PeerReply::Answer(_)))
-            && self.answers().all(|(_, answer)| answer.check == LogCheck::Marked);
+            && self.answers().all(|answer| is_no_source(&answer));
         if is_chosen && self.cause == DamageCause::Corrupt {
             return RepairStep::GiveUp(self.offsets.end);
         }
-        let marked = self.answers().filter(|(_, answer)| answer.check == LogCheck::Marked);
-        if self.partition.has_leader() && marked.count() == self.replies.len() {
+        if self.partition.has_leader() && self.answers().filter(is_no_source).count() == self.replies.len() {
             let is_inaccessible = self.cause == DamageCause::Inaccessible;
             let state = if is_inaccessible { RepairState::AwaitsOperator } else { RepairState::AllCorrupt };
             return match self.without_source(state) {

@@ -68,9 +68,9 @@ pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, StorageError};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
-    AppendInfo, AppendStart, CheckScope, CheckedBatch, ClosedSegments, CompletedFlush, CopyMark, DeferredDelete,
-    DeleteFailure, FlushJob, IntactBatches, LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView,
-    MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes, RepairedSegment,
+    AppendInfo, AppendStart, CheckScope, CheckedBatch, ClosedSegments, CompletedFlush, CopyCheck, CopyMark,
+    DeferredDelete, DeleteFailure, FlushJob, IntactBatches, LastBatches, LoadRequest, Log, LogLocation, LogSummary,
+    LogView, MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes, RepairedSegment,
     ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval, SegmentRewrite,
     WrittenAhead,
 };

@@ -297,11 +297,11 @@ impl Loader {
         let mut rest = bytes.as_slice();
         while let (Ok(base), Ok(size), Ok(checksum)) = (rest.try_get_i64(), rest.try_get_u64(), rest.try_get_u32()) {
             let index = self.segment_index(base);
-            if let Some(segment) = self.segments.get_mut(index)
-                && (segment.base, segment.size) == (base, size)
-            {
+            let Some(segment) = self.segments.get_mut(index) else { return };
+            if (segment.base, segment.size) == (base, size) {
                 segment.txn_index.set_checksum(checksum);
             }
+            segment.txn_index.lacks_successor |= segment.base < base && checksum != 0;
         }
     }
 

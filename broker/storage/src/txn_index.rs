@@ -129,6 +129,8 @@ pub(crate) struct TxnIndex {
     dirty: bool,
     /// The file exists.
     exists: bool,
+    /// A segment that followed this one had aborted transactions, and was not found at the start. The cleaner may have merged the two.
+    pub lacks_successor: bool,
     proof: Mutex<Proof>,
 }
 
@@ -141,7 +143,8 @@ impl Clone for TxnIndex {
 impl TxnIndex {
     /// The index of a new segment. Its file is created with the first entry.
     pub fn new(base: i64) -> Self {
-        Self { base, bytes: 0, dirty: false, exists: false, proof: Mutex::new(Proof::Checksum(0)) }
+        let proof = Mutex::new(Proof::Checksum(0));
+        Self { base, bytes: 0, dirty: false, exists: false, lacks_successor: false, proof }
     }
 
     /// The index of an existing segment, with the length of its file. Nothing vouches for it yet.

@@ -2,8 +2,8 @@
 //!
 //! A broker marks a replica in which it has found damage, and repairs it from the others. The replica stays in the ISR, because it has
 //! the newest records, but refuses reads of the damaged offsets. So another member of the ISR leads, if one is whole. A reassignment
-//! keeps its old replicas meanwhile, because they may be the only source for the repair. If it only removes replicas, it also waits
-//! until the remaining ones have checked their logs, because damage may be unknown.
+//! keeps its old replicas meanwhile, because they may be the only source for the repair. If it only removes replicas, or leaves only
+//! one, it also waits until the remaining ones have checked their logs, because damage may be unknown.
 //!
 //! Brokers report their marks on their liveness streams. The reports are soft state of the active controller.
 
@@ -92,11 +92,12 @@ impl ReportedMarks {
         if sources.peek().is_none() || active(Bug::MoveEndsDespiteDamage) {
             return false;
         }
-        // A new replica has checked each batch while it copied it. Cancelling its addition takes no copy that the partition had.
+        // A new replica has checked each batch while it copied it, which suffices if another one remains to repair it. Cancelling its
+        // addition takes no copy that the partition had.
         let is_old = |id: &BrokerId| !partition.adding.contains(id);
         remaining.iter().any(|id| self.is_in_doubt(image, at, partition, *id))
             || (sources.any(is_old)
-                && remaining.iter().all(is_old)
+                && (remaining.len() == 1 || remaining.iter().all(is_old))
                 && remaining.iter().any(|id| self.owes_check(at, *id)))
     }
 

@@ -3,6 +3,7 @@
 mod damage;
 mod internal_topics;
 mod load;
+mod moves;
 mod reports;
 
 use std::time::Duration;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::faults::disks::restart_on;
 use crate::values;
 
-const RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+pub const RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 
 fn entry(topic: &str, partition: i32, replicas: &[i32], log_dirs: Value) -> Value {
     json!({"topic": topic, "partition": partition, "replicas": replicas, "log_dirs": log_dirs})

@@ -133,6 +133,12 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
     let chosen = partition(1, &[1, 2, 3], &[2, 3]);
     let chosen_follower = partition(2, &[1, 2, 3], &[2, 3]);
     let marked = Answer(MARKED_ELSEWHERE);
+    let [moves, chosen_in_move] = [&[][..], &[2, 3]].map(|removing| {
+        let mut partition = partition(1, &[1, 2], removing);
+        partition.adding = [BrokerId(3)].into_iter().collect();
+        partition
+    });
+    let new = Answer(PeerAnswer { is_in_sync: false, ..ABSENT });
     for (what, partition, replies, expected) in [
         ("a whole leader", &follows, [Answer(WHOLE), Silent], CopyAnew),
         ("an unchecked leader", &follows, [Answer(HAS), Answer(WHOLE)], Wait(AwaitsLeader)),
@@ -147,6 +153,8 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
         ("all in one place", &leads, [Answer(LACKS), Answer(LACKS)], GiveUp(Offset(20))),
         ("a silent peer", &leads, [Answer(LACKS), Silent], Wait(AwaitsPeer)),
         ("chosen by an operator", &chosen, [marked, marked], GiveUp(Offset(20))),
+        ("all but a new replica", &moves, [marked, new], Wait(AllCorrupt)),
+        ("chosen beside a new replica", &chosen_in_move, [marked, new], GiveUp(Offset(20))),
         ("chosen as a follower", &chosen_follower, [marked, marked], GiveUp(Offset(20))),
         ("chosen beside an intact one", &chosen, [marked, Answer(HAS)], Wait(AwaitsLeader)),
     ] {
@@ -182,12 +190,15 @@ fn a_hole_is_no_damage_if_the_isr_shares_it() {
 fn the_remaining_replicas_check_their_logs_if_a_move_only_removes_others() {
     let mut replaces = partition(1, &[1, 2, 3], &[3]);
     replaces.adding = [BrokerId(2)].into_iter().collect();
+    let mut to_new = partition(1, &[1, 2, 3], &[1, 3]);
+    to_new.adding = replaces.adding.clone();
     for (what, partition, expected) in [
         ("no move", partition(1, &[1, 2, 3], &[]), &[][..]),
         ("to one", partition(1, &[1, 2, 3], &[1, 3]), &[2]),
         ("to two", partition(1, &[1, 2], &[3]), &[1, 2]),
         ("one is out of sync", partition(1, &[1, 3], &[3]), &[]),
         ("one is a new copy", replaces, &[]),
+        ("only a new copy remains", to_new, &[2]),
     ] {
         assert_eq!(Vec::from_iter((1..=4).filter(|id| is_last_replica(&partition, BrokerId(*id)))), expected, "{what}");
     }

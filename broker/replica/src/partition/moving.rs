@@ -6,8 +6,10 @@
 //! Meanwhile the log is not compacted, as in Kafka: the copy would keep values whose tombstones and markers were taken away
 //! before they were copied. A copy that an earlier process has begun goes on only if the log was not compacted since then (a
 //! [`CopyMark`](odradek_broker_storage::CopyMark) in the log's directory shows that); else it is emptied and begins anew.
+//!
+//! The log may be the only replica, so a copy that has caught up is read back from its disk before it replaces the log.
 
-use odradek_broker_storage::{AppendError, ColdRange, DeferredDelete, DeleteFailure, LogView};
+use odradek_broker_storage::{AppendError, ColdRange, CopyCheck, DeferredDelete, DeleteFailure, LogView};
 use odradek_common::Uuid;
 
 use super::*;
@@ -31,6 +33,8 @@ pub(crate) enum CopyError {
     /// For now, or until the next start.
     #[error("the log is not open")]
     NotOpen,
+    #[error("the log is corrupt, and awaits its repair")]
+    AwaitsRepair,
     #[error("the copy's end cannot be written: {0}")]
     Append(#[from] AppendError),
     #[error(transparent)]
@@ -67,6 +71,16 @@ pub(super) struct LogCopy {
     log: Log,
     /// The log's directory names this copy: the copy has nothing that the log did not have at the same time.
     is_named: bool,
+    check: CopyCheckState,
+}
+
+#[derive(Default)]
+enum CopyCheckState {
+    #[default]
+    Due,
+    /// Nothing is appended meanwhile.
+    Running(Box<CopyCheck>),
+    Passed,
 }
 
 /// The next step of a copy.
@@ -85,6 +99,7 @@ struct LogBounds {
     log_start: Offset,
     high_watermark: Offset,
     first_own_epoch: Option<LeaderEpoch>,
+    cleaned_to: Option<Offset>,
 }
 
 impl LogBounds {
@@ -117,7 +132,7 @@ impl Partition {
         if matches!(inner.role, Role::Gone { .. }) || future.is_some() {
             return Err(Box::new(log));
         }
-        *future = Some(Box::new(LogCopy { log, is_named: false }));
+        *future = Some(Box::new(LogCopy { log, is_named: false, check: CopyCheckState::Due }));
         self.is_moving.store(true, Ordering::Release);
         Ok(())
     }
@@ -158,29 +173,34 @@ impl Partition {
     }
 
     /// Has the log's directory name the copy, before the first piece is copied. One that it names already has been begun
-    /// by the last process, and the log was not compacted since; any other copy is of no use.
+    /// by the last process, and the log was not compacted since. Any other copy is of no use, and neither is one that has lost its start.
     fn name_copy(&self, now: Timestamp) -> Result<(), CopyError> {
-        let mark = self.inner.lock().log.as_ref().ok_or(CopyError::NotOpen)?.copy_mark();
+        let found = self.inner.lock().log.as_ref().map(|log| (log.copy_mark(), log.log_start()));
+        let (mark, log_start) = found.ok_or(CopyError::NotOpen)?;
         let mut future = self.future.lock();
         let copy = future.as_mut().ok_or(CopyError::Superseded)?;
-        if !mark.names(&copy.log)? {
+        if !mark.names(&copy.log)? || copy.log.log_start() > log_start {
             if copy.log.log_end() > Offset::ZERO {
                 tracing::info!(
                     event = "move.restarted", partition = %self.name,
-                    "the log was compacted or replaced since its copy was begun: copying it again"
+                    "the copy is incomplete, or the log was compacted or replaced since it was begun: copying it again"
                 );
                 cut_future(&mut copy.log, CutReason::StartsAt(Offset::ZERO), &[], now)?;
             }
             mark.name(&copy.log)?;
         }
         copy.is_named = true;
+        copy.check = CopyCheckState::Due;
         Ok(())
     }
 
-    /// Copies the next piece: its bytes, and whether there was nothing left.
+    /// Copies or checks the next piece. Returns the copied bytes, and whether there was nothing left to do.
     pub fn copy_piece(&self, now: Timestamp) -> Result<(usize, bool), CopyError> {
         if !self.future.lock().as_ref().ok_or(CopyError::Superseded)?.is_named {
             self.name_copy(now)?;
+        }
+        if self.continue_copy_check()? {
+            return Ok((0, false));
         }
         let (dir, position) = {
             let future = self.future.lock();
@@ -193,7 +213,8 @@ impl Partition {
             _ => None,
         };
         let mut future = self.future.lock();
-        let log = &mut future.as_mut().filter(|copy| copy.log.dir() == dir).ok_or(CopyError::Superseded)?.log;
+        let copy = future.as_mut().filter(|copy| copy.log.dir() == dir).ok_or(CopyError::Superseded)?;
+        let log = &mut copy.log;
         let is_caught_up = matches!(next, CopyStep::CaughtUp);
         bounds.mark_mirrored(log, now)?;
         let rolled = advance(log, next, records.as_deref().unwrap_or_default(), now)?;
@@ -202,7 +223,31 @@ impl Partition {
             // A move of many gigabytes must not end in one sync of them all.
             log.flush(now)?;
         }
+        if is_caught_up && matches!(copy.check, CopyCheckState::Due) {
+            copy.check = CopyCheckState::Running(Box::new(log.begin_copy_check(bounds.cleaned_to, now)?));
+            return Ok((0, false));
+        }
         Ok((records.map_or(0, |records| records.len()), is_caught_up))
+    }
+
+    /// Takes the next step of the copy's check, without a lock. `false`: no check is running.
+    fn continue_copy_check(&self) -> Result<bool, CopyError> {
+        let mut future = self.future.lock();
+        let copy = future.as_mut().ok_or(CopyError::Superseded)?;
+        let mut check = match std::mem::take(&mut copy.check) {
+            CopyCheckState::Running(check) => check,
+            other => {
+                copy.check = other;
+                return Ok(false);
+            }
+        };
+        let dir = copy.log.dir().to_owned();
+        drop(future);
+        let stepped = check.step();
+        let mut future = self.future.lock();
+        let copy = future.as_mut().filter(|copy| copy.log.dir() == dir).ok_or(CopyError::Superseded)?;
+        copy.check = if stepped? { CopyCheckState::Passed } else { CopyCheckState::Running(check) };
+        Ok(true)
     }
 
     /// Ranges that are not in memory are warmed without the partition's lock.
@@ -237,7 +282,9 @@ impl Partition {
         let mut guard = self.lock_end();
         let inner = &mut *guard;
         let mut slot = self.future.lock();
-        let LogCopy { log: future, is_named: true } = &mut **slot.as_mut().ok_or(CopyError::Superseded)? else {
+        let LogCopy { log: future, is_named: true, check: CopyCheckState::Passed } =
+            &mut **slot.as_mut().ok_or(CopyError::Superseded)?
+        else {
             return Ok(SwapOutcome::NotYet);
         };
         let mut is_caught_up = false;
@@ -295,6 +342,7 @@ impl PartitionState {
             log_start: log.log_start(),
             high_watermark: log.high_watermark(),
             first_own_epoch: log.first_own_epoch(),
+            cleaned_to: log.cleaned_to(),
         };
         let own = log.leader_epoch_end_offset(copy.last_epoch);
         let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
@@ -307,13 +355,15 @@ impl PartitionState {
             Divergence::None if copy.log_end == log.log_end() => CopyStep::CaughtUp,
             Divergence::None => {
                 let found = if waits_for_disk {
-                    ReadOutcome::Slice(log.read(copy.log_end, PIECE_BYTES, log.log_end(), true)?)
+                    log.read(copy.log_end, PIECE_BYTES, log.log_end(), true).map(ReadOutcome::Slice)
                 } else {
-                    log.read_now(copy.log_end, PIECE_BYTES, log.log_end(), true)?
+                    log.read_now(copy.log_end, PIECE_BYTES, log.log_end(), true)
                 };
                 let slice = match found {
-                    ReadOutcome::Slice(slice) => slice,
-                    ReadOutcome::Cold(range) => return Ok((CopyStep::Warm(range), bounds)),
+                    Ok(ReadOutcome::Slice(slice)) => slice,
+                    Ok(ReadOutcome::Cold(range)) => return Ok((CopyStep::Warm(range), bounds)),
+                    Err(LogError::Corrupt(_)) => return Err(CopyError::AwaitsRepair),
+                    Err(error) => return Err(error.into()),
                 };
                 let file = slice.file.filter(|_| slice.len > 0);
                 // Nothing there below the end: compaction has taken all of it. It goes on with the next record.

@@ -1,4 +1,5 @@
-//! Checks the log of a replica that remains when a reassignment only removes replicas, while those can still repair it.
+//! Checks the log of a replica that remains when a reassignment only removes replicas or leaves only one, while the others can
+//! still repair it.
 //!
 //! Nobody reads a follower's files between two rounds of the scrub, so it may have damage that it does not know of. The controller
 //! completes such a reassignment only when heartbeats name all these last replicas as whole.

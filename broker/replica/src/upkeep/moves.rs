@@ -450,7 +450,7 @@ impl LogMoves {
             Err(error) => Err(error),
         };
         turn.unwrap_or_else(|error| match error {
-            CopyError::NotOpen => MoveTurn::Waiting,
+            CopyError::NotOpen | CopyError::AwaitsRepair => MoveTurn::Waiting,
             CopyError::Superseded => MoveTurn::Ended,
             error if error.is_full() => MoveTurn::Waiting,
             error => {

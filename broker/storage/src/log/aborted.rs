@@ -75,6 +75,9 @@ fn between(
                 return Ok(Some(aborted));
             }
         }
+        if let Some(next) = segments.get(index + 1).filter(|_| segment.txn_index.lacks_successor) {
+            dir.check_hole(Offset(segment.end_offset(dir, mode)?)..Offset(next.base))?;
+        }
     }
     Ok(Some(aborted))
 }
@@ -178,7 +181,7 @@ impl LogView {
             (None, _) => false,
             (Some(stored), Ok(found)) if stored == found => true,
             (_, Err(error)) if error.is_full() => false,
-            (Some(stored), _) => !comparison.is_suspect && self.may_lack_markers(index, stored)?,
+            (Some(_), _) => !comparison.is_suspect && self.may_lack_markers(index)?,
         };
         let entries = match (stored, found) {
             (Some(stored), _) if is_intact => stored,
@@ -204,18 +207,13 @@ impl LogView {
         Ok(entries)
     }
 
-    /// Whether the index may know more than the batches: some are damaged, or a repair has given up one of its markers.
-    fn may_lack_markers(&self, index: usize, stored: &[AbortedTxn]) -> Result<bool, LogError> {
+    /// Whether the index may know more than the batches, because some are damaged or missing.
+    fn may_lack_markers(&self, index: usize) -> Result<bool, LogError> {
         let Ok(mut walk) = self.walk(index)? else { return Ok(true) };
-        while walk.position < walk.bounds.size {
+        while !walk.is_done() {
             for piece in walk.pieces(STEP_BYTES)? {
                 let may_lack = match piece {
-                    SegmentPiece::Batch { header, .. } => {
-                        let offsets = header.base_offset..header.next_offset();
-                        header.record_count == 0
-                            && !header.has_producer()
-                            && stored.iter().any(|txn| offsets.contains(&txn.last_offset))
-                    }
+                    SegmentPiece::Batch { .. } => false,
                     SegmentPiece::Damage { .. } => true,
                     SegmentPiece::Hole(offsets) => self.dir.is_unexplained(&offsets),
                 };

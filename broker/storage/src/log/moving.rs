@@ -20,7 +20,8 @@ use odradek_common::{Offset, Uuid, time::Timestamp};
 
 use crate::checkpoints::{self, write_file_unsynced};
 use crate::error::{LogError, SYNCING, StorageError};
-use crate::log::{DeferredDelete, DeleteFailure, Log, LogLocation, departure};
+use crate::log::check::{CheckScope, SegmentCheck};
+use crate::log::{DeferredDelete, DeleteFailure, Log, LogLocation, LogView, departure};
 use crate::partition_dir::PartitionDir;
 
 /// Marker file in a partition's directory while it replaces another: the `directory.id` of the old log directory.
@@ -97,7 +98,37 @@ pub(super) fn disown_copy(dir: &Arc<PartitionDir>) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Reads a copy back from its disk, in steps. The copy must not change meanwhile.
+pub struct CopyCheck {
+    view: LogView,
+    segment: SegmentCheck,
+}
+
+impl CopyCheck {
+    /// Checks the next piece. Returns whether all is checked, and fails at damage.
+    pub fn step(&mut self) -> Result<bool, LogError> {
+        self.segment.step()?;
+        if let Some(damage) = self.segment.first_damage().filter(|_| !self.segment.damage().is_empty()) {
+            return Err(damage.clone().into());
+        }
+        if !self.segment.is_complete() {
+            return Ok(false);
+        }
+        let Some(next) = self.segment.next_segment() else { return Ok(true) };
+        self.segment = self.view.begin_check(next, CheckScope::Disk)?;
+        Ok(false)
+    }
+}
+
 impl Log {
+    /// Syncs this copy, and starts its check. `cleaned_to` is that of the log, and explains the gaps between its offsets.
+    pub fn begin_copy_check(&mut self, cleaned_to: Option<Offset>, now: Timestamp) -> Result<CopyCheck, LogError> {
+        self.flush(now)?;
+        self.cleaned_to = cleaned_to;
+        let view = self.view();
+        Ok(CopyCheck { segment: view.begin_check(self.log_start, CheckScope::Disk)?, view })
+    }
+
     pub fn copy_mark(&self) -> CopyMark {
         CopyMark { dir: self.dir.clone() }
     }

@@ -3,11 +3,11 @@
 //! 1. [`LogView::begin_rewrite`] starts a new segment with the cleaner's `.cleaned` names, so the caller keeps the cleaner away.
 //!    It replaces the damaged segment, or fills the place of a missing one.
 //! 2. [`SegmentRewrite::step`] reads the old file again and copies what is intact. At damage it asks for batches. Offsets that no
-//!    replica has become empty batches, so that the log has no hole afterwards.
+//!    replica has become empty batches, so that the log has no hole afterwards, and the markers that their transactions need.
 //! 3. [`SegmentRewrite::finish`] syncs the new segment and reads it back.
 //! 4. [`Log::begin_repair`] puts it in by the cleaner's swap, unless the log has changed. The old file is kept.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use crate::config::ProducerStateConfig;
 use crate::error::{Corruption, LogError, OPENING};
 use crate::leader_epochs::EpochEntry;
 use crate::log::damage::seek_before;
+use crate::log::lost_markers::{SubstituteMarker, TransactionEvidence, next_outcomes};
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
 use crate::log::swap::PendingSwap;
 use crate::log::{Log, LogView};
@@ -151,7 +152,10 @@ impl LogView {
             for piece in walk.pieces(1)? {
                 match piece {
                     SegmentPiece::Hole(hole) if hole.contains(&offset) && walk.bounds.size > 0 => {
-                        return Ok(Some(hole.start));
+                        // A segment that was cut may still have the index entries of its lost markers.
+                        let aborted = self.segments[index].txn_index.read(&self.dir, ReadMode::Blocking);
+                        let is_cut = aborted.is_ok_and(|all| all.iter().any(|txn| txn.last_offset >= hole.start));
+                        return Ok((!is_cut).then_some(hole.start));
                     }
                     SegmentPiece::Damage { .. } | SegmentPiece::Hole(_) => return Ok(None),
                     SegmentPiece::Batch { .. } => {}
@@ -249,18 +253,65 @@ impl SegmentRewrite {
         }
     }
 
-    /// Writes one empty batch for each leader epoch of the lost offsets.
     fn write_lost(&mut self) -> Result<(), CleanError> {
-        let Some(Range { mut start, end }) = self.lost.take() else { return Ok(()) };
+        let Some(lost) = self.lost.take() else { return Ok(()) };
+        let mut start = lost.start;
+        for (offset, marker) in self.substitute_markers(&lost)? {
+            self.write_empty(start..offset)?;
+            let header = BatchHeader::parse(&marker.batch).expect("a marker is a batch");
+            let header = BatchHeader { base_offset: offset, leader_epoch: self.epoch_of_lost(offset), ..header };
+            self.write(&[&header.encode()[..], &marker.batch[HEADER_BYTES..]].concat())?;
+            start = header.next_offset();
+            if let Some((producer, from)) = marker.doubtful {
+                tracing::error!(
+                    event = "log.records_skipped", %producer, %from, to = %offset,
+                    "{} has lost the outcome of a transaction: it is aborted, and read_committed consumers skip its records",
+                    self.view.dir.path.display()
+                );
+            }
+        }
+        self.write_empty(start..lost.end)
+    }
+
+    fn substitute_markers(&self, lost: &Range<Offset>) -> Result<BTreeMap<Offset, SubstituteMarker>, LogError> {
+        let open = self.producers.producers.iter().filter(|(_, entry)| entry.txn_first_offset.is_some());
+        let open = Vec::from_iter(open.map(|(producer, entry)| (*producer, entry)));
+        if open.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let dir = &self.view.dir;
+        let mut evidence = TransactionEvidence { aborted: None, producers_after: None };
+        let snapshot = producer_snapshot::read(dir, self.offsets.end.0);
+        let path = || dir.file(self.offsets.end.0, producer_snapshot::SUFFIX);
+        evidence.producers_after = dir.guard("reading", path, snapshot)?;
+        let mut outcomes = BTreeMap::new();
+        if let Some(index) = self.source {
+            evidence.aborted = match self.view.aborted_ending_in(index) {
+                Err(error) if error.is_full() => return Err(error),
+                result => result.ok(),
+            };
+            if let Ok(mut walk) = self.view.walk(index)? {
+                seek_before(dir, &self.view.segments[index], &mut walk, lost.end)?;
+                outcomes = next_outcomes(walk, lost.end, &open.iter().map(|(producer, _)| *producer).collect())?;
+            }
+        }
+        Ok(evidence.markers(lost, open, &outcomes))
+    }
+
+    fn epoch_of_lost(&self, offset: Offset) -> LeaderEpoch {
+        self.view.epoch_at(offset).or(self.view.epochs.first().map(|first| first.epoch)).unwrap_or(LeaderEpoch::NONE)
+    }
+
+    /// Writes one empty batch for each leader epoch of these offsets.
+    fn write_empty(&mut self, Range { mut start, end }: Range<Offset>) -> Result<(), CleanError> {
         while start < end {
             let epochs = &self.view.epochs;
             let next =
                 epochs.iter().map(|entry| entry.start).find(|next| *next > start).map_or(end, |next| next.min(end));
-            let epoch = self.view.epoch_at(start).or(epochs.first().map(|first| first.epoch));
             let header = BatchHeader {
                 base_offset: start,
                 size: HEADER_BYTES,
-                leader_epoch: epoch.unwrap_or(LeaderEpoch::NONE),
+                leader_epoch: self.epoch_of_lost(start),
                 crc: 0,
                 attributes: BatchAttributes::default(),
                 last_offset_delta: i32::try_from(next.0 - start.0 - 1).unwrap_or(i32::MAX),
@@ -339,12 +390,7 @@ impl SegmentRewrite {
         let step = dir.hold_cleaning();
         self.check_current()?;
         let old = self.source.map(|index| &self.view.segments[index]);
-        // Lost batches may have been markers, which only the old index still knows.
-        let known = old
-            .filter(|_| self.has_lost_records)
-            .and_then(|old| old.txn_index.stored(&self.view.dir, ReadMode::Blocking).ok());
-        let aborted = known.filter(|known| !known.is_empty()).unwrap_or_else(|| self.aborted.clone());
-        aborted.iter().try_for_each(|txn| segment.append_aborted(&dir, txn))?;
+        self.aborted.iter().try_for_each(|txn| segment.append_aborted(&dir, txn))?;
         segment.close_indexes(&dir)?;
         let mut files = Vec::new();
         segment.take_unsynced(&dir, true, &mut files)?;

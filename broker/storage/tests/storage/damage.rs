@@ -3,6 +3,8 @@
 // A list of one range of offsets is meant as such.
 #![allow(clippy::single_range_in_vec_init)]
 
+mod transactions;
+
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

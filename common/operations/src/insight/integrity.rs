@@ -61,7 +61,10 @@ pub(super) fn finding(directory: &DirectoryFacts, clock: ReaderClock) -> Option<
     }
     let problem = format!("{path} of broker {broker} {}; {}", facts.join("; it "), last_check(integrity, clock));
     let remedy = integrity.is_failing.then(|| {
-        format!("move its replicas away with `odradek reassign disk` or `odradek broker decommission {broker}`, and replace the disk")
+        format!(
+            "move its replicas away with `odradek broker decommission {broker}`, or the intact ones with `odradek reassign disk`, \
+             and replace the disk"
+        )
     });
     let next_command = match integrity.marked.first() {
         Some(replica) => command("topic verify", &replica.topic),

@@ -186,6 +186,18 @@ fn a_move_that_makes_a_new_copy_waits_for_no_check() {
 }
 
 #[test]
+fn a_new_replica_checks_its_log_before_it_becomes_the_only_one() {
+    let (mut cluster, brokers) = Cluster::with_brokers(2);
+    cluster.create_on("t", &[1]);
+    brokers.iter().for_each(|broker| report_check(&mut cluster, broker, false));
+    reassign(&mut cluster, Some(&[2])).expect("begun");
+    catch_up(&mut cluster, &brokers);
+    assert_eq!(replicas(&cluster), [2, 1]);
+    report_check(&mut cluster, &brokers[1], true);
+    assert_eq!(replicas(&cluster), [2]);
+}
+
+#[test]
 fn one_replica_at_a_time_leaves_the_isr_for_a_repair_and_producers_go_on() {
     let (mut cluster, brokers) = Cluster::with_brokers(4);
     cluster.create_on("t", &[1, 2, 3, 4]);
