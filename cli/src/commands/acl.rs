@@ -163,6 +163,7 @@ async fn alter(
     if outcome.locks_out_caller && !is_preview && !force {
         output::note("warning: this command's user has lost ALTER on the cluster; a super user can grant it again");
     }
+    acls::mirror_warnings(&outcome).for_each(|warning| output::note(&format!("warning: {warning}")));
     Ok(outcome)
 }
 

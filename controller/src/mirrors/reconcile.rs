@@ -40,7 +40,10 @@ impl MirrorSteward {
         let state = SourceReader { client, mirror }.read(local).await;
         *memory.source.lock() = Some((mirror.clone(), client.sibling()));
         let outcome = match state {
-            Ok(state) => self.follow(mirror, state).await,
+            Ok(state) => {
+                let followed = self.follow(mirror, state).await;
+                followed.inspect(|remarks| memory.knowledge.lock().last_reading = remarks.clone())
+            }
             Err(error) => self.explain(mirror, client, error).await,
         };
         let remarks = outcome.unwrap_or_else(|error| {

@@ -30,6 +30,8 @@ const GRAVITY: [&str; 8] = ["stopped", "source_writes", "source", "partition", "
 pub(super) struct MirrorKnowledge {
     /// `None` until the source was read, also after a pause.
     pub source: Option<MirrorRemarks>,
+    /// Of the last round in which the source has answered.
+    pub last_reading: MirrorRemarks,
     pub offsets: OffsetsReport,
     pub source_writes: Vec<MirrorRemark>,
 }
@@ -116,7 +118,7 @@ impl MirrorJudge<'_> {
         MirrorStatus { listing, topics, notes, group_count }
     }
 
-    fn add_knowledge(&mut self, MirrorKnowledge { source, offsets, source_writes }: MirrorKnowledge) {
+    fn add_knowledge(&mut self, MirrorKnowledge { source, offsets, source_writes, .. }: MirrorKnowledge) {
         let MirrorRemarks { problems, notes } = &mut self.remarks;
         problems.extend(source_writes);
         if !self.mirror.is_running() {

@@ -88,6 +88,16 @@ pub async fn dormant_groups_warning<'a>(
     }
 }
 
+/// The warnings for a removal that mirrors will undo.
+pub fn mirror_warnings(outcome: &AlterAclsResponse) -> impl Iterator<Item = String> {
+    outcome.restoring_mirrors.iter().map(|mirror| {
+        format!(
+            "mirror {mirror} creates the ACLs that it has copied again; revoke them at its source, or first run `odradek mirror \
+             alter {mirror} --no-acls`"
+        )
+    })
+}
+
 /// One page of the ACLs that a request selects.
 pub async fn page(brokers: &mut BrokerClient, request: &ListAclsRequest) -> Result<ListAclsResponse, ClientError> {
     match at_controllers(brokers, "ACLs", request, DETOUR_MAX).await? {

@@ -144,7 +144,7 @@ pub async fn apply(
     let present = PresentState::read(&mut brokers, declared, options, &mut mistakes).await?;
     let mut plan = ApplyPlan::new(declared, &present, options);
     mistakes.append(&mut plan.mistakes);
-    let notes = Vec::from_iter(acls::dormant_groups_warning(&mut brokers, declared.acls.keys()).await);
+    plan.warnings.extend(acls::dormant_groups_warning(&mut brokers, declared.acls.keys()).await);
     let mut writer = PlanWriter { client, admin: client.admin()?, brokers, declared, refusals: mistakes };
     if options.mode != ApplyMode::Compare {
         writer.validate(&mut plan, &present, &options.prune).await?;
@@ -165,7 +165,7 @@ pub async fn apply(
         let mut brokers = client.within(PREVIEW_TIMEOUT).brokers().await?;
         loss = brokers.relayed(async |relay| RecordLoss::read(relay, &plan.shortened).await).await.ok();
     }
-    Ok(ApplyOutcome { applied, changes: plan.changes, loss, uncounted: plan.uncounted, notes })
+    Ok(ApplyOutcome { applied, changes: plan.changes, loss, uncounted: plan.uncounted, notes: plan.warnings })
 }
 
 impl ApplyOutcome {

@@ -16,6 +16,7 @@ use odradek_common::security::{
 };
 use odradek_metadata::mirrors::{Mirror, MirrorEntry, MirrorId};
 use odradek_metadata::proto::{RemoveAclRecord, record::Kind};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, Topic, quota_entity};
 
 use super::{MirrorNote, MirrorNoteKind, TopicTakeOver};
@@ -53,10 +54,10 @@ impl Decider {
             let image = &decider.overlay;
             let scope = AclScope::new(image, mirror);
             let at_source = BTreeSet::from_iter(acls);
-            let missing = at_source.iter().filter(|acl| image.acl_id(acl).is_none() && scope.concerns(acl));
+            let missing = scope.selection(&at_source).into_iter().filter(|acl| image.acl_id(acl).is_none());
             let copied = mirror.entries.acls.iter().filter_map(|id| Some((image.acl(*id)?, Some(*id))));
             let surplus = copied.filter(|(acl, _)| !at_source.contains(acl));
-            let mut changes = Vec::from_iter(missing.map(|acl| (*acl, None)).chain(surplus));
+            let mut changes = Vec::from_iter(missing.map(|acl| (acl, None)).chain(surplus));
             // Changes that narrow the access come first, so that no entry in between permits more than both sides.
             changes.sort_by_key(|(acl, removed)| (acl.permission == AclPermission::Deny) == removed.is_some());
             let withheld = changes.iter().filter(|(acl, removed)| scope.may_shut_out(acl, removed.is_some()));
@@ -81,6 +82,7 @@ impl Decider {
                 draft.push(MirrorEntry::Acl(*acl_id).removal(id));
             }
             notes.extend(copied_groups(&draft.image, id));
+            notes.extend(scope.grants_of_subjects(&at_source));
             Ok(notes)
         })
     }
@@ -212,9 +214,9 @@ impl<'a> AclScope<'a> {
         Some(self.image.mirror(mirrored.mirror_id)?.source_cluster_id == self.mirror.source_cluster_id)
     }
 
-    /// The topics that are not internal, and have not come from this source or by a mirror that is deleted.
+    /// The topics that are not internal, and are not known to have come from this source.
     fn own_topics(&self) -> &BTreeSet<&'a str> {
-        let own = self.image.topics().filter(|topic| !topic.is_internal() && self.is_of_source(topic) == Some(false));
+        let own = self.image.topics().filter(|topic| !topic.is_internal() && self.is_of_source(topic) != Some(true));
         self.own_topics.get_or_init(|| own.map(|topic| &*topic.name).collect())
     }
 
@@ -236,6 +238,43 @@ impl<'a> AclScope<'a> {
             (ResourceKind::Group, None) => self.mirror.groups.matches(name),
             _ => true,
         }
+    }
+
+    /// The ACLs that concern the mirror, and the denials that limit their grants. A grant for a prefix also reaches what the mirror
+    /// does not write: promoted topics, those of other mirrors, and the subjects in the schema registry.
+    fn selection<'b>(&self, at_source: &BTreeSet<&'b AclBinding>) -> Vec<&'b AclBinding> {
+        let (mut selected, others): (Vec<&AclBinding>, Vec<_>) = at_source.iter().partition(|acl| self.concerns(acl));
+        let mut grants = BTreeMap::<&str, Vec<&AclBinding>>::new();
+        for grant in selected.iter().filter(|acl| is_on_topics(acl, AclPermission::Allow)) {
+            if let Some(prefix) = prefix(grant)
+                && (self.image.acl_id(grant).is_some() || !self.exceeds_mirror(grant))
+            {
+                grants.entry(prefix).or_default().push(grant);
+            }
+        }
+        let limits_a_grant = |denial: &AclBinding| {
+            let name = &*denial.resource_name;
+            let wider = (0..=name.len()).filter_map(|length| grants.get(name.get(..length)?));
+            wider.flatten().any(|grant| overlap(grant, denial))
+        };
+        let denials = others.into_iter().filter(|acl| is_on_topics(acl, AclPermission::Deny));
+        selected.extend(denials.filter(|denial| limits_a_grant(denial) && !self.exceeds_mirror(denial)));
+        selected
+    }
+
+    /// The registry authorizes a subject by the ACLs of a topic with its name, which need not exist.
+    fn grants_of_subjects(&self, at_source: &BTreeSet<&AclBinding>) -> Option<MirrorNote> {
+        if !self.writes(SCHEMAS_TOPIC) {
+            return None;
+        }
+        let grants = at_source.iter().filter(|acl| is_on_topics(acl, AclPermission::Allow));
+        let left_out = Vec::from_iter(grants.filter(|acl| !self.concerns(acl) && self.image.acl_id(acl).is_none()));
+        let reason = format!(
+            "it may be needed for a subject in {SCHEMAS_TOPIC}, like every grant that covers no mirrored topic ({} in all); grant \
+             it here if it is",
+            left_out.len()
+        );
+        Some(acl_note(left_out.first()?, &reason))
     }
 
     fn exceeds_mirror(&self, acl: &AclBinding) -> bool {
@@ -305,6 +344,10 @@ impl<'a> AclScope<'a> {
 fn all_quotas(image: &Image) -> impl Iterator<Item = ((QuotaEntity, QuotaKey), f64)> {
     let entities = image.all_quotas();
     entities.flat_map(|(entity, values)| values.iter().map(move |(key, value)| ((entity.clone(), key), value)))
+}
+
+fn is_on_topics(acl: &AclBinding, permission: AclPermission) -> bool {
+    acl.resource_kind == ResourceKind::Topic && acl.permission == permission
 }
 
 fn is_of_cluster(acl: &AclBinding) -> bool {

@@ -100,6 +100,8 @@ fn closing_the_source_after_a_promotion_closes_nothing_here() {
         // A grant does not come without the denial that limits it.
         (vec![deny(prefixed("o")), everybody(topic("other"))], (0, 2)),
         (vec![deny(prefixed("o")), of_bob(topic("other"))], (1, 1)),
+        (vec![deny(topic("orders")), prefixed("o")], (0, 2)),
+        (vec![deny(topic("orders")), topic("other")], (1, 0)),
         // Anybody may be a member of a group.
         (vec![deny(prefixed("o")), of_group(topic("other"))], (0, 2)),
         (vec![of_group(deny(prefixed("o"))), of_bob(topic("other"))], (0, 2)),
@@ -127,6 +129,30 @@ fn a_team_whose_mirror_is_deleted_keeps_the_grants_and_quotas_that_another_mirro
     assert_eq!(follow(&mut site, &[]), (1, 1));
     let notes = site.cluster.run(|decider, context| decider.follow_source_quotas(context, site.id, &[]));
     assert_eq!((notes.expect("a mirror").len(), site.cluster.image.has_quotas()), (1, true));
+}
+
+#[test]
+fn a_later_mirror_grants_nothing_on_the_topics_of_a_deleted_one() {
+    let mut site = MirroringCluster::new();
+    site.delete(true).expect("deleted");
+    let later = odradek_metadata::mirrors::Mirror { source_cluster_id: "another".into(), ..wanted() };
+    site.id = site.cluster.run(|decider, context| decider.create_mirror(context, later, &[])).expect("created");
+    assert_eq!(follow(&mut site, &[topic("*"), prefixed("or"), prefixed("ot")]), (1, 2));
+}
+
+#[test]
+fn a_wide_grant_brings_its_denials_of_subjects_and_the_other_grants_are_named() {
+    let mut site = MirroringCluster::new();
+    let of_bob = |acl| AclBinding { principal: "User:bob".into(), ..acl };
+    let acls = [topic("*"), deny(topic("salaries")), deny(prefixed("sa")), of_bob(deny(topic("sa"))), topic("shared")];
+    assert_eq!(follow(&mut site, &acls), (3, 0));
+    let topics = Some(odradek_metadata::mirrors::NamePatterns::new(["o*", "_schemas"]));
+    site.alter(MirrorChange { topics, ..Default::default() }).expect("changed");
+    site.follow(&[named("_schemas")]);
+    assert_eq!(follow(&mut site, &acls), (3, 1));
+    // The source has no say over a topic of this cluster's own.
+    site.cluster.create_on("own", &[1]);
+    assert_eq!(follow(&mut site, &[topic("*"), deny(topic("own"))]), (1, 0));
 }
 
 #[test]

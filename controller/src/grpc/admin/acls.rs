@@ -64,8 +64,9 @@ pub async fn alter(call: Call, request: proto::AlterAclsRequest) -> Result<proto
     let (losses, more_losses) = call.api.world.on_disk(find_losses).await;
     let decided = call.decide(request, move |decider, context, request| {
         let change = requested.change_of(decider.image());
+        let restoring_mirrors = restoring_mirrors(decider.image(), &requested.removals);
         let outcome = match change.outcome(Some(&requested.author), request.force) {
-            Ok(outcome) => proto::AlterAclsResponse { losses, more_losses, ..outcome },
+            Ok(outcome) => proto::AlterAclsResponse { losses, more_losses, restoring_mirrors, ..outcome },
             Err(refusal) => return decider.answer(Err(status_of_state(&refusal))),
         };
         decider.alter_acls(context, &change.added, &change.removed).map(|result| match result {
@@ -75,6 +76,13 @@ pub async fn alter(call: Call, request: proto::AlterAclsRequest) -> Result<proto
         })
     });
     decided.await
+}
+
+fn restoring_mirrors(image: &Image, removals: &BTreeSet<AclBinding>) -> Vec<String> {
+    let ids = Vec::from_iter(removals.iter().filter_map(|acl| image.acl_id(acl)));
+    let following = image.mirrors().filter(|mirror| mirror.copies_acls && !mirror.is_promoted);
+    let restoring = following.filter(|mirror| ids.iter().any(|id| mirror.entries.acls.contains(id)));
+    restoring.map(|mirror| mirror.name.to_string()).collect()
 }
 
 /// A caller without DESCRIBE on the cluster learns only its own decisions, and no ACL.

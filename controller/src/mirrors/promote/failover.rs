@@ -93,8 +93,8 @@ impl MirrorPromoter {
             }
         }
         scope.gaps().into_iter().for_each(|gap| warnings.add_warning(gap));
-        let remarks = self.steward.memory(self.mirror.id).knowledge.lock().source.clone().unwrap_or_default();
-        for problem in remarks.problems.into_iter().filter(|it| !it.topic.is_empty() && scope.selects(&it.topic)) {
+        let remarks = self.steward.memory(self.mirror.id).knowledge.lock().last_reading.clone();
+        for problem in remarks.problems.into_iter().filter(|it| it.topic.is_empty() || scope.selects(&it.topic)) {
             warnings.add_on_topic("incomplete", &problem.topic, problem.message);
         }
         warnings.add_notes(&scope, &remarks.notes);

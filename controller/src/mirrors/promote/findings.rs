@@ -228,7 +228,7 @@ impl PromotionFindings {
                 self.add_on_group("group_configs", &group, message);
             }
             Denial { acl } => {
-                self.add("denial", format!("the ACL {acl} was copied; revoke it here if it was to close the source"));
+                self.add("denial", format!("the ACL {acl} was copied; if its only purpose was to close the source, revoke it here after the promotion"));
             }
         }
     }

@@ -74,7 +74,13 @@ fn closing_the_source_leaves_the_moved_application_its_rights() {
         for right in ["--operation write --topic billing.orders", "--operation read --group billing"] {
             cli.says(&format!("acl check bob {right}"), 0, "allowed")?;
         }
-        cli.says("mirror promote m --quiet-for 100ms", 0, "revoke it here if it was to close the source")
+        cli.says("mirror promote m --quiet-for 100ms", 0, "if its only purpose was to close the source")?;
+        cli.says("acl revoke bob --denied --topic shop", 0, "mirror m creates the ACLs that it has copied again")?;
+        source.kill_all()?;
+        wait_for("a status without the source", LIMIT, || {
+            Ok((!cli.run("mirror status m")?.text().contains("it could shut out")).then_some(()))
+        })?;
+        cli.says("mirror failover m", 0, "it could shut out the clients of promoted topics")
     });
 }
 

@@ -60,6 +60,14 @@ impl AclPlan {
         let preview = preview
             .effects(changed.iter().map(|acl| ActionEffect::plain(tag, super::acls::sentence(v, acl))))
             .effects(loss_effects(v, &outcome))
+            .effects(outcome.restoring_mirrors.iter().map(|mirror| {
+                let text = tr!(
+                    v,
+                    "Mirror {mirror} has copied this ACL, and will create it again. Revoke it at the source.",
+                    "此 ACL 由镜像 {mirror} 复制而来，镜像会再次创建它。请在源集群上撤销。"
+                );
+                ActionEffect::warn(v.t("mirror", "镜像"), text)
+            }))
             .effects(are_settings_assumed.then(|| ActionEffect::plain(v.t("assumed", "假定"), assumed)))
             .undo(back)
             .facts((&changed, &outcome.losses, outcome.locks_out_caller))

@@ -116,7 +116,11 @@ pub async fn restore(
     if !options.merge {
         check_empty(&mut brokers, &saved, &present).await?;
     }
-    let plan = RestorePlan::new(options, &saved, &present, &registered, &unknown_strays(client, warn).await?)?;
+    let plan = RestorePlan::new(options, &saved, &present, &registered, &unknown_strays(client, &warn).await?)?;
+    let saved_acls = Vec::from_iter(saved.acls.iter().filter_map(AclEntry::binding));
+    if let Some(warning) = acls::dormant_groups_warning(&mut brokers, &saved_acls).await {
+        warn(&warning);
+    }
     let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source };
     restorer.write(true).await?;
     if !options.dry_run {

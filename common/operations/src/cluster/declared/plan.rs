@@ -42,6 +42,7 @@ pub struct ApplyPlan {
     pub shortened: BTreeMap<String, KeptRecords>,
     /// The topics that may lose records which the preview of `shortened` does not count.
     pub uncounted: BTreeSet<String>,
+    pub warnings: Vec<String>,
 }
 
 impl ApplyPlan {

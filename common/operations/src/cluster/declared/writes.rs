@@ -242,6 +242,7 @@ impl PlanWriter<'_> {
             Ok(judged) => judged,
             Err(error) => return self.refuse(first, error),
         };
+        plan.warnings.extend(acls::mirror_warnings(&judged.outcome));
         let own = OwnAccess::read(self.client, &mut self.brokers).await?;
         let needed = needed_rights(declared, prune);
         let mut losses = own.as_ref().map(|own| own.losses(present, plan, &needed)).unwrap_or_default();

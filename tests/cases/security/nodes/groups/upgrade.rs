@@ -23,6 +23,9 @@ fn the_acls_of_groups_awake_with_the_feature_upgrade() -> anyhow::Result<()> {
         admin.says("acl grant Group:payments --producer --topic payments.orders", 0, dormant)?;
         admin.says("acl deny Group:payments --producer --topic search.index", 0, dormant)?;
         admin.says("acl check Group:payments --producer --topic payments.orders", 1, "No group is counted")?;
+        let backup = dir.path().join("backup").display().to_string();
+        admin.ok(&format!("cluster backup {backup} --without offsets"))?;
+        admin.says(&format!("cluster restore {backup} --merge --dry-run"), 0, dormant)?;
         cli_of(cluster, &["payments"])?.says("whoami", 0, dormant)?;
         wait_for("the finding", LIMIT, || admin.says("status", 1, dormant).map(Some))?;
         let mut member = MemberConnection::open(cluster, &["payments"])?;
