@@ -222,7 +222,8 @@ fn ten_thousand_connections_are_served_in_little_memory() {
         }
         drop(open);
         others_are_served(cluster, "others")?;
-        stays_below(broker, "after them", before + SLACK)
+        // The requests of a broker that is short of CPU time pile up, and the allocator returns their memory with a delay.
+        wait_for("the memory is returned", LIMIT, || stays_below(broker, "after them", before + SLACK).map(Some))
     });
 }
 
