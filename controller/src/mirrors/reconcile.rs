@@ -42,7 +42,7 @@ impl MirrorSteward {
         let outcome = match state {
             Ok(state) => {
                 let followed = self.follow(mirror, state).await;
-                followed.inspect(|remarks| memory.knowledge.lock().last_reading = remarks.clone())
+                followed.inspect(|remarks| memory.knowledge.lock().last_reading = Some(remarks.clone()))
             }
             Err(error) => self.explain(mirror, client, error).await,
         };

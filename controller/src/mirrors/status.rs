@@ -31,7 +31,7 @@ pub(super) struct MirrorKnowledge {
     /// `None` until the source was read, also after a pause.
     pub source: Option<MirrorRemarks>,
     /// Of the last round in which the source has answered.
-    pub last_reading: MirrorRemarks,
+    pub last_reading: Option<MirrorRemarks>,
     pub offsets: OffsetsReport,
     pub source_writes: Vec<MirrorRemark>,
 }

@@ -93,7 +93,11 @@ impl MirrorPromoter {
             }
         }
         scope.gaps().into_iter().for_each(|gap| warnings.add_warning(gap));
-        let remarks = self.steward.memory(self.mirror.id).knowledge.lock().last_reading.clone();
+        let Some(remarks) = self.steward.memory(self.mirror.id).knowledge.lock().last_reading.clone() else {
+            let message = "the active controller has not read the source, so it cannot list the topics, ACLs and quotas that were not copied";
+            warnings.add("unknown", message.to_owned());
+            return;
+        };
         for problem in remarks.problems.into_iter().filter(|it| it.topic.is_empty() || scope.selects(&it.topic)) {
             warnings.add_on_topic("incomplete", &problem.topic, problem.message);
         }
