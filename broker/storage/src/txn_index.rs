@@ -26,7 +26,7 @@ pub(crate) const CHECKSUMS_FILE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) const ENTRY_BYTES: usize = 34;
 const VERSION: i16 = 0;
 /// A segment has at most one aborted transaction per marker of 78 bytes, so valid files never reach this length.
-const FILE_BYTES_MAX: u64 = 1 << 31;
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 31;
 
 /// An aborted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +131,8 @@ pub(crate) struct TxnIndex {
     exists: bool,
     /// A segment that followed this one had aborted transactions, and was not found at the start. The cleaner may have merged the two.
     pub lacks_successor: bool,
+    /// The segment was longer when its checksum was stored.
+    pub was_longer: bool,
     proof: Mutex<Proof>,
 }
 
@@ -144,7 +146,7 @@ impl TxnIndex {
     /// The index of a new segment. Its file is created with the first entry.
     pub fn new(base: i64) -> Self {
         let proof = Mutex::new(Proof::Checksum(0));
-        Self { base, bytes: 0, dirty: false, exists: false, lacks_successor: false, proof }
+        Self { base, bytes: 0, dirty: false, exists: false, lacks_successor: false, was_longer: false, proof }
     }
 
     /// The index of an existing segment, with the length of its file. Nothing vouches for it yet.

@@ -146,14 +146,15 @@ impl LogStore {
     }
 
     /// After a crash, or on a decaying disk, a log may have been cut below its recovery point on disk. If that point stayed, the
-    /// recovery from a later crash would trust records that were appended from now on and never synced.
+    /// recovery from a later crash would trust records that were appended from now on and never synced. The cleaner would likewise
+    /// take them for compacted.
     fn write_recovery_points(&self) {
         if self.dirs.was_clean() && !self.dirs.has_lost() {
             return;
         }
         for dir in self.dirs.online() {
             // A failure takes the directory offline, and appends there fail; on a full disk nothing is appended.
-            let written = self.checkpoints.write(dir, |dirs, dir, lines| dirs.write_recovery_points(dir, lines));
+            let written = self.checkpoints.write(dir, LogDirs::write_recovered);
             if let Err(error) = written {
                 tracing::error!(event = "disk.checkpoint_failed", %error, "the recovery points were not written");
             }

@@ -159,7 +159,8 @@ impl LogStore {
         }
         self.found.remove_closed(&partition.name);
         let is_short = matches!(self.found.suspicion(partition.id), Some(Suspicion::Short { .. }));
-        let is_cut = log.recovery_point() < request.recovery.recovery_point;
+        let is_cut =
+            log.recovery_point() < request.recovery.recovery_point || log.cleaned_to() < request.recovery.cleaned_to;
         if !is_short && !is_cut {
             return Ok(log);
         }
@@ -167,7 +168,7 @@ impl LogStore {
         if is_cut {
             // Before anything is appended, as at the start.
             let dir = &request.location.log_dir;
-            let written = self.checkpoints.write(dir, |dirs, dir, lines| dirs.write_recovery_points(dir, lines));
+            let written = self.checkpoints.write(dir, LogDirs::write_recovered);
             if let Err(error) = written {
                 // The next attempt has to find it as this one did.
                 drop(self.found.claim(partition));

@@ -233,16 +233,22 @@ impl LogView {
         pairs.all(|(segment, next)| segment.end_offset(&self.dir, ReadMode::Blocking).is_ok_and(|end| end == next.base))
     }
 
+    /// Whether the hole after segment number `index` was part of it, because one of its indexes reaches into the hole.
+    pub(super) fn is_cut(&self, index: usize, hole: &Range<Offset>) -> bool {
+        let segment = &self.segments[index];
+        let by_offset = segment.offset_index.last(&self.dir).ok().flatten().map(|entry| entry.offset);
+        let by_time = segment.time_index.last(&self.dir).ok().flatten().map(|(_, offset)| offset);
+        let aborted = segment.txn_index.read(&self.dir, ReadMode::Blocking).unwrap_or_default();
+        let by_abort = aborted.last().map(|txn| txn.last_offset.0);
+        [by_offset, by_time, by_abort].into_iter().flatten().any(|offset| hole.contains(&Offset(offset)))
+    }
+
     /// The kind of a hole. No cleaner has left one before the first segment, or at offsets that an index knows.
     pub(super) fn hole_mark(&self, offsets: Range<Offset>) -> DamageMark {
         let has_index = || self.dir.fs.exists(&self.dir.file(offsets.start.0, offset_index::SUFFIX)).unwrap_or(false);
         let before = &self.segments[self.segment_index(offsets.start)];
         let is_empty_segment = before.base == offsets.start.0;
-        let is_cut = || {
-            let by_offset = before.offset_index.last(&self.dir).ok().flatten().map(|entry| entry.offset);
-            let by_time = before.time_index.last(&self.dir).ok().flatten().map(|(_, offset)| offset);
-            by_offset.into_iter().chain(by_time).any(|offset| offsets.contains(&Offset(offset)))
-        };
+        let is_cut = || self.is_cut(self.segment_index(offsets.start), &offsets);
         let is_front = offsets.start.0 < self.segments[0].base;
         let is_missing = !self.may_be_compacted || is_front || (!is_empty_segment && has_index()) || is_cut();
         DamageMark { offsets, kind: if is_missing { DamageKind::Corrupt } else { DamageKind::Hole } }

@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use odradek_common::fs::read_file;
 use odradek_common::{Offset, ProducerEpoch, ProducerId, time::Timestamp};
 use odradek_records::{Batch, EndTxnMarker};
 
 use crate::error::LogError;
+use crate::offset_index;
+use crate::partition_dir::PartitionDir;
 use crate::producer_entry::ProducerEntry;
-use crate::txn_index::AbortedTxn;
+use crate::recovery::base_of;
+use crate::txn_index::{self, AbortedTxn};
 use crate::walk::{BatchWalk, STEP_BYTES, SegmentPiece};
 
 /// What is known about the transactions of a segment, apart from its batches.
@@ -31,12 +35,12 @@ pub(super) struct SubstituteMarker {
     pub doubtful: Option<(ProducerId, Offset)>,
 }
 
-/// Whether the next marker of each of these producers, from `from` on in the walk's segment, is a commit.
+/// The offset of the next intact marker of each of these producers, from `from` on in the walk's segment, and whether it is a commit.
 pub(super) fn next_outcomes(
     mut walk: BatchWalk,
     from: Offset,
     producers: &BTreeSet<i64>,
-) -> Result<BTreeMap<i64, bool>, LogError> {
+) -> Result<BTreeMap<i64, (Offset, bool)>, LogError> {
     let mut outcomes = BTreeMap::new();
     while !walk.is_done() && outcomes.len() < producers.len() {
         for piece in walk.pieces(STEP_BYTES)? {
@@ -47,12 +51,31 @@ pub(super) fn next_outcomes(
             {
                 let bytes = walk.read(position..position + header.size as u64)?.into();
                 if let Ok(Some((marker, _))) = EndTxnMarker::of_batch(&Batch { header, bytes }) {
-                    outcomes.entry(header.producer_id.0).or_insert(marker.is_commit);
+                    outcomes.entry(header.producer_id.0).or_insert((header.base_offset, marker.is_commit));
                 }
             }
         }
     }
     Ok(outcomes)
+}
+
+/// The aborted transactions in the indexes that missing segments have left among these offsets. `None`: the first one has left no index.
+pub(super) fn aborted_in_remains(
+    dir: &PartitionDir,
+    hole: &Range<Offset>,
+) -> Result<Option<Vec<AbortedTxn>>, LogError> {
+    let entries = dir.guard("listing", || dir.path.clone(), dir.fs.read_dir(&dir.path))?;
+    let bases = |suffix| entries.iter().filter_map(move |entry| base_of(&entry.name, suffix));
+    if !bases(offset_index::SUFFIX).chain(bases(txn_index::SUFFIX)).any(|base| base == hole.start.0) {
+        return Ok(None);
+    }
+    let mut aborted = Vec::new();
+    for base in bases(txn_index::SUFFIX).filter(|base| hole.contains(&Offset(*base))) {
+        let path = dir.file(base, txn_index::SUFFIX);
+        let bytes = dir.guard("reading", || path.clone(), read_file(&*dir.fs, &path, txn_index::FILE_BYTES_MAX))?;
+        aborted.extend(bytes.chunks(txn_index::ENTRY_BYTES).map(AbortedTxn::decode));
+    }
+    Ok(aborted.into_iter().collect())
 }
 
 impl TransactionEvidence {
@@ -64,7 +87,7 @@ impl TransactionEvidence {
         &self,
         lost: &Range<Offset>,
         mut open: Vec<(i64, &ProducerEntry)>,
-        next_outcomes: &BTreeMap<i64, bool>,
+        mut next_outcomes: BTreeMap<i64, (Offset, bool)>,
     ) -> BTreeMap<Offset, SubstituteMarker> {
         let spanning =
             self.aborted.iter().flatten().filter(|txn| txn.first_offset < lost.start && lost.start <= txn.last_offset);
@@ -75,11 +98,16 @@ impl TransactionEvidence {
                 markers.insert(*offset, SubstituteMarker { batch: marker(*producer, entry, false), doubtful: None });
             }
         }
+        // An abort marker that is lost later in the segment is written again too.
+        for txn in self.aborted.iter().flatten().filter(|txn| txn.last_offset >= lost.end) {
+            let next = next_outcomes.entry(txn.producer_id.0).or_insert((txn.last_offset, false));
+            *next = (*next).min((txn.last_offset, false));
+        }
         let is_known = self.aborted.is_some();
         open.retain(|(producer, _)| match next_outcomes.get(producer) {
             _ if aborted_at.contains_key(producer) => false,
             // It would be aborted with a later transaction.
-            Some(is_commit) => is_known && !is_commit,
+            Some((_, is_commit)) => is_known && !is_commit,
             None => self.has_ended(*producer, lost.start),
         });
         // The oldest ones may be those whose records and marker the cleaner has removed.

@@ -188,7 +188,8 @@ impl Log {
             idle_end: Offset::NONE,
             names_unsynced: has_changed || is_new || !recovery.clean,
             dir_unsynced: is_new || !recovery.clean,
-            cleaned_to: recovery.cleaned_to,
+            // Recovery may have truncated the log. The records that it then fetches again have not been compacted.
+            cleaned_to: recovery.cleaned_to.map(|cleaned_to| if cleaned_to > log_end { log_start } else { cleaned_to }),
             forgotten_to: log_end,
             recovery: (report != RecoveryReport::NOTHING).then(|| Box::new(report)),
         }

@@ -23,14 +23,13 @@ use crate::config::ProducerStateConfig;
 use crate::error::{Corruption, LogError, OPENING};
 use crate::leader_epochs::EpochEntry;
 use crate::log::damage::seek_before;
-use crate::log::lost_markers::{SubstituteMarker, TransactionEvidence, next_outcomes};
+use crate::log::lost_markers::{SubstituteMarker, TransactionEvidence, aborted_in_remains, next_outcomes};
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
 use crate::log::swap::PendingSwap;
 use crate::log::{Log, LogView};
 use crate::names::{CLEANED_SUFFIX, ReplacedFile};
 use crate::partition_dir::{PartitionDir, SegmentSwap, Unsynced};
 use crate::producer_state::ProducerStates;
-use crate::read_mode::ReadMode;
 use crate::segment::{LOG_SUFFIX, Segment};
 use crate::txn_index::{self, AbortedTxn};
 use crate::walk::{BatchWalk, STEP_BYTES, SegmentBounds, SegmentPiece};
@@ -152,9 +151,8 @@ impl LogView {
             for piece in walk.pieces(1)? {
                 match piece {
                     SegmentPiece::Hole(hole) if hole.contains(&offset) && walk.bounds.size > 0 => {
-                        // A segment that was cut may still have the index entries of its lost markers.
-                        let aborted = self.segments[index].txn_index.read(&self.dir, ReadMode::Blocking);
-                        let is_cut = aborted.is_ok_and(|all| all.iter().any(|txn| txn.last_offset >= hole.start));
+                        // The transaction index of a segment that was cut also covers its lost markers.
+                        let is_cut = self.segments[index].txn_index.was_longer || self.is_cut(index, &hole);
                         return Ok((!is_cut).then_some(hole.start));
                     }
                     SegmentPiece::Damage { .. } | SegmentPiece::Hole(_) => return Ok(None),
@@ -288,14 +286,17 @@ impl SegmentRewrite {
         if let Some(index) = self.source {
             evidence.aborted = match self.view.aborted_ending_in(index) {
                 Err(error) if error.is_full() => return Err(error),
-                result => result.ok(),
+                // An index that was rebuilt from the damaged batches lacks the lost markers.
+                result => result.ok().filter(|_| !self.view.segments[index].txn_index.is_distrusted()),
             };
             if let Ok(mut walk) = self.view.walk(index)? {
                 seek_before(dir, &self.view.segments[index], &mut walk, lost.end)?;
                 outcomes = next_outcomes(walk, lost.end, &open.iter().map(|(producer, _)| *producer).collect())?;
             }
+        } else {
+            evidence.aborted = aborted_in_remains(dir, &self.offsets)?;
         }
-        Ok(evidence.markers(lost, open, &outcomes))
+        Ok(evidence.markers(lost, open, outcomes))
     }
 
     fn epoch_of_lost(&self, offset: Offset) -> LeaderEpoch {

@@ -35,6 +35,12 @@ impl LogDirs {
         self.write_cleaned_to(dir, logs)
     }
 
+    /// Writes the offsets that the recovery of a log may have lowered. Call it before anything is appended.
+    pub fn write_recovered(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {
+        self.write_cleaned_to(dir, logs)?;
+        self.write_recovery_points(dir, logs)
+    }
+
     /// Writes the three checkpoint files that are written periodically.
     pub fn write_checkpoints(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {
         self.write_checkpoint(dir, RECOVERY_POINTS, logs, |log| Some(log.recovery_point))?;

@@ -361,7 +361,7 @@ impl LogDirs {
         for dir in self.online() {
             let of_dir = report.logs.iter().filter(|log| log.log_dir().id == dir.id);
             // A failure takes the directory offline, and appends return the error.
-            let _ = self.write_recovery_points(dir, &of_dir.map(Log::checkpoint).collect::<Vec<_>>());
+            let _ = self.write_recovered(dir, &of_dir.map(Log::checkpoint).collect::<Vec<_>>());
         }
         report
     }

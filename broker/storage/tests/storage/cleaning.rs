@@ -435,7 +435,8 @@ fn truncating_closing_or_deleting_a_log_ends_its_cleaning() {
 fn the_clean_offset_follows_truncations_and_the_log_start() {
     let home = Home::real();
     let mut log = home.open(&compacted(), Recovery { cleaned_to: Some(Offset(90)), ..Recovery::NEW });
-    assert_eq!((log.reset_cleaned_to(), log.cleaned_to()), (Some(Offset(90)), Some(Offset(0))), "behind the end");
+    // At once, because the log may grow past that offset before the cleaner looks at it.
+    assert_eq!(log.cleaned_to(), Some(Offset(0)), "behind the end");
     for _ in 0..10 {
         append(&mut log, &records(&[("a", Some("1")), ("b", Some("1"))])).expect("appended");
     }

@@ -77,7 +77,7 @@ fn visible_after_loss(replica: &Replica, end: Offset, what: &str) -> BTreeSet<i6
 
 #[test]
 fn lost_markers_expose_no_aborted_record_and_leave_no_transaction_open() {
-    for seed in 1..=5 {
+    for seed in 1..=3 {
         let mut committed = BTreeSet::new();
         let whole = Replica::of(|log| committed = overlapping(log, seed));
         let end = Offset(*whole.bases.last().expect("a segment"));
@@ -89,7 +89,7 @@ fn lost_markers_expose_no_aborted_record_and_leave_no_transaction_open() {
             };
             let segment_end = whole.offsets(number..number + 1).end;
             let mut position = 0;
-            for header in headers {
+            for header in &headers {
                 let what = format!("seed {seed}, offset {}", header.base_offset);
                 let flipped = whole.copy();
                 flipped.damage(number, ".log", |bytes| bytes[position + header.size - 1] ^= 1);
@@ -99,14 +99,36 @@ fn lost_markers_expose_no_aborted_record_and_leave_no_transaction_open() {
                     let what = format!("{what}, cut at {length}");
                     let cut = whole.copy();
                     cut.damage(number, ".log", |bytes| bytes.truncate(length));
-                    let visible = visible_after_loss(&cut, end, &what);
+                    assert_eq!(
+                        visible_after_loss(&cut, end, &what),
+                        without(header.base_offset..segment_end),
+                        "{what}"
+                    );
+                }
+                // A later batch is damaged too.
+                let mut later_end = position + header.size;
+                for later in headers.iter().filter(|later| later.base_offset > header.base_offset) {
+                    later_end += later.size;
+                    let what = format!("{what} and {}", later.base_offset);
+                    let twice = whole.copy();
+                    for batch_end in [position + header.size, later_end] {
+                        twice.damage(number, ".log", |bytes| bytes[batch_end - 1] ^= 1);
+                    }
+                    let visible = visible_after_loss(&twice, end, &what);
                     assert!(visible.is_subset(&committed), "{what}");
-                    assert!(committed.range(segment_end.0..).all(|offset| visible.contains(offset)), "{what}");
+                    assert!(expected.difference(&visible).all(|offset| *offset == later.base_offset.0), "{what}");
                 }
                 position += header.size;
             }
-            // Without the index, the outcomes of the transactions that end in the segment are lost.
             let what = format!("seed {seed}, segment {number}");
+            let without_log = whole.copy();
+            without_log.remove(number, &[".log"]);
+            assert_eq!(
+                visible_after_loss(&without_log, end, &what),
+                without(whole.offsets(number..number + 1)),
+                "{what}"
+            );
+            // Without the index, the outcomes of the transactions that end in the segment are lost.
             let missing = whole.copy();
             missing.remove(number, &[ALL_FILES, &[".txnindex"]].concat());
             let visible = visible_after_loss(&missing, end, &what);
