@@ -68,9 +68,15 @@ fn old_checkpoints(cluster: &mut Cluster<'_>) {
         written.is_ok_and(|written| String::from_utf8_lossy(&written).contains("story 0 20"))
     };
     cluster.run_until_so("the log start is written down", |cluster| (1..=3).all(|id| is_written(cluster, id)));
+    let has_old_end = |cluster: &Cluster<'_>| {
+        let written = cluster.disk(&broker(1)).content(Path::new("/data/replication-offset-checkpoint"));
+        written.is_ok_and(|written| String::from_utf8_lossy(&written).contains("story 0 30"))
+    };
+    cluster.run_until_so("the high watermark is written down", has_old_end);
     let hosts = cluster.bootstrap();
     recreate(cluster, hosts, TOPIC, &[1, 2, 3], DURABLE);
     let acknowledged = send(cluster, TOPIC, -1, 25);
+    assert!(!has_old_end(cluster), "a new log has the stored high watermark of a deleted one");
     cluster.kill(&broker(1), Crash::Process);
     let watcher = PartitionWatcher::start(cluster, TOPIC);
     watcher.until_led_by_another(cluster, &[1]);
