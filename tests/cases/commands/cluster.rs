@@ -40,7 +40,7 @@ impl Operator {
 }
 
 /// Needs the brokers 1 and 2.
-fn everyday_stories(operator: &Operator) -> anyhow::Result<()> {
+fn everyday_stories(operator: &Operator, is_kafka: bool) -> anyhow::Result<()> {
     everyday::nodes(operator).context("nodes")?;
     everyday::topics(operator).context("topics")?;
     everyday::replicas(operator).context("replicas")?;
@@ -48,7 +48,7 @@ fn everyday_stories(operator: &Operator) -> anyhow::Result<()> {
     everyday::patterns(operator).context("patterns")?;
     everyday::groups(operator).context("groups")?;
     losses::previews(operator).context("previews of losses")?;
-    lag::reasons(operator).context("lag")
+    lag::reasons(operator, is_kafka).context("lag")
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_address_of_a_controller_is_enough() {
     spec(1, 2).run(|cluster| {
         let operator = Operator::new("")?;
         operator.ok(&format!("mkdir .odradek; echo ADMIN={} >.odradek/env", cluster.admin()))?;
-        everyday_stories(&operator)?;
+        everyday_stories(&operator, false)?;
         operator.sees(&[("group lag team", 0, "no members since ")])
     });
 }
@@ -68,7 +68,7 @@ fn the_address_of_a_broker_is_enough_behind_a_firewall() {
         cluster.network().block(LinkEnd::Clients, LinkEnd::Node(controller.context("a controller")?));
         let operator = Operator::new(cluster.broker(1).advertised())?;
         operator.sees(&[("changes --timeout 1", 3, "`changes` needs a controller")])?;
-        everyday_stories(&operator)
+        everyday_stories(&operator, false)
     });
 }
 
@@ -81,7 +81,7 @@ fn the_address_of_a_broker_is_enough_on_apache_kafka() -> anyhow::Result<()> {
     let kafka = KafkaNode::start(&tools, &[("offsets.topic.num.partitions", "50")])?;
     let mut second = kafka.join(&tools, 2)?;
     let operator = Operator::new(&kafka.bootstrap)?;
-    everyday_stories(&operator)?;
+    everyday_stories(&operator, true)?;
     operator.types(&[("changes", 1, "works only on Odradek"), ("broker fence 2", 1, "works only on Odradek")])?;
     second.stop()?;
     operator.sees(&[("status --timeout 2", 1, "broker 2 does not serve")])?;

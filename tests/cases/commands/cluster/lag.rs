@@ -10,7 +10,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::{LIMIT, Operator};
 
-pub fn reasons(operator: &Operator) -> anyhow::Result<()> {
+pub fn reasons(operator: &Operator, is_kafka: bool) -> anyhow::Result<()> {
     let bootstrap = operator.ok("odradek brokers -o tsv | cut -f3 | cut -d/ -f3 | paste -sd,")?;
     operator.ok("odradek topic create work -p 2 -r 1")?;
     for days in [3, 2, 1] {
@@ -20,6 +20,8 @@ pub fn reasons(operator: &Operator) -> anyhow::Result<()> {
     for (group, offset) in [("team", 0), ("nightly", 2), ("prompt", 3)] {
         operator.ok(&format!("odradek group reset-offsets {group} --topic work --to-offset {offset} --execute"))?;
     }
+    // Kafka does not tell a deletion on request from one by retention.
+    let loss = if is_kafka { "1 record of work was deleted unread; " } else { "" };
     operator.sees(&[
         ("group lag | xargs", 0, "WHY team 3 d 3 0 no members; consumers that use assign() may run nightly 1 d 1 0 no"),
         ("group lag | xargs", 0, "may run 1 more group is less than"),
@@ -27,7 +29,7 @@ pub fn reasons(operator: &Operator) -> anyhow::Result<()> {
         ("group why teams", 4, "did you mean team?"),
         ("records delete work --partition 0 --before -60h", 0, ""),
         ("group why team --sample 100ms", 0, "behind       2 d\n"),
-        ("group lag team", 0, "  no members; consumers that use assign() may run"),
+        ("group lag team", 0, &format!("  {loss}no members; consumers that use assign() may run")),
         ("group reset-offsets team --topic work:0 --to-earliest --execute", 0, ""),
     ])?;
     slow_and_new_members(operator, bootstrap.trim())?;

@@ -50,19 +50,19 @@ pub fn writers_follow_the_partitioner_of_a_topic(operator: &Operator) -> anyhow:
 }
 
 fn empty_targets_follow_the_origin_or_warn(operator: &Operator) -> anyhow::Result<()> {
-    fill(operator, "grown", 3, "consistent_random")?;
+    fill(operator, "widened", 3, "consistent_random")?;
     fill(operator, "single", 1, "consistent_random")?;
-    for topic in ["imported", "of-grown", "of-single", "from-single"] {
+    for topic in ["repartitioned", "of-grown", "of-single", "from-single"] {
         operator.create(topic, 9)?;
     }
-    operator.ok("odradek consume grown -e -o json >of-crc32; odradek topic alter grown --partitions 6")?;
-    operator.prints("odradek produce imported --format json --repartition <of-crc32 >/dev/null", "")?;
-    operator.prints("odradek topic copy grown of-grown >/dev/null", "")?;
-    for topic in ["imported", "of-grown"] {
+    operator.ok("odradek consume widened -e -o json >of-crc32; odradek topic alter widened --partitions 6")?;
+    operator.prints("odradek produce repartitioned --format json --repartition <of-crc32 >/dev/null", "")?;
+    operator.prints("odradek topic copy widened of-grown >/dev/null", "")?;
+    for topic in ["repartitioned", "of-grown"] {
         operator.ok(&format!("odradek produce {topic} -K : --partitioner crc32 <tombstones"))?;
         has_keys_together(operator, topic, 60)?;
     }
-    operator.mentions("odradek produce grown -K : <tombstones", 0, "keys are placed by crc32")?;
+    operator.mentions("odradek produce widened -K : <tombstones", 0, "keys are placed by crc32")?;
     let import = "odradek consume single -e -o json | odradek produce from-single --format json --repartition";
     for line in ["odradek topic copy single of-single", import] {
         operator.mentions(line, 0, "murmur2, which is a guess; --partitioner")?;
