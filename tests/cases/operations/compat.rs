@@ -299,7 +299,7 @@ fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;
     let report = cluster.broker_cli().json("quorum features upgrade --execute")?;
-    ensure!(report["changed"] == true, "{report}");
+    ensure!(report["changed"] == (level < 5), "{report}");
     let is_feature = |line: &&str| line.starts_with("feature ");
     wait_for("the new levels beside the recorded content", LIMIT, || {
         let found = content(cluster)?;
