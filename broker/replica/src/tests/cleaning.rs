@@ -138,7 +138,8 @@ async fn the_cleaners_rate_threads_and_switch_are_honoured() {
         assert_eq!(problems, []);
         manager.set_dynamic_config(&Arc::new(config), &manager.registry.image());
     };
-    assert_eq!((offsets(&cluster, tp(topic, 0)).len(), dir.join("cleaner-offset-checkpoint").exists()), (6, false));
+    let cleaned = std::fs::read_to_string(dir.join("cleaner-offset-checkpoint")).expect("the start has written it");
+    assert_eq!((offsets(&cluster, tp(topic, 0)).len(), &*cleaned), (6, "0\n0\n"));
     set("1");
     until_offsets(&cluster, tp(topic, 0), &[4, 5]).await;
     // More workers, and fewer again, clean on.

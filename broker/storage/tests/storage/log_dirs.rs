@@ -89,7 +89,8 @@ fn the_cleaners_checkpoint_has_kafkas_format_and_is_read_back() {
     let dirs = open(&fs, &settings).expect("opened");
     for (partition, name) in ["compacted", "other"].iter().enumerate() {
         let name = TopicPartition::new(*name, partition as i32);
-        dirs.create(name, TOPIC_ID, None, Arc::default(), producers, NOW).expect("usable").expect("made");
+        let mut log = dirs.create(name, TOPIC_ID, None, Arc::default(), producers, NOW).expect("usable").expect("made");
+        crate::support::append(&mut log, &crate::support::batch(7, 10, NOW)).expect("appended");
     }
     drop(dirs);
     let path = PathBuf::from("/a/cleaner-offset-checkpoint");

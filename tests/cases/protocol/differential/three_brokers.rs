@@ -278,9 +278,12 @@ fn unclean(pair: &mut Pair) -> anyhow::Result<()> {
     pair.same("preferred", elect(PREFERRED, &[("offline", 0), ("offline", 1)]), level_elected)?;
     pair.same("unclean", elect(UNCLEAN, &[("offline", 0), ("offline", 1)]), level_elected)?;
     pair.same_soon("unclean, seen", |_| describe(), level_unclean)?;
-    let (theirs, ours) = pair.both(0, &list(None)(0))?;
-    anyhow::ensure!((theirs.topics.len(), ours.topics.len()) == (1, 0), "the moves: {theirs:?}, {ours:?}");
-    Ok(())
+    // The only remaining replica checks its log first.
+    odradek_tests::wait_for("the end of the move", std::time::Duration::from_secs(60), || {
+        let (theirs, ours) = pair.both(0, &list(None)(0))?;
+        anyhow::ensure!((theirs.topics.len(), ours.topics.len()) == (1, 0), "the moves: {theirs:?}, {ours:?}");
+        Ok(Some(()))
+    })
 }
 
 /// The unclean election completes the move here. Apache Kafka's goes on, and keeps the stopped broker as a replica.
