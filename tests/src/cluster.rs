@@ -49,7 +49,7 @@ pub fn released_bin_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    built_release("0.4.0")
+    built_release("0.5.0")
 }
 
 /// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`,
