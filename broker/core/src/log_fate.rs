@@ -84,6 +84,19 @@ pub fn erases_replaced(id: TopicIdPartition, replaced: LogReach, in_sync_to: Opt
     is_copied || image.is_removed_topic(id.topic_id)
 }
 
+/// Whether the records that crash recovery has truncated at a corrupt batch, up to `end`, are erased. `in_sync_to` is the high
+/// watermark of their replica once it is in the ISR again. It has then fetched them from a complete replica, because the ledger would
+/// have an entry if there had been none.
+pub fn erases_recovery_tail(id: TopicIdPartition, end: Offset, in_sync_to: Option<Offset>, image: &Image) -> bool {
+    let ledger = image.losses();
+    let may_be_lost =
+        |loss: &Loss| loss.cause != LossCause::Unread && !loss.is_resolved() && loss.from.is_none_or(|from| from < end);
+    let is_in_doubt =
+        !image.records_losses() || ledger.overflow().is_some() || ledger.of_partition(id).any(may_be_lost);
+    let has_peer = image.partition(id.topic_id, id.partition).is_some_and(|partition| partition.isr.len() > 1);
+    in_sync_to >= Some(end) && has_peer && !is_in_doubt
+}
+
 /// Those of a log's offsets that the partition's head has, with that head. The new replicas of a move may lack these records, so the
 /// move erases the log only after the store has shown them.
 pub fn uploaded(id: TopicIdPartition, log: Range<Offset>, image: &Image) -> Option<(RemoteHead, Range<Offset>)> {

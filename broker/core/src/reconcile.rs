@@ -11,12 +11,13 @@
 //! - The leader's log lacks the start of an epoch, and so seems to include the follower's uncommitted records ([`CutReason::LastBatch`]).
 //! - The follower loses committed records, for which its cleaner may have dropped earlier values.
 //!
-//! Retention, compaction and DeleteRecords follow a config or a request, and need no plan. `log_fate` decides about whole logs that
-//! no partition uses.
+//! Retention, compaction and a leader's DeleteRecords follow a config or a request, and need no plan. `log_fate` decides about whole
+//! logs that no partition uses.
 
 mod history;
 mod local_log;
 mod plan;
+mod reason;
 #[cfg(test)]
 mod tests;
 
@@ -30,8 +31,9 @@ use odradek_records::BatchHeader;
 
 pub use self::history::{PartitionHistory, has_epoch_gap};
 pub use self::local_log::{EpochStart, LocalLog};
-use self::plan::ErasureGrounds;
 pub use self::plan::{LogChange, TruncationPlan, loss_of_tail};
+use self::reason::DeletionReason;
+pub use self::reason::StartEvidence;
 use crate::log_fate::{later_elections, open_damage};
 use crate::partition::mirrored::MirrorHold;
 use crate::partition::{EpochEnd, follower};
@@ -83,7 +85,7 @@ pub enum CutReason {
 }
 
 /// What the store has shown to a replica that is to start after uploaded records.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreEvidence {
     pub head: RemoteHead,
     /// The head's end, or the start of the leader's local log.
@@ -129,7 +131,7 @@ pub fn reconcile(
         CutReason::Damaged => Some(facts.copied_again()?),
         CutReason::Incomparable(start) => facts.without_lost(start),
         CutReason::EndsAt(end) => facts.truncated(end, end)?,
-        CutReason::StartsAt(start) => Some(facts.restarted(start)?),
+        CutReason::StartsAt(start) => facts.restarted(start)?,
         CutReason::DeletedBefore(start) => facts.without_deleted(start),
         CutReason::Stored(store) => facts.restarted_after_store(store),
     };
@@ -137,6 +139,15 @@ pub fn reconcile(
         plan.check(local);
     }
     Ok(plan)
+}
+
+/// Plans the deletion of a log's first records. Returns `None` if the log starts there already.
+pub fn plan_start(local: &LocalLog<'_>, evidence: StartEvidence) -> Option<TruncationPlan> {
+    let start = evidence.start().min(local.high_watermark);
+    let plan = (start > local.start)
+        .then(|| TruncationPlan::new(local, LogChange::MoveStart(start), DeletionReason::Start(evidence)))?;
+    plan.check(local);
+    Some(plan)
 }
 
 struct ReplicaFacts<'a> {
@@ -164,23 +175,38 @@ impl ReplicaFacts<'_> {
         }
         let change = LogChange::Truncate(to);
         if self.upstream == Upstream::Original {
-            return Ok(Some(TruncationPlan::new(local, change, ErasureGrounds::Duplicate)));
+            return Ok(Some(TruncationPlan::new(local, change, DeletionReason::Duplicate(self.upstream))));
         }
         let plan = if to > local.start && local.may_have_cleaned_from(to) && !active(Bug::CompactedLogCutInPlace) {
-            self.copied_again()?
+            // The leader lacks committed records, so even a partial copy is kept.
+            self.full_resync()?.keeping_replaced()
         } else {
-            TruncationPlan::new(local, change, ErasureGrounds::Uncommitted)
+            TruncationPlan::new(local, change, DeletionReason::Uncommitted)
         };
         Ok(Some(plan.with_tail(self.may_be_committed(to).then_some(to..local.end))))
     }
 
-    /// The log starts again without records. The old one stays on the disk until the new one is in sync.
+    /// The log starts again without records. The old one stays on the disk until the new one is in sync, unless it is itself only
+    /// a partial copy. Otherwise each restart of a copy would use up more of the disk.
     fn copied_again(&self) -> Result<TruncationPlan, CutRefusal> {
+        let plan = self.full_resync()?;
+        let is_dispensable = self.local.unreached_copy_end.is_some() && !self.may_have_lost_records();
+        Ok(if is_dispensable { plan } else { plan.keeping_replaced() })
+    }
+
+    fn full_resync(&self) -> Result<TruncationPlan, CutRefusal> {
         if self.local.is_electable {
             return Err(CutRefusal::InSync);
         }
-        let change = LogChange::Restart(Offset::ZERO);
-        Ok(TruncationPlan::new(self.local, change, ErasureGrounds::Uncommitted).keeping_replaced())
+        let reason = DeletionReason::FullResync { copy_end: self.local.unreached_copy_end };
+        Ok(TruncationPlan::new(self.local, LogChange::Restart(Offset::ZERO), reason))
+    }
+
+    /// Whether the log may have records that the leader has lost.
+    fn may_have_lost_records(&self) -> bool {
+        self.later_elections().next().is_some()
+            || open_damage(self.local.id, self.ledger).next().is_some()
+            || self.history.has_recovery_after(self.local.last_epoch())
     }
 
     /// A compacted mirror is emptied on all replicas at once, in sync or not, and copied from its source again.
@@ -194,7 +220,8 @@ impl ReplicaFacts<'_> {
         let is_committed = self.upstream == Upstream::Source || is_permitted || local.may_have_cleaned_from(from);
         let is_copied_again = local.is_compacted && from < local.end && is_committed;
         let change = LogChange::Restart(mirrored.uploaded_end);
-        is_copied_again.then(|| TruncationPlan::new(local, change, ErasureGrounds::Requested))
+        let reason = DeletionReason::MirrorCut { upstream: self.upstream, from };
+        is_copied_again.then(|| TruncationPlan::new(local, change, reason))
     }
 
     /// Checks that an operator has given up the records that a source has lost.
@@ -230,7 +257,8 @@ impl ReplicaFacts<'_> {
 
     fn restarted_keeping_lost(&self, start: Offset) -> TruncationPlan {
         let local = self.local;
-        let plan = TruncationPlan::new(local, LogChange::Restart(start), ErasureGrounds::Requested);
+        let reason = DeletionReason::Start(StartEvidence::Deleted(start));
+        let plan = TruncationPlan::new(local, LogChange::Restart(start), reason);
         if !self.may_be_last_copy() {
             return plan;
         }
@@ -259,30 +287,34 @@ impl ReplicaFacts<'_> {
             && !active(Bug::LostRecordsErased)
     }
 
-    fn restarted(&self, start: Offset) -> Result<TruncationPlan, CutRefusal> {
+    fn restarted(&self, start: Offset) -> Result<Option<TruncationPlan>, CutRefusal> {
         let local = self.local;
-        let change = LogChange::Restart(start);
-        match (self.upstream, local.mirror) {
-            (Upstream::Original, _) => return Ok(TruncationPlan::new(local, change, ErasureGrounds::Duplicate)),
-            (Upstream::Source, Some(mirrored)) if start > local.end => mirrored.check_start(start)?,
+        let reason = match (self.upstream, local.mirror) {
+            (Upstream::Original, _) => DeletionReason::Duplicate(self.upstream),
+            (Upstream::Source, Some(mirrored)) if start > local.end => {
+                mirrored.check_start(start)?;
+                DeletionReason::Start(StartEvidence::Deleted(start))
+            }
             (Upstream::Source, Some(_)) => {
                 let from = local.start.min(start);
                 self.check_source_cut(from)?;
                 if let Some(plan) = self.mirror_copied_again(from) {
-                    return Ok(plan);
+                    return Ok(Some(plan));
                 }
+                DeletionReason::MirrorCut { upstream: self.upstream, from }
             }
-            _ => return Ok(self.restarted_keeping_lost(start)),
-        }
-        Ok(TruncationPlan::new(local, change, ErasureGrounds::Requested))
+            // The log has grown past the leader's start since the look-up.
+            _ if start < local.end => return Ok(None),
+            _ => return Ok(Some(self.restarted_keeping_lost(start))),
+        };
+        Ok(Some(TruncationPlan::new(local, LogChange::Restart(start), reason)))
     }
 
     /// A leader of release 0.4.0 or earlier that has lost its first segments starts later without a request.
     fn without_deleted(&self, leader_start: Offset) -> Option<TruncationPlan> {
         let damaged = open_damage(self.local.id, self.ledger).filter(|loss| loss.to == Some(leader_start));
         let start = damaged.filter_map(|loss| loss.from).fold(leader_start, Offset::min);
-        (start > self.local.start)
-            .then(|| TruncationPlan::new(self.local, LogChange::MoveStart(start), ErasureGrounds::Requested))
+        plan_start(self.local, StartEvidence::Deleted(start))
     }
 
     fn restarted_after_store(&self, store: StoreEvidence) -> Option<TruncationPlan> {
@@ -290,7 +322,9 @@ impl ReplicaFacts<'_> {
         if self.local.continues(&store.head) && !store.is_refused {
             return None;
         }
-        let plan = TruncationPlan::new(self.local, LogChange::Restart(store.restart), ErasureGrounds::Stored);
+        let elected_end = self.later_elections().filter_map(|loss| loss.from).min();
+        let reason = DeletionReason::Uploaded { store, elected_end };
+        let plan = TruncationPlan::new(self.local, LogChange::Restart(store.restart), reason);
         let plan = plan.with_tail(self.not_in_store(store));
         Some(if self.has_open_election() { plan.keeping_replaced() } else { plan })
     }

@@ -53,7 +53,7 @@ impl RepairState {
 
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Repairing => "none is needed: the broker is fetching the records from another replica",
+            Self::Repairing => "none is needed: the broker is repairing the log from another replica",
             Self::CopyingAnew => "none is needed: the broker is copying the compacted log again from its leader",
             Self::AwaitsLeader => {
                 "a compacted log is copied again once an intact replica leads and the ISR is larger than \
@@ -104,8 +104,6 @@ pub struct PeerAnswer {
     pub lacks_to: Offset,
     /// Some of those offsets are damaged there, and not just absent.
     pub is_damaged: bool,
-    /// It lacks all the offsets, and has no hole between any of its segments. Kafka's cleaner would have left some.
-    pub is_contiguous: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +122,6 @@ pub enum DamageCause {
     Corrupt,
     /// Their file cannot be opened, and may be intact.
     Inaccessible,
-    /// A hole that a cleaner may have left.
-    Hole,
 }
 
 #[derive(Clone, Debug)]
@@ -136,6 +132,8 @@ pub struct DamageFacts<'a> {
     /// Not empty, and not below the local log's start.
     pub offsets: Range<Offset>,
     pub cause: DamageCause,
+    /// The gaps among these offsets that the log had when Kafka last used it, ascending.
+    pub inherited_gaps: &'a [Range<Offset>],
     pub was_compacted: bool,
     pub high_watermark: Offset,
     /// The end of the records in the object store, for a tiered partition.
@@ -154,10 +152,8 @@ pub enum RepairStep {
     Evict,
     /// Leave the ISR, and copy the log from the leader.
     CopyAnew,
-    /// The hole is no damage.
-    ShareHole,
-    /// Another replica has records in the hole, or shows that no cleaner has left it.
-    ConfirmHole,
+    /// The first offsets, up to this one, are a gap that the log had before the damage. Nothing is lost there.
+    SkipGap(Offset),
     /// No replica has the first offsets, up to this one. Give them up once [`is_in_ledger`].
     GiveUp(Offset),
     Wait(RepairState),
@@ -188,11 +184,16 @@ pub fn decide(facts: &DamageFacts<'_>) -> RepairStep {
     if start > from && !active(Bug::RepairUndoesDeletion) {
         return RepairStep::StartAt(start);
     }
-    if facts.cause == DamageCause::Hole {
-        return facts.about_hole();
-    }
     let was_compacted = facts.was_compacted || facts.in_sync().any(|(_, answer)| answer.was_compacted);
-    if was_compacted && !active(Bug::CompactedLogSpliced) { facts.about_compacted() } else { facts.about_plain() }
+    let step =
+        if was_compacted && !active(Bug::CompactedLogSpliced) { facts.about_compacted() } else { facts.about_plain() };
+
+    // A gap that the log had before the damage is no data loss.
+    match (step, facts.inherited_gaps.iter().find(|gap| gap.end > from)) {
+        (RepairStep::GiveUp(end), Some(gap)) if gap.start <= from => RepairStep::SkipGap(end.min(gap.end)),
+        (RepairStep::GiveUp(end), Some(gap)) => RepairStep::GiveUp(end.min(gap.start)),
+        (step, _) => step,
+    }
 }
 
 impl DamageFacts<'_> {
@@ -215,37 +216,12 @@ impl DamageFacts<'_> {
         }
     }
 
-    fn about_hole(&self) -> RepairStep {
-        let end = self.offsets.end;
-        let mut witnesses = Vec::from_iter(self.replies.iter().filter(|(id, _)| self.partition.isr.contains(id)));
-        // The others may be unable to join the ISR, because they cannot fetch past the hole.
-        let is_alone = witnesses.is_empty();
-        if is_alone {
-            witnesses.extend(self.replies);
-        }
-        let counts = |answer: &PeerAnswer| answer.is_in_sync || is_alone;
-        let answers = witnesses.iter().filter_map(|(_, reply)| match reply {
-            PeerReply::Answer(answer) if counts(answer) => Some(*answer),
-            _ => None,
-        });
-        let answers = Vec::from_iter(answers);
-        // Then no log is from Kafka, and the others may have dropped a tombstone whose value this one still has.
-        let is_only_hole = answers.iter().all(|answer| answer.is_contiguous)
-            && answers.iter().any(|answer| answer.high_watermark >= end);
-        if is_only_hole || answers.iter().any(|answer| answer.lacks_to < end) {
-            return RepairStep::ConfirmHole;
-        }
-        let shares = |(_, reply): &(BrokerId, PeerReply)| match reply {
-            PeerReply::Answer(answer) => counts(answer) && !answer.is_damaged,
-            // Readers pass the hole, as they do on that replica.
-            PeerReply::Outdated => true,
-            PeerReply::Disagrees | PeerReply::Silent => false,
-        };
-        if witnesses.into_iter().all(shares) {
-            RepairStep::ShareHole
-        } else {
-            RepairStep::Wait(RepairState::AwaitsPeer)
-        }
+    /// Whether an in-sync replica shows that the offsets up to `end` are a gap: its log spans them, and is intact there. A mirror's
+    /// source or a former compaction may have left such a gap.
+    fn is_gap_to(&self, end: Offset) -> bool {
+        self.in_sync().any(|(_, answer)| {
+            !answer.is_damaged && answer.log_start <= self.offsets.start && end <= answer.high_watermark
+        })
     }
 
     fn about_plain(&self) -> RepairStep {
@@ -260,7 +236,10 @@ impl DamageFacts<'_> {
         match source {
             Some((source, _)) => RepairStep::Fetch(source),
             None if self.uploaded_end.is_some_and(|end| from < end) => RepairStep::Evict,
-            None => self.without_source(RepairState::AwaitsPeer),
+            None => match self.without_source(RepairState::AwaitsPeer) {
+                RepairStep::GiveUp(end) if self.is_gap_to(end) => RepairStep::SkipGap(end),
+                step => step,
+            },
         }
     }
 
@@ -285,6 +264,8 @@ impl DamageFacts<'_> {
             let is_inaccessible = self.cause == DamageCause::Inaccessible;
             let state = if is_inaccessible { RepairState::AwaitsOperator } else { RepairState::AllCorrupt };
             return match self.without_source(state) {
+                // Another replica has the records after a gap, so nothing is lost yet.
+                RepairStep::GiveUp(end) if end < self.offsets.end && self.is_gap_to(end) => RepairStep::Wait(state),
                 // The leader gives the offsets up, and the others then copy its log.
                 RepairStep::GiveUp(_) if *leader != self.local => RepairStep::Wait(RepairState::AwaitsLedger),
                 step => step,
@@ -299,8 +280,11 @@ impl DamageFacts<'_> {
             let may_leave = !isr.contains(&self.local) || isr.len() > self.min_insync_replicas;
             // The controller checks that too, but the replica does not fetch while it asks.
             let may_leave = may_leave || active(Bug::RepairLeavesSmallIsr);
+            let is_checking = self.in_sync().any(|(id, answer)| id == *leader && answer.check == LogCheck::Unchecked);
             return if has_source && may_leave {
                 RepairStep::CopyAnew
+            } else if is_checking && may_leave {
+                RepairStep::Wait(RepairState::Repairing)
             } else {
                 RepairStep::Wait(RepairState::AwaitsLeader)
             };

@@ -61,6 +61,7 @@ impl LedgerReporter {
                 may_have_replaced = true;
             }
             self.report_short().await;
+            self.update_copies();
             if may_have_replaced {
                 may_have_replaced = self.erase_replaced();
             }

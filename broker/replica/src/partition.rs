@@ -28,7 +28,7 @@ use odradek_broker_core::partition::{
     Reader, check_leader_epoch,
 };
 use odradek_broker_core::purgatory::OffsetWaiters;
-use odradek_broker_core::reconcile::{CutReason, CutRefusal, StoreEvidence, Upstream};
+use odradek_broker_core::reconcile::{CutReason, CutRefusal, StartEvidence, StoreEvidence, Upstream};
 use odradek_broker_storage::{
     ActiveProducer, AppendOrigin, CheckpointOffsets, EpochEndOffset, FlushJob, Log, LogConfig, LogDir, LogError,
     PartitionCheckpoint, ReadOutcome, ReadSlice, Room, StorageError,
@@ -114,7 +114,7 @@ pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
 pub(super) use tiering::{LedTiers, RefusedFetch, RemoteRestart, RestartPoint, TieringConfig};
 pub(super) use truncating::{Cut, MovedBack};
-use truncating::{apply_plan, cut_future};
+use truncating::{apply_plan, cut_future, move_start};
 pub use unread::OldestUnread;
 
 /// The facts about the broker and the cluster that operations on a partition need.

@@ -21,7 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use odradek_broker_core::repair::{DAY_MS, RepairState};
-use odradek_broker_storage::{DamageKind, DamageMark, LogDir, LogDirs, ScrubCheckpoint};
+use odradek_broker_storage::{DamageMark, LogDir, LogDirs, ScrubCheckpoint};
 use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
@@ -180,10 +180,8 @@ impl Repairs {
         }
     }
 
-    /// A hole counts only once another replica has shown records in it.
     fn publish(&self, id: TopicIdPartition, directory: Uuid, marks: &[DamageMark]) {
-        let damaged = marks.iter().filter(|mark| mark.kind != DamageKind::Hole);
-        let offsets = Vec::from_iter(damaged.map(|mark| mark.offsets.clone()));
+        let offsets = Vec::from_iter(marks.iter().map(|mark| mark.offsets.clone()));
         self.marked.send_if_modified(|marked| match marked.get_mut(&id) {
             Some(known) if offsets.is_empty() => {
                 known.state != RepairState::CopyingAnew && marked.remove(&id).is_some()

@@ -452,6 +452,9 @@ fn partition_data(
     if let Some(forgotten_to) = result.forgotten_to {
         data.unknown_tagged_fields.extend([own::numbers_field(own::FORGOTTEN_TO, [forgotten_to.0])]);
     }
+    if let Some(horizon) = result.compaction_horizon {
+        data.unknown_tagged_fields.extend([own::numbers_field(own::COMPACTION_HORIZON, [horizon.0])]);
+    }
     let tells_leader = matches!(result.error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch);
     if version >= LEADER_HINTS
         && tells_leader

@@ -164,6 +164,11 @@ pub fn read_topic_id(fs: &dyn Fs, dir: &Path) -> io::Result<Option<TopicId>> {
     Ok(parse_topic_id(&bytes))
 }
 
+/// Whether Kafka has created the partition's directory. Unlike Odradek, it writes no line feed after the topic ID.
+pub(crate) fn is_created_by_kafka(fs: &dyn Fs, dir: &Path) -> bool {
+    read_file(fs, &dir.join(PARTITION_METADATA), SMALL_BYTES_MAX).is_ok_and(|bytes| !bytes.ends_with(b"\n"))
+}
+
 fn parse_topic_id(bytes: &[u8]) -> Option<TopicId> {
     let mut lines = std::str::from_utf8(bytes).ok()?.lines();
     let version = lines.next()?.strip_prefix("version:")?.trim();

@@ -31,6 +31,7 @@ mod disk_calls;
 mod error;
 
 pub mod files;
+mod gaps;
 mod index_file;
 mod leader_epochs;
 mod log;
@@ -72,9 +73,9 @@ pub use log::{
     DeferredDelete, DeleteFailure, FlushJob, IntactBatches, LastBatches, LoadRequest, Log, LogLocation, LogSummary,
     LogView, MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes, RepairedSegment,
     ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval, SegmentRewrite,
-    WrittenAhead,
+    UpstreamLog, WrittenAhead,
 };
-pub use log_dir::{LogDir, LogFindings, Room};
+pub use log_dir::{LogDir, LogFindings, NoRoomForCopy, Room};
 pub use log_dirs::{
     DirFailure, FutureLog, IdentityError, KeptLog, LOCK, LoadReport, LogDirs, LogDirsConfig, PartitionListing,
     StrayLog, format_directory,

@@ -25,6 +25,7 @@ mod rewrite;
 mod small_files;
 
 mod indexes;
+mod inherited;
 mod large;
 mod lookup;
 mod lost_markers;
@@ -68,6 +69,7 @@ pub use damage::IntactBatches;
 pub use departure::DeleteFailure;
 pub use export::{ClosedSegments, SegmentExport};
 pub use flush::{CompletedFlush, FlushJob};
+pub use forgotten::UpstreamLog;
 pub use indexes::RebuiltIndexes;
 pub use large::{AppendStart, PendingAppend, WrittenAhead};
 pub use lookup::{ReadOutcome, ReadSlice};
@@ -112,8 +114,6 @@ pub struct Log {
     dir_unsynced: bool,
     /// End of the last cleaning, as in the checkpoint; `None`: there was none.
     cleaned_to: Option<Offset>,
-    /// See [`Log::forgotten_to`].
-    forgotten_to: Offset,
     /// `None`: recovery had nothing to do.
     recovery: Option<Box<RecoveryReport>>,
 }

@@ -7,9 +7,11 @@
 //! within the limits of its [`Room`]. And an error that concerns only one partition ([`StorageError::is_of_partition`]), such as
 //! removed files, fails only that log.
 
+mod copies;
 mod findings;
 mod probes;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -17,12 +19,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
-use odradek_common::Uuid;
 use odradek_common::fs::{DiskSpace, File, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
-use odradek_common::meta_properties;
+use odradek_common::{TopicIdPartition, Uuid, meta_properties};
 use parking_lot::{Mutex, MutexGuard};
 use thread_local::ThreadLocal;
 
+use self::copies::CopyReservation;
+pub use self::copies::NoRoomForCopy;
 pub use self::findings::LogFindings;
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
@@ -79,6 +82,8 @@ pub struct LogDir {
     /// Logs that the start of the broker has yet to open.
     pub logs_to_load: AtomicU64,
     last_space: Mutex<Option<DiskSpace>>,
+    /// The logs that are being copied again.
+    copies: Mutex<BTreeMap<TopicIdPartition, CopyReservation>>,
     /// Orders the writers of checkpoint files; see [`LogDir::order_checkpoints`].
     checkpoint_order: Mutex<()>,
     /// Locked after `checkpoint_order`, and never during disk access.
@@ -129,6 +134,7 @@ impl LogDir {
             scanned: AtomicU64::new(0),
             logs_to_load: AtomicU64::new(0),
             last_space: Mutex::default(),
+            copies: Mutex::default(),
             checkpoint_order: Mutex::default(),
             checkpoint_lines: Mutex::default(),
             probes: DirProbes::default(),

@@ -4,7 +4,7 @@
 //! 0                    version
 //! 2                    number of lines that follow
 //! corrupt 100 120      kind, first offset, end
-//! shared-hole 300 450
+//! inaccessible 300 450
 //! ```
 //!
 //! A mark only refuses reads. Nothing is replaced or given up because of one: a repair reads the segment again. So the file may
@@ -28,19 +28,25 @@ pub enum DamageKind {
     Corrupt,
     /// The segment's file exists, and cannot be opened. Its records may be intact.
     Inaccessible,
-    /// No segment of a compacted log has these offsets. Kafka's cleaner leaves such holes, so only other replicas can tell whether
-    /// records are missing.
-    Hole,
-    /// A hole that the other replicas have as well. It is no damage, and readers pass it.
-    SharedHole,
 }
 
-const KIND_NAMES: [(DamageKind, &str); 4] = [
-    (DamageKind::Corrupt, "corrupt"),
-    (DamageKind::Inaccessible, "inaccessible"),
-    (DamageKind::Hole, "hole"),
-    (DamageKind::SharedHole, "shared-hole"),
-];
+const KIND_NAMES: [(DamageKind, &str); 2] =
+    [(DamageKind::Corrupt, "corrupt"), (DamageKind::Inaccessible, "inaccessible")];
+
+/// Release 0.5.0 has also listed gaps between segments that may be Kafka's, and those that it had found on all replicas.
+const HOLE: &str = "hole ";
+const SHARED_HOLE: &str = "shared-hole ";
+
+/// The gaps that release 0.5.0 has found on all replicas.
+pub(crate) fn shared_holes(file: &[u8]) -> Vec<Range<Offset>> {
+    let lines = parse_lines(file).unwrap_or_default();
+    lines.into_iter().filter_map(|line| parse_offsets(line.strip_prefix(SHARED_HOLE)?)).collect()
+}
+
+fn parse_offsets(text: &str) -> Option<Range<Offset>> {
+    let (start, end) = text.split_once(' ')?;
+    Some(Offset(start.parse().ok()?)..Offset(end.parse().ok()?))
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamageMark {
@@ -51,10 +57,6 @@ pub struct DamageMark {
 impl DamageMark {
     pub fn overlaps(&self, offsets: &Range<Offset>) -> bool {
         self.offsets.start < offsets.end && offsets.start < self.offsets.end
-    }
-
-    fn covers(&self, offsets: &Range<Offset>) -> bool {
-        self.offsets.start <= offsets.start && offsets.end <= self.offsets.end
     }
 }
 
@@ -67,25 +69,16 @@ impl DamageMarks {
         self.0.is_empty()
     }
 
-    /// The marks that refuse reads.
     pub fn damaged(&self) -> impl Iterator<Item = &DamageMark> {
-        self.0.iter().filter(|mark| mark.kind != DamageKind::SharedHole)
-    }
-
-    pub fn is_shared_hole(&self, offsets: &Range<Offset>) -> bool {
-        self.0.iter().any(|mark| mark.kind == DamageKind::SharedHole && mark.covers(offsets))
+        self.0.iter()
     }
 
     pub fn set(&mut self, mark: DamageMark) {
         self.replace(mark.offsets.clone(), vec![mark]);
     }
 
-    /// Replaces the marks of `checked` by those that were `found` there. A hole keeps what other replicas have said about it.
+    /// Replaces the marks of `checked` by those that were `found` there.
     pub fn replace(&mut self, checked: Range<Offset>, mut found: Vec<DamageMark>) {
-        for hole in found.iter_mut().filter(|mark| mark.kind == DamageKind::Hole) {
-            let is_judged = |known: &&DamageMark| known.kind != DamageKind::Inaccessible && known.covers(&hole.offsets);
-            hole.kind = self.0.iter().find(is_judged).map_or(DamageKind::Hole, |known| known.kind);
-        }
         for DamageMark { offsets, kind } in std::mem::take(&mut self.0) {
             found.push(DamageMark { offsets: offsets.start..offsets.end.min(checked.start), kind });
             found.push(DamageMark { offsets: offsets.start.max(checked.end)..offsets.end, kind });
@@ -108,10 +101,12 @@ impl DamageMarks {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut marks: Vec<DamageMark> = Vec::new();
         for line in parse_lines(bytes).ok()? {
+            if line.starts_with(HOLE) || line.starts_with(SHARED_HOLE) {
+                continue;
+            }
             let (name, offsets) = line.split_once(' ')?;
-            let (start, end) = offsets.split_once(' ')?;
             let (kind, _) = KIND_NAMES.into_iter().find(|(_, known)| *known == name)?;
-            let offsets = Offset(start.parse().ok()?)..Offset(end.parse().ok()?);
+            let offsets = parse_offsets(offsets)?;
             if offsets.is_empty() || offsets.start < marks.last().map_or(Offset::ZERO, |last| last.offsets.end) {
                 return None;
             }
@@ -125,7 +120,7 @@ impl DamageMarks {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "0\n3\ncorrupt 10 30\nshared-hole 40 50\ninaccessible 50 60\n";
+    const TEXT: &str = "0\n2\ncorrupt 10 30\ninaccessible 50 60\n";
 
     fn mark(start: i64, end: i64, kind: DamageKind) -> DamageMark {
         DamageMark { offsets: Offset(start)..Offset(end), kind }
@@ -137,13 +132,20 @@ mod tests {
         for len in 0..TEXT.len() {
             assert_eq!(DamageMarks::decode(TEXT.split_at(len).0.as_bytes()), None, "{len} bytes");
         }
-        assert_eq!(DamageMarks::decode(b"0\n2\nhole 5 9\nhole 8 12\n"), None);
+        assert_eq!(DamageMarks::decode(b"0\n2\ncorrupt 5 9\ncorrupt 8 12\n"), None);
     }
 
     #[test]
-    fn a_check_replaces_only_its_own_offsets_and_a_hole_keeps_its_verdict() {
+    fn a_check_replaces_only_the_marks_of_its_own_offsets() {
         let mut marks = DamageMarks::decode(TEXT.as_bytes()).expect("valid");
-        marks.replace(Offset(20)..Offset(55), vec![mark(32, 35, DamageKind::Hole), mark(40, 50, DamageKind::Hole)]);
-        assert_eq!(marks.encode(), "0\n4\ncorrupt 10 20\nhole 32 35\nshared-hole 40 50\ninaccessible 55 60\n");
+        marks.replace(Offset(20)..Offset(55), vec![mark(32, 35, DamageKind::Corrupt)]);
+        assert_eq!(marks.encode(), "0\n3\ncorrupt 10 20\ncorrupt 32 35\ninaccessible 55 60\n");
+    }
+
+    #[test]
+    fn the_holes_of_release_0_5_are_no_marks() {
+        let file = b"0\n4\ncorrupt 10 30\nhole 32 35\nshared-hole 40 50\ninaccessible 50 60\n";
+        assert_eq!(DamageMarks::decode(file).expect("valid").encode(), TEXT);
+        assert_eq!(shared_holes(file), [Offset(40)..Offset(50)]);
     }
 }

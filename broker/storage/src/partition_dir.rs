@@ -11,11 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use odradek_common::Offset;
-use odradek_common::fs::{File, Fs, OpenMode};
+use odradek_common::fs::{File, Fs, OpenMode, write_file_atomically};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::descriptors::insist;
 use crate::error::{Corruption, LogError, OPENING, READING, SYNCING, StorageError};
+use crate::gaps::{self, LogGaps};
 use crate::log_dir::LogDir;
 use crate::marks::DamageMarks;
 use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
@@ -41,6 +42,8 @@ struct PartitionDirState {
     is_gone: AtomicBool,
     /// Number of truncations. Flushes and compactions that started before a truncation are discarded.
     truncations: AtomicU64,
+    /// The compaction horizon. A log without stored gaps has it only here.
+    horizon: AtomicI64,
     /// Few logs have any.
     faults: OnceLock<Box<LogFaults>>,
     /// Held during each step of a compaction or removal, which run without the partition's lock. While it is held, the directory
@@ -62,6 +65,8 @@ struct LogFaults {
     marks: Mutex<DamageMarks>,
     /// The content of their file; `None`: unknown.
     stored_marks: Mutex<Option<DamageMarks>>,
+    /// `None`: the log has no file of its gaps.
+    gaps: Mutex<Option<LogGaps>>,
 }
 
 /// Compares the files of a log with the state that it was opened with.
@@ -86,6 +91,7 @@ impl Default for PartitionDirState {
         Self {
             is_gone: AtomicBool::default(),
             truncations: AtomicU64::default(),
+            horizon: AtomicI64::default(),
             faults: OnceLock::default(),
             cleaning: Mutex::default(),
             swapping: AtomicI64::new(-1),
@@ -287,6 +293,53 @@ impl PartitionDir {
         *self.faults().stored_marks.lock() = marks;
     }
 
+    pub fn horizon(&self) -> Offset {
+        Offset(self.state.horizon.load(Ordering::Acquire))
+    }
+
+    /// Sets the horizon of a log that has not stored one.
+    pub fn assume_horizon(&self, horizon: Offset) {
+        self.state.horizon.store(horizon.0, Ordering::Release);
+    }
+
+    /// `None`: the log has no file of its gaps.
+    pub fn read_gaps<T>(&self, read: impl FnOnce(&LogGaps) -> T) -> Option<T> {
+        self.state.faults.get()?.gaps.lock().as_ref().map(read)
+    }
+
+    pub fn has_stored_gaps(&self) -> bool {
+        self.read_gaps(|_| ()).is_some()
+    }
+
+    pub fn gaps(&self) -> LogGaps {
+        self.read_gaps(LogGaps::clone).unwrap_or_else(|| LogGaps { horizon: self.horizon(), ..LogGaps::default() })
+    }
+
+    /// Takes the contents of the file into memory.
+    pub fn set_gaps(&self, gaps: LogGaps) {
+        self.assume_horizon(gaps.horizon);
+        *self.faults().gaps.lock() = Some(gaps);
+    }
+
+    /// Continues with the gaps of `other`, which stands for the same files.
+    pub fn take_over_gaps(&self, other: &Self) {
+        match other.read_gaps(LogGaps::clone) {
+            Some(gaps) => self.set_gaps(gaps),
+            None => self.assume_horizon(other.horizon()),
+        }
+    }
+
+    /// Makes the gaps durable, and then uses them. The caller holds the cleaning, which orders the writers of the file.
+    pub fn store_gaps(&self, gaps: LogGaps) -> Result<(), StorageError> {
+        // The directory may belong to another topic by now.
+        if !self.is_gone() {
+            let path = self.path.join(gaps::FILE);
+            self.guard("writing", || path.clone(), write_file_atomically(&*self.fs, &path, gaps.encode().as_bytes()))?;
+        }
+        self.set_gaps(gaps);
+        Ok(())
+    }
+
     /// Has the segment with this offset checked.
     pub fn suspect(&self, offset: Offset) {
         self.log_dir.findings.suspect(&self.path, offset);
@@ -295,7 +348,7 @@ impl PartitionDir {
     /// Whether records may be missing at these offsets, which no segment has.
     pub fn is_unexplained(&self, hole: &Range<Offset>) -> bool {
         (1..SKIPPED_OFFSETS_MIN).contains(&(hole.end.0 - hole.start.0))
-            && !self.read_marks(|marks| marks.is_shared_hole(hole)).unwrap_or(false)
+            && !self.read_gaps(|gaps| gaps.is_inherited(hole)).unwrap_or(false)
     }
 
     /// Fails, and has the place checked, unless readers may pass these offsets.

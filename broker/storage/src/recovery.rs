@@ -23,8 +23,10 @@ use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::error::{LogError, StorageError};
+use crate::gaps::{self, LogGaps};
 use crate::leader_epochs::LeaderEpochs;
 use crate::marks::{self, DamageMarks};
+use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
 use crate::partition_dir::PartitionDir;
 use crate::producer_snapshot;
 use crate::producer_state::ProducerStates;
@@ -133,6 +135,12 @@ pub(crate) fn base_of(name: &str, suffix: &str) -> Option<i64> {
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
 }
 
+/// The suffix by which a file is a leftover of an interrupted deletion, compaction or write, if it is one.
+pub(crate) fn leftover_suffix(name: &str) -> Option<&'static str> {
+    let suffixes = [DELETED_SUFFIX, CLEANED_SUFFIX, SWAP_SUFFIX, TEMPORARY_SUFFIX];
+    suffixes.into_iter().find(|suffix| name.ends_with(suffix) && name != gaps::FILE)
+}
+
 /// Parses the base offset in a file name with any suffix.
 fn base_of_any(name: &str) -> Option<i64> {
     name.get(..20)?.parse().ok()
@@ -159,6 +167,9 @@ impl Loader {
         loader.open_segments(&names)?;
         if names.iter().any(|name| name == marks::FILE) {
             loader.load_marks();
+        }
+        if names.iter().any(|name| name == gaps::FILE) {
+            loader.load_gaps();
         }
         if names.iter().any(|name| name == txn_index::CHECKSUMS_FILE) {
             loader.load_txn_checksums();
@@ -246,7 +257,7 @@ impl Loader {
     }
 
     /// Opens the segments in order and collects the producer snapshots. Removes indexes without a log file, except those in a hole:
-    /// they show the check that the hole is no cleaner's.
+    /// they show that the hole is not one of Kafka's.
     fn open_segments(&mut self, names: &[String]) -> Result<(), LogError> {
         let present: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let mut without_log = Vec::new();
@@ -288,6 +299,14 @@ impl Loader {
         let stored = bytes.ok().and_then(|bytes| DamageMarks::decode(&bytes));
         self.dir.change_marks(|marks| *marks = stored.clone().unwrap_or_default());
         self.dir.set_stored_marks(stored);
+    }
+
+    /// A file that is corrupt or unreadable counts as missing.
+    fn load_gaps(&self) {
+        let bytes = read_file(&*self.dir.fs, &self.dir.path.join(gaps::FILE), gaps::FILE_BYTES_MAX);
+        if let Some(gaps) = bytes.ok().and_then(|bytes| LogGaps::decode(&bytes)) {
+            self.dir.set_gaps(gaps);
+        }
     }
 
     /// An index without a checksum is compared with the batches before its first use.

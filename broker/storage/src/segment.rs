@@ -85,6 +85,8 @@ pub(crate) struct Segment {
     padding: SegmentPadding,
     /// A lookup has found a damaged index.
     pub index_is_damaged: AtomicBool,
+    /// The segment has left its log. Views may still have it, but its files are gone or belong to its replacement.
+    is_retired: AtomicBool,
 }
 
 impl Clone for Segment {
@@ -105,6 +107,7 @@ impl Clone for Segment {
             is_preallocated,
             padding: self.padding,
             index_is_damaged: AtomicBool::new(self.index_is_damaged.load(Ordering::Relaxed)),
+            is_retired: AtomicBool::new(self.is_retired()),
         }
     }
 }
@@ -126,7 +129,17 @@ impl Segment {
             is_preallocated: false,
             padding: SegmentPadding::default(),
             index_is_damaged: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
         }
+    }
+
+    /// Call before the files are renamed. From then on, a missing or different index is no damage.
+    pub fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
+    }
+
+    pub fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
     }
 
     /// Creates a segment. Removes the content of existing files with its names.

@@ -253,18 +253,22 @@ impl TxnIndex {
         Ok(())
     }
 
-    /// All entries, in the order of the markers, or the comparison that has to run first. Fails only for lack of descriptors, and
-    /// where `mode` must not wait.
+    /// All entries, in the order of the markers, or the comparison that has to run first. Fails only for lack of descriptors,
+    /// where `mode` must not wait, and if the segment has left the log meanwhile.
     pub fn entries(
         &self,
         dir: &PartitionDir,
         mode: ReadMode<'_>,
+        is_retired: impl FnOnce() -> bool,
     ) -> io::Result<Result<Vec<AbortedTxn>, Arc<Comparison>>> {
         match self.proof() {
             Proof::None => Ok(Err(self.doubt(false))),
             Proof::Comparison(comparison) => Ok(comparison.entries().ok_or(comparison)),
             Proof::Checksum(_) => match self.stored(dir, mode) {
                 Err(error) if is_full(&error) || error.kind() == io::ErrorKind::WouldBlock => Err(error),
+                Err(_) if is_retired() => {
+                    Err(io::Error::new(io::ErrorKind::WouldBlock, "the segment has left the log"))
+                }
                 Err(error) => {
                     let path = dir.file(self.base, SUFFIX);
                     tracing::warn!(event = "index.damaged", "{}: {error}; reading the batches", path.display());

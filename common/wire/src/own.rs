@@ -112,6 +112,9 @@ pub const OFFSET_MIRRORED: u32 = 10_052;
 /// In a partition of a Fetch response to a follower: one offset. Where the records skip offsets before it, the leader may have
 /// forgotten a tombstone, a transaction marker or the start of a leader epoch that the follower needs.
 pub const FORGOTTEN_TO: u32 = 10_082;
+/// In a partition of a Fetch response to a follower that lags: the leader's compaction horizon, as one offset. The follower adopts it
+/// for the gaps in the records. Unlike [`FORGOTTEN_TO`], it says nothing about the records that the follower has already.
+pub const COMPACTION_HORIZON: u32 = 10_089;
 /// In a partition of ListOffsets for the first local offset, from a follower. The response has the producer state at that offset, as
 /// a snapshot file has it, unless the leader lacks that.
 pub const START_PRODUCERS: u32 = 10_080;

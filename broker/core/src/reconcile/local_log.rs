@@ -29,6 +29,8 @@ pub struct LocalLog<'a> {
     pub cleaned_to: Option<Offset>,
     /// The files of the offsets from `start` to this one are missing.
     pub missing_to: Option<Offset>,
+    /// Set while the log is a partial copy: it has not reached this offset, its leader's high watermark when the copy began.
+    pub unreached_copy_end: Option<Offset>,
     /// The replica is in the ISR or the ELR.
     pub is_electable: bool,
     /// Set if the topic is mirrored, or has been.

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::losses::{Loss, LossCause};
 
-use super::LocalLog;
+use super::{DeletionReason, LocalLog};
+use crate::tiering::evidence::missing;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogChange {
@@ -18,18 +18,6 @@ pub enum LogChange {
     MoveStart(Offset),
 }
 
-/// Why the removed records that are not set aside may be erased.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ErasureGrounds {
-    Uncommitted,
-    /// Retention, DeleteRecords or the operator of a mirror has given them up.
-    Requested,
-    /// The object store has just shown them.
-    Stored,
-    /// The log is a copy, and its original decides what is kept.
-    Duplicate,
-}
-
 /// The permission to remove records from one log, in the state that it had when the plan was made.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
@@ -38,19 +26,22 @@ pub struct TruncationPlan {
     offsets: Range<Offset>,
     last_epoch: LeaderEpoch,
     change: LogChange,
-    grounds: ErasureGrounds,
+    reason: DeletionReason,
+    /// The committed offsets that the reason allows to erase.
+    released: Vec<Range<Offset>>,
     tail: Option<Range<Offset>>,
     keeps_replaced: bool,
 }
 
 impl TruncationPlan {
-    pub(super) fn new(local: &LocalLog<'_>, change: LogChange, grounds: ErasureGrounds) -> Self {
+    pub(super) fn new(local: &LocalLog<'_>, change: LogChange, reason: DeletionReason) -> Self {
         Self {
             id: local.id,
             offsets: local.start..local.end,
             last_epoch: local.last_epoch(),
             change,
-            grounds,
+            reason,
+            released: reason.released(local),
             tail: None,
             keeps_replaced: false,
         }
@@ -68,6 +59,11 @@ impl TruncationPlan {
     /// Whether the removed records before the tail stay on the disk until `log_fate::erases_replaced` releases them.
     pub fn keeps_replaced(&self) -> bool {
         self.keeps_replaced
+    }
+
+    /// Whether the replica fetches its whole log from the leader again.
+    pub fn is_full_resync(&self) -> bool {
+        matches!(self.reason, DeletionReason::FullResync { .. })
     }
 
     /// The offsets of the log that the plan was made for.
@@ -100,18 +96,22 @@ impl TruncationPlan {
         Some(loss_of_tail(self.id, tail.start.max(self.offsets.start)..tail.end, self.last_epoch))
     }
 
-    /// Whether the plan may remove a committed record at this offset.
-    pub fn accounts_for(&self, offset: Offset) -> bool {
-        self.grounds != ErasureGrounds::Uncommitted
-            || self.keeps_replaced
-            || self.tail.as_ref().is_some_and(|tail| tail.contains(&offset))
-            || active(Bug::NameProvesLog)
+    /// The offsets below `high_watermark` that the plan would erase without evidence. There must be none.
+    pub fn unaccounted(&self, high_watermark: Offset) -> Vec<Range<Offset>> {
+        if self.keeps_replaced {
+            return Vec::new();
+        }
+        let mut accounted = self.released.clone();
+        accounted.extend(self.tail());
+        accounted.retain(|range| !range.is_empty());
+        accounted.sort_by_key(|range| range.start);
+
+        let removed = self.removed();
+        missing(removed.start..removed.end.min(high_watermark), accounted)
     }
 
     pub(super) fn check(&self, local: &LocalLog<'_>) {
-        let removed = self.removed();
-        let is_committed = !removed.is_empty() && removed.start < local.high_watermark;
-        assert!(!is_committed || self.accounts_for(removed.start), "a plan accounts for committed records: {self:?}");
+        assert_eq!(self.unaccounted(local.high_watermark), [], "a plan accounts for committed records: {self:?}");
         assert!(self.tail.as_ref().is_none_or(|tail| tail.end <= local.end), "a tail is part of its log: {self:?}");
     }
 }

@@ -24,6 +24,7 @@ fn log() -> LocalLog<'static> {
         is_compacted: false,
         cleaned_to: None,
         missing_to: None,
+        unreached_copy_end: None,
         is_electable: false,
         mirror: None,
     }
@@ -111,6 +112,55 @@ fn a_log_is_copied_again_only_outside_the_isr_and_stays_until_then() {
     }
     let uncommitted = plan_of(&compacted, CutReason::EndsAt(Offset(100)), None).expect("allowed").expect("a plan");
     assert_eq!((uncommitted.change(), uncommitted.tail()), (LogChange::Truncate(Offset(100)), None));
+}
+
+#[test]
+fn a_partial_copy_is_erased_unless_it_may_have_lost_records() {
+    let partial = LocalLog { is_compacted: true, unreached_copy_end: Some(Offset(500)), ..log() };
+    let skips = CutReason::Skips { skipped: Offset(125), forgotten_to: Offset(130) };
+    for (what, reason, loss, is_kept) in [
+        ("a dropped tombstone", skips, None, false),
+        ("after an unclean election", skips, election(5, Some(110)), true),
+        ("beside lost records", skips, Some(Loss::new(LossCause::DamagedSegment, AT)), true),
+        ("a leader that lacks committed records", CutReason::EndsAt(Offset(99)), None, true),
+    ] {
+        let plan = plan_of(&partial, reason, loss).expect("it is outside").expect("a plan");
+        assert_eq!((plan.is_full_resync(), plan.keeps_replaced()), (true, is_kept), "{what}");
+    }
+}
+
+#[test]
+fn a_reason_accounts_only_for_the_offsets_that_its_evidence_covers() {
+    let head = RemoteHead { end: Offset(80), ..RemoteHead::empty(1, Offset(10)) };
+    let uploaded = |unstored: Option<i64>, is_refused| DeletionReason::Uploaded {
+        store: StoreEvidence { head, restart: head.end, unstored: unstored.map(Offset), is_refused },
+        elected_end: None,
+    };
+    let evicted = StartEvidence::Uploaded { head_end: Offset(80), stored_end: Offset(60) };
+    for (reason, expected) in [
+        (DeletionReason::Uncommitted, Some(10..100)),
+        (DeletionReason::Start(StartEvidence::Deleted(Offset(100))), None),
+        (DeletionReason::Start(StartEvidence::Deleted(Offset(99))), Some(99..100)),
+        (DeletionReason::Start(evicted), Some(60..100)),
+        (uploaded(None, true), None),
+        (uploaded(None, false), Some(80..100)),
+        (uploaded(Some(50), true), Some(50..80)),
+        (DeletionReason::MirrorCut { upstream: Upstream::Source, from: Offset(10) }, Some(10..100)),
+        (DeletionReason::Duplicate(Upstream::Original), None),
+        (DeletionReason::Duplicate(LEADER), Some(10..100)),
+        (DeletionReason::FullResync { copy_end: Some(Offset(121)) }, None),
+        (DeletionReason::FullResync { copy_end: Some(Offset(120)) }, Some(10..100)),
+        (DeletionReason::FullResync { copy_end: None }, Some(10..100)),
+    ] {
+        let plan = TruncationPlan::new(&log(), LogChange::Restart(Offset(200)), reason);
+        let expected = Vec::from_iter(expected.map(|range: Range<i64>| Offset(range.start)..Offset(range.end)));
+        assert_eq!(plan.unaccounted(Offset(100)), expected, "{reason:?}");
+    }
+}
+
+#[test]
+fn a_late_answer_about_the_leaders_start_erases_nothing() {
+    assert_eq!(plan_of(&log(), CutReason::StartsAt(Offset(50)), None), Ok(None));
 }
 
 #[test]

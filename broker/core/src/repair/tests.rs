@@ -19,7 +19,6 @@ const HAS: PeerAnswer = PeerAnswer {
     high_watermark: Offset(100),
     lacks_to: Offset(10),
     is_damaged: false,
-    is_contiguous: false,
 };
 const ABSENT: PeerAnswer = PeerAnswer { lacks_to: Offset(20), ..HAS };
 const LACKS: PeerAnswer = PeerAnswer { check: LogCheck::Marked, is_damaged: true, ..ABSENT };
@@ -55,6 +54,7 @@ fn step(partition: &PartitionRegistration, replies: &[PeerReply], change: fn(&mu
         min_insync_replicas: 2,
         offsets: Offset(10)..Offset(20),
         cause: DamageCause::Corrupt,
+        inherited_gaps: &[],
         was_compacted: false,
         high_watermark: Offset(100),
         uploaded_end: None,
@@ -141,7 +141,7 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
     let new = Answer(PeerAnswer { is_in_sync: false, ..ABSENT });
     for (what, partition, replies, expected) in [
         ("a whole leader", &follows, [Answer(WHOLE), Silent], CopyAnew),
-        ("an unchecked leader", &follows, [Answer(HAS), Answer(WHOLE)], Wait(AwaitsLeader)),
+        ("an unchecked leader", &follows, [Answer(HAS), Answer(WHOLE)], Wait(Repairing)),
         ("a marked leader", &follows, [marked, Answer(HAS)], Wait(AwaitsLeader)),
         ("at min.insync.replicas", &small_isr, [Answer(WHOLE), Silent], Wait(AwaitsLeader)),
         ("outside the ISR", &outside, [Answer(WHOLE), Silent], CopyAnew),
@@ -163,27 +163,26 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
 }
 
 #[test]
-fn a_hole_is_no_damage_if_the_isr_shares_it() {
+fn a_gap_within_damaged_offsets_is_no_data_loss() {
     use PeerReply::*;
     let all = partition(1, &[1, 2, 3], &[]);
-    let alone = partition(1, &[1], &[]);
-    let cleaned = PeerAnswer { is_contiguous: true, ..ABSENT };
-    let new = Answer(PeerAnswer { is_in_sync: false, high_watermark: Offset(10), ..cleaned });
+    let two = partition(1, &[1, 2], &[]);
+    let gap = PeerAnswer { lacks_to: Offset(15), ..HAS };
+    let lags = PeerAnswer { high_watermark: Offset(10), ..ABSENT };
     for (what, partition, replies, expected) in [
-        ("shared", &all, &[Answer(ABSENT), Answer(ABSENT)][..], ShareHole),
-        ("with an earlier release", &all, &[Answer(ABSENT), Outdated], ShareHole),
-        ("the only replica", &alone, &[], ShareHole),
-        ("one has records", &all, &[Silent, Answer(PeerAnswer { lacks_to: Offset(19), ..HAS })], ConfirmHole),
-        ("one is damaged there", &all, &[Answer(ABSENT), Answer(LACKS)], Wait(AwaitsPeer)),
-        ("one is silent", &all, &[Answer(ABSENT), Silent], Wait(AwaitsPeer)),
-        ("logs without holes have compacted the offsets", &all, &[Answer(cleaned), Answer(cleaned)], ConfirmHole),
-        ("one is a copy of Kafka's log", &all, &[Answer(ABSENT), Answer(cleaned)], ShareHole),
-        ("new replicas wait at the hole", &alone, &[new, new], ShareHole),
-        ("a lagging one has records", &alone, &[new, Answer(PeerAnswer { is_in_sync: false, ..HAS })], ConfirmHole),
-        ("all are away", &alone, &[Silent, Silent], Wait(AwaitsPeer)),
+        ("a gap of a mirror's source", &all, [Answer(gap), Answer(gap)], SkipGap(Offset(15))),
+        ("one replica is damaged there", &all, [Answer(LACKS), Answer(gap)], SkipGap(Offset(15))),
+        ("one replica is silent", &all, [Answer(gap), Silent], Wait(AwaitsPeer)),
+        ("the intact replica lags", &all, [Answer(LACKS), Answer(lags)], GiveUp(Offset(20))),
+        ("the intact replica is out of sync", &two, [Answer(LACKS), Answer(gap)], GiveUp(Offset(15))),
     ] {
-        assert_eq!(step(partition, replies, |facts| facts.cause = DamageCause::Hole), expected, "{what}");
+        assert_eq!(step(partition, &replies, |_| ()), expected, "{what}");
     }
+
+    let marked = Answer(PeerAnswer { check: LogCheck::Marked, ..gap });
+    assert_eq!(step(&all, &[marked, marked], |facts| facts.was_compacted = true), Wait(AllCorrupt));
+    assert_eq!(step(&all, &[], |facts| facts.inherited_gaps = &[Offset(5)..Offset(12)]), SkipGap(Offset(12)));
+    assert_eq!(step(&all, &[], |facts| facts.inherited_gaps = &[Offset(16)..Offset(30)]), GiveUp(Offset(16)));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The two ends of copying a log again: the replica leaves the ISR before, and the old log is erased afterwards, unless the ledger
-//! counts some of its records as lost.
+//! counts some of its records as lost. The same holds for the records that crash recovery has truncated and the replica has fetched again.
 
 use std::sync::Arc;
 
@@ -32,10 +32,23 @@ impl LedgerReporter {
         }
     }
 
-    /// Erases the replaced logs that nobody needs. Returns whether there were any replaced logs.
+    /// Frees the reserved disk space that the new copies have used, or no longer need.
+    pub(super) fn update_copies(&self) {
+        let image = self.registry.image();
+        let local = self.registry.local();
+        let is_copying = |id: TopicIdPartition| match image.partition(id.topic_id, id.partition) {
+            Some(found) => found.replicas.contains(&local) && !found.isr.contains(&local),
+            // The metadata may not have arrived yet.
+            None => image.broker(local).is_none(),
+        };
+        let copied_bytes = |id| self.registry.get(id).map_or(0, |partition| partition.copied_bytes());
+        self.dirs.online().for_each(|dir| dir.update_copies(|id| is_copying(id).then(|| copied_bytes(id))));
+    }
+
+    /// Erases the replaced logs and the tails of crash recovery that nobody needs. Returns whether there were any of these.
     pub(super) fn erase_replaced(self: &Arc<Self>) -> bool {
         let mut strays = self.dirs.strays();
-        strays.retain(|stray| stray.replaced.is_some());
+        strays.retain(|stray| stray.replaced.is_some() || stray.tail.as_ref().is_some_and(|tail| tail.is_damaged));
         let has_any = !strays.is_empty();
         for stray in strays {
             if self.is_erasable(&stray) && self.dirs.claim_stray(&stray) {
@@ -48,11 +61,22 @@ impl LedgerReporter {
     }
 
     fn is_erasable(&self, stray: &StrayLog) -> bool {
-        let Some(facts) = stray.replaced else { return false };
-        let id = TopicIdPartition { topic_id: facts.topic_id, partition: stray.place.id.partition };
-        let reach = LogReach { last_epoch: facts.last_epoch, high_watermark: facts.high_watermark, end: facts.end };
-        let in_sync_to = self.registry.get(id).and_then(|partition| partition.in_sync_to(self.registry.local()));
-        log_fate::erases_replaced(id, reach, in_sync_to, &self.registry.image())
+        let image = self.registry.image();
+        let id_of = |topic_id| TopicIdPartition { topic_id, partition: stray.place.id.partition };
+        let in_sync_to = |id| self.registry.get(id).and_then(|partition| partition.in_sync_to(self.registry.local()));
+        match (stray.replaced, &stray.tail) {
+            (Some(facts), _) => {
+                let id = id_of(facts.topic_id);
+                let reach =
+                    LogReach { last_epoch: facts.last_epoch, high_watermark: facts.high_watermark, end: facts.end };
+                log_fate::erases_replaced(id, reach, in_sync_to(id), &image)
+            }
+            (None, Some(tail)) if tail.is_damaged => {
+                let id = id_of(tail.topic_id);
+                log_fate::erases_recovery_tail(id, tail.offsets.end, in_sync_to(id), &image)
+            }
+            _ => false,
+        }
     }
 
     /// A failure takes the directory offline, and is logged there.
@@ -62,7 +86,7 @@ impl LedgerReporter {
                 event = "log.deleted",
                 path = absolute(&stray.place.path),
                 bytes = stray.bytes,
-                "a log that a new copy has replaced is removed"
+                "a stray log is removed, because its replica has fetched the records again"
             );
         }
         self.dirs.release_stray(&stray.place);

@@ -33,7 +33,16 @@ impl Partition {
 
     /// Whether the log may be compacted now: not while it is marked as damaged, or copied into another directory or to the store.
     pub fn is_cleanable(&self) -> bool {
-        self.is_compacted() && !self.is_copied() && !self.is_marked()
+        self.is_compacted() && !self.is_copied() && !self.is_marked() && self.leaves_room_for_copies()
+    }
+
+    /// A compaction may take as much space as its log, because the old segments stay for `file.delete.delay.ms`. It must not take
+    /// the space that is reserved for logs which are being copied again.
+    fn leaves_room_for_copies(&self) -> bool {
+        self.inner.lock().log.as_ref().is_none_or(|log| {
+            let dir = log.log_dir();
+            dir.reserved_bytes().is_none_or(|reserved| dir.has_room_for(reserved + log.size_bytes()))
+        })
     }
 
     fn is_copied(&self) -> bool {
@@ -172,6 +181,12 @@ impl Partition {
 impl PartitionState {
     fn serves_compacted(&self) -> bool {
         matches!(self.role, Role::Leader(_) | Role::Follower(_)) && self.config.log.cleanup_compact
+    }
+
+    /// The compaction horizon, for a follower that reads committed records. The cleaner leaves no gaps in later ones.
+    pub(super) fn horizon_for(&self, fetch: &FollowerFetch) -> Option<Offset> {
+        let log = self.log.as_ref()?;
+        (log.was_compacted() && fetch.fetch_offset < log.high_watermark()).then(|| log.forgotten_to())
     }
 
     /// The offset that this leader tells a follower which may lack forgotten deletions.

@@ -65,6 +65,12 @@ impl Partition {
         !inner.is_being_cut() && inner.log.as_ref().is_some_and(|log| log.explains(view))
     }
 
+    /// Deletes the first records, unless the log has changed since the view. Returns the new start.
+    pub fn move_start_of(&self, view: &LogView, evidence: StartEvidence) -> Option<Offset> {
+        self.with_log(|log| Ok((log.is_as_viewed(view) && move_start(log, evidence)?).then(|| log.log_start())))
+            .flatten()
+    }
+
     /// Puts a repaired segment into the log. Call it on the disk pool.
     pub fn put_repaired(&self, repaired: RepairedSegment) -> Result<DeferredDelete, CleanError> {
         let swap = self.with_log(|log| Ok(log.begin_repair(repaired))).ok_or(CleanError::Superseded)??;

@@ -23,6 +23,8 @@ pub struct FetchResult {
     pub diverging_epoch: Option<EpochEnd>,
     /// For a follower that may lack deletions which this log has forgotten: they lie before this offset.
     pub forgotten_to: Option<Offset>,
+    /// For a follower whose records may have gaps from compaction.
+    pub compaction_horizon: Option<Offset>,
     /// With NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH (KIP-951).
     pub current_leader: Option<CurrentLeader>,
     /// For a read-committed reader: the aborted transactions within the records.
@@ -82,6 +84,7 @@ impl FetchResult {
             log_start: Offset::NONE,
             diverging_epoch: None,
             forgotten_to: None,
+            compaction_horizon: None,
             current_leader: None,
             aborted: None,
             records: None,

@@ -1,7 +1,7 @@
 //! The partition as a follower: it appends the records of its upstream.
 
 use odradek_broker_core::fetch_window::BACKLOG_BYTES;
-use odradek_broker_storage::{AppendError, ReplicatedBatches, WrittenAhead};
+use odradek_broker_storage::{AppendError, NoRoomForCopy, ReplicatedBatches, UpstreamLog, WrittenAhead};
 use odradek_common::bulk;
 use odradek_records::{BatchHeader, HEADER_BYTES};
 
@@ -75,6 +75,8 @@ pub(crate) enum FollowError {
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
     #[error(transparent)]
+    NoRoomForCopy(#[from] NoRoomForCopy),
+    #[error(transparent)]
     Held(#[from] MirrorHold),
     #[error("{}", CutRefusal::InSync)]
     InSync,
@@ -96,7 +98,7 @@ impl FollowError {
             Self::NoRoom(_) => true,
             Self::Append(odradek_broker_storage::AppendError::Log(error)) | Self::Log(error) => error.is_full(),
             Self::Storage(error) => error.is_full(),
-            Self::Superseded | Self::Append(_) | Self::Held(_) | Self::InSync => false,
+            Self::Superseded | Self::Append(_) | Self::NoRoomForCopy(_) | Self::Held(_) | Self::InSync => false,
         }
     }
 }
@@ -138,6 +140,8 @@ impl Partition {
         } else {
             ReplicatedBatches::check(records)
         };
+        let upstream = UpstreamLog { high_watermark: leader.high_watermark, horizon: leader.compaction_horizon };
+        let batches = batches.map(|batches| batches.with_upstream(upstream));
         // A bulk thread can give way only without the lock.
         let is_large = records.len() > LARGE_BYTES || (records.len() >= BACKLOG_BYTES && bulk::may_give_way());
         let (mut guard, written) = match &batches {
@@ -212,6 +216,8 @@ impl Partition {
 pub(crate) struct LeaderBounds {
     pub high_watermark: Offset,
     pub log_start: Offset,
+    /// `None` unless a leader of a compacted log has sent it.
+    pub compaction_horizon: Option<Offset>,
 }
 
 impl PartitionState {

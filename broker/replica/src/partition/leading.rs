@@ -140,6 +140,7 @@ impl PartitionState {
             log.set_first_own_epoch(mirror.first_own_epoch());
         }
         let is_mirrored = self.is_mirrored();
+        self.skip_evicted_segments();
         let continues_head = self.continues_head();
         if continues_head {
             self.follow_head_start();

@@ -194,7 +194,9 @@ impl PartitionState {
     pub(super) fn follow_source_start(&mut self) {
         let Some(start) = self.source_start().filter(|_| !self.starts_by_head()) else { return };
         // Its only error is that of a log that has ended, which other operations report.
-        if self.log.as_mut().is_some_and(|log| log.delete_records_before(start).unwrap_or(false)) {
+        if let Some(log) = self.log.as_mut().filter(|log| log.log_start() < start)
+            && move_start(log, StartEvidence::Deleted(start)).unwrap_or(false)
+        {
             self.notify_quietly();
         }
     }

@@ -9,7 +9,9 @@
 //!
 //! The log may be the only replica, so a copy that has caught up is read back from its disk before it replaces the log.
 
-use odradek_broker_storage::{AppendError, ColdRange, CopyCheck, DeferredDelete, DeleteFailure, LogView};
+use odradek_broker_storage::{
+    AppendError, ColdRange, CopyCheck, DeferredDelete, DeleteFailure, LogView, ReplicatedBatches, UpstreamLog,
+};
 use odradek_common::Uuid;
 
 use super::*;
@@ -100,6 +102,7 @@ struct LogBounds {
     high_watermark: Offset,
     first_own_epoch: Option<LeaderEpoch>,
     cleaned_to: Option<Offset>,
+    compaction_horizon: Offset,
 }
 
 impl LogBounds {
@@ -217,7 +220,7 @@ impl Partition {
         let log = &mut copy.log;
         let is_caught_up = matches!(next, CopyStep::CaughtUp);
         bounds.mark_mirrored(log, now)?;
-        let rolled = advance(log, next, records.as_deref().unwrap_or_default(), now)?;
+        let rolled = advance(log, next, &bounds, records.as_deref().unwrap_or_default(), now)?;
         log.follow_bounds(bounds.log_start, bounds.high_watermark)?;
         if rolled {
             // A move of many gigabytes must not end in one sync of them all.
@@ -295,7 +298,7 @@ impl Partition {
             match next {
                 CopyStep::Append(range) => {
                     let records = range.load()?;
-                    advance(future, CopyStep::Append(range), &records, now)?;
+                    advance(future, CopyStep::Append(range), &bounds, &records, now)?;
                 }
                 CopyStep::CaughtUp => {}
                 CopyStep::Truncate(_) | CopyStep::StartAt(..) | CopyStep::Warm(_) => break,
@@ -343,6 +346,7 @@ impl PartitionState {
             high_watermark: log.high_watermark(),
             first_own_epoch: log.first_own_epoch(),
             cleaned_to: log.cleaned_to(),
+            compaction_horizon: log.forgotten_to(),
         };
         let own = log.leader_epoch_end_offset(copy.last_epoch);
         let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
@@ -376,10 +380,18 @@ impl PartitionState {
 }
 
 /// Whether a segment of the copy was closed.
-fn advance(copy: &mut Log, next: CopyStep, records: &[u8], now: Timestamp) -> Result<bool, CopyError> {
+fn advance(
+    copy: &mut Log,
+    next: CopyStep,
+    bounds: &LogBounds,
+    records: &[u8],
+    now: Timestamp,
+) -> Result<bool, CopyError> {
     match next {
         CopyStep::Append(_) => {
-            Ok(copy.append_as_follower(records, LeaderEpoch(i32::MAX), now)?.is_some_and(|info| info.rolled))
+            let original = UpstreamLog { horizon: Some(bounds.compaction_horizon), ..UpstreamLog::default() };
+            let batches = ReplicatedBatches::check(records)?.with_upstream(original);
+            Ok(copy.append_replicated(&batches, None, LeaderEpoch(i32::MAX), now)?.is_some_and(|info| info.rolled))
         }
         CopyStep::Truncate(end) => {
             cut_future(copy, CutReason::Diverges(end), &[], now)?;

@@ -12,17 +12,6 @@ use super::*;
 const SEGMENTS_AT_ONCE: usize = 32;
 
 impl Partition {
-    /// As [`Partition::expire`] and [`Partition::remove_expired`], for segments that the object store has up to `stored_end`. Their
-    /// absence is no damage, so the start need not be stored first.
-    pub fn delete_old_segments(
-        &self,
-        now: Timestamp,
-        stored_end: Offset,
-        note_empty: impl FnOnce(Range<Offset>),
-    ) -> Option<DeferredDelete> {
-        self.remove_expired(self.expire(now, stored_end, note_empty)?, now)
-    }
-
     /// Makes damaged indexes anew, then moves the log's start past some of the segments that retention no longer keeps, and returns it.
     /// `None`: there are none. The local retention of a tiered partition stops at `stored_end`. Before they go,
     /// `note_empty` gets their last offsets without records.

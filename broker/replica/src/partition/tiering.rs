@@ -237,14 +237,21 @@ impl PartitionState {
 
     /// Moves the local start up to that of the head, which DeleteRecords and retention of both tiers raise.
     pub(super) fn follow_head_start(&mut self) {
-        let uploaded_end = self.head().map_or(Offset::ZERO, |head| head.end);
         let (Some(start), Some(log)) = (self.binding_head().map(|head| head.start), &mut self.log) else {
             return;
         };
-        // Local retention removes uploaded segments without storing the start first.
-        log.skip_missing_before(uploaded_end);
         // Its only error is that of a log that has ended, which other operations report.
-        let _ = log.delete_records_before(start.min(log.high_watermark()));
+        if log.log_start() < start {
+            let _ = move_start(log, StartEvidence::Deleted(start));
+        }
+    }
+
+    /// Missing first segments are no damage if the object store has their records. On a full disk, and in earlier releases, local
+    /// retention removes them without storing the start first.
+    pub(super) fn skip_evicted_segments(&mut self) {
+        if let (Some(uploaded_end), Some(log)) = (self.head().map(|head| head.end), &mut self.log) {
+            log.skip_missing_before(uploaded_end);
+        }
     }
 
     /// Decides about a read of a partition with a head. `Some`: its records are in the store alone.

@@ -1,9 +1,12 @@
 //! Carries out the plans by which a replica agrees with its upstream.
 //!
-//! **Invariant:** no other file of this crate truncates or restarts a log, and this one does so only with a [`TruncationPlan`].
+//! **Invariant:** no other file of this crate truncates or restarts a log, or follows another log's start. This one does so only with a
+//! [`TruncationPlan`].
 
 use bytes::Bytes;
-use odradek_broker_core::reconcile::{EpochStart, LocalLog, LogChange, PartitionHistory, TruncationPlan, reconcile};
+use odradek_broker_core::reconcile::{
+    EpochStart, LocalLog, LogChange, PartitionHistory, TruncationPlan, plan_start, reconcile,
+};
 
 use super::*;
 
@@ -56,6 +59,12 @@ impl Partition {
         !matches!(self.inner.lock().plan(self.id, following, reason, image), Ok(None))
     }
 
+    /// The size of a log that is being copied again. During the cut, the partition still has the old log.
+    pub fn copied_bytes(&self) -> u64 {
+        let inner = self.inner.lock();
+        inner.log.as_ref().filter(|_| !inner.is_being_cut()).map_or(0, Log::size_bytes)
+    }
+
     /// Cuts the log without the partition's lock: on a copy, which then replaces it. `checkpoint` writes the
     /// offsets that have moved back, before the next append. `Superseded`: metadata has
     /// changed meanwhile, and must be applied again. Call it on the disk pool.
@@ -73,6 +82,11 @@ impl Partition {
             Some(reason) => guard.plan(self.id, following, reason, image)?,
             None => None,
         };
+        if plan.as_ref().is_some_and(|plan| plan.is_full_resync() && plan.keeps_replaced())
+            && !active(Bug::RepairWithoutRoom)
+        {
+            log.log_dir().reserve_copy(self.id, log.size_bytes())?;
+        }
         guard.end = LogEnd::Cut { has_new_metadata: false };
         drop(guard);
         let result = plan.map_or(Ok(false), |plan| self.cut_copy(&mut log, &plan, &cut, checkpoint, now));
@@ -134,18 +148,22 @@ impl Partition {
         let from = log.log_end();
         match (plan.change(), reason) {
             (LogChange::MoveStart(_), _) => {}
-            (LogChange::Restart(Offset::ZERO), _)
-                if plan.keeps_replaced() && !matches!(reason, CutReason::Stored(_)) =>
-            {
+            _ if plan.is_full_resync() => {
                 let reason = match reason {
                     CutReason::Skips { .. } => "the leader may have compacted away deletions that it lacks",
                     CutReason::FirstBatch(_) => "the files of its first records are missing",
                     CutReason::Damaged => "it is corrupt",
+                    _ if plan.tail().is_some() => "it is compacted, and the leader lacks some of its committed records",
                     _ => "it is compacted, and its last records may differ from the leader's",
+                };
+                let old_log = if plan.keeps_replaced() {
+                    "keeps the old one as a stray log until it is in sync"
+                } else {
+                    "erases its partial copy"
                 };
                 tracing::warn!(
                     event = "log.copied_again", %partition, end = %from, bytes = log.size_bytes(), reason,
-                    "the replica copies its log again, and keeps the old one as a stray log until it is in sync"
+                    "the replica copies its log again, and {old_log}"
                 );
             }
             (LogChange::Truncate(to), CutReason::EndsAt(_)) => {
@@ -201,6 +219,7 @@ fn local_log(log: &Log) -> LocalLog<'static> {
         cleaned_to: log.cleaned_to(),
         // A repair fetches the first records of any other log.
         missing_to: log.missing_start().filter(|_| log.was_compacted()).map(|missing| missing.end),
+        unreached_copy_end: log.unreached_copy_end(),
         is_electable: false,
         mirror: None,
     }
@@ -214,6 +233,13 @@ pub(super) fn cut_future(copy: &mut Log, reason: CutReason, producers: &[u8], no
     }
 }
 
+/// Deletes the first records of a log, as far as the evidence allows and they are committed. Returns whether its start has moved.
+pub(super) fn move_start(log: &mut Log, evidence: StartEvidence) -> Result<bool, LogError> {
+    let Some(plan) = plan_start(&local_log(log), evidence) else { return Ok(false) };
+    // Only a truncation uses the time.
+    apply_plan(log, &plan, &[], Timestamp::NONE).map(|()| true)
+}
+
 /// `producers` is the snapshot with which a log restarts.
 pub(super) fn apply_plan(
     log: &mut Log,
@@ -222,11 +248,7 @@ pub(super) fn apply_plan(
     now: Timestamp,
 ) -> Result<(), LogError> {
     assert_eq!(plan.offsets(), log.log_start()..log.log_end(), "a plan applies to the log that it was made for");
-    let removed = plan.removed();
-    assert!(
-        removed.is_empty() || removed.start >= log.high_watermark() || plan.accounts_for(removed.start),
-        "committed records are removed only by a plan that accounts for them"
-    );
+    assert_eq!(plan.unaccounted(log.high_watermark()), [], "a plan accounts for the committed records that it removes");
     match (plan.change(), plan.tail()) {
         (LogChange::MoveStart(start), _) => log.delete_records_before(start).map(drop),
         (LogChange::Truncate(to), None) => log.truncate_to(to, now).map(drop),

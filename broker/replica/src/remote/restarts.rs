@@ -229,7 +229,7 @@ impl RemoteRestarts {
         let context = &self.context;
         let RemoteRestart { following, head } = restart;
         // The records count as replicated only when the followers have them too.
-        let bounds = LeaderBounds { high_watermark: head.start, log_start: head.start };
+        let bounds = LeaderBounds { high_watermark: head.start, log_start: head.start, compaction_horizon: None };
         while let Some(end) = partition.fetched_from().filter(|end| end.fetch_offset < head.end) {
             let from = end.fetch_offset.max(head.start);
             let place = tier.reader.find(partition.id, head, from).await?;

@@ -59,7 +59,7 @@ impl Repairs {
             self.context.world.on_lane(partition.lane(DiskWork::Request), move || read(&replica, &query)).await
         };
         // Files that compaction or a truncation has replaced look damaged.
-        let (found, neighbours, is_contiguous) =
+        let (found, neighbours) =
             read.ok().filter(|_| partition.is_unchanged_since(&replica.log)).ok_or(ErrorCode::KafkaStorageError)?;
         let is_leader = replica.registration.leader == registry.local();
         let check = if !replica.marks.is_empty() {
@@ -77,7 +77,6 @@ impl Repairs {
             high_watermark: replica.high_watermark,
             lacks_to: found.lacks_to,
             is_damaged: found.is_damaged,
-            is_contiguous,
         };
         Ok(RepairResponse { answer, batches: found.records.into(), neighbours })
     }
@@ -127,11 +126,10 @@ impl Repairs {
     }
 }
 
-/// The batches, their neighbours, and [`PeerAnswer::is_contiguous`].
-fn read(replica: &ReplicaView, query: &RepairQuery) -> Result<(IntactBatches, Vec<BatchHeader>, bool), LogError> {
+/// The batches, and their neighbours.
+fn read(replica: &ReplicaView, query: &RepairQuery) -> Result<(IntactBatches, Vec<BatchHeader>), LogError> {
     let upper = if active(Bug::StaleReplicaRepairs) { Offset(i64::MAX) } else { replica.high_watermark };
     let found = replica.log.intact_batches(query.offsets.clone(), upper, query.bytes_max.min(BATCHES_BYTES_MAX))?;
     let neighbours = if found.records.is_empty() { Vec::new() } else { replica.log.neighbours(&query.offsets)? };
-    let is_absent = replica.may_be_compacted && found.lacks_to >= query.offsets.end && !found.is_damaged;
-    Ok((found, neighbours, is_absent && replica.log.is_contiguous()))
+    Ok((found, neighbours))
 }

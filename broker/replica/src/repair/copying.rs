@@ -23,9 +23,15 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(500);
 impl RepairAttempt<'_> {
     pub async fn copy_anew(&self) -> AttemptEnd {
         let context = &self.repairs.context;
-        // The old log is kept meanwhile.
-        if !self.replica.dir.has_room_for(self.partition.local_bytes()) && !active(Bug::RepairWithoutRoom) {
-            return AttemptEnd::Wait(RepairState::AwaitsRoom);
+        // The replica must not leave the ISR for a copy that cannot begin.
+        if let Err(no_room) = self.replica.dir.reserve_copy(self.partition.id, self.partition.local_bytes())
+            && !active(Bug::RepairWithoutRoom)
+        {
+            return AttemptEnd::Wait(if no_room.awaits_others {
+                RepairState::Repairing
+            } else {
+                RepairState::AwaitsRoom
+            });
         }
         context.fetchers.hold(self.partition, true);
         // It stays marked while it has no marks and no records.
@@ -34,7 +40,7 @@ impl RepairAttempt<'_> {
         let has_begun = self.leave_and_restart().await;
         context.fetchers.hold(self.partition, false);
         if !has_begun {
-            self.repairs.set_state(self.partition.id, before.unwrap_or(RepairState::AwaitsLeader));
+            self.repairs.set_state(self.partition.id, before.unwrap_or(RepairState::Repairing));
             return AttemptEnd::Wait(RepairState::AwaitsLeader);
         }
         self.count_repair().await;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::reconcile::StartEvidence;
 use odradek_broker_core::repair::{self, DamageCause, DamageFacts, PeerReply, RecentRepairs, RepairState, RepairStep};
 use odradek_broker_storage::{CheckScope, DamageKind, DamageMark};
 use odradek_common::time::Instant;
@@ -24,6 +25,8 @@ const ATTEMPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duratio
 const RECHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(300));
 /// All replicas must have lacked the offsets for this long before they enter the ledger. Meanwhile the segment is read once more.
 const DENIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// An ordinary repair waits briefly for a leader election and for the peers to learn of it. Only a longer wait needs an operator.
+const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
 struct RepairJob {
     due: Instant,
@@ -39,8 +42,8 @@ struct RepairJob {
     obstacles: BTreeSet<Offset>,
     /// The log is being copied again.
     is_copying: bool,
-    /// What the last unsuccessful attempt has waited for.
-    waits: Option<RepairState>,
+    /// The start of the present series of attempts that have waited for a leader or a peer.
+    awaits_others_since: Option<Instant>,
 }
 
 /// One attempt of a job.
@@ -78,7 +81,21 @@ impl RepairJob {
             denied_since: None,
             obstacles: BTreeSet::new(),
             is_copying: false,
-            waits: None,
+            awaits_others_since: None,
+        }
+    }
+
+    /// The state that operators see while an attempt has ended in `end`.
+    fn reported_state(&mut self, end: AttemptEnd, now: Instant) -> RepairState {
+        let since = self.awaits_others_since.take();
+        match end {
+            AttemptEnd::Wait(state @ (RepairState::AwaitsLeader | RepairState::AwaitsPeer)) => {
+                let since = *self.awaits_others_since.insert(since.unwrap_or(now));
+                if now.saturating_since(since) < ELECTION_GRACE { RepairState::Repairing } else { state }
+            }
+            AttemptEnd::Wait(state) => state,
+            AttemptEnd::Progress => RepairState::Repairing,
+            AttemptEnd::Copying => RepairState::CopyingAnew,
         }
     }
 }
@@ -154,6 +171,7 @@ impl Repairs {
         job.obstacles = attempt.obstacles;
         self.report_denied(id, attempt.denied, job);
         job.due = world.instant();
+        let state = job.reported_state(end, job.due);
         match end {
             AttemptEnd::Progress => {
                 job.backoff.reset();
@@ -162,14 +180,12 @@ impl Repairs {
                 {
                     *changes = replica.log.changes();
                 }
-                self.set_state(id, RepairState::Repairing);
+                self.set_state(id, state);
             }
             AttemptEnd::Copying => job.is_copying = true,
-            AttemptEnd::Wait(state) => {
+            AttemptEnd::Wait(_) => {
                 job.due = job.due + job.backoff.next_pause();
-                // A replica that has only holes is not reported, but its readers wait too.
-                let is_new = job.waits.replace(state) != Some(state);
-                if (self.set_state(id, state) || is_new) && state != RepairState::Repairing {
+                if self.set_state(id, state) && state != RepairState::Repairing {
                     tracing::warn!(
                         event = "repair.waiting", recurring = state.name(), partition = %partition.name,
                         remedy = state.remedy(), "a corrupt replica cannot be repaired yet"
@@ -198,12 +214,7 @@ impl Repairs {
                 self.check(partition, offset, CheckScope::Disk, DiskWork::Scan, |_| Duration::ZERO).await.ok()?;
             job.suspects.retain(|later| *later > offset && checked.next.is_some_and(|next| *later >= next));
         }
-        let mut replica = partition.replica_view(LeaderEpoch::NONE).ok()?;
-        // A log that Kafka has compacted has many holes, and its readers would meet them one by one.
-        if job.checked.is_none() && replica.marks.iter().any(|mark| mark.kind == DamageKind::Hole) {
-            self.check_whole(partition, &replica).await;
-            replica = partition.replica_view(LeaderEpoch::NONE).ok()?;
-        }
+        let replica = partition.replica_view(LeaderEpoch::NONE).ok()?;
         job.checked = Some((replica.marks.clone(), replica.log.changes()));
         if replica.marks.is_empty() {
             // A fault that no check explains may be met again and again.
@@ -262,6 +273,7 @@ impl RepairAttempt<'_> {
                 }
                 match self.decide(offsets.clone(), mark.kind).await {
                     RepairStep::Fetch(_) => {}
+                    RepairStep::SkipGap(to) => _ = starts.insert(to),
                     RepairStep::GiveUp(to) => {
                         starts.insert(to);
                         if !self.may_give_up(offsets.start..to) {
@@ -269,11 +281,9 @@ impl RepairAttempt<'_> {
                         }
                     }
                     RepairStep::Wait(state) => waits = waits.or(Some(state)),
-                    RepairStep::StartAt(start) => return self.start_at(start).await,
+                    RepairStep::StartAt(start) => return self.start_at(StartEvidence::Deleted(start)).await,
                     RepairStep::Evict => return self.evict(offsets.start).await,
                     RepairStep::CopyAnew => return self.copy_anew().await,
-                    RepairStep::ShareHole => return self.judge_hole(mark, DamageKind::SharedHole).await,
-                    RepairStep::ConfirmHole => return self.judge_hole(mark, DamageKind::Corrupt).await,
                 }
             }
         }
@@ -307,20 +317,22 @@ impl RepairAttempt<'_> {
         let leader = self.replica.registration.leader;
         let (leaders, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(|peer| *peer == leader);
         for peer in others.into_iter().chain(leaders) {
-            query.wants_whole_check = was_compacted && kind != DamageKind::Hole && self.is_within_limit();
+            query.wants_whole_check = was_compacted && self.is_within_limit();
             let mut response = self.links.ask(context, peer, &query).await;
             if peer == leader && !was_compacted && response.as_ref().is_ok_and(|it| it.answer.was_compacted) {
-                query.wants_whole_check = kind != DamageKind::Hole && self.is_within_limit();
+                query.wants_whole_check = self.is_within_limit();
                 response = self.links.ask(context, peer, &query).await;
             }
             was_compacted |= response.as_ref().is_ok_and(|response| response.answer.was_compacted);
             replies.push((peer, response.map_or_else(|reply| reply, |response| PeerReply::Answer(response.answer))));
         }
-        if was_compacted && kind != DamageKind::Hole && !self.is_within_limit() {
+        if was_compacted && !self.is_within_limit() {
             return RepairStep::Wait(RepairState::DailyLimit);
         }
         let replica = &self.replica;
+        let inherited_gaps = replica.log.inherited_gaps(&offsets);
         repair::decide(&DamageFacts {
+            inherited_gaps: &inherited_gaps,
             local,
             partition: &replica.registration,
             min_insync_replicas: replica.min_insync_replicas,
@@ -328,7 +340,6 @@ impl RepairAttempt<'_> {
             cause: match kind {
                 DamageKind::Corrupt => DamageCause::Corrupt,
                 DamageKind::Inaccessible => DamageCause::Inaccessible,
-                DamageKind::Hole | DamageKind::SharedHole => DamageCause::Hole,
             },
             was_compacted: replica.was_compacted,
             high_watermark: replica.high_watermark,
@@ -337,9 +348,13 @@ impl RepairAttempt<'_> {
         })
     }
 
+    pub fn is_in_ledger(&self, offsets: &Range<Offset>) -> bool {
+        repair::is_in_ledger(&self.repairs.context.registry.image(), self.partition.id, offsets)
+    }
+
     /// For offsets that all replicas lack. They are reported unless the ledger has them.
     pub fn may_give_up(&mut self, offsets: Range<Offset>) -> bool {
-        let is_known = repair::is_in_ledger(&self.repairs.context.registry.image(), self.partition.id, &offsets);
+        let is_known = self.is_in_ledger(&offsets);
         if !is_known {
             self.denied.push(offsets);
         }
@@ -366,35 +381,12 @@ impl RepairAttempt<'_> {
         self.repairs.context.world.on_lane(partition.lane(DiskWork::Scan), move || work(&partition)).await
     }
 
-    async fn judge_hole(&self, mark: &DamageMark, kind: DamageKind) -> AttemptEnd {
-        let offsets = mark.offsets.clone();
-        let view = self.replica.log.clone();
-        let judge = move |partition: &Partition| {
-            let judged = partition.with_log(|log| Ok(log.judge_hole(offsets, kind)));
-            // If that fails, the next start asks again.
-            let _ = view.store_marks();
-            judged
-        };
-        if self.on_disk(judge).await != Some(true) {
-            return AttemptEnd::Wait(RepairState::Repairing);
-        }
-        if kind == DamageKind::Corrupt {
-            let Range { start, end } = mark.offsets;
-            let name = &self.partition.name;
-            tracing::error!(event = "log.damaged", "the records of {name} from offset {start} to {end} are missing");
-        }
-        AttemptEnd::Progress
-    }
-
     /// Moves the local log's start, unless the log has changed. Retention then removes the files.
-    async fn start_at(&self, start: Offset) -> AttemptEnd {
+    async fn start_at(&self, evidence: StartEvidence) -> AttemptEnd {
         let view = self.replica.log.clone();
-        let advance = move |partition: &Partition| {
-            partition.with_log(|log| Ok(log.is_as_viewed(&view) && log.delete_records_before(start)?))
-        };
-        if self.on_disk(advance).await != Some(true) {
+        let Some(start) = self.on_disk(move |partition| partition.move_start_of(&view, evidence)).await else {
             return AttemptEnd::Wait(RepairState::Repairing);
-        }
+        };
         let checkpoints = self.repairs.context.checkpoints.clone();
         let dir = self.replica.dir.clone();
         // The next checkpoint has the start too.
@@ -417,7 +409,9 @@ impl RepairAttempt<'_> {
             return waits;
         }
         match remote.stored_end(self.partition.id, head, wanted).await {
-            Ok(stored_end) if stored_end > offset => self.start_at(stored_end).await,
+            Ok(stored_end) if stored_end > offset => {
+                self.start_at(StartEvidence::Uploaded { head_end: head.end, stored_end }).await
+            }
             Ok(_) | Err(_) => waits,
         }
     }

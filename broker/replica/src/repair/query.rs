@@ -40,7 +40,7 @@ const WAS_COMPACTED: i64 = 2;
 const IS_MARKED: i64 = 4;
 const IS_WHOLE: i64 = 8;
 const IS_DAMAGED: i64 = 16;
-const IS_CONTIGUOUS: i64 = 32;
+// Release 0.5.0 has used the flag 32.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RepairQuery {
@@ -114,7 +114,6 @@ impl RepairResponse {
                     (answer.check == LogCheck::Marked, IS_MARKED),
                     (answer.check == LogCheck::Whole, IS_WHOLE),
                     (answer.is_damaged, IS_DAMAGED),
-                    (answer.is_contiguous, IS_CONTIGUOUS),
                 ]);
                 let numbers = [0, flags, answer.log_start.0, answer.high_watermark.0, answer.lacks_to.0];
                 let headers = neighbours.iter().flat_map(BatchHeader::encode).collect();
@@ -149,7 +148,6 @@ impl RepairResponse {
             high_watermark: Offset(high_watermark),
             lacks_to: Offset(lacks_to),
             is_damaged: flags & IS_DAMAGED != 0,
-            is_contiguous: flags & IS_CONTIGUOUS != 0,
         };
         let headers = field(own::REPAIR_NEIGHBOURS).into_iter().flat_map(|headers| headers.chunks(HEADER_BYTES));
         let neighbours = headers.filter_map(|header| BatchHeader::parse(header).ok()).collect();
@@ -260,7 +258,6 @@ mod tests {
             high_watermark: Offset(30),
             lacks_to: Offset(12),
             is_damaged: true,
-            is_contiguous: true,
         };
         let response = RepairResponse { answer, batches: Bytes::from_static(b"batches"), neighbours: Vec::new() };
         assert_eq!(RepairResponse::decode(&RepairResponse::encode(Ok(response.clone()))), Ok(response));

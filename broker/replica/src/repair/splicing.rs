@@ -4,9 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use odradek_broker_core::repair::{self, PeerReply, RepairState, RepairStep, SpliceSite};
-use odradek_broker_storage::{
-    CleanError, DamageKind, DamageMark, MissingBatches, RewriteProgress, Room, SegmentRewrite,
-};
+use odradek_broker_storage::{CleanError, DamageMark, MissingBatches, RewriteProgress, Room, SegmentRewrite};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, Offset};
 use odradek_node::world::DiskWork;
@@ -140,7 +138,11 @@ impl RepairAttempt<'_> {
         };
         let state = match self.decide(missing.offsets.clone(), mark.kind).await {
             RepairStep::Fetch(peer) => return self.fetch(rewrite, missing, peer, tally).await,
-            RepairStep::GiveUp(to) if self.may_give_up(from..to) => {
+            // The empty batches of a replica that has given these offsets up already look like a gap.
+            RepairStep::SkipGap(to) if !self.is_in_ledger(&(from..to)) => {
+                return Ok(self.on_disk(move |_| rewrite.skip_gap(to).map(|()| rewrite)).await?);
+            }
+            RepairStep::GiveUp(to) | RepairStep::SkipGap(to) if self.may_give_up(from..to) => {
                 rewrite.give_up(to);
                 tally.lost.push(from..to);
                 return Ok(rewrite);
@@ -149,7 +151,6 @@ impl RepairAttempt<'_> {
             RepairStep::Wait(state) => state,
             _ => RepairState::Repairing,
         };
-        assert_ne!(mark.kind, DamageKind::SharedHole, "a shared hole is no mark");
         self.obstacles.insert(from);
         Err(RewriteStop::Wait(state))
     }

@@ -62,6 +62,13 @@ async fn serves_on(cluster: &Cluster, gate: &GateFs, partition: TopicIdPartition
     assert_eq!(cluster.manager(1).describe_partition(partition).expect("open").log_end, Offset(next + 1));
 }
 
+fn delete_old_segments(
+    partition: &crate::partition::Partition,
+    now: Timestamp,
+) -> Option<odradek_broker_storage::DeferredDelete> {
+    partition.remove_expired(partition.expire(now, odradek_common::Offset::ZERO, drop)?, now)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retention_takes_segments_away_while_the_partition_serves() {
     let (cluster, gate, partition) = one("", &[SEGMENTS, ("retention.ms", "3600000")], 6).await;
@@ -70,8 +77,7 @@ async fn retention_takes_segments_away_while_the_partition_serves() {
     let now = cluster.world.timestamp();
     let replica = manager.registry.get(partition).expect("there");
     let retaining = replica.clone();
-    let retention =
-        tokio::task::spawn_blocking(move || retaining.delete_old_segments(now, odradek_common::Offset::ZERO, drop));
+    let retention = tokio::task::spawn_blocking(move || delete_old_segments(&retaining, now));
     serves_on(&cluster, &gate, partition).await;
     // Segments on their way out are not read any more, and a flush leaves them alone.
     let gone = cluster.fetch(1, vec![entry(partition, 0)], 0, 1).wait().await.remove(0);
@@ -163,9 +169,8 @@ async fn a_damaged_index_is_made_anew_while_the_partition_serves() {
     gate.close_to(DiskCall::Sync, ".index.tmp");
     let now = cluster.world.timestamp();
     let retaining = replica.clone();
-    let retention = tokio::task::spawn_blocking(move || {
-        retaining.delete_old_segments(Timestamp(now.0.min(BEGIN_MS)), odradek_common::Offset::ZERO, drop)
-    });
+    let retention =
+        tokio::task::spawn_blocking(move || delete_old_segments(&retaining, Timestamp(now.0.min(BEGIN_MS))));
     serves_on(&cluster, &gate, partition).await;
     gate.open_gate();
     assert!(retention.await.expect("no panic").is_none(), "nothing is old");

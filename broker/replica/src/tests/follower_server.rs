@@ -21,6 +21,7 @@ use odradek_wire::list_offsets_request::ListOffsetsRequest;
 use odradek_wire::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
+use odradek_wire::own;
 use odradek_wire::{ApiKey, Message, MessagePart, Records};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -217,11 +218,13 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
                 log_start_offset: result.log_start.0,
                 diverging_epoch: diverging.unwrap_or_default(),
                 records: Some(Records::Bytes(read(result).into())),
-                unknown_tagged_fields: result
-                    .forgotten_to
-                    .into_iter()
-                    .map(|to| odradek_wire::own::numbers_field(odradek_wire::own::FORGOTTEN_TO, [to.0]))
-                    .collect(),
+                unknown_tagged_fields: [
+                    (own::FORGOTTEN_TO, result.forgotten_to),
+                    (own::COMPACTION_HORIZON, result.compaction_horizon),
+                ]
+                .into_iter()
+                .filter_map(|(tag, offset)| Some(own::numbers_field(tag, [offset?.0])))
+                .collect(),
                 ..PartitionData::default()
             }],
             ..FetchableTopicResponse::default()

@@ -165,8 +165,9 @@ impl Retention {
         stored_end: Offset,
         now: Timestamp,
     ) -> Option<DeferredDelete> {
-        let note_empty = |offsets| self.note_empty(partition, offsets);
-        self.after_removal(partition, partition.delete_old_segments(now, stored_end, note_empty)?)
+        let start = partition.expire(now, stored_end, |offsets| self.note_empty(partition, offsets))?;
+        let stored = self.store_starts(vec![ExpiredLog { start, partition: partition.clone() }]);
+        self.remove(stored.first()?, now)
     }
 
     fn note_empty(&self, partition: &Partition, offsets: Range<Offset>) {

@@ -17,6 +17,7 @@ use odradek_records::{
 
 use super::transactions::TransactionTracker;
 use super::{CleanError, CleanProgress, CleanedSegment, Cleaning, CleaningPhase, Replacement};
+use crate::gaps::LogGaps;
 use crate::partition_dir::Unsynced;
 use crate::segment::Segment;
 use crate::txn_index;
@@ -140,7 +141,13 @@ impl Cleaning {
         let sources = self.sources.get(range).unwrap_or_default();
         segment.created = sources.last().map_or(self.now, |source| source.created);
         let sources = sources.iter().map(|source| (source.base, source.size)).collect();
+
+        // The horizon is stored before the swap can remove anything, so no crash leaves it too low.
         let forgotten_to = std::mem::replace(&mut self.forgotten_to, Offset::ZERO);
+        if forgotten_to > self.dir.horizon() || !self.dir.has_stored_gaps() {
+            let known = self.dir.gaps();
+            self.dir.store_gaps(LogGaps { horizon: forgotten_to.max(known.horizon), ..known })?;
+        }
         Ok(Replacement { dir: self.dir.clone(), segment, sources, truncations: self.truncations, forgotten_to })
     }
 

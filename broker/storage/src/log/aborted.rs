@@ -43,29 +43,30 @@ fn between(
 ) -> Result<Option<Vec<AbortedTxn>>, LogError> {
     let mut aborted = Vec::new();
     for (index, segment) in segments.iter().enumerate().skip(first) {
-        let ending_here = match segment.guard_txn_index(dir, segment.txn_index.entries(dir, mode))? {
-            Ok(entries) => entries,
-            Err(comparison) => {
-                // The producer snapshot spares a reader the comparison of all later segments.
-                if index > first && view.is_some() {
-                    comparison.first_open.get_or_init(|| first_open_at(dir, segment.base));
-                }
-                if index > first && comparison.first_open.get().is_some_and(|open| *open >= offsets.end) {
-                    break;
-                }
-                match view {
-                    Some(view) => view
-                        .compare(index, &comparison)
-                        .inspect_err(|_| comparison.has_failed.store(true, Ordering::Relaxed))?,
-                    None if comparison.has_failed.swap(false, Ordering::Relaxed) => {
-                        let unknown = io::Error::other("the index cannot be compared with the batches");
-                        let path = dir.file(segment.base, txn_index::SUFFIX);
-                        return Err(dir.log_dir.error(READING, path, &unknown).into());
+        let ending_here =
+            match segment.guard_txn_index(dir, segment.txn_index.entries(dir, mode, || segment.is_retired()))? {
+                Ok(entries) => entries,
+                Err(comparison) => {
+                    // The producer snapshot spares a reader the comparison of all later segments.
+                    if index > first && view.is_some() {
+                        comparison.first_open.get_or_init(|| first_open_at(dir, segment.base));
                     }
-                    None => return Ok(None),
+                    if index > first && comparison.first_open.get().is_some_and(|open| *open >= offsets.end) {
+                        break;
+                    }
+                    match view {
+                        Some(view) => view
+                            .compare(index, &comparison)
+                            .inspect_err(|_| comparison.has_failed.store(true, Ordering::Relaxed))?,
+                        None if comparison.has_failed.swap(false, Ordering::Relaxed) => {
+                            let unknown = io::Error::other("the index cannot be compared with the batches");
+                            let path = dir.file(segment.base, txn_index::SUFFIX);
+                            return Err(dir.log_dir.error(READING, path, &unknown).into());
+                        }
+                        None => return Ok(None),
+                    }
                 }
-            }
-        };
+            };
         for txn in ending_here {
             if txn.last_offset >= offsets.start && txn.first_offset < offsets.end {
                 aborted.push(txn);
@@ -159,7 +160,8 @@ impl LogView {
     /// The aborted transactions that end in segment number `index`.
     pub(super) fn aborted_ending_in(&self, index: usize) -> Result<Vec<AbortedTxn>, LogError> {
         let segment = &self.segments[index];
-        let entries = segment.guard_txn_index(&self.dir, segment.txn_index.entries(&self.dir, ReadMode::Blocking))?;
+        let entries = segment.txn_index.entries(&self.dir, ReadMode::Blocking, || segment.is_retired());
+        let entries = segment.guard_txn_index(&self.dir, entries)?;
         entries.or_else(|comparison| self.compare(index, &comparison))
     }
 

@@ -145,7 +145,7 @@ impl Log {
         following: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Option<AppendInfo>, AppendError> {
-        let ReplicatedBatches { headers, records } = batches;
+        let ReplicatedBatches { headers, records, upstream } = batches;
         let checked = if headers.is_empty() { self.dir.check_failure() } else { self.dir.check() };
         checked.map_err(LogError::from)?;
         // Epochs are ascending, so the last batch has the latest.
@@ -173,7 +173,7 @@ impl Log {
                 return Err(AppendError::UnexpectedOffset { first, last, log_start, log_end });
             }
         }
-        self.note_received(headers);
+        self.note_received(headers, *upstream).map_err(LogError::from)?;
         let mut rolled = false;
         let mut pending = headers.as_slice();
         let mut rest = *records;

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::config::LogConfig;
 use crate::error::AppendError;
+use crate::log::UpstreamLog;
 use crate::origin::AppendOrigin;
 use crate::validate::{self, StampedBatch};
 
@@ -95,6 +96,7 @@ impl<'a> CheckedBatch<'a> {
 pub struct ReplicatedBatches<'a> {
     pub(super) headers: SmallVec<[BatchHeader; 1]>,
     pub(super) records: &'a [u8],
+    pub(super) upstream: UpstreamLog,
 }
 
 impl<'a> ReplicatedBatches<'a> {
@@ -129,7 +131,12 @@ impl<'a> ReplicatedBatches<'a> {
             valid += batch.header.size;
             headers.push(batch.header);
         }
-        Ok(Self { headers, records: records.get(..valid).unwrap_or_default() })
+        Ok(Self { headers, records: records.get(..valid).unwrap_or_default(), upstream: UpstreamLog::default() })
+    }
+
+    /// Adds the facts that explain the gaps between the batches.
+    pub fn with_upstream(self, upstream: UpstreamLog) -> Self {
+        Self { upstream, ..self }
     }
 }
 

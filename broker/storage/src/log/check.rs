@@ -55,8 +55,8 @@ pub struct SegmentCheck {
     epochs: Vec<EpochEntry>,
     contradicts_epochs: bool,
     marks: Vec<(DamageMark, Corruption)>,
-    /// Holes that are no damage. They keep their verdict.
-    shared_holes: Vec<Range<Offset>>,
+    /// The first offsets of the marks for which no file exists.
+    missing_files: Vec<Offset>,
 
     has_damaged_indexes: bool,
     has_damaged_txn_index: bool,
@@ -94,7 +94,7 @@ impl LogView {
             epochs: Vec::new(),
             contradicts_epochs: false,
             marks: Vec::new(),
-            shared_holes: Vec::new(),
+            missing_files: Vec::new(),
             has_damaged_indexes: false,
             has_damaged_txn_index: false,
             has_damaged_snapshot: false,
@@ -108,6 +108,7 @@ impl LogView {
                 let kind =
                     if error.kind() == ErrorKind::NotFound { DamageKind::Corrupt } else { DamageKind::Inaccessible };
                 let offsets = Offset(segment.base)..check.offsets().end;
+                check.missing_files.extend((error.kind() == ErrorKind::NotFound).then_some(offsets.start));
                 check.note(DamageMark { offsets, kind }, 0, format!("the file cannot be opened: {error}"));
                 return Ok(check);
             }
@@ -147,13 +148,9 @@ impl SegmentCheck {
         self.marks.is_empty() && !(self.has_damaged_indexes || self.has_damaged_txn_index) && !self.contradicts_epochs
     }
 
-    /// The damaged offsets. Holes that may be a cleaner's are left out.
+    /// The damaged offsets.
     pub fn damage(&self) -> Vec<Range<Offset>> {
-        self.marks
-            .iter()
-            .filter(|(mark, _)| mark.kind != DamageKind::Hole)
-            .map(|(mark, _)| mark.offsets.clone())
-            .collect()
+        self.marks.iter().map(|(mark, _)| mark.offsets.clone()).collect()
     }
 
     pub fn is_complete(&self) -> bool {
@@ -216,13 +213,14 @@ impl SegmentCheck {
     }
 
     fn note_hole(&mut self, offsets: Range<Offset>, position: u64) {
-        let reason = format!("the records from offset {} to {} are missing", offsets.start, offsets.end);
-        if self.view.dir.is_unexplained(&offsets) {
-            self.note(self.view.hole_mark(offsets), position, reason);
-        } else if !offsets.is_empty() && self.view.dir.read_marks(|marks| marks.is_shared_hole(&offsets)) == Some(true)
-        {
-            self.shared_holes.push(offsets);
+        if !self.view.dir.is_unexplained(&offsets) {
+            return;
         }
+        let is_truncated =
+            self.view.segments[self.index].base <= offsets.start.0 && self.view.is_cut(self.index, &offsets);
+        self.missing_files.extend((!is_truncated).then_some(offsets.start));
+        let reason = format!("the records from offset {} to {} are missing", offsets.start, offsets.end);
+        self.note(DamageMark { offsets, kind: DamageKind::Corrupt }, position, reason);
     }
 
     fn read_snapshot(&mut self, base: i64) {
@@ -275,8 +273,13 @@ impl Log {
         }
         let before = self.marks();
         for (mark, damage) in &check.marks {
-            if mark.kind != DamageKind::Hole && !before.iter().any(|known| known.overlaps(&mark.offsets)) {
-                tracing::error!(event = "log.damaged", "{damage}");
+            if before.iter().any(|known| known.overlaps(&mark.offsets)) {
+                continue;
+            }
+            tracing::error!(event = "log.damaged", "{damage}");
+            if check.missing_files.contains(&mark.offsets.start) {
+                let file = self.dir.file(mark.offsets.start.0, LOG_SUFFIX);
+                tracing::error!(event = "log.segment_missing", "{} is missing on this replica", file.display());
             }
         }
         self.adopt_marks(check, &before);
@@ -323,11 +326,7 @@ impl Log {
             let Range { start, end } = check.offsets();
             let start = if start <= check.view.log_start { Offset::ZERO } else { start };
             let end = if check.next_segment().is_none() { Offset(i64::MAX) } else { end };
-            let shared = check
-                .shared_holes
-                .iter()
-                .map(|hole| DamageMark { offsets: hole.clone(), kind: DamageKind::SharedHole });
-            self.dir.change_marks(|marks| marks.replace(start..end, found.chain(shared).collect()));
+            self.dir.change_marks(|marks| marks.replace(start..end, found.collect()));
         }
     }
 

@@ -102,9 +102,8 @@ impl Log {
         *step = Some(Box::new(SegmentSwap { base, sources, kept_as: None, deleted: None }));
         dir.set_swapping(Some(base));
         drop(step);
-        self.forgotten_to = self.forgotten_to.max(replacement.forgotten_to);
         self.cleaned_to.get_or_insert(self.log_start);
-        self.segments.splice(first..first + count, [Arc::new(replacement.segment)]);
+        self.segments.splice(first..first + count, [Arc::new(replacement.segment)]).for_each(|source| source.retire());
         assert!(self.segments.is_sorted_by(|one, next| one.base < next.base), "segments ascend");
         self.changes += 1;
         Ok(PendingSwap { dir, delay_ms: self.config.file_delete_delay_ms })

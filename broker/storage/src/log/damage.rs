@@ -14,8 +14,7 @@ use odradek_records::BatchHeader;
 use crate::error::{Corruption, LogError, OPENING, StorageError};
 use crate::leader_epochs::EpochEntry;
 use crate::log::{Log, LogView};
-use crate::marks::{self, DamageKind, DamageMark};
-use crate::offset_index;
+use crate::marks::{self, DamageMark};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
 use crate::segment::{LOG_SUFFIX, Segment};
@@ -70,22 +69,12 @@ impl Log {
         !self.marks().is_empty()
     }
 
-    /// Records what the other replicas have said about a hole: `Corrupt` or `SharedHole`. Returns whether it was still marked.
-    pub fn judge_hole(&mut self, offsets: Range<Offset>, kind: DamageKind) -> bool {
-        let hole = DamageMark { offsets, kind: DamageKind::Hole };
-        let is_marked = self.marks().contains(&hole);
-        if is_marked {
-            self.dir.change_marks(|marks| marks.set(DamageMark { kind, ..hole }));
-        }
-        is_marked
-    }
-
     /// Has the segment with this offset checked, for somebody who has met a fault in records that were read from here.
     pub fn suspect(&self, offset: Offset) {
         self.dir.suspect(offset);
     }
 
-    /// Whether holes between its segments may be those of a cleaner, here or at a mirror's source.
+    /// Whether gaps between its batches may be those of a cleaner, here or at a mirror's source.
     pub fn may_be_compacted(&self) -> bool {
         self.config.cleanup_compact || self.cleaned_to.is_some() || self.first_own_epoch().is_some()
     }
@@ -170,6 +159,7 @@ impl LogView {
     ) -> Result<IntactBatches, LogError> {
         let mut found = IntactBatches { lacks_to: offsets.end, is_damaged: false, records: Vec::new() };
         let from = offsets.start.max(self.log_start);
+        found.is_damaged = from.0 < self.segments[0].base;
         for (index, segment) in self.segments.iter().enumerate().skip(self.segment_index(from)) {
             if segment.base >= offsets.end.0 || from >= offsets.end.min(self.log_end) {
                 break;
@@ -220,17 +210,15 @@ impl LogView {
                         *is_damaged |= damaged.end > offsets.start;
                         self.dir.suspect(damaged.start);
                     }
+                    SegmentPiece::Hole(hole) if self.dir.is_unexplained(&hole) => {
+                        *is_damaged |= hole.end > offsets.start;
+                        self.dir.suspect(hole.start);
+                    }
                     SegmentPiece::Batch { .. } | SegmentPiece::Hole(_) => {}
                 }
             }
         }
         Ok(None)
-    }
-
-    /// Whether each segment is known to end where the next one begins. Reads the last batch headers of each.
-    pub fn is_contiguous(&self) -> bool {
-        let mut pairs = self.segments.iter().zip(self.segments.iter().skip(1));
-        pairs.all(|(segment, next)| segment.end_offset(&self.dir, ReadMode::Blocking).is_ok_and(|end| end == next.base))
     }
 
     /// Whether the hole after segment number `index` was part of it, because one of its indexes reaches into the hole.
@@ -241,17 +229,6 @@ impl LogView {
         let aborted = segment.txn_index.read(&self.dir, ReadMode::Blocking).unwrap_or_default();
         let by_abort = aborted.last().map(|txn| txn.last_offset.0);
         [by_offset, by_time, by_abort].into_iter().flatten().any(|offset| hole.contains(&Offset(offset)))
-    }
-
-    /// The kind of a hole. No cleaner has left one before the first segment, or at offsets that an index knows.
-    pub(super) fn hole_mark(&self, offsets: Range<Offset>) -> DamageMark {
-        let has_index = || self.dir.fs.exists(&self.dir.file(offsets.start.0, offset_index::SUFFIX)).unwrap_or(false);
-        let before = &self.segments[self.segment_index(offsets.start)];
-        let is_empty_segment = before.base == offsets.start.0;
-        let is_cut = || self.is_cut(self.segment_index(offsets.start), &offsets);
-        let is_front = offsets.start.0 < self.segments[0].base;
-        let is_missing = !self.may_be_compacted || is_front || (!is_empty_segment && has_index()) || is_cut();
-        DamageMark { offsets, kind: if is_missing { DamageKind::Corrupt } else { DamageKind::Hole } }
     }
 }
 

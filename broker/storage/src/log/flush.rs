@@ -19,7 +19,7 @@ use crate::checkpoints::PARTITION_METADATA;
 use crate::error::{LogError, SYNCING, StorageError};
 use crate::log::Log;
 use crate::partition_dir::{PartitionDir, Unsynced};
-use crate::producer_snapshot;
+use crate::{gaps, producer_snapshot};
 
 /// A job that makes the log durable up to an offset.
 #[must_use = "nothing is synced before the job is run"]
@@ -66,9 +66,11 @@ impl FlushJob {
         let dir = &self.dir;
         dir.check()?;
         let path = || dir.path.clone();
-        let metadata = self.is_new.then(|| dir.path.join(PARTITION_METADATA));
+        // These files are created without a sync.
+        let first_files = self.is_new.then_some(PARTITION_METADATA).into_iter();
+        let first_files = first_files.chain((self.is_new && dir.has_stored_gaps()).then_some(gaps::FILE));
         // Retention may have removed a snapshot meanwhile.
-        let others = self.snapshot.into_iter().chain(metadata).map(Unsynced::new);
+        let others = self.snapshot.into_iter().chain(first_files.map(|name| dir.path.join(name))).map(Unsynced::new);
         for file in self.files.into_iter().chain(others) {
             file.sync(dir)?;
         }

@@ -1,21 +1,32 @@
-//! What compaction has removed from a log without a trace.
+//! The compaction horizon of a log: the offset before which compaction has removed something that another replica may need.
 //!
-//! A value that a later one replaces is no loss to a follower, which receives the later one. A dropped tombstone or transaction marker
-//! is, and so is the first batch of a leader epoch. The log knows an upper bound of such offsets.
+//! A follower loses nothing if its leader has dropped a value that a later one replaces, because it receives the later one. It does
+//! if the leader has dropped a tombstone, a transaction marker or the first batch of a leader epoch. The horizon rises when the
+//! cleaner drops one of these, and when a follower receives a gap that lies before its leader's horizon. It is stored before either
+//! takes effect (`crate::gaps`).
 //!
-//! The bound is not stored, so no crash and no earlier release can leave it too low. A log that is opened takes its end. That costs
-//! little, because a follower gives its log up only if it also finds offsets missing before the bound.
+//! A log without a stored horizon may have been compacted by Kafka or an earlier release, so it assumes that the horizon is its end.
 
 use odradek_common::Offset;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_records::BatchHeader;
 
+use crate::error::StorageError;
+use crate::gaps::LogGaps;
 use crate::log::Log;
 
+/// What a replica knows about the log from which it receives batches.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct UpstreamLog {
+    pub high_watermark: Offset,
+    /// `None` if the upstream does not send its compaction horizon. Any gap may then hide a deletion.
+    pub horizon: Option<Offset>,
+}
+
 impl Log {
-    /// From this offset on, the log has every tombstone, marker and start of an epoch that was ever written and still matters.
+    /// The compaction horizon. From this offset on, the log has every tombstone, marker and epoch start that still matters.
     pub fn forgotten_to(&self) -> Offset {
-        self.forgotten_to.min(self.log_end)
+        self.dir.horizon().min(self.log_end)
     }
 
     /// Whether a cleaner may have removed records, here or in a log that this one was copied from.
@@ -23,15 +34,25 @@ impl Log {
         self.config.cleanup_compact || self.cleaned_to.is_some()
     }
 
-    /// Call before these batches are appended. Whatever they skip may have been a deletion, or the start of an epoch.
-    pub(super) fn note_received(&mut self, headers: &[BatchHeader]) {
+    /// The offset that the log had to reach when its replica began to copy it, if it has not reached that offset yet.
+    pub fn unreached_copy_end(&self) -> Option<Offset> {
+        self.dir.read_gaps(|gaps| gaps.copy_end).filter(|copy_end| self.log_end < *copy_end)
+    }
+
+    /// Call before these batches are appended. It waits for the disk at the start of a copy, and at the first gap before the
+    /// upstream's horizon.
+    pub(super) fn note_received(&mut self, headers: &[BatchHeader], upstream: UpstreamLog) -> Result<(), StorageError> {
+        let mut horizon = Offset::ZERO;
         let mut end = self.log_end;
         for header in headers {
             let is_thinned = header.record_count <= header.last_offset_delta;
             if is_thinned || header.base_offset > end {
-                if !active(Bug::CompactionHidesEpochs) {
-                    self.forgotten_to = self.forgotten_to.max(header.next_offset());
+                // Later gaps lie before the high watermark too, so it saves one write for each of them.
+                let upstream_horizon = upstream.horizon.unwrap_or(upstream.high_watermark.max(header.next_offset()));
+                if end < upstream_horizon && !active(Bug::CompactionHidesEpochs) {
+                    horizon = upstream_horizon;
                 }
+
                 // An empty batch may also stand for records that damage has destroyed, and a mirror's source may have lost some.
                 let is_gap = header.base_offset > end && self.first_own_epoch().is_none();
                 if self.config.cleanup_compact || is_gap || (is_thinned && header.record_count > 0) {
@@ -40,5 +61,14 @@ impl Log {
             }
             end = header.next_offset();
         }
+
+        let begins_copy = self.log_start == self.log_end && upstream.horizon.is_some() && end < upstream.high_watermark;
+        if horizon <= self.dir.horizon() && !begins_copy {
+            return Ok(());
+        }
+        let _step = self.dir.hold_cleaning();
+        let known = self.dir.gaps();
+        let copy_end = if begins_copy { upstream.high_watermark } else { known.copy_end };
+        self.dir.store_gaps(LogGaps { horizon: horizon.max(known.horizon), copy_end, ..known })
     }
 }

@@ -108,7 +108,7 @@ impl CopyCheck {
     /// Checks the next piece. Returns whether all is checked, and fails at damage.
     pub fn step(&mut self) -> Result<bool, LogError> {
         self.segment.step()?;
-        if let Some(damage) = self.segment.first_damage().filter(|_| !self.segment.damage().is_empty()) {
+        if let Some(damage) = self.segment.first_damage() {
             return Err(damage.clone().into());
         }
         if !self.segment.is_complete() {
@@ -159,7 +159,6 @@ impl Log {
         assert_eq!(self.topic_id, current.topic_id, "a copy replaces a log of its own topic");
         assert_eq!(self.partition, current.partition, "a copy replaces the log of its own partition");
         self.producers.take_over_markers(&current.producers);
-        self.forgotten_to = current.forgotten_to;
         let dir = self.dir.clone();
         let from = dir.path.clone();
         let root = dir.log_dir.path.clone();
@@ -174,6 +173,7 @@ impl Log {
         let moved = PartitionDir::new(dir.fs.clone(), to.clone(), dir.log_dir.clone());
         // Flushes of the old log that are still running must not count for this one.
         moved.start_truncations_at(dir.truncations().max(current.dir.truncations()) + 1);
+        moved.take_over_gaps(&dir);
         self.dir = Arc::new(moved);
         self.names_unsynced = true;
         self.dir_unsynced = true;

@@ -135,7 +135,12 @@ impl Log {
             }
         }
         let (loader, log_end) = Loader::load(dir, config, producers, recovery, is_new, now)?;
-        Ok(Self::of_loader(loader, log_end, partition, topic_id, recovery, is_new))
+        let mut log = Self::of_loader(loader, log_end, partition, topic_id, recovery, is_new);
+        if !log.dir.has_stored_gaps() {
+            log.record_gaps(is_new)?;
+        }
+        log.note_inherited_compaction();
+        Ok(log)
     }
 
     pub(super) fn of_loader(
@@ -164,6 +169,9 @@ impl Log {
         let recovery_point =
             if recovery.clean && report.damage.is_none() { log_end } else { recovery.recovery_point.min(log_end) };
         dir.unmark_from(log_end);
+        if !dir.has_stored_gaps() {
+            dir.assume_horizon(log_end);
+        }
         let marked = dir.read_marks(|marks| marks.damaged().next().map(|mark| mark.offsets.start)).flatten();
         marked.into_iter().chain((log_start < first).then_some(log_start)).for_each(|offset| dir.suspect(offset));
         let mut segments: Vec<_> = segments.into_iter().map(Arc::new).collect();
@@ -190,7 +198,6 @@ impl Log {
             dir_unsynced: is_new || !recovery.clean,
             // Recovery may have truncated the log. The records that it then fetches again have not been compacted.
             cleaned_to: recovery.cleaned_to.map(|cleaned_to| if cleaned_to > log_end { log_start } else { cleaned_to }),
-            forgotten_to: log_end,
             recovery: (report != RecoveryReport::NOTHING).then(|| Box::new(report)),
         }
     }

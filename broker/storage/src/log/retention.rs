@@ -312,6 +312,7 @@ impl Log {
         let mut leaving = LeavingSegments { end: start.0, is_unsynced: false };
         for segment in self.segments.iter_mut().take(count) {
             bases.push(segment.base);
+            segment.retire();
             if segment.is_unsynced(true) {
                 leaving.is_unsynced = true;
                 Arc::make_mut(segment).forget_unsynced();
@@ -373,7 +374,7 @@ impl Log {
         Ok(true)
     }
 
-    /// Moves the log's start past the missing offsets before `offset`, which tiered storage has.
+    /// Moves the log's start past the missing offsets before `offset`, which tiered storage has. No record is deleted.
     pub fn skip_missing_before(&mut self, offset: Offset) {
         if let Some(missing) = self.missing_start() {
             self.move_log_start(offset.min(missing.end));

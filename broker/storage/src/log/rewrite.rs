@@ -49,7 +49,7 @@ pub struct MissingBatches {
 pub enum RewriteProgress {
     /// This many bytes were copied.
     Copied(u64),
-    /// Call [`SegmentRewrite::supply`] or [`SegmentRewrite::give_up`] for the first of these offsets.
+    /// Call [`SegmentRewrite::supply`], [`SegmentRewrite::skip_gap`] or [`SegmentRewrite::give_up`] for the first of these offsets.
     Needs(MissingBatches),
     Done,
 }
@@ -242,6 +242,15 @@ impl SegmentRewrite {
         self.lost = Some(self.lost.take().map_or(missing.offsets.start, |lost| lost.start)..end);
         self.has_lost_records = true;
         self.advance(end);
+    }
+
+    /// Passes the next missing offsets, up to `end`, which never had records in this log. They become empty batches, so that the new
+    /// segment reaches the next one.
+    pub fn skip_gap(&mut self, end: Offset) -> Result<(), CleanError> {
+        let start = self.missing.as_ref().expect("only missing offsets are skipped").offsets.start;
+        self.write_lost()?;
+        self.advance(end);
+        self.write_empty(start..end)
     }
 
     fn advance(&mut self, to: Offset) {
@@ -461,7 +470,7 @@ impl Log {
         *step = Some(Box::new(SegmentSwap { base, sources: vec![base], kept_as, deleted: None }));
         dir.set_swapping(Some(base));
         drop(step);
-        self.segments.splice(replaced, [Arc::new(segment)]);
+        self.segments.splice(replaced, [Arc::new(segment)]).for_each(|old| old.retire());
         self.changes += 1;
         self.dir.change_marks(|marks| marks.replace(offsets.clone(), Vec::new()));
         let job = PendingSwap { dir, delay_ms: self.config.file_delete_delay_ms };

@@ -8,6 +8,7 @@ use odradek_common::time::Timestamp;
 
 use crate::checkpoints::{PARTITION_METADATA, encode_topic_id, read_topic_id};
 use crate::error::{LogError, OPENING};
+use crate::gaps::{self, LogGaps};
 use crate::leader_epochs::{self, EpochEntry, LeaderEpochs};
 use crate::log::{Log, LogView};
 use crate::marks::{self, DamageMarks};
@@ -19,7 +20,7 @@ const REPLACED_FILES_KEPT_MS: i64 = 24 * 60 * 60 * 1000;
 const DAMAGED_ID_BYTES_MAX: usize = 2;
 
 impl LogView {
-    /// Restores `partition.metadata` and the marks. Returns whether the log has to write its epochs
+    /// Restores `partition.metadata`, the gaps and the marks. Returns whether the log has to write its epochs
     /// ([`Log::store_epochs_again`]).
     pub fn check_small_files(&self) -> Result<bool, LogError> {
         let dir = &self.dir;
@@ -29,6 +30,7 @@ impl LogView {
             return Ok(false);
         }
         self.check_topic_id()?;
+        self.check_gaps()?;
         if dir.has_marks() {
             let stored = read_file(&*dir.fs, &dir.path.join(marks::FILE), marks::FILE_BYTES_MAX).ok();
             dir.set_stored_marks(stored.and_then(|bytes| DamageMarks::decode(&bytes)));
@@ -39,6 +41,16 @@ impl LogView {
         let stored = bytes.ok().and_then(|bytes| LeaderEpochs::parse(&bytes)).unwrap_or_default();
         let has_records = |entry: &&EpochEntry| entry.start < self.log_end;
         Ok(!stored.entries().iter().filter(has_records).eq(self.epochs.iter().filter(has_records)))
+    }
+
+    fn check_gaps(&self) -> Result<(), LogError> {
+        let dir = &self.dir;
+        let Some(known) = dir.read_gaps(LogGaps::clone) else { return Ok(()) };
+        let stored = read_file(&*dir.fs, &dir.path.join(gaps::FILE), gaps::FILE_BYTES_MAX);
+        if stored.is_ok_and(|bytes| LogGaps::decode(&bytes).as_ref() == Some(&known)) {
+            return Ok(());
+        }
+        dir.store_gaps(known).or_else(|error| if error.is_full() { Ok(()) } else { Err(error.into()) })
     }
 
     fn check_topic_id(&self) -> Result<(), LogError> {

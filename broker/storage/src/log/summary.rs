@@ -193,7 +193,10 @@ impl FileCheck for SummaryCheck {
             Err(error) => Err(failed(DAMAGED, &error.to_string())),
             Ok(log) => match &log.recovery().damage {
                 Some(damage) => Err(failed(DAMAGED, &damage.reason)),
-                None if log.digest() == self.digest => Ok(()),
+                None if log.digest() == self.digest => {
+                    dir.take_over_gaps(&log.dir);
+                    Ok(())
+                }
                 None => Err(failed(io::ErrorKind::Other, "its files have changed since the last clean shutdown")),
             },
         }

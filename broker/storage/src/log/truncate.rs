@@ -5,6 +5,7 @@ use std::sync::Arc;
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
 use crate::error::{LogError, StorageError};
+use crate::gaps::LogGaps;
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
 use crate::log::{Log, moving};
 use crate::partition_dir::SegmentSwap;
@@ -109,7 +110,6 @@ impl Log {
         self.log_start = self.log_start.min(end);
         self.recovery_point = self.recovery_point.min(end);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(end));
-        self.forgotten_to = self.forgotten_to.min(end);
         self.high_watermark = self.high_watermark.clamp(self.log_start, end);
         self.check_offsets();
         self.epochs.truncate_end(end);
@@ -195,7 +195,6 @@ impl Log {
         self.log_end = offset;
         dir.unmark_from(Offset::ZERO);
         self.high_watermark = offset;
-        self.forgotten_to = Offset::ZERO;
         self.recovery_point = self.recovery_point.min(offset);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(offset));
         self.check_offsets();
@@ -204,7 +203,16 @@ impl Log {
         self.producers.clear(offset.0);
         remove_snapshots(&self.dir, |_| true)?;
         self.names_unsynced = true;
-        Ok(())
+        Ok(self.forget_gaps()?)
+    }
+
+    /// Call once the removal of all segments is durable. On a full disk the old gaps stay, which can only cause a needless copy.
+    fn forget_gaps(&self) -> Result<(), StorageError> {
+        if !self.dir.has_stored_gaps() && !self.config.cleanup_compact {
+            self.dir.assume_horizon(Offset::ZERO);
+            return Ok(());
+        }
+        self.dir.store_gaps(LogGaps::default()).or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
     }
 
     /// Restores the producer state at the log's end from the newest snapshot and the batches after it.

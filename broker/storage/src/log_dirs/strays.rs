@@ -150,6 +150,10 @@ impl LogDirs {
             last_segment,
             is_claimed: false,
         };
+        if let Some(replaced) = stray.replaced {
+            let id = TopicIdPartition { topic_id: replaced.topic_id, partition: name.partition };
+            stray.place.dir.resume_copy(id, stray.bytes);
+        }
         let mut strays = self.strays.lock();
         let is_claimed = strays.get(&stray.key()).is_some_and(|known| known.is_claimed);
         strays.insert(stray.key(), StrayLog { is_claimed, ..stray });

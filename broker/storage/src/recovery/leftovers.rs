@@ -4,7 +4,7 @@
 
 use odradek_common::fs::OpenMode;
 
-use super::{DELETED_SUFFIX, Loader, TEMPORARY_SUFFIX, base_of, base_of_any};
+use super::{DELETED_SUFFIX, Loader, base_of, base_of_any, leftover_suffix};
 use crate::error::{LogError, StorageError};
 use crate::marks;
 use crate::names::{CLEANED_SUFFIX, ReplacedFile, SWAP_SUFFIX};
@@ -15,8 +15,7 @@ impl Loader {
     /// Removes files that were being deleted or written, and completes the swap of cleaned segments. A swap with unfinished
     /// cleaned files of lower offsets is removed (KAFKA-6264). Returns the names of the remaining files.
     pub(super) fn finish_interrupted_cleaning(&mut self, names: Vec<String>) -> Result<Vec<String>, LogError> {
-        let leftovers = [DELETED_SUFFIX, CLEANED_SUFFIX, SWAP_SUFFIX, TEMPORARY_SUFFIX];
-        if !names.iter().any(|name| leftovers.iter().any(|end| name.ends_with(end))) {
+        if !names.iter().any(|name| leftover_suffix(name).is_some()) {
             return Ok(names);
         }
         self.clear_leftovers(&names)?;
@@ -34,10 +33,7 @@ impl Loader {
                 && base_of_any(name).is_some_and(|base| min_cleaned.is_none_or(|min| base < min))
             {
                 swaps.push(name.clone());
-            } else if [DELETED_SUFFIX, CLEANED_SUFFIX, SWAP_SUFFIX, TEMPORARY_SUFFIX]
-                .iter()
-                .any(|end| name.ends_with(end))
-            {
+            } else if leftover_suffix(name).is_some() {
                 self.remove(name)?;
             }
         }

@@ -90,7 +90,9 @@ impl Loader {
         let is_clean = next.base <= self.cleaned_to || self.replaced.contains(&segment.base);
         // No segment spans more offsets. A replica of a compacted log has skipped them, after it had synced the earlier segment.
         let is_skipped = next.base - end > 1 << 31;
-        let is_hole = next.base > end && !is_clean && !is_skipped;
+        let is_inherited =
+            self.dir.read_gaps(|gaps| gaps.is_inherited(&(Offset(end)..Offset(next.base)))) == Some(true);
+        let is_hole = next.base > end && !is_clean && !is_skipped && !is_inherited;
         is_hole.then(|| Damage {
             file: segment.path(&self.dir),
             position: segment.size,

@@ -141,7 +141,7 @@ impl Segment {
     }
 
     pub(super) fn distrust_index(&self, dir: &PartitionDir) -> u64 {
-        if self.size > 0 && !self.index_is_damaged.swap(true, Ordering::Relaxed) {
+        if self.size > 0 && !self.is_retired() && !self.index_is_damaged.swap(true, Ordering::Relaxed) {
             let path = self.offset_index.file.path(dir);
             tracing::warn!(
                 event = "index.damaged",

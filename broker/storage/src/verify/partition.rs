@@ -12,10 +12,10 @@ use super::{KnownOffsets, Problem, Verifier};
 use crate::checkpoints::{HIGH_WATERMARKS, LOG_STARTS, PARTITION_METADATA, RECOVERY_POINTS, read_topic_id};
 use crate::files::{self, FileKind};
 use crate::leader_epochs::{EpochEntry, FILE as LEADER_EPOCHS};
-use crate::marks;
 use crate::names::{ReplacedFile, parse_partition};
-use crate::recovery::DELETED_SUFFIX;
+use crate::recovery::leftover_suffix;
 use crate::txn_index;
+use crate::{gaps, marks};
 
 /// How the next start treats the log.
 #[derive(Clone, Copy, Debug)]
@@ -108,9 +108,9 @@ impl Verifier<'_> {
         let mut logs = BTreeSet::new();
         for entry in self.fs.read_dir(dir)?.into_iter().filter(|entry| !entry.is_dir) {
             let path = dir.join(&entry.name);
-            let leftover = [DELETED_SUFFIX, ".cleaned", ".swap", ".tmp"].iter().find(|end| entry.name.ends_with(**end));
+            let leftover = leftover_suffix(&entry.name);
             if let Some(leftover) = leftover {
-                let what = match *leftover {
+                let what = match leftover {
                     ".swap" => "is from an interrupted compaction; the next start completes it",
                     _ => "was being written or deleted when the broker stopped; the next start removes it",
                 };
@@ -122,7 +122,7 @@ impl Verifier<'_> {
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
-            } else if entry.name != txn_index::CHECKSUMS_FILE {
+            } else if ![txn_index::CHECKSUMS_FILE, gaps::FILE].contains(&entry.name.as_str()) {
                 self.note(&path, "is not a file of a log".to_owned());
             }
         }

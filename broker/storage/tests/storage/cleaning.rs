@@ -611,11 +611,11 @@ impl World {
         self.check();
     }
 
-    /// Fails if a write has taken the directory offline.
+    /// Fails if the power is off, or a write has taken the directory offline.
     fn load(&mut self) -> Result<(), Box<dyn Error>> {
         let settings =
             LogDirsConfig { dirs: vec!["/logs".into()], node_id: BrokerId(1), cluster_id: None, open_files_max: 64 };
-        let dirs = LogDirs::open(Arc::new(self.fs.clone()), &settings, &mut self.rng).expect("the directory opens");
+        let dirs = LogDirs::open(Arc::new(self.fs.clone()), &settings, &mut self.rng)?;
         let producers = ProducerStateConfig::default();
         // As when a broker starts: it gets the topic's config later, with the metadata.
         let mut report = dirs.load_all(|_, _| Arc::new(LogConfig::default()), producers, NOW);
@@ -872,4 +872,58 @@ fn a_copy_knows_that_it_was_compacted_after_the_policy_has_changed() {
     let slice = log.read(Offset::ZERO, 1 << 20, log.log_end(), true).expect("readable");
     copy.append_as_follower(&log.load(&slice).expect("loaded"), LeaderEpoch(0), NOW).expect("appended");
     assert_eq!((copy.was_compacted(), copy.forgotten_to()), (true, Offset(3)));
+}
+
+#[test]
+fn the_horizon_survives_a_power_failure_and_a_log_without_its_file_assumes_the_worst() {
+    let fs = MemFs::new();
+    let home = Home::memory(&fs);
+    let mut log = home.open(&compacted(), Recovery::NEW);
+    let reopened = |log: Log| {
+        let recovery = Recovery { recovery_point: log.recovery_point(), clean: false, ..Recovery::NEW };
+        home.open(&compacted(), recovery)
+    };
+    for record in [("a", None), ("b", Some("1")), ("b", Some("2"))] {
+        append(&mut log, &records(&[record])).expect("appended");
+    }
+    let mut log = reopened(log);
+    let cleaned_to = clean(&mut log, None, NOW);
+    let mut log = reopened(log);
+    assert_eq!(log.forgotten_to(), Offset::ZERO, "no tombstone has been dropped");
+
+    append(&mut log, &records(&[("c", Some("1"))])).expect("appended");
+    clean(&mut log, Some(cleaned_to), Timestamp(NOW.0 + RETENTION_MS));
+    fs.crash(odradek_test_disks::Crash::PowerLosesAll, &mut odradek_common::rng::SplitMix64::new(1));
+    let log = reopened(log);
+    assert_eq!(log.forgotten_to(), Offset(1));
+
+    odradek_common::fs::Fs::remove_file(&fs, &home.file("log-gaps.tmp")).expect("removed");
+    assert_eq!(reopened(log).forgotten_to(), Offset(4));
+}
+
+#[test]
+fn a_follower_adopts_its_leaders_horizon_for_the_gaps_that_it_receives() {
+    use odradek_broker_storage::{ReplicatedBatches, UpstreamLog};
+
+    let mut log = Home::memory(&MemFs::new()).open(&compacted(), Recovery::NEW);
+    for key in ["a", "b", "b", "b", "c"] {
+        append(&mut log, &records(&[(key, Some("1"))])).expect("appended");
+    }
+    clean(&mut log, None, NOW);
+    let batches = log.load(&log.read(Offset::ZERO, 1 << 20, log.log_end(), true).expect("readable")).expect("loaded");
+
+    // The gap is at the offsets 1 and 2.
+    for (horizon, expected, copy_end) in [(Some(1), 0, Some(9)), (Some(2), 2, Some(9)), (None, 5, None)] {
+        let home = Home::memory(&MemFs::new());
+        let mut copy = home.open(&compacted(), Recovery::NEW);
+        let upstream = UpstreamLog { high_watermark: Offset(9), horizon: horizon.map(Offset) };
+        let batches = ReplicatedBatches::check(&batches).expect("valid").with_upstream(upstream);
+        copy.append_replicated(&batches, None, LeaderEpoch(0), NOW).expect("appended");
+        let copy = home.open(&compacted(), Recovery { clean: false, ..Recovery::NEW });
+        assert_eq!(
+            (copy.forgotten_to(), copy.unreached_copy_end()),
+            (Offset(expected), copy_end.map(Offset)),
+            "{horizon:?}"
+        );
+    }
 }

@@ -3,6 +3,7 @@
 // A list of one range of offsets is meant as such.
 #![allow(clippy::single_range_in_vec_init)]
 
+mod inherited;
 mod transactions;
 
 use std::io;
@@ -453,21 +454,15 @@ fn clean(log: &mut Log) -> Result<(), CleanError> {
 }
 
 #[test]
-fn neither_the_cleaner_nor_an_upload_passes_a_hole_before_it_is_known_to_be_shared() {
+fn neither_the_cleaner_nor_an_upload_passes_a_missing_segment() {
     let compacted = LogConfig { cleanup_compact: true, ..small() };
-    for (removed, kind) in [(ALL_FILES, DamageKind::Hole), (&[".log"][..], DamageKind::Corrupt)] {
+    for removed in [ALL_FILES, &[".log"]] {
         let replica = Replica::new();
         replica.remove(1, removed);
         let mut log = replica.open_as(&compacted, CLOSED);
         assert!(matches!(clean(&mut log), Err(CleanError::Log(LogError::Corrupt(_)))));
         assert!(matches!(log.view().export(Offset(0)), Err(LogError::Corrupt(_))));
-        assert_eq!((scrub(&mut log), log.marks()[0].kind), (vec![replica.offsets(1..2)], kind));
-        if log.judge_hole(replica.offsets(1..2), DamageKind::SharedHole) {
-            log.view().store_marks().expect("stored");
-            let mut log = replica.open_as(&compacted, CLOSED);
-            assert_eq!((served(&log).1, scrub(&mut log)), (true, vec![]));
-            clean(&mut log).expect("cleaned");
-        }
+        assert_eq!((scrub(&mut log), log.marks()[0].kind), (vec![replica.offsets(1..2)], DamageKind::Corrupt));
     }
 }
 
@@ -475,7 +470,6 @@ fn neither_the_cleaner_nor_an_upload_passes_a_hole_before_it_is_known_to_be_shar
 fn a_cut_segment_of_a_compacted_log_is_corrupt_and_no_hole_of_a_cleaner() {
     let compacted = LogConfig { cleanup_compact: true, ..small() };
     let whole = Replica::new();
-    assert!(whole.open().view().is_contiguous());
     let batch_bytes = batch(2, 20, NOW).len();
     for number in [0, 1, whole.bases.len() - 2] {
         let offsets = whole.offsets(number..number + 1);
@@ -485,7 +479,7 @@ fn a_cut_segment_of_a_compacted_log_is_corrupt_and_no_hole_of_a_cleaner() {
             let replica = whole.copy();
             replica.damage(number, ".log", |bytes| bytes.truncate(kept));
             let mut log = replica.open_as(&compacted, CLOSED);
-            assert!(!served(&log).1 && !log.view().is_contiguous(), "{what}");
+            assert!(!served(&log).1, "{what}");
             let first = offsets.start.plus((kept / batch_bytes * 2) as i64);
             assert_eq!(scrub(&mut log), [first..offsets.end], "{what}");
             assert_eq!(log.marks()[0].kind, DamageKind::Corrupt, "{what}");

@@ -181,7 +181,7 @@ fn leave_holes_behind_segments(home: &Home) -> Vec<i64> {
     let size = batch(2, 20, NOW).len();
     let names = segments(home);
     let mut gone = Vec::new();
-    // Readers pass a hole once the other replicas are known to have it too.
+    // Release 0.5.0 has found these holes on all replicas.
     let mut marks = "0\n2\n".to_owned();
     for name in names.iter().take(2) {
         change(home, name, |bytes| bytes.truncate(bytes.len() - size));

@@ -138,7 +138,7 @@ impl ReplicatedPartition {
             leader_log_end: Offset(leader.end),
         };
         let told = if self.is_compacted {
-            self.leading.screen_follower(&fetch, Offset(leader.forgotten_to), false)
+            self.leading.screen_follower(&fetch, Offset(leader.forgotten_to.min(leader.end)), false)
         } else {
             None
         };
@@ -159,6 +159,8 @@ impl ReplicatedPartition {
         let leader = &self.replicas[self.leader].log;
         let high_watermark = Offset(leader.high_watermark);
         let thinned_by = leader.thinned_by;
+        // An earlier release sends no horizon.
+        let horizon = self.safeguards.keeps_first_batches.then_some(leader.forgotten_to.min(leader.end));
         let end = self.replicas[at].log.end;
         let batch = leader.batch_from(end);
         let skipped = follower::first_skipped(Offset(end), batch.map(|batch| batch.header()));
@@ -172,9 +174,13 @@ impl ReplicatedPartition {
             if self.is_compacted && (batch.offset > end || batch.kind == RecordKind::Empty) {
                 log.thinned_by = log.thinned_by.max(thinned_by);
                 log.cleaned_to.get_or_insert(log.start);
-                if self.safeguards.notes_holes {
-                    log.forgotten_to = batch.offset + 1;
+                let horizon = horizon.unwrap_or(high_watermark.0.max(batch.offset + 1));
+                if self.safeguards.notes_holes && end < horizon {
+                    log.forgotten_to = log.forgotten_to.max(horizon);
                 }
+            }
+            if self.is_compacted && log.start == log.end && batch.offset + 1 < high_watermark.0 {
+                log.copy_end = high_watermark.0;
             }
             log.append(batch);
         }

@@ -84,6 +84,8 @@ pub struct ModelLog {
     pub end: i64,
     pub cleaned_to: Option<i64>,
     pub forgotten_to: i64,
+    /// The leader's high watermark when this log began as a copy.
+    pub copy_end: i64,
     /// The files before this offset are missing, if it is above the start.
     pub missing_to: i64,
     pub tails: Vec<ModelRecord>,
@@ -104,6 +106,7 @@ impl ModelLog {
             is_compacted,
             cleaned_to: self.cleaned_to.map(Offset),
             missing_to: (self.missing_to > self.start).then_some(Offset(self.missing_to)),
+            unreached_copy_end: (self.end < self.copy_end).then_some(Offset(self.copy_end)),
             is_electable: false,
             mirror: None,
         }
@@ -159,7 +162,6 @@ impl ModelLog {
         self.end = to;
         self.high_watermark = self.high_watermark.min(to);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(to));
-        self.forgotten_to = self.forgotten_to.min(to);
     }
 
     fn restart(&mut self, at: i64) {

@@ -30,9 +30,9 @@ const MIRROR_EPOCH: i32 = 1_000;
 pub struct Safeguards {
     /// A follower heeds the offset before which its leader has forgotten deletions.
     pub heeds_forgotten: bool,
-    /// The cleaner keeps each epoch's first batch.
+    /// The cleaner keeps each epoch's first batch. Otherwise it is that of an earlier release.
     pub keeps_first_batches: bool,
-    /// What a replica has never received counts as forgotten.
+    /// A replica that receives a gap adopts its leader's compaction horizon.
     pub notes_holes: bool,
     /// The leader's cleaner waits for the followers that it vouches for.
     pub awaits_copies: bool,
@@ -293,7 +293,10 @@ impl ReplicatedPartition {
         replica.broker_epoch += 1;
         replica.is_checked = false;
         replica.is_forgetful = false;
-        replica.log.forgotten_to = if self.is_compacted { replica.log.end } else { 0 };
+        // An earlier release stores no horizon.
+        if self.is_compacted && !self.safeguards.keeps_first_batches {
+            replica.log.forgotten_to = replica.log.end;
+        }
     }
 
     /// The replica leads alone, and those that were in sync are down.

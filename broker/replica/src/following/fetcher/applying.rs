@@ -37,6 +37,10 @@ enum FollowUp {
     Superseded(Arc<Partition>, Following),
 }
 
+fn tagged_offset(data: &PartitionData, tag: u32) -> Option<Offset> {
+    own::numbers(own::field(&data.unknown_tagged_fields, tag)?).next().map(Offset)
+}
+
 /// The reasons for which a log with these offsets may have to start again, instead of being continued by the response.
 fn doubts(data: &PartitionData, log: Range<Offset>, forgotten_to: Option<Offset>) -> impl Iterator<Item = CutReason> {
     let leader_start = Offset(data.log_start_offset);
@@ -144,8 +148,7 @@ impl FetcherTask {
     }
 
     async fn apply_partition(&mut self, id: TopicIdPartition, data: &PartitionData) -> FollowUp {
-        let forgotten_to = own::field(&data.unknown_tagged_fields, own::FORGOTTEN_TO);
-        let forgotten_to = forgotten_to.and_then(|field| own::numbers(field).next()).map(Offset);
+        let forgotten_to = tagged_offset(data, own::FORGOTTEN_TO);
         let (partition, following, fetched_from, log_start) = {
             let mut all = self.fetcher.followed.lock();
             let Some(followed) = all.fetching(id) else { return FollowUp::Done };
@@ -177,6 +180,7 @@ impl FetcherTask {
                 let leader = LeaderBounds {
                     high_watermark: Offset(data.high_watermark),
                     log_start: Offset(data.log_start_offset),
+                    compaction_horizon: tagged_offset(data, own::COMPACTION_HORIZON),
                 };
                 self.append(&partition, following, fetched_from, records, leader).await
             }
@@ -234,7 +238,9 @@ impl FetcherTask {
             let image = context.registry.image();
             partition.append_as_follower(following, fetched_from, &records, leader, context.registry.context(&image))
         };
-        let appended = if is_bulk || is_large || (has_records && partition.is_unchecked()) {
+        // An append to a compacted log that lags may have to store the leader's horizon first.
+        let waits_for_disk = leader.compaction_horizon.is_some() || partition.is_unchecked();
+        let appended = if is_bulk || is_large || (has_records && waits_for_disk) {
             let on = partition.clone();
             let context = self.context.clone();
             let work = if is_bulk { DiskWork::Backlog } else { DiskWork::Request };
@@ -280,6 +286,17 @@ impl FetcherTask {
             Err(FollowError::Superseded) => FollowUp::Superseded(partition.clone(), following),
             Err(FollowError::InSync) => {
                 self.context.registry.losses.add_short(partition.id, following.epoch);
+                self.pause_partition(partition.id, following);
+                FollowUp::Done
+            }
+            Err(FollowError::NoRoomForCopy(error)) => {
+                if !error.awaits_others {
+                    tracing::warn!(
+                        event = "log.copy_postponed", recurring = "", grace_ms = 10_000, partition = %partition.name, %error,
+                        remedy = "free space in the log directory, or reassign the partition to another broker",
+                        "a replica has to copy its log again, and stays out of sync until its disk has room for that"
+                    );
+                }
                 self.pause_partition(partition.id, following);
                 FollowUp::Done
             }

@@ -215,7 +215,11 @@ impl FetcherTask {
             records = self.convert(partition.id, target, records, is_first_whole).await.map_err(CopyFailure::Source)?;
         }
         let high_watermark = Offset(data.high_watermark);
-        let bounds = LeaderBounds { high_watermark, log_start: Offset(data.log_start_offset).min(fetch_offset) };
+        let bounds = LeaderBounds {
+            high_watermark,
+            log_start: Offset(data.log_start_offset).min(fetch_offset),
+            compaction_horizon: None,
+        };
         let mut limits = BatchLimits {
             fetch_offset,
             high_watermark,

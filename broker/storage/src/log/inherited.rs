@@ -1,0 +1,93 @@
+//! Tells the gaps that Kafka has left between the segments of a log from missing segments.
+//!
+//! Kafka's cleaner and its followers leave such gaps, and each replica has different ones. Odradek leaves none. So the gaps of a log
+//! that Kafka has created are stored when it is opened for the first time (`crate::gaps`), and any other gap is damage.
+
+use std::ops::Range;
+
+use odradek_common::Offset;
+use odradek_common::fs::{is_full, read_file};
+
+use crate::checkpoints::{is_created_by_kafka, write_file_unsynced};
+use crate::error::LogError;
+use crate::log::damage::first_marked;
+use crate::log::{Log, LogView};
+use crate::recovery::base_of;
+use crate::{gaps, marks, offset_index};
+
+impl Log {
+    /// Creates the file of the gaps, for a log that was opened without a valid one and needs it.
+    pub(super) fn record_gaps(&mut self, is_new: bool) -> Result<(), LogError> {
+        let dir = self.dir.clone();
+        let is_from_kafka = !is_new && is_created_by_kafka(&*dir.fs, &dir.path);
+        let mut holes = self.shared_holes();
+        if is_from_kafka {
+            holes.extend(self.view().holes_without_trace()?);
+        }
+        // Without the file, a restart before the first compaction would move the horizon of a new log to its end.
+        if holes.is_empty() && !is_from_kafka && !(is_new && self.config.cleanup_compact) {
+            return Ok(());
+        }
+
+        let mut gaps = dir.gaps();
+        holes.sort_by_key(|hole| hole.start);
+        holes.into_iter().for_each(|hole| gaps.inherit(hole));
+
+        // If the file is lost or cannot be written, the next start finds the same gaps.
+        let path = dir.path.join(gaps::FILE);
+        match write_file_unsynced(&*dir.fs, &path, gaps.encode().as_bytes()) {
+            Err(error) if is_full(&error) => {}
+            written => dir.guard("writing", || path, written)?,
+        }
+        dir.set_gaps(gaps);
+        Ok(())
+    }
+
+    /// Release 0.5.0 has stored the gaps that all replicas shared among the marks of damage.
+    fn shared_holes(&self) -> Vec<Range<Offset>> {
+        let has_file = self.dir.read_marks(|_| ()).is_some();
+        if !has_file {
+            return Vec::new();
+        }
+        let file = read_file(&*self.dir.fs, &self.dir.path.join(marks::FILE), marks::FILE_BYTES_MAX);
+        marks::shared_holes(&file.unwrap_or_default())
+    }
+
+    /// Inherited gaps show that the log was compacted, even if its topic's policy has changed since.
+    pub(super) fn note_inherited_compaction(&mut self) {
+        if self.dir.read_gaps(|gaps| !gaps.inherited.is_empty()) == Some(true) {
+            self.cleaned_to.get_or_insert(self.log_start);
+        }
+    }
+}
+
+impl LogView {
+    /// The inherited gaps that overlap these offsets.
+    pub fn inherited_gaps(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+        let overlaps = |gap: &&Range<Offset>| gap.start < offsets.end && offsets.start < gap.end;
+        self.dir.read_gaps(|gaps| gaps.inherited.iter().filter(overlaps).cloned().collect()).unwrap_or_default()
+    }
+
+    /// The holes between the segments. One is damage, and is left out, if a mark or an index shows that the log once had its offsets.
+    fn holes_without_trace(&self) -> Result<Vec<Range<Offset>>, LogError> {
+        let dir = &self.dir;
+        let entries = dir.guard("listing", || dir.path.clone(), dir.fs.read_dir(&dir.path))?;
+        let mut orphans = Vec::from_iter(entries.iter().filter_map(|entry| base_of(&entry.name, offset_index::SUFFIX)));
+        orphans.retain(|base| self.segments[self.segment_index(Offset(*base))].base != *base);
+
+        let mut holes = Vec::new();
+        for (index, (segment, next)) in self.segments.iter().zip(&self.segments[1..]).enumerate() {
+            // The scrub reports a segment whose last batches cannot be read.
+            let Ok(end) = segment.next_offset(dir) else { continue };
+            let hole = Offset(end)..Offset(next.base);
+            if hole.is_empty() {
+                continue;
+            }
+            let has_orphan = orphans.iter().any(|base| hole.contains(&Offset(*base)));
+            if !has_orphan && !self.is_cut(index, &hole) && first_marked(dir, hole.clone()).is_none() {
+                holes.push(hole);
+            }
+        }
+        Ok(holes)
+    }
+}
