@@ -117,7 +117,14 @@ impl MemFs {
 
     /// Installs a fault, or removes the present one.
     pub fn set_fault(&self, fault: Option<Fault>) {
-        self.state.lock().fault = fault;
+        let state = &mut *self.state.lock();
+        state.is_damaged |= fault.is_some();
+        state.fault = fault;
+    }
+
+    /// Whether the disk has ever had a fault, corrupted a file or been put back from a copy. Crashes do not count.
+    pub fn is_damaged(&self) -> bool {
+        self.state.lock().is_damaged
     }
 
     /// Sets the source of [`File::modified`]. Without one, files have no time.
@@ -171,14 +178,14 @@ impl MemFs {
         let state = &mut *self.state.lock();
         let life = state.life + 1;
         let mutations = state.mutations;
-        *state = DiskState { life, mutations, ..DiskState::default() };
+        *state = DiskState { life, mutations, is_damaged: state.is_damaged, ..DiskState::default() };
     }
 
     /// Replaces the content by that of a copy. No node may run on the disk.
     pub fn put_back(&self, copy: &Self) {
         let copy = std::mem::take(&mut *copy.copy().state.lock());
         let state = &mut *self.state.lock();
-        *state = DiskState { life: state.life + 1, mutations: state.mutations + 1, ..copy };
+        *state = DiskState { life: state.life + 1, mutations: state.mutations + 1, is_damaged: true, ..copy };
     }
 
     /// Changes the bytes of a file durably, as a decaying disk does.
@@ -189,6 +196,7 @@ impl MemFs {
         change(&mut inode.content);
         inode.durable = inode.content.clone();
         inode.pending.clear();
+        state.is_damaged = true;
         Ok(())
     }
 

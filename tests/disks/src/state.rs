@@ -58,6 +58,7 @@ pub struct DiskState {
     pub fault: Option<Fault>,
     pub clock: Option<Box<dyn Fn() -> Option<Timestamp> + Send>>,
     pub mutations: u64,
+    pub is_damaged: bool,
     pub power_off_after: Option<u64>,
 }
 

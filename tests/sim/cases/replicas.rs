@@ -1,4 +1,4 @@
-//! Replicas that stay equal, and repair each other. The stories are in `src/scripts/{returns,repairs}.rs`.
+//! Replicas that stay equal, and repair each other. The stories are in `src/scripts/{returns,repairs,healthy}.rs`.
 
 use crate::play;
 
@@ -86,4 +86,25 @@ fn repairs_respect_the_daily_limit_and_the_free_space() {
 #[test]
 fn a_compacted_segment_that_has_lost_its_end_is_repaired() {
     play("cut-compacted-segment");
+}
+
+#[test]
+fn a_move_of_a_log_without_tombstones_survives_a_rolling_restart() {
+    play("move-during-roll");
+}
+
+#[test]
+fn copies_of_compacted_logs_fit_on_a_disk_with_room_for_the_largest() {
+    play("tight-disk");
+    play("superseded-copy");
+}
+
+#[test]
+fn segments_that_local_retention_has_removed_are_no_damage_after_a_crash() {
+    play("evicted-before-kill");
+}
+
+#[test]
+fn the_tail_of_crash_recovery_is_erased_once_the_replica_is_complete() {
+    play("refetched-tail");
 }

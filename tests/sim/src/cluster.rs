@@ -440,6 +440,11 @@ impl<'a> Cluster<'a> {
             self.quorum_checked_at = self.sim.elapsed();
             self.check_quorum();
         }
+        if let Some(finding) = crate::oracle::healthy::take_finding()
+            && !self.nodes.values().any(|node| node.fs.is_damaged())
+        {
+            self.fail(&finding);
+        }
         let failure = self.failure.lock().clone();
         let broken = self.history.broken.lock().first().cloned();
         if let Some(text) = failure.or(broken).or_else(crate::oracle::erasures::broken).or_else(|| self.store.broken())

@@ -1,5 +1,5 @@
 //! Adds two limits of Linux to `MemFs`: names have at most 255 bytes, and a rename does not replace a directory with
-//! entries. Shows each erasure of a log to its oracle.
+//! entries. Shows each erasure of a log, and each new name of a file, to the oracles.
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use odradek_common::fs::{self, File, Fs, OpenMode, WholeFs};
 use odradek_test_disks::MemFs;
 
-use crate::oracle::erasures;
+use crate::oracle::{erasures, healthy};
 use crate::slow_disk::{SlowDisk, SlowFile};
 
 /// Length of one component of a path, in bytes.
@@ -58,6 +58,7 @@ impl fs::FsLayer for LinuxFs {
         if to.to_string_lossy().ends_with("-delete") {
             erasures::check(&self.fs, from);
         }
+        healthy::on_rename(&self.fs, from, to);
         self.fs.rename(from, to)
     }
 

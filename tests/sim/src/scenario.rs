@@ -9,7 +9,7 @@ use crate::entropy::on_seeded_thread;
 use crate::links::NodeLinks;
 use crate::mixes;
 use crate::oracle::balance::balancing_cluster;
-use crate::oracle::{readings, replicas};
+use crate::oracle::{healthy, readings, replicas};
 use crate::report::{Report, hash_lines};
 
 /// A kind of run.
@@ -231,6 +231,7 @@ pub(crate) fn run(
         odradek_node::log::init();
     }
     on_seeded_thread(seed, move || {
+        let _listener = healthy::start();
         let mut cluster = start();
         let history = cluster.history.clone();
         let outcome = catch_unwind(AssertUnwindSafe(|| {

@@ -105,8 +105,9 @@ impl Cluster<'_> {
         files.len()
     }
 
-    /// Makes the names of these directories durable, and the names in them.
+    /// Ends each manual change: makes the names of these directories durable, and the names in them.
     fn sync_names(&self, name: &str, dirs: &[&Path]) {
+        crate::oracle::healthy::note_damage();
         let disk = self.disk(name);
         for dir in dirs {
             for path in [dir.parent(), Some(*dir)].into_iter().flatten() {

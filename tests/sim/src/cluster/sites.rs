@@ -46,6 +46,7 @@ impl Site {
 impl Cluster<'_> {
     /// Formats and starts the nodes of the second site.
     pub fn add_standby(&mut self) {
+        crate::oracle::healthy::note_foreign_gaps();
         self.at(Site::Standby, Self::add_nodes);
     }
 

@@ -11,6 +11,7 @@
 //! - `readings`: a consumer gets the same from each replica.
 //! - `mirrored`: a mirror has its source's batches.
 //! - `erasures`: no log is erased unless a client has asked for that.
+//! - `healthy`: without damage, no replica is marked as corrupt, and no log is copied again without need.
 //! - `conservation`: a record that an operator's mistake destroys is in the ledger, and no other one is lost.
 //! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
@@ -22,6 +23,7 @@ pub mod committed;
 pub(crate) mod conservation;
 pub mod deliveries;
 pub(crate) mod erasures;
+pub(crate) mod healthy;
 pub mod linear;
 pub mod liveness;
 pub mod metadata;

@@ -41,6 +41,7 @@ pub fn check(cluster: &mut Cluster<'_>, topics: &[Topic]) {
 
 /// Returns the preview.
 pub fn lose_and_restore(cluster: &mut Cluster<'_>) -> RestoreSurvey {
+    super::healthy::note_foreign_gaps();
     cluster.node_names("").iter().for_each(|name| cluster.kill(name, Crash::Process));
     // A second process with a node's id is left over from a fault, and is no part of the new cluster.
     let nodes = cluster.original_node_names("");

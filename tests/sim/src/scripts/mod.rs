@@ -28,6 +28,7 @@ mod directories;
 mod files;
 mod frozen;
 mod handovers;
+mod healthy;
 mod keys;
 mod leaders;
 mod leadership;
@@ -84,6 +85,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
             balancer::SCRIPTS,
             returns::SCRIPTS,
             repairs::SCRIPTS,
+            healthy::SCRIPTS,
         ])
         .flatten()
 }
