@@ -6,7 +6,8 @@
 //! - In shown output, `…` or `...` stands for any text, and on a line of its own for any number of lines. The number of blanks
 //!   does not matter.
 //! - The lines of progress of `odradek perf` are not compared: only a slow machine prints them.
-//! - A command with the comment `# until` is repeated until it prints what is shown.
+//! - A page shows only what its reader needs. Its [`script`] has the setup, the waits, the expected failures and further commands.
+//!   The binaries are in the `PATH`.
 //! - The page speaks of a cluster in `/home/you/odradek` with brokers at 9092, 9093, ... and controllers at 9192, 9193, ...;
 //!   the paths and ports of the test are translated into these. Commands may name ports of 127.0.0.1 from 9092 on, also as
 //!   `$((9091 + n))`, and no other address.
@@ -15,6 +16,7 @@
 
 mod page;
 mod reader;
+mod script;
 mod securing;
 mod teams;
 
@@ -29,7 +31,7 @@ use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{run, run_ok};
 
 pub use self::page::GuidePage;
-use self::page::steps;
+use self::page::{SCRIPTS, steps};
 use self::reader::COMMAND_LIMIT;
 pub use self::reader::{GuideReader, reader_bash};
 
@@ -60,13 +62,12 @@ macro_rules! pages {
 
 pages! {
     quick_start: "quick-start.md",
+    tutorial: "tutorial.md",
     command_line: "command-line.md",
     topics: "topics.md",
     grpc: "grpc.md",
-    producing: "producing.md",
-    consuming: "consuming.md",
+    records: "records.md",
     racks: "racks.md",
-    schemas: "schemas.md",
     registry: "registry.md",
     groups: "groups.md",
     queues: "queues.md",
@@ -89,14 +90,16 @@ pages! {
 }
 
 /// The tests of the frameworks run the first two pages, those of the log check the third, those of `cli/filter` run the fourth,
-/// and [`securing`] runs the next two. Five more have only tables. The cases of the same names run the last four.
-const RUN_ELSEWHERE: [&str; 15] = [
+/// and [`securing`] runs the next three. Six more have no commands. The cases of the same names run the last five.
+const RUN_ELSEWHERE: [&str; 18] = [
     "integrations.md",
     "connect.md",
     "troubleshooting.md",
     "searching.md",
     "securing.md",
+    "enabling-security.md",
     "authority.md",
+    "differences.md",
     "security-reference.md",
     "signing-in.md",
     "health.md",
@@ -106,11 +109,21 @@ const RUN_ELSEWHERE: [&str; 15] = [
     "disasters.md",
     "upgrading.md",
     "teams.md",
+    "standby.md",
 ];
 
 /// The cases in `packages` run these.
-const RUN_INSTALLED: [&str; 6] =
-    ["installing.md", "testing.md", "containers.md", "kubernetes.md", "machines.md", "doctor.md"];
+const RUN_INSTALLED: [&str; 9] = [
+    "installing.md",
+    "building.md",
+    "testing.md",
+    "pytest.md",
+    "containers.md",
+    "kubernetes.md",
+    "machines.md",
+    "combined-mode.md",
+    "doctor.md",
+];
 
 // ---------------------------------------------------------------- the reader
 
@@ -149,6 +162,7 @@ impl GuideDirectory {
         let mut bash = reader_bash(&[]);
         bash.current_dir(self.dir.path()).env("ODRADEK_BIN_DIR", fs::canonicalize(bin_dir())?);
         let mut reader = GuideReader::start(bash)?;
+        reader.run(r#"export PATH="$PWD/target/release:$PATH""#)?;
         for shown in SHOWN_PORT - 1..SHOWN_PORT + PORTS_SHOWN {
             for host in ["127.0.0.1:", "127.0.0.1:$(("] {
                 reader
@@ -231,7 +245,7 @@ pub fn follow_with(
         reader.run(&format!(". '{}'", repository().join("target/interop/grpc/env").display()))?;
     }
     for step in &page.steps {
-        before(&place, &step.command).with_context(|| format!("before {}:{}", page.name, step.line))?;
+        before(&place, &step.command).with_context(|| format!("before {}", page.origin(step)))?;
         reader.take(&page, step)?;
     }
     Ok(())
@@ -281,6 +295,16 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(name).collect()
 }
 
+/// Whether the file and the heading exist that a link in `file` names.
+fn leads_somewhere(file: &Path, link: &str) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if path.is_empty() { file.to_owned() } else { file.with_file_name(path) };
+    match anchor {
+        "" => target.exists(),
+        anchor => fs::read_to_string(&target).is_ok_and(|text| anchors(&text).iter().any(|one| one == anchor)),
+    }
+}
+
 #[test]
 fn links_lead_somewhere() -> anyhow::Result<()> {
     let mut files = markdown_in(&repository().join("docs"))?;
@@ -291,16 +315,7 @@ fn links_lead_somewhere() -> anyhow::Result<()> {
         let text = fs::read_to_string(&file)?;
         for link in links(&text).iter().filter(|link| !link.contains("://")) {
             count += 1;
-            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = match path {
-                "" => file.clone(),
-                path => file.parent().context("a directory")?.join(path),
-            };
-            let is_there = match anchor {
-                "" => target.exists(),
-                anchor => fs::read_to_string(&target).is_ok_and(|text| anchors(&text).iter().any(|one| one == anchor)),
-            };
-            if !is_there {
+            if !leads_somewhere(&file, link) {
                 problems.push(format!("{}: {link}", file.display()));
             }
         }
@@ -322,21 +337,44 @@ fn every_page_is_listed_and_tested() -> anyhow::Result<()> {
         ensure!(listed.contains(&name), "docs/guide/README.md does not list {name}");
         ensure!([PAGES, &RUN_ELSEWHERE, &RUN_INSTALLED].concat().contains(&name.as_str()), "no test follows {name}");
     }
+    for path in markdown_in(&repository().join("docs/reference"))? {
+        let link = format!("../{}", path.strip_prefix(repository().join("docs"))?.display());
+        ensure!(listed.contains(&link), "docs/guide/README.md does not list {link}");
+        ensure!(steps(&fs::read_to_string(&path)?)?.is_empty(), "no test runs the commands of {link}");
+    }
+    for entry in fs::read_dir(repository().join(SCRIPTS))? {
+        let page = Path::new(&entry?.file_name()).with_extension("md");
+        GuidePage::read(&page.display().to_string()).context("a script does not fit its page")?;
+    }
     let readme = links(&fs::read_to_string(repository().join("README.md"))?);
     ensure!(readme.iter().any(|link| link == "docs/guide/README.md"), "README.md does not link the guide");
     Ok(())
 }
 
+/// Programs, scripts and example configs name pages by their paths in the repository.
 #[test]
-fn forty_jobs_take_one_command_whose_help_names_its_flags() -> anyhow::Result<()> {
-    let text = fs::read_to_string(repository().join("docs/guide/command-line.md"))?;
-    let jobs: Vec<&str> = text.split("\n### ").skip(1).collect();
-    ensure!(jobs.len() == 40, "{} jobs", jobs.len());
-    for job in jobs {
-        let steps = steps(job)?;
-        let calls: Vec<&str> = steps.iter().flat_map(|step| step.command.split("odradek ").skip(1)).collect();
-        let [call] = calls[..] else { bail!("not one command: {job}") };
-        let words = call.split(['|', '#', ')']).next().unwrap_or_default().split_whitespace();
+fn pages_that_other_files_name_exist() -> anyhow::Result<()> {
+    let mut git = Command::new("git");
+    let pattern = r"docs/[A-Za-z0-9/-]+\.md(#[a-z0-9-]+)?";
+    git.current_dir(repository()).args(["grep", "-ohE", pattern, "--", ":!*.md"]);
+    for link in run_ok(git, COMMAND_LIMIT)?.lines() {
+        ensure!(leads_somewhere(&repository().join("README.md"), link), "{link} leads nowhere");
+    }
+    Ok(())
+}
+
+/// The table of tasks shows no output, so the page's script runs its commands.
+#[test]
+fn everyday_tasks_take_one_tested_command_whose_help_names_its_flags() -> anyhow::Result<()> {
+    let page = GuidePage::read("command-line.md")?;
+    let table = page.section("Everyday tasks")?.text;
+    let cells = table.lines().filter_map(|row| row.strip_suffix("` |")?.split_once(" | `"));
+    let tasks: Vec<String> = cells.map(|(_, command)| command.replace(r"\|", "|")).collect();
+    ensure!(!tasks.is_empty(), "the table has another form");
+    for task in tasks {
+        ensure!(page.commands().any(|command| command.starts_with(&task)), "the script does not run `{task}`");
+        let [_, call] = task.split("odradek ").collect::<Vec<_>>()[..] else { bail!("not one command: {task}") };
+        let words = call.split_whitespace();
         let mut command = program("odradek");
         command.args(words.clone().take_while(|word| word.starts_with(char::is_alphabetic))).arg("--help");
         let help = run_ok(command, COMMAND_LIMIT)?;

@@ -194,8 +194,8 @@ fn combined_config(shown: &str, node_id: usize, services: &[Service]) -> anyhow:
 
 #[test]
 fn the_guides_three_combined_nodes_replicate_a_topic_and_survive_a_crash() -> anyhow::Result<()> {
-    let section = GuidePage::read("machines.md")?.section("Combined mode: three machines with both roles")?;
-    let shown = section.blocks_of("properties").concat();
+    let page = GuidePage::read("combined-mode.md")?;
+    let shown = page.blocks_of("properties").concat();
     let _permit = Permit::take();
     let services = [Service::new()?, Service::new()?, Service::new()?];
     let cluster_id = "q1Sh-9_ISia_zwGINzRvyQ";

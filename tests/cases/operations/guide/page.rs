@@ -3,6 +3,11 @@
 use anyhow::{Context, bail, ensure};
 use odradek_tests::cluster::repository;
 
+use super::script;
+
+/// The directory of the pages' scripts, from the top of the repository.
+pub(super) const SCRIPTS: &str = "tests/cases/operations/guide/scripts";
+
 /// Languages of blocks that are shown and not run. `bash` is for commands that no test can run.
 const NOT_RUN: [&str; 12] =
     ["text", "properties", "yaml", "toml", "ini", "json", "python", "java", "go", "js", "dockerfile", "bash"];
@@ -16,9 +21,16 @@ pub struct GuidePage {
 }
 
 impl GuidePage {
+    /// Reads a page together with its [`script`].
     pub fn read(name: &str) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(repository().join("docs/guide").join(name));
-        Self::parse(name, text.context(name.to_owned())?)
+        let mut page = Self::parse(name, text.context(name.to_owned())?)?;
+        let path = repository().join(SCRIPTS).join(name).with_extension("txt");
+        if path.exists() {
+            let merged = script::merge(&std::fs::read_to_string(&path)?, page.steps);
+            page.steps = merged.with_context(|| path.display().to_string())?;
+        }
+        Ok(page)
     }
 
     pub(super) fn parse(name: &str, text: String) -> anyhow::Result<Self> {
@@ -42,11 +54,23 @@ impl GuidePage {
             text.push('\n');
         }
         ensure!(level.is_some(), "{} has no heading {title:?}", self.name);
-        Self::parse(&self.name, text)
+
+        let first = text.len() - text.trim_start_matches('\n').len();
+        let lines = first + 1..=text.lines().count();
+        let steps = self.steps.iter().filter(|step| lines.contains(&step.line)).cloned().collect();
+        Ok(Self { name: self.name.clone(), text, steps })
     }
 
     pub fn commands(&self) -> impl Iterator<Item = &str> {
         self.steps.iter().map(|step| step.command.as_str())
+    }
+
+    /// Says where a step is written, for an error message.
+    pub(super) fn origin(&self, step: &GuideStep) -> String {
+        match step.script_line {
+            Some(line) => format!("{SCRIPTS}/{}:{line}", self.name.replace(".md", ".txt")),
+            None => format!("{}:{}", self.name, step.line),
+        }
     }
 
     /// The text of each block of this language.
@@ -57,18 +81,24 @@ impl GuidePage {
     }
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct GuideStep {
     /// Of the page, from 1.
     pub line: usize,
+    /// The line in the page's script, if the page does not show this command.
+    pub script_line: Option<usize>,
     pub command: String,
     /// `None`: the page shows no output.
     pub shown: Option<Vec<String>>,
+    /// Whether the command is repeated until it prints what is shown.
+    pub is_repeated: bool,
+    /// The exit status that the command must have.
+    pub status: u8,
 }
 
 impl GuideStep {
-    pub fn is_repeated(&self) -> bool {
-        self.command.contains("# until")
+    fn new(line: usize, command: String, shown: Option<Vec<String>>) -> Self {
+        Self { line, script_line: None, is_repeated: command.contains("# until"), command, shown, status: 0 }
     }
 }
 
@@ -103,7 +133,7 @@ pub(super) fn steps(text: &str) -> anyhow::Result<Vec<GuideStep>> {
             "sh" => {
                 let command: Vec<&str> = lines.iter().map(|(_, line)| *line).collect();
                 let line = lines.first().map_or(0, |(number, _)| *number);
-                steps.push(GuideStep { line, command: command.join("\n"), shown: None });
+                steps.push(GuideStep::new(line, command.join("\n"), None));
             }
             other if NOT_RUN.contains(&other) => {}
             other => bail!("blocks of `{other}` mean nothing in the guide: console, sh, {}", NOT_RUN.join(", ")),
@@ -112,13 +142,13 @@ pub(super) fn steps(text: &str) -> anyhow::Result<Vec<GuideStep>> {
     Ok(steps)
 }
 
-fn console(lines: &[(usize, &str)]) -> anyhow::Result<Vec<GuideStep>> {
+pub(super) fn console(lines: &[(usize, &str)]) -> anyhow::Result<Vec<GuideStep>> {
     let mut steps: Vec<GuideStep> = Vec::new();
     for (number, line) in lines {
         let last = steps.last_mut().and_then(|step| step.shown.as_mut().map(|shown| (&mut step.command, shown)));
         match (line.strip_prefix("$ "), line.strip_prefix("> "), last) {
             (Some(command), _, _) => {
-                steps.push(GuideStep { line: *number, command: command.to_owned(), shown: Some(Vec::new()) });
+                steps.push(GuideStep::new(*number, command.to_owned(), Some(Vec::new())));
             }
             (None, Some(more), Some((command, shown))) if shown.is_empty() => {
                 command.push('\n');
@@ -207,10 +237,8 @@ fn what_is_elided_may_be_anything() {
 fn pages_are_read_as_their_reader_does() -> anyhow::Result<()> {
     let text =
         "Text\n```console\n$ one\nout\n$ two <<END\n> in\n> END\n$ three\n```\n```sh\nfour\n```\n```text\nno\n```\n";
-    let step = |line, command: &str, shown: Option<&[&str]>| GuideStep {
-        line,
-        command: command.to_owned(),
-        shown: shown.map(|lines| lines.iter().map(|line| (*line).to_owned()).collect()),
+    let step = |line, command: &str, shown: Option<&[&str]>| {
+        GuideStep::new(line, command.to_owned(), shown.map(|lines| lines.iter().map(|&line| line.into()).collect()))
     };
     let expected = [
         step(3, "one", Some(&["out"])),
@@ -233,7 +261,7 @@ fn a_section_ends_at_the_next_heading_of_its_level() -> anyhow::Result<()> {
     let two = page.section("Two")?;
     assert_eq!(one.commands().collect::<Vec<_>>(), ["# no heading"]);
     assert_eq!(one.blocks_of("yaml"), ["a: b\n"]);
-    assert_eq!(two.steps, [GuideStep { line: 12, command: "two".to_owned(), shown: None }]);
+    assert_eq!(two.steps, [GuideStep::new(12, "two".to_owned(), None)]);
     assert!(page.section("no heading").is_err());
     Ok(())
 }

@@ -15,7 +15,7 @@ use super::page::{GuidePage, GuideStep, is_as_shown};
 
 /// The slowest command is one that starts a cluster or moves replicas.
 pub(super) const COMMAND_LIMIT: Duration = Duration::from_secs(60);
-/// The longest wait for output that a page marks with `# until`.
+/// The longest wait for output that a script marks with `# until`.
 const UNTIL_LIMIT: Duration = Duration::from_secs(30);
 const UNTIL_PAUSE: Duration = Duration::from_millis(100);
 /// The interval of the check whether the shell has ended. Its background processes may keep its output open.
@@ -88,8 +88,8 @@ impl GuideReader {
 
     /// Runs a command of the test's own, without replacements, and returns its output.
     pub fn run(&mut self, command: &str) -> anyhow::Result<String> {
-        let (printed, is_well) = self.execute(command, false).with_context(|| command.to_owned())?;
-        ensure!(is_well, "{command}: it failed, and printed:\n{printed}");
+        let (printed, status) = self.execute(command, false).with_context(|| command.to_owned())?;
+        ensure!(status == Some(0), "{command}: it failed, and printed:\n{printed}");
         Ok(printed)
     }
 
@@ -104,13 +104,15 @@ impl GuideReader {
     }
 
     pub(super) fn take(&mut self, page: &GuidePage, step: &GuideStep) -> anyhow::Result<()> {
-        self.compare(step).with_context(|| format!("{}:{}: {}", page.name, step.line, step.command))
+        self.compare(step).with_context(|| format!("{}: {}", page.origin(step), step.command))
     }
 
     fn compare(&mut self, step: &GuideStep) -> anyhow::Result<()> {
         let deadline = Instant::now() + UNTIL_LIMIT;
         loop {
-            let (printed, is_well) = self.execute(&replaced(&step.command, &self.in_commands), step.is_repeated())?;
+            let may_fail = step.is_repeated || step.status != 0;
+            let (printed, status) = self.execute(&replaced(&step.command, &self.in_commands), may_fail)?;
+            let is_well = status == Some(step.status);
             let mut printed = replaced(&printed, &self.in_output);
             if step.command.contains("odradek perf ") {
                 printed = printed.split_inclusive('\n').filter(|line| !is_progress(line)).collect();
@@ -119,21 +121,22 @@ impl GuideReader {
             if is_well && is_as_shown {
                 return Ok(());
             }
-            if step.is_repeated() && Instant::now() < deadline {
+            if step.is_repeated && Instant::now() < deadline {
                 std::thread::sleep(UNTIL_PAUSE);
                 continue;
             }
-            ensure!(is_well, "it failed, and printed:\n{printed}");
+            let end = status.map_or("it failed".to_owned(), |status| format!("it exited with {status}"));
+            ensure!(is_well, "{end}, should have exited with {}, and printed:\n{printed}", step.status);
             let shown = step.shown.as_deref().unwrap_or_default().join("\n");
             bail!("the page shows:\n{shown}\n--- and it printed:\n{printed}");
         }
     }
 
-    /// Returns a command's output, and whether it succeeded. A failure ends the shell unless `may_fail`.
-    fn execute(&mut self, command: &str, may_fail: bool) -> anyhow::Result<(String, bool)> {
+    /// Returns a command's output, and its exit status. Unless `may_fail`, a failure ends the shell, and has no status.
+    fn execute(&mut self, command: &str, may_fail: bool) -> anyhow::Result<(String, Option<u8>)> {
         let run = format!("eval '{}' 2>&1 </dev/null", command.replace('\'', r"'\''"));
         let line = if may_fail {
-            format!("if {run}; then echo \"{END_MARK}0\"; else echo \"{END_MARK}1\"; fi")
+            format!("if {run}; then echo \"{END_MARK}0\"; else echo \"{END_MARK}$?\"; fi")
         } else {
             format!("{run}; echo \"{END_MARK}0\"")
         };
@@ -144,11 +147,11 @@ impl GuideReader {
         while Instant::now() < deadline {
             match self.lines.recv_timeout(END_CHECK_INTERVAL) {
                 Ok(line) => match line.split_once(END_MARK) {
-                    Some((last, status)) => return Ok((printed + last, status == "0")),
+                    Some((last, status)) => return Ok((printed + last, status.parse().ok())),
                     None => printed = printed + &line + "\n",
                 },
                 Err(RecvTimeoutError::Timeout) if self.child.try_wait()?.is_none() => {}
-                Err(_) => return Ok((printed, false)),
+                Err(_) => return Ok((printed, None)),
             }
         }
         bail!("it does not end; so far it printed:\n{printed}")
@@ -180,6 +183,11 @@ fn a_reader_keeps_its_shell_and_reports_differences() -> anyhow::Result<()> {
     reader.follow(&page("$ dir=/shown\n$ printf '%s %s' \"$WORD\" $dir >&2\nit's /shown")?)?;
     assert_eq!(reader.run("echo $dir")?, "/real\n");
     assert!(reader.follow(&page("$ echo one\ntwo")?).is_err());
+    let mut failing = page("$ (exit 3)")?;
+    for (status, is_expected) in [(3, true), (4, false)] {
+        failing.steps[0].status = status;
+        assert_eq!(reader.follow(&failing).is_ok(), is_expected, "{status}");
+    }
     let failure = reader.run("echo the cause; false | true").expect_err("a failed command");
     assert!(failure.to_string().ends_with("printed:\nthe cause\n"), "{failure}");
     Ok(())

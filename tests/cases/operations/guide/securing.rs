@@ -1,5 +1,5 @@
-//! Follows securing.md while two producers write: one in plaintext until that is closed, and one with a login from its creation on.
-//! Follows authority.md with one producer.
+//! Follows the pages on security. During enabling-security.md two producers write: one in plaintext until that is closed, and one
+//! with a login from its creation on. During authority.md one producer writes.
 //!
 //! A producer fails if a record stays without an acknowledgement for [`OUTAGE_SECONDS`]. At the end each record must be there once.
 
@@ -15,7 +15,7 @@ use odradek_tests::cluster::program;
 use odradek_tests::process::{run_ok, spawn};
 use odradek_tests::wait_for;
 
-use super::{COMMAND_LIMIT, GuideDirectory, follow_with};
+use super::{COMMAND_LIMIT, GuideDirectory, follow, follow_with};
 
 const OUTAGE_SECONDS: &str = "10";
 const RECORD_INTERVAL: Duration = Duration::from_millis(10);
@@ -110,12 +110,20 @@ fn securing() -> anyhow::Result<()> {
     if !odradek_tests::may_use("more time") {
         return Ok(());
     }
+    follow("securing.md")
+}
+
+#[test]
+fn enabling_security() -> anyhow::Result<()> {
+    if !odradek_tests::may_use("more time") {
+        return Ok(());
+    }
     odradek_tests::cluster::Permit::count_as_heavy();
     let mut plain = None;
     let mut secured = None;
     let mut written = Vec::new();
     let mut is_checked = false;
-    follow_with("securing.md", |place, next| {
+    follow_with("enabling-security.md", |place, next| {
         let finished = |producer: Option<RunningProducer>| producer.context("a running producer")?.finish(place);
         if next.contains("cert init") {
             plain = Some(RunningProducer::start(place, "plain", &[])?);

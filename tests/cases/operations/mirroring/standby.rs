@@ -21,9 +21,8 @@ fn write(cluster: &Cluster, topic: &str, value: &str) -> Result<i64> {
 
 /// The situations of the guide's table, each with its commands.
 fn standby_table() -> Result<Vec<(String, Vec<String>)>> {
-    let page = std::fs::read_to_string(repository().join("docs/guide/migrating.md"))?;
-    let section = page.split("\n## ").find(|section| section.starts_with("A standby site")).context("no section")?;
-    let rows = section.lines().skip_while(|line| !line.starts_with("| ---")).skip(1);
+    let page = std::fs::read_to_string(repository().join("docs/guide/standby.md"))?;
+    let rows = page.lines().skip_while(|line| !line.starts_with("| ---")).skip(1);
     let rows = rows.map_while(|line| line.strip_prefix("| ")?.split_once(" | "));
     let commands = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     Ok(rows.map(|(situation, cell)| (situation.to_owned(), commands(cell))).collect())
@@ -59,13 +58,13 @@ fn the_guides_table_leads_to_the_west_and_back_twice() {
         for user in ["stays", "first", "second"] {
             east.cli().ok(&format!("acl grant {user} --operation read --topic orders"))?;
         }
-        follow("set up")?;
+        follow("Set up the standby")?;
         let mut expected = Vec::new();
         for leaver in ["first", "second"] {
             write(east, TOPIC, "east")?;
             await_equal(east.bootstrap(), west.bootstrap(), TOPIC)?;
             east.kill_all()?;
-            follow("the east is gone")?;
+            follow("The east has failed")?;
             let offset = write(west, TOPIC, "west")?;
             west.cli().ok(&format!("group reset-offsets billing --topic orders --to-offset {offset} --execute"))?;
             west.cli().ok(&format!("acl revoke {leaver} --topic orders --execute"))?;
@@ -73,11 +72,11 @@ fn the_guides_table_leads_to_the_west_and_back_twice() {
             east.start_all()?;
             east.wait_served()?;
             write(east, TOPIC, "stray")?;
-            let reversal = follow("the east is back, and shall follow")?;
+            let reversal = follow("The east is back, and becomes the standby")?;
             ensure!(reversal.contains("at 1 offset") && reversal.contains(&format!("User:{leaver}")), "{reversal}");
-            follow("the applications return")?;
+            follow("The applications return to the east")?;
             east.cli().says("consume orders --group billing -n 1 --format %o", 0, &offset.to_string())?;
-            follow("the west is the standby again")?;
+            follow("The west becomes the standby again")?;
             expected.extend(["east", "west"]);
             await_equal(east.bootstrap(), west.bootstrap(), TOPIC)?;
             for cluster in [east, west] {

@@ -1,4 +1,4 @@
-//! Follows sections of `installing.md` in a directory outside the repository.
+//! Follows sections of `installing.md` and `pytest.md` in a directory outside the repository.
 
 use std::path::Path;
 
@@ -40,11 +40,11 @@ impl UserShell {
     }
 
     pub fn follow(&mut self, heading: &str) -> anyhow::Result<()> {
-        self.reader.follow(&GuidePage::read("installing.md")?.section(heading)?)
+        self.follow_section(&GuidePage::read("installing.md")?, heading)
     }
 
-    pub fn follow_if(&mut self, section: &GuidePage, is_chosen: impl Fn(&str) -> bool) -> anyhow::Result<()> {
-        self.reader.follow_if(section, is_chosen)
+    pub fn follow_section(&mut self, page: &GuidePage, heading: &str) -> anyhow::Result<()> {
+        self.reader.follow(&page.section(heading)?)
     }
 
     /// Writes and reads records through the programs in PATH: in `odradek dev`, and in separate nodes.

@@ -63,7 +63,7 @@ fn the_archive_for_arm64_serves_records_in_an_emulator() -> anyhow::Result<()> {
     let built = std::env::var_os("ODRADEK_ARM64_DIR");
     let library = "test -d \"$(rustc --print=target-libdir --target=aarch64-unknown-linux-gnu)\"";
     if on_path("qemu-aarch64").is_none() || (built.is_none() && shell.run(library).is_err()) {
-        skip("the tools for arm64 are missing (docs/guide/installing.md#arm64)");
+        skip("the tools for arm64 are missing (docs/guide/building.md#arm64)");
         return Ok(());
     }
     let mut command = package_command("tar", shell.dir());

@@ -33,8 +33,8 @@ fn check_wheel(build: impl FnOnce(&Path) -> PathBuf) -> anyhow::Result<()> {
     }
     let mut shell = UserShell::start()?;
     let wheel = build(shell.dir());
-    let section = GuidePage::read("installing.md")?.section("Python wheel")?;
-    shell.follow_if(&section, |command| command.contains("venv") || command.starts_with("pip install"))?;
+    let page = GuidePage::read("pytest.md")?;
+    shell.follow_section(&page, "Install the wheel")?;
 
     // pytest and the clients come from the environment that other cases use, which saves their download.
     let libraries = quoted(&repository().join("target/interop/python"));
@@ -42,14 +42,14 @@ fn check_wheel(build: impl FnOnce(&Path) -> PathBuf) -> anyhow::Result<()> {
         "echo {libraries}/lib/python*/site-packages >\"$(echo .venv/lib/python*/site-packages)/clients.pth\""
     ))?;
     shell.follow("Verify the installation")?;
-    shell.follow("pytest fixtures")?;
-    shell.follow("Without pytest")?;
+    shell.follow_section(&page, "pytest fixtures")?;
+    shell.follow_section(&page, "Without pytest")?;
     let project = quoted(&repository().join("tests/cases/packages/archives/project"));
     shell.run(&format!(
         "cp -r {project} project && WHEEL={} python -m pytest -n 2 -W error --basetemp=temporary project",
         quoted(&wheel)
     ))?;
-    shell.follow("Removing the wheel")?;
+    shell.follow_section(&page, "Remove the wheel")?;
     let left = shell.run("find .venv -iname '*odradek*'")?;
     ensure!(left.is_empty(), "pip uninstall leaves:\n{left}");
     Ok(())

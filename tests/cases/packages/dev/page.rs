@@ -1,4 +1,5 @@
-//! Runs testing.md: its commands in a network namespace, where port 9092 is free, and its examples in their languages.
+//! Runs testing.md: its commands in a network namespace, where port 9092 is free, its example in Java, and the
+//! examples in other languages to which it links.
 
 use std::fs;
 use std::path::Path;
@@ -51,9 +52,9 @@ fn the_commands_run_as_printed() -> anyhow::Result<()> {
     reader.run(TWO_CLUSTERS).map(drop)
 }
 
-/// Writes the page's example into a new project, and runs the command that the page names for it. Returns the output.
+/// Writes an example into a new project, and runs the command that the page names for it. Returns the output.
 fn run_example(
-    (language, file): (&str, &str),
+    (source, file): (&str, &str),
     shown: &str,
     prepare: impl FnOnce(&Path, &mut Command) -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
@@ -63,7 +64,7 @@ fn run_example(
     anyhow::ensure!(text.contains(&format!("`odradek dev {shown}`")), "the page lacks {shown}");
     let path = dir.path().join(file);
     fs::create_dir_all(path.parent().context("a directory")?)?;
-    fs::write(path, GuidePage::read("testing.md")?.blocks_of(language).concat())?;
+    fs::write(path, source)?;
     let mut command = dev(shown);
     prepare(dir.path(), command.current_dir(dir.path()))?;
     run_ok(command, EXAMPLE_LIMIT)
@@ -72,10 +73,11 @@ fn run_example(
 #[test]
 fn the_example_in_python_passes() -> anyhow::Result<()> {
     let Some(_) = install("python") else { return Ok(()) };
-    let output = run_example(("python", "test_orders.py"), "-- python -m unittest", |_, command| {
-        command.env("PATH", repository().join("target/interop/python/bin"));
-        Ok(())
-    })?;
+    let output =
+        run_example((include_str!("test_orders.py"), "test_orders.py"), "-- python -m unittest", |_, command| {
+            command.env("PATH", repository().join("target/interop/python/bin"));
+            Ok(())
+        })?;
     assert!(output.contains("Ran 1 test"), "{output}");
     Ok(())
 }
@@ -85,25 +87,31 @@ fn the_example_in_python_passes() -> anyhow::Result<()> {
 fn the_examples_in_node_go_and_java_pass() -> anyhow::Result<()> {
     let target = repository().join("target");
     if install("node").is_some() {
-        let output = run_example(("js", "orders.test.js"), "-- node --test", |_, command| {
-            command.env("NODE_PATH", target.join("interop/node/node_modules"));
-            Ok(())
-        })?;
+        let output =
+            run_example((include_str!("orders.test.js"), "orders.test.js"), "-- node --test", |_, command| {
+                command.env("NODE_PATH", target.join("interop/node/node_modules"));
+                Ok(())
+            })?;
         assert!(output.contains("pass 1"), "{output}");
     }
     if let Some(project) = install("go") {
-        let output = run_example(("go", "orders_test.go"), "--topic orders -- go test ./...", |dir, command| {
-            command.envs([("GOTOOLCHAIN", "local"), ("GOWORK", "off"), ("CGO_ENABLED", "0")]);
-            command.env("GOMODCACHE", target.join("go/mod")).env("GOCACHE", target.join("go/cache"));
-            command.env("GOFLAGS", fs::read_to_string(target.join("go/flags"))?.trim());
-            Ok(["go.mod", "go.sum"]
-                .iter()
-                .try_for_each(|name| fs::copy(project.join(name), dir.join(name)).map(drop))?)
-        })?;
+        let output = run_example(
+            (include_str!("orders_test.go"), "orders_test.go"),
+            "--topic orders -- go test ./...",
+            |dir, command| {
+                command.envs([("GOTOOLCHAIN", "local"), ("GOWORK", "off"), ("CGO_ENABLED", "0")]);
+                command.env("GOMODCACHE", target.join("go/mod")).env("GOCACHE", target.join("go/cache"));
+                command.env("GOFLAGS", fs::read_to_string(target.join("go/flags"))?.trim());
+                Ok(["go.mod", "go.sum"]
+                    .iter()
+                    .try_for_each(|name| fs::copy(project.join(name), dir.join(name)).map(drop))?)
+            },
+        )?;
         assert!(output.starts_with("ok") && !output.contains("no tests"), "{output}");
     }
     if install("java").is_some() {
-        let output = run_example(("java", "src/test/java/OrdersTest.java"), "-- mvn test", |dir, _| {
+        let source = GuidePage::read("testing.md")?.blocks_of("java").concat();
+        let output = run_example((&source, "src/test/java/OrdersTest.java"), "-- mvn test", |dir, _| {
             Ok(fs::write(dir.join("pom.xml"), include_str!("pom.xml"))?)
         })?;
         assert!(output.contains("Tests run: 1, Failures: 0, Errors: 0"), "{output}");
