@@ -9,8 +9,11 @@ use anyhow::{Context, ensure};
 use odradek_tests::cluster::repository;
 use odradek_tests::history::compare_replicas;
 use odradek_tests::java::{class_path, java};
+use odradek_tests::kafka::KafkaTools;
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::{Cluster, Spec, wait_for};
+
+use super::kafka_tool_set::ToolSession;
 
 const RUN_LIMIT: Duration = Duration::from_secs(120);
 
@@ -186,6 +189,22 @@ fn a_share_consumer_does_all_that_share_consumers_can() {
         .run(|cluster| obey(cluster, program(&class_path, &["shares", cluster.bootstrap()])));
 }
 
+/// KIP-1123, which `docs/guide/racks.md` recommends.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn a_rack_aware_producer_writes_only_to_the_leader_in_its_rack() {
+    let Some(tools) = KafkaTools::new() else { return };
+    let spec = (1..=3).fold(of_three(), |spec, id| spec.set_broker(id, "broker.rack", format!("rack-{id}")));
+    spec.run(|cluster| {
+        cluster.cli().ok("topic create zones --assignment 1:2:3,2:3:1,3:1:2")?;
+        let load = "--topic zones --num-records 1000 --record-size 1000 --throughput -1";
+        let racks = "--command-property partitioner.rack.aware=true client.rack=rack-2";
+        let performance = "org.apache.kafka.tools.ProducerPerformance";
+        ToolSession::start(&tools, cluster)?.says(performance, &format!("{load} {racks}"), "1000 records sent")?;
+        cluster.cli().says("consume zones --partition 1 --count", 0, "1000")
+    });
+}
+
 /// Runs `Old.java` with one of the oldest clients, by every assignor that both have and by `more`.
 fn old_client(project: &str, more: &[&str]) {
     let Some(class_path) = class_path(project) else { return };
@@ -196,6 +215,13 @@ fn old_client(project: &str, more: &[&str]) {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         obey(cluster, java(&class_path, "interop.Old", &arguments))
     });
+}
+
+/// Kafka 4 supports clients from 2.1 on, but this one needs no protocol version that was removed.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn the_client_2_0_works_while_a_broker_is_killed() {
+    old_client("java-old/2.0", &[]);
 }
 
 /// As Spark and Flume bring it.
