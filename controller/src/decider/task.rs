@@ -96,7 +96,7 @@ impl DeciderTask {
     /// # Errors
     /// [`FatalError`]: the process has to end.
     pub async fn run(mut self, shutdown: Shutdown) -> Result<(), FatalError> {
-        let mut metrics = self.node.raft.server_metrics();
+        let mut server_state = self.node.server_state.clone();
         let mut progress = self.node.view.subscribe();
         let mut leadership: Option<Leadership> = None;
         let mut last_tick = self.world.instant();
@@ -143,7 +143,7 @@ impl DeciderTask {
                     }
                     return Ok(());
                 }
-                changed = metrics.changed() => {
+                changed = server_state.changed() => {
                     if changed.is_err() {
                         return if shutdown.is_triggered() { Ok(()) } else { Err(self.raft_stopped()) };
                     }

@@ -8,7 +8,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use odradek_controller_core::campaign::CampaignTimer;
 use odradek_node::{Shutdown, World};
@@ -26,7 +25,7 @@ use crate::raft::snapshot::{self, SnapshotFile};
 use crate::raft::state_machine::Snapshot;
 use crate::raft::tick_control::LeaderContact;
 use crate::raft::types::{
-    AppendEntriesRequest, AppendEntriesResponse, LogId, NodeId, TransferLeaderRequest, TypeConfig, Vote, VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, NodeId, TransferLeaderRequest, TypeConfig, Vote, VoteRequest,
     VoteResponse, WatchReceiver,
 };
 use crate::raft::witness::QuorumWitness;
@@ -34,8 +33,6 @@ use crate::raft::{Raft, RaftNode};
 
 /// A larger snapshot is an error of the sender.
 const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
-/// A heartbeat is answered after this time, even if entries that arrived before it still wait for the disk.
-const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// Serves one node of the quorum.
 pub struct RaftApi {
@@ -109,9 +106,14 @@ impl RaftApi {
     async fn vote_request(&self, request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
         let vote = self.admit(&request.cluster_id, request.receiver.as_ref(), request.vote.as_ref()).await?;
         let last_log_id = request.last_log_id.as_ref().map(convert::log_id_from_proto);
-        let mut vote = VoteRequest::new(vote, last_log_id);
-        vote.leadership_transfer = request.leadership_transfer;
-        Ok(vote)
+        let mut rpc = VoteRequest::new(vote, last_log_id);
+
+        // The message does not name the leader that hands over. A term has one leader, and its successor campaigns in the next term.
+        let own = self.raft.server_metrics().borrow_watched().vote;
+        if request.leadership_transfer && vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term) {
+            rpc.leadership_transfer_from = Some(own);
+        }
+        Ok(rpc)
     }
 
     fn vote_response(&self, response: &VoteResponse<TypeConfig>) -> Response<proto::VoteResponse> {
@@ -121,17 +123,6 @@ impl RaftApi {
             last_log_id: response.last_log_id.as_ref().map(convert::log_id_to_proto),
             responder: Some(self.witness.describe()),
         })
-    }
-
-    /// Completes after a moment if the disk already holds this leader's vote and its log up to `previous`. That is all which a
-    /// successful heartbeat confirms. openraft's own response also waits for every later entry, and a slow disk would look like a
-    /// dead controller.
-    async fn confirms_heartbeat(&self, vote: Vote, previous: Option<LogId>) {
-        self.world.sleep(HEARTBEAT_WAIT_MAX).await;
-        let flushed = self.raft.watch_log_progress().get();
-        if !flushed.is_some_and(|flushed| flushed.vote == vote && previous <= flushed.last_log_id) {
-            std::future::pending().await
-        }
     }
 
     /// Stores the chunks of a stream, and returns the complete file.
@@ -184,16 +175,13 @@ fn disk(error: std::io::Error) -> Status {
     Status::internal(format!("the snapshot cannot be stored: {error}"))
 }
 
-fn outcome(response: AppendEntriesResponse<TypeConfig>) -> proto::append_entries_response::Outcome {
+fn outcome(result: &AppendResult) -> proto::append_entries_response::Outcome {
     use proto::append_entries_response::Outcome;
-    match response {
-        AppendEntriesResponse::Success => Outcome::Success(proto::Success {}),
-        AppendEntriesResponse::PartialSuccess(Some(last)) => Outcome::PartialSuccess(convert::log_id_to_proto(&last)),
-        // No entry was accepted: the sender starts over from the last common entry.
-        AppendEntriesResponse::PartialSuccess(None) | AppendEntriesResponse::Conflict => {
-            Outcome::Conflict(proto::Conflict {})
-        }
-        AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(convert::vote_to_proto(&vote)),
+    match result {
+        // openraft accepts all entries of a request, or none.
+        Ok(_) => Outcome::Success(proto::Success {}),
+        Err(AppendError::Conflict { .. }) => Outcome::Conflict(proto::Conflict {}),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(convert::vote_to_proto(vote)),
     }
 }
 
@@ -210,7 +198,6 @@ impl RaftService for RaftApi {
         let entries = entries.map_err(invalid)?;
         let previous = request.previous.as_ref().map(convert::log_id_from_proto);
         check_consecutive(previous.map_or(0, |id| id.index.saturating_add(1)), &entries)?;
-        let is_heartbeat = entries.is_empty();
         let rpc = AppendEntriesRequest {
             vote,
             prev_log_id: previous,
@@ -218,16 +205,12 @@ impl RaftService for RaftApi {
             leader_commit: request.committed.as_ref().map(convert::log_id_from_proto),
         };
         let received_at = self.world.instant();
-        let response = tokio::select! {
-            biased;
-            response = self.in_raft(self.raft.append_entries(rpc)) => response?,
-            () = self.confirms_heartbeat(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
-        };
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        let result = self.in_raft(self.raft.append_entries(rpc)).await?;
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             self.leader_contact.heard(received_at);
         }
         let responder = Some(self.witness.describe());
-        Ok(Response::new(proto::AppendEntriesResponse { outcome: Some(outcome(response)), responder }))
+        Ok(Response::new(proto::AppendEntriesResponse { outcome: Some(outcome(&result)), responder }))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {

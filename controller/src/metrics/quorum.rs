@@ -44,13 +44,13 @@ impl QuorumMetrics {
         let elections = Arc::new(QuorumElections::default());
         let clock = world.clone();
         let seen = elections.clone();
-        let mut server = node.raft.server_metrics();
+        let mut server = node.server_state.clone();
         world.spawn("quorum elections", async move {
             let mut last_term = None;
             let mut leaderless_since = None;
             loop {
                 let term = {
-                    let server = server.borrow_watched();
+                    let server = server.borrow();
                     server.current_leader.map(|_| server.vote.leader_id.term)
                 };
                 let now = clock.instant();

@@ -70,7 +70,8 @@ impl RaftNode {
 
     /// Completes when this controller's role or its leader differs from the present one.
     pub async fn leader_changed(&self) {
-        let mut metrics = self.raft.server_metrics();
+        let mut changes = self.server_state.clone();
+        let metrics = self.raft.server_metrics();
         let mut before = None;
         loop {
             let current = {
@@ -80,7 +81,7 @@ impl RaftNode {
             if *before.get_or_insert(current) != current {
                 return;
             }
-            if metrics.changed().await.is_err() {
+            if changes.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }

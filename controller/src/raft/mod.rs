@@ -44,13 +44,14 @@ use odradek_node::{Shutdown, World};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use formation::Formation;
 use log_store::{LogChange, LogStore, RaftLog};
 use roster::QuorumRoster;
 use seat::QuorumSeat;
 use state_machine::StateMachine;
-use types::{Entry, NodeId, TypeConfig};
+use types::{Entry, NodeId, ServerMetrics, TypeConfig, WatchReceiver};
 use view::MetadataView;
 use witness::QuorumWitness;
 
@@ -106,6 +107,9 @@ pub struct RaftNode {
     pub view: Arc<MetadataView>,
     /// Updated with every message of the leader.
     pub leader_contact: Arc<tick_control::LeaderContact>,
+    /// Changes with the vote, the role, the leader or the membership, and closes when Raft stops. openraft's own channel would wake
+    /// its receivers for every message of the leader.
+    pub server_state: watch::Receiver<ServerMetrics>,
     pub campaigns: Arc<Mutex<CampaignTimer>>,
     pub formation: Arc<Formation>,
     pub seat: Arc<QuorumSeat>,
@@ -144,11 +148,10 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
         max_in_snapshot_log_to_keep: options.snapshot_interval_entries / 4,
         purge_batch_size: 1,
         enable_pre_vote: Some(true),
-        // `tick_control` takes its place.
+        // `tick_control` takes the place of both timers.
         enable_tick: false,
-        // `tick_control` turns it on, once the membership names this directory.
         enable_elect: false,
-        // Otherwise a restarted leader would continue its old term, whose uncommitted decisions it has lost.
+        // Otherwise a restarted leader would campaign at once, without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
         // A controller with a new disk returns without its log, under the same id. The leader must then send the log from the
         // start, instead of assuming that the follower still has the entries that it acknowledged.
@@ -235,6 +238,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     // The time that the log took to load is no silence of a leader.
     *campaigns.lock() = new_timer();
     let leader_contact = Arc::new(tick_control::LeaderContact::default());
+    let (server_state_sender, server_state) = watch::channel(raft.server_metrics().borrow_watched().clone());
     let tick_control = tick_control::TickControl {
         standstill: tick_control::StandstillWatcher::new(&world, writes, options.dir.clone()),
         world,
@@ -242,6 +246,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         seat: seat.clone(),
         roster: roster.clone(),
         leader_contact: leader_contact.clone(),
+        server_state: server_state_sender,
         heartbeat_interval: Duration::from_millis(options.heartbeat_interval_ms),
         campaigns: campaigns.clone(),
         is_elected_alone,
@@ -253,6 +258,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         raft,
         view,
         leader_contact,
+        server_state,
         campaigns,
         formation,
         seat,

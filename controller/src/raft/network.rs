@@ -21,7 +21,7 @@ use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
 use super::snapshot::SnapshotFile;
 use super::state_machine::Snapshot;
-use super::types::{NodeId, TypeConfig, Vote};
+use super::types::{AppendResult, NodeId, TypeConfig, Vote};
 use super::witness::QuorumWitness;
 
 /// An append of entries may wait for the follower's disk. A large one gets a further second for each `APPEND_BYTES_PER_SECOND`.
@@ -136,11 +136,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The calls of one purpose to one peer. openraft keeps it while the peer's address or directory changes.
+/// The calls of one purpose to one peer. openraft replaces it when the membership changes the peer's address or directory.
 pub struct PeerConnection {
     network: Network,
     target: NodeId,
-    /// The peer as it was last seen in the membership.
     member: QuorumMember,
     purpose: ConnectionPurpose,
     heartbeats: HeartbeatPipeline,
@@ -154,12 +153,9 @@ struct CallTarget {
 }
 
 impl PeerConnection {
-    async fn next_target(&mut self) -> Result<CallTarget, Unreachable<TypeConfig>> {
+    async fn next_target(&self) -> Result<CallTarget, Unreachable<TypeConfig>> {
         let Network { world, roster, witness, .. } = &self.network;
         witness.greeted().await;
-        if let Some(member) = roster.member(self.target) {
-            self.member = member;
-        }
         let address = roster.next_address(self.target, &self.member, world.instant());
         let client = self.network.client(self.target, self.purpose, &address);
         let receiver = witness.receiver(self.target, self.member.directory).map_err(Unreachable::from_string)?;
@@ -201,7 +197,7 @@ impl PeerConnection {
             cluster_id: self.network.cluster_id.to_string(),
             vote: Some(convert::vote_to_proto(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(convert::log_id_to_proto),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
             receiver,
         }
     }
@@ -247,21 +243,23 @@ fn vote_response(response: &proto::VoteResponse) -> Result<VoteResponse<TypeConf
     Ok(VoteResponse::new(vote, last, response.granted))
 }
 
-fn append_response(
+/// Converts the response to a request whose entries follow `previous` and end with `last`. Without entries, the two are equal.
+fn append_result(
     response: proto::AppendEntriesResponse,
-    has_previous: bool,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<proto::LogId>,
+    last: Option<proto::LogId>,
+) -> Result<AppendResult, Malformed> {
     use proto::append_entries_response::Outcome;
-    match response.outcome.ok_or(Malformed::Missing("outcome"))? {
-        Outcome::Success(_) => Ok(AppendEntriesResponse::Success),
-        Outcome::PartialSuccess(last) => {
-            Ok(AppendEntriesResponse::PartialSuccess(Some(convert::log_id_from_proto(&last))))
+    Ok(match response.outcome.ok_or(Malformed::Missing("outcome"))? {
+        Outcome::Success(_) => Ok(last.as_ref().map(convert::log_id_from_proto)),
+        Outcome::PartialSuccess(accepted) => Ok(Some(convert::log_id_from_proto(&accepted))),
+        Outcome::Conflict(_) => {
+            // The start of the log cannot conflict.
+            let previous = previous.ok_or(Malformed::Invalid("outcome.conflict"))?;
+            Err(AppendError::Conflict { log_id: convert::log_id_from_proto(&previous), hint: None })
         }
-        // The start of the log cannot conflict. openraft would panic on such a response.
-        Outcome::Conflict(_) if !has_previous => Err(Malformed::Invalid("outcome.conflict")),
-        Outcome::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
-        Outcome::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(convert::vote_from_proto(Some(&vote))?)),
-    }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(convert::vote_from_proto(Some(&vote))?)),
+    })
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerConnection {
@@ -271,8 +269,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let has_previous = rpc.prev_log_id.is_some();
+    ) -> Result<AppendResult, RPCError<TypeConfig>> {
         let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let request = proto::AppendEntriesRequest {
             cluster_id: self.network.cluster_id.to_string(),
@@ -285,11 +282,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         if self.purpose == ConnectionPurpose::Heartbeat {
             return self.heartbeat(client, address, request, option.soft_ttl()).await;
         }
+        let previous = request.previous;
+        let last = request.entries.last().map_or(previous, |entry| entry.log_id);
         let transfer = Duration::from_secs((request.encoded_len() / APPEND_BYTES_PER_SECOND) as u64);
         let limit = APPEND_TIMEOUT.max(self.network.request_timeout) + transfer;
         let response = self.call(&address, limit, client.append_entries(request)).await?;
         self.check_responder(response.responder.as_ref())?;
-        append_response(response, has_previous).map_err(malformed)
+        append_result(response, previous, last).map_err(malformed)
     }
 
     async fn vote(

@@ -1,7 +1,7 @@
-//! Takes the place of openraft's tick: it triggers a leader's heartbeats, and the campaigns that a [`CampaignTimer`] finds due.
+//! Takes the place of openraft's timers: it triggers a leader's heartbeats, and the campaigns that a [`CampaignTimer`] finds due.
 //!
-//! The tick would wake every node five times in a heartbeat interval. It also derives the pause between two campaigns from the time
-//! for a vote's response. The first has to be short for a quick failover, and the second long for far controllers.
+//! openraft derives the leader's lease, the wait for a silent leader and the pause between two campaigns from one range of timeouts.
+//! The lease has to be long for far controllers, and the pause short for a quick failover.
 //!
 //! Raft runs on a thread of its own and would keep leading in a process whose other threads wait for a disk. A leader that stands
 //! still therefore hands over and sends no heartbeats, and a follower does not stand for election.
@@ -19,13 +19,13 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::Raft;
 use super::majority::successor;
 use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
-use super::types::TypeConfig;
+use super::types::{ServerMetrics, TypeConfig};
 
 /// The time of the leader's last message. Written by the gRPC service, read by [`TickControl`].
 #[derive(Debug, Default)]
@@ -90,6 +90,8 @@ pub(super) struct TickControl {
     pub seat: Arc<QuorumSeat>,
     pub roster: Arc<QuorumRoster>,
     pub leader_contact: Arc<LeaderContact>,
+    /// The sender of [`super::RaftNode::server_state`].
+    pub server_state: watch::Sender<ServerMetrics>,
     pub standstill: StandstillWatcher,
     pub heartbeat_interval: Duration,
     pub campaigns: Arc<Mutex<CampaignTimer>>,
@@ -105,8 +107,12 @@ impl TickControl {
         let mut last_heard = None;
         loop {
             let now = self.world.instant();
-            let current = state.borrow_watched().state;
-            let vote = state.borrow_watched().vote;
+            let metrics = ServerMetrics { last_leader_contact: None, ..state.borrow_watched().clone() };
+            let current = metrics.state;
+            let vote = metrics.vote;
+            if *self.server_state.borrow() != metrics {
+                self.server_state.send_replace(metrics);
+            }
             if std::mem::replace(&mut last_vote, vote) != vote {
                 let mut campaigns = self.campaigns.lock();
                 if vote.is_committed() { campaigns.on_leader(now) } else { campaigns.on_vote(now) }
@@ -117,7 +123,6 @@ impl TickControl {
                 self.campaigns.lock().on_leader(heard);
             }
             let may_campaign = self.seat.may_campaign(&self.roster.membership());
-            self.raft.runtime_config().elect(may_campaign);
             let (stands_still, has_changed) = self.standstill.check(now);
             // A single controller has no successor.
             let stands_still = stands_still && !self.roster.is_alone();

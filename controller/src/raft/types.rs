@@ -10,9 +10,7 @@ use odradek_controller_core::membership::QuorumMember;
 // Re-exported, so that the rest of the controller does not name openraft.
 pub use openraft::Instant as RaftInstant;
 pub use openraft::async_runtime::WatchReceiver;
-pub use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+pub use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::runtime::Runtime;
 
@@ -61,6 +59,8 @@ pub type Membership = openraft::Membership<NodeId, QuorumMember>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type LogState = openraft::LogState<TypeConfig>;
+pub type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+pub type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
 pub type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
 
 /// An entry's identity.

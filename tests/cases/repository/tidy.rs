@@ -289,8 +289,6 @@ fn crates_use_only_what_the_architecture_allows() {
         ("sat", &["odradek-common", "odradek-records", "odradek-sasl", "odradek-tls"]),
         // Its models use the pure cores, and nothing else.
         ("odradek-models", &[]),
-        // Stands in for a dependency of openraft.
-        ("base2histogram", &[]),
     ]
     .into();
     let mut problems = Vec::new();

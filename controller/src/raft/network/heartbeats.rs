@@ -1,6 +1,6 @@
 //! Heartbeats to a peer whose responses take longer than their interval.
 //!
-//! openraft sends one heartbeat at a time, and gives it one interval. Here a heartbeat stays in flight beyond that, for
+//! openraft sends the next heartbeat only when the previous one has ended. Here a heartbeat stays in flight for
 //! `controller.quorum.request.timeout.ms`, while the next ones are sent. If its own response is not there in time, openraft receives
 //! that of an earlier one. The leader then counts the silence of a far peer from the arrival of its last response, as Kafka's does.
 //!
@@ -15,12 +15,11 @@ use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
 use odradek_proto::raft as proto;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::AppendEntriesResponse;
 use openraft::type_config::TypeConfigExt as _;
 use tonic::{Response, Status};
 
-use super::{Client, ConnectionPurpose, PeerConnection, append_response, malformed};
-use crate::raft::types::TypeConfig;
+use super::{Client, ConnectionPurpose, PeerConnection, append_result, malformed};
+use crate::raft::types::{AppendError, AppendResult, TypeConfig};
 
 /// The heartbeats in flight to one peer. They end with the leadership.
 #[derive(Default)]
@@ -42,7 +41,7 @@ struct HeartbeatAnswer {
     result: Result<Response<proto::AppendEntriesResponse>, Status>,
 }
 
-type HeartbeatResult = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
+type HeartbeatResult = Result<AppendResult, RPCError<TypeConfig>>;
 
 impl PeerConnection {
     /// Sends a heartbeat. Returns its response, or after `wait` that of an earlier one.
@@ -75,7 +74,7 @@ impl PeerConnection {
             }
             let is_own = answer.number == self.heartbeats.sent && answer.purpose == ConnectionPurpose::Heartbeat;
             match self.judge(answer, &request) {
-                Ok(AppendEntriesResponse::Success) if !is_own => outcome = Ok(AppendEntriesResponse::Success),
+                Ok(Ok(matched)) if !is_own => outcome = Ok(Ok(matched)),
                 Ok(response) => {
                     if is_own {
                         self.heartbeats.answered = self.heartbeats.sent;
@@ -119,10 +118,10 @@ impl PeerConnection {
         self.heartbeats.is_answering |= answer.purpose == ConnectionPurpose::Heartbeat;
         // This process may have been paused since.
         let is_recent = self.network.world.instant().saturating_since(answer.sent_at) <= self.network.request_timeout;
-        match append_response(response, answer.previous.is_some()).map_err(malformed)? {
+        match append_result(response, answer.previous, answer.previous).map_err(malformed)? {
             // openraft takes the point of a conflict from the present heartbeat.
-            AppendEntriesResponse::Conflict if answer.previous != present.previous => Err(unanswered()),
-            AppendEntriesResponse::Success | AppendEntriesResponse::Conflict if !is_recent => Err(unanswered()),
+            Err(AppendError::Conflict { .. }) if answer.previous != present.previous => Err(unanswered()),
+            Ok(_) | Err(AppendError::Conflict { .. }) if !is_recent => Err(unanswered()),
             response => Ok(response),
         }
     }
