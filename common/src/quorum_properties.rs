@@ -2,6 +2,9 @@
 //!
 //! `odradek storage format` writes the first controllers of a new cluster into it. The controller adds the generation of the quorum
 //! that it belongs to. A directory without the file belongs to the quorum of `controller.quorum.voters`.
+//!
+//! The first line is a checksum of the others, because one wrong digit of the generation would stop the other controllers. It comes
+//! first so that a truncated file keeps it. Releases up to 0.5.0 ignore that line, and write the file without it.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
 
@@ -17,6 +20,7 @@ pub const FILE_NAME: &str = "quorum.properties";
 /// The version that is written. Others are refused.
 const VERSION: &str = "1";
 const BYTES_MAX: u64 = 64 * 1024;
+const CHECKSUM_PREFIX: &str = "checksum=";
 
 /// One of the controllers that form a new quorum: `ID@HOST:PORT:DIRECTORY_ID`, as in Kafka.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,6 +96,8 @@ enum ContentError {
     Syntax(#[from] ConfigError),
     #[error(transparent)]
     Address(#[from] AddressError),
+    #[error("the file is corrupt: its checksum does not match")]
+    Checksum,
     #[error("version={0} is not known; this program reads version {VERSION}")]
     UnknownVersion(String),
     #[error("{0} is {1}")]
@@ -112,6 +118,11 @@ impl QuorumProperties {
     }
 
     fn parse(text: &str) -> Result<Self, ContentError> {
+        if text.starts_with(CHECKSUM_PREFIX)
+            && text.split_once('\n').is_none_or(|(_, rest)| with_checksum(rest) != text)
+        {
+            return Err(ContentError::Checksum);
+        }
         let properties = Properties::parse(text, FILE_NAME)?;
         let value = |name| properties.get(name).map(|entry| entry.value.trim());
         match value("version") {
@@ -173,9 +184,22 @@ impl QuorumProperties {
     /// Replaces a directory's file durably. An error names the file.
     pub fn write(&self, fs: &dyn Fs, dir: &Path) -> io::Result<()> {
         let path = dir.join(FILE_NAME);
-        write_file_atomically(fs, &path, self.format().as_bytes())
+        write_file_atomically(fs, &path, with_checksum(&self.format()).as_bytes())
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
     }
+
+    /// Adds the checksum to a file that an earlier release has written.
+    pub fn add_checksum(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
+        let path = dir.join(FILE_NAME);
+        if fs.exists(&path)? && !read_file(fs, &path, BYTES_MAX)?.starts_with(CHECKSUM_PREFIX.as_bytes()) {
+            Self::read(fs, dir)?.write(fs, dir)?;
+        }
+        Ok(())
+    }
+}
+
+fn with_checksum(text: &str) -> String {
+    format!("{CHECKSUM_PREFIX}{:08x}\n{text}", crc32c::crc32c(text.as_bytes()))
 }
 
 #[cfg(test)]
@@ -196,6 +220,23 @@ mod tests {
             "version=1\ngeneration=1798275600000\nreplaced.voters=1@a:9093,2@[::1]:9093\nhas.log=true\n".to_owned(),
         ] {
             assert_eq!(QuorumProperties::parse(&text).expect(&text).format(), text);
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_or_a_truncation_never_changes_the_properties() {
+        let text = with_checksum("version=1\ngeneration=0\nhas.log=true\n");
+        let properties = QuorumProperties::parse(&text).expect("valid");
+        assert_eq!(properties, QuorumProperties { generation: Some(0), has_log: true, ..QuorumProperties::default() });
+        for bit in 0..text.len() * 8 {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            if let Ok(found) = QuorumProperties::parse(&String::from_utf8_lossy(&bytes)) {
+                assert_eq!(found, properties, "bit {bit}");
+            }
+        }
+        for length in 0..text.len() {
+            assert!(QuorumProperties::parse(&text[..length]).is_err(), "{length} bytes");
         }
     }
 
