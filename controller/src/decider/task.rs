@@ -103,6 +103,8 @@ impl DeciderTask {
         // The requests that go before the next tick. A series of ticks would otherwise keep heartbeats waiting, and take their
         // brokers for silent.
         let mut requests_first = 0usize;
+        // Raft refuses every proposal while it transfers the leadership. Without a pause, the loop would begin and end for ever.
+        let mut last_begin = None;
         loop {
             let term = self.leading_term();
             if leadership.as_ref().is_some_and(|leadership| Some(leadership.term) != term) {
@@ -111,7 +113,9 @@ impl DeciderTask {
             if let (None, Some(term)) = (&leadership, term)
                 && self.has_applied_all_of(term)
                 && self.has_lease()
+                && last_begin.is_none_or(|(begun, at)| begun != term || self.world.instant() >= at + TICK_INTERVAL)
             {
+                last_begin = Some((term, self.world.instant()));
                 leadership = Some(self.begin(term).await?);
                 if let Some(on_active) = self.on_active.take() {
                     let _ = on_active.send(());
