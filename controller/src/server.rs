@@ -196,7 +196,7 @@ impl Front {
         };
         drop(health);
         stop_decider.trigger();
-        node.stop().await;
+        node.stop(&self.world).await;
         deciding.abort();
         drop(exporter);
         tracing::info!(event = "controller.stopped", controller = self.options.node_id, "controller stopped");

@@ -1,4 +1,5 @@
 //! The controller's shell with real disks and sockets, in one process.
 
+mod corruption;
 mod quorum;
 mod storage;

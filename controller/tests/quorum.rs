@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select;
 use odradek_common::config::HostPort;
 use odradek_common::meta_properties::format_all;
 use odradek_common::time::Timestamp;
 use odradek_controller::grpc::raft_service::RaftApi;
-use odradek_controller::raft::types::EncodedBatch;
+use odradek_controller::raft::types::{AppendEntriesRequest, EncodedBatch};
 use odradek_controller::raft::{LogStoreKind, RaftNode, RaftOptions, start};
 use odradek_metadata::{Image, batch};
 use odradek_node::world::{DiskJob, DiskPool, Lane};
@@ -18,6 +20,8 @@ use odradek_proto::metadata::{FeatureLevelRecord, Record, record::Kind};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
+
+use crate::storage::STORES;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -209,13 +213,9 @@ async fn serve(world: &World, options: RaftOptions, port: u16) -> Result<Node, S
     let inner = world.clone();
     let signal = stop.clone();
     world.spawn_isolated("raft", async move {
-        // Within one process, sled's own threads may hold its file a moment longer than its last handle lives.
-        let node = loop {
-            match start(inner.clone(), options.clone()).await {
-                Ok(node) => break node,
-                Err(error) if format!("{error:#}").contains("acquire lock") => tokio::task::yield_now().await,
-                Err(error) => return drop(started.send(Err(format!("{error:#}")))),
-            }
+        let node = match start(inner.clone(), options.clone()).await {
+            Ok(node) => node,
+            Err(error) => return drop(started.send(Err(format!("{error:#}")))),
         };
         let listener = inner.net.bind("127.0.0.1", port).await.expect("bound");
         let service = RaftApi::new(inner.clone(), &node, options.cluster_id.clone(), options.dir.join("snapshots"));
@@ -241,7 +241,7 @@ fn level(image: &Image, level: i32) -> i16 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_controller_restarts_from_snapshot_and_log() {
-    for store in [LogStoreKind::Sled, LogStoreKind::Segments] {
+    for store in STORES {
         let mut quorum = Quorum::new(1, store, 20).await;
         for (levels, index) in [(1..=25, 19), (26..=50, 39)] {
             for n in levels {
@@ -293,31 +293,99 @@ async fn a_leader_change_loses_nothing_acknowledged() {
     }
 }
 
+/// Stops a follower, and writes until only a snapshot can bring it up to date. Returns its ID and the last offset.
+async fn leave_follower_behind(quorum: &mut Quorum) -> (u64, i64) {
+    quorum.write(1).await;
+    let leader = quorum.leader().await;
+    let slow = if leader == 1 { 2 } else { 1 };
+    quorum.stop(slow).await;
+    let mut last = 0;
+    for n in 2..=100 {
+        last = quorum.write(n).await;
+    }
+    let leader = quorum.leader().await;
+    // Snapshots are taken, and the log behind them dropped, beside the writes.
+    let metrics = quorum.nodes[&leader].node.raft.metrics();
+    let too_little = quorum.world.timeout(TIMEOUT, async {
+        while metrics.borrow_watched().purged.is_none_or(|purged| purged.index <= 20) {
+            quorum.world.sleep(Duration::from_millis(5)).await;
+        }
+    });
+    assert!(too_little.await.is_ok(), "the log alone would do: {:?}", metrics.borrow_watched().purged);
+    (slow, last)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_follower_catches_up_by_snapshot() {
-    for store in [LogStoreKind::Sled, LogStoreKind::Segments] {
+    for store in STORES {
         let mut quorum = Quorum::new(3, store, 20).await;
-        quorum.write(1).await;
-        let leader = quorum.leader().await;
-        let slow = if leader == 1 { 2 } else { 1 };
-        quorum.stop(slow).await;
-        let mut last = 0;
-        for n in 2..=100 {
-            last = quorum.write(n).await;
-        }
-        let leader = quorum.leader().await;
-        // Snapshots are taken, and the log behind them dropped, beside the writes.
-        let metrics = quorum.nodes[&leader].node.raft.metrics();
-        let too_little = quorum.world.timeout(TIMEOUT, async {
-            while metrics.borrow_watched().purged.is_none_or(|purged| purged.index <= 20) {
-                quorum.world.sleep(Duration::from_millis(5)).await;
-            }
-        });
-        assert!(too_little.await.is_ok(), "the log alone would do: {:?}", metrics.borrow_watched().purged);
+        let (slow, last) = leave_follower_behind(&mut quorum).await;
         quorum.start(slow).await;
         let image = quorum.image_at(slow, last).await;
         assert!((1..=100).all(|n| level(&image, n) == n as i16));
         quorum.wait_only_snapshot(slow, 20).await;
+    }
+}
+
+/// The follower notices a flipped bit, and the leader a file that it cannot read to its end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_replaces_its_corrupt_snapshot() {
+    let faults: [fn(&mut Vec<u8>); 2] = [|bytes| bytes[200] ^= 1, |bytes| bytes.truncate(200)];
+    for fault in faults {
+        let mut quorum = Quorum::new(3, LogStoreKind::Segments, 20).await;
+        let (slow, last) = leave_follower_behind(&mut quorum).await;
+        let leader = quorum.leader().await;
+        quorum.wait_only_snapshot(leader, last as u64 - 19).await;
+        let path = quorum.path(leader).join("snapshots").join(&quorum.snapshot_files(leader)[0]);
+        let mut bytes = std::fs::read(&path).expect("read");
+        fault(&mut bytes);
+        std::fs::write(&path, bytes).expect("written");
+
+        quorum.start(slow).await;
+        assert_eq!(level(&quorum.image_at(slow, last).await, 100), 100);
+    }
+}
+
+/// The leader counts an acknowledged snapshot as stored.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_snapshot_is_acknowledged_only_when_the_first_is_installed() {
+    let source = Quorum::new(1, LogStoreKind::Segments, 20).await;
+    for n in 1..=25 {
+        source.write(n).await;
+    }
+    let sender = &source.nodes[&1].node.raft;
+    sender.wait(Some(TIMEOUT)).metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.expect("taken");
+    let snapshot = sender.get_snapshot().await.expect("running").expect("a snapshot");
+    let vote = sender.metrics().borrow_watched().vote;
+
+    // The vote is stored first, so that only the snapshot waits for the disk.
+    let mut quorum = Quorum::of_stopped(2, LogStoreKind::Segments, 20);
+    quorum.start(2).await;
+    let receiver = &quorum.nodes[&2].node.raft;
+    let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    receiver.append_entries(heartbeat).await.expect("running").expect("accepted");
+    quorum.set_hangs(2, true);
+    let mut first = pin!(receiver.install_full_snapshot(vote, snapshot.clone()));
+    let mut second = pin!(receiver.install_full_snapshot(vote, snapshot));
+    let early = quorum.world.timeout(Duration::from_millis(300), select(&mut first, &mut second)).await.is_ok();
+    quorum.set_hangs(2, false);
+    assert!(!early, "a snapshot was acknowledged before it was stored");
+    first.await.expect("installed");
+    second.await.expect("installed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_without_the_snapshot_of_its_purged_entries_is_refused() {
+    for store in STORES {
+        let mut quorum = Quorum::new(1, store, 20).await;
+        for n in 1..=50 {
+            quorum.write(n).await;
+        }
+        quorum.wait_only_snapshot(1, 39).await;
+        quorum.stop(1).await;
+        std::fs::remove_dir_all(quorum.path(1).join("snapshots")).expect("removed");
+        let refusal = quorum.try_start(1).await.expect_err("refused");
+        assert!(refusal.contains("snapshots lacks the snapshot") && refusal.contains("quorum recover"), "{refusal}");
     }
 }
 
@@ -440,8 +508,10 @@ async fn a_new_quorum_forms_when_its_last_controller_is_there() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_disk_neither_votes_nor_acknowledges_for_the_lost_one() {
     // A new disk, and a directory from which only the log was removed.
-    for removed in ["", "raft-segments"] {
-        let mut quorum = Quorum::new(3, LogStoreKind::Segments, 1000).await;
+    let removals =
+        [(LogStoreKind::Segments, ""), (LogStoreKind::Segments, "raft-segments"), (LogStoreKind::Sled, "raft-log")];
+    for (store, removed) in removals {
+        let mut quorum = Quorum::new(3, store, 1000).await;
         let written = quorum.write(1).await;
         let leader = quorum.leader().await;
         let id = leader % 3 + 1;

@@ -1,11 +1,12 @@
-//! Both log stores, and the state machine, before openraft's own suite for them; and what damage does to ours.
+//! Both log stores and the state machine: openraft's own suite for them, restarts, and the use of disk space.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::fs::{DirEntry, Fs, RealFs};
-use odradek_controller::raft::log_store::{LogChange, LogStore, RaftLog};
+use odradek_controller::raft::LogStoreKind;
+use odradek_controller::raft::log_store::{LogChange, LogStore, RaftLog, Recovered};
 use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
 use odradek_controller::raft::snapshot::{self, SnapshotFile, StoredSnapshot};
@@ -15,9 +16,10 @@ use odradek_node::World;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, StorageError};
 
-struct Builder {
-    sled: bool,
-}
+pub const STORES: [LogStoreKind; 2] = [LogStoreKind::Sled, LogStoreKind::Segments];
+pub const CACHE_BYTES: u64 = 1 << 20;
+
+struct Builder(LogStoreKind);
 
 fn store_error(error: std::io::Error) -> StorageError<TypeConfig> {
     StorageError::read(openraft::errors::ErrorSource::from_error(&error))
@@ -27,51 +29,53 @@ impl StoreBuilder<TypeConfig, RaftLog, StateMachine, tempfile::TempDir> for Buil
     async fn build(&self) -> Result<(tempfile::TempDir, RaftLog, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().expect("a directory");
         let world = World::real();
-        let (store, recovered) = open(dir.path(), self.sled);
+        let (store, recovered) = open(dir.path(), self.0);
         let log = RaftLog::new(world.clone(), store, recovered);
         let machine = StateMachine::open(world, dir.path().join("snapshots")).await.map_err(store_error)?;
         Ok((dir, log, machine))
     }
 }
 
-fn open(dir: &Path, sled: bool) -> (Arc<dyn LogStore>, odradek_controller::raft::log_store::Recovered) {
-    if sled {
-        let (store, recovered) = SledStore::open(Arc::new(RealFs), &dir.join("log"), 1 << 20).expect("opened");
-        (Arc::new(store), recovered)
-    } else {
-        let (store, recovered) = SegmentStore::open(Arc::new(RealFs), &dir.join("log")).expect("opened");
-        (Arc::new(store), recovered)
-    }
+pub fn real_fs() -> Arc<dyn Fs> {
+    Arc::new(RealFs)
+}
+
+/// Checks and opens the log in `dir/log`, as a start does.
+pub fn open(dir: &Path, kind: LogStoreKind) -> (Arc<dyn LogStore>, Recovered) {
+    let checked = kind.check(&real_fs(), &dir.join("log"), CACHE_BYTES).expect("complete");
+    let (store, recovered) = kind.open(&real_fs(), &dir.join("log"), CACHE_BYTES).expect("opened");
+    assert_eq!(checked.recovered, recovered);
+    (Arc::new(store), recovered)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_storage_suite_passes_on_sled() {
-    Suite::test_all(Builder { sled: true }).await.expect("passed");
+    Suite::test_all(Builder(LogStoreKind::Sled)).await.expect("passed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_storage_suite_passes_on_segments() {
-    Suite::test_all(Builder { sled: false }).await.expect("passed");
+    Suite::test_all(Builder(LogStoreKind::Segments)).await.expect("passed");
 }
 
-fn entry(term: u64, index: u64, bytes: usize) -> Entry {
+pub fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     let payload = EntryPayload::Normal(EncodedBatch(vec![index as u8; bytes].into()));
     Entry { log_id: log_id(term, index), payload }
 }
 
 #[test]
 fn what_was_written_is_there_after_a_restart() {
-    for sled in [true, false] {
+    for kind in STORES {
         let dir = tempfile::tempdir().expect("a directory");
         let entries: Vec<Entry> = (0..40).map(|index| entry(1, index, index as usize * 3000)).collect();
         let vote = Vote::new_committed(7, 2);
-        let (store, _) = open(dir.path(), sled);
+        let (store, _) = open(dir.path(), kind);
         store.write(&[LogChange::Append(entries.clone()), LogChange::Vote(Vote::new(6, 1))]).expect("written");
         store.write(&[LogChange::Truncate { from: 30 }, LogChange::Append(vec![entry(2, 30, 5)])]).expect("written");
         store.write(&[LogChange::Purge { upto: log_id(1, 9) }, LogChange::Vote(vote)]).expect("written");
         store.write(&[LogChange::Committed(log_id(1, 20))]).expect("written");
         drop(store);
-        let (store, recovered) = open(dir.path(), sled);
+        let (store, recovered) = open(dir.path(), kind);
         assert_eq!(recovered.vote, Some(vote));
         assert_eq!(recovered.purged, Some(log_id(1, 9)));
         assert_eq!(recovered.committed, Some(log_id(1, 20)));
@@ -85,7 +89,7 @@ fn what_was_written_is_there_after_a_restart() {
             .write(&[LogChange::Purge { upto: log_id(3, 100) }, LogChange::Append(vec![entry(3, 101, 1)])])
             .expect("written");
         drop(store);
-        let (store, recovered) = open(dir.path(), sled);
+        let (store, recovered) = open(dir.path(), kind);
         assert_eq!((recovered.purged, recovered.last), (Some(log_id(3, 100)), Some(log_id(3, 101))));
         assert_eq!(store.read(101..102).expect("read"), [entry(3, 101, 1)]);
     }
@@ -130,7 +134,7 @@ fn sled_overwrites_blocks_that_were_written_in_advance() {
     let entries: Vec<Entry> = (0..300).map(|index| entry(1, index, 2_000)).collect();
     let mut growths = 0;
     for some in entries.chunks(100) {
-        let (store, _) = open(dir.path(), true);
+        let (store, _) = open(dir.path(), LogStoreKind::Sled);
         for entry in some {
             let before = status().len();
             store.write(&[LogChange::Append(vec![entry.clone()])]).expect("written");
@@ -140,33 +144,52 @@ fn sled_overwrites_blocks_that_were_written_in_advance() {
         drop(RealFs.lock_when_free(&path).expect("closed"));
     }
     assert!(growths <= 20, "the file grew with {growths} of 300 groups");
-    assert_eq!(open(dir.path(), true).0.read(0..300).expect("read"), entries);
+    assert_eq!(open(dir.path(), LogStoreKind::Sled).0.read(0..300).expect("read"), entries);
 }
 
 #[test]
 fn segments_are_dropped_when_all_in_them_is_purged() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (store, _) = open(dir.path(), false);
+    let (store, _) = open(dir.path(), LogStoreKind::Segments);
     let vote = Vote::new(5, 3);
     store.write(&[LogChange::Vote(vote)]).expect("written");
     for index in 0..12u64 {
         store.write(&[LogChange::Append(vec![entry(1, index, 1024 * 1024)])]).expect("written");
     }
-    let files = || std::fs::read_dir(dir.path().join("log")).expect("listed").count();
+    let is_segment = |entry: &&DirEntry| entry.name.ends_with(".raftlog");
+    let files = || RealFs.read_dir(&dir.path().join("log")).expect("listed").iter().filter(is_segment).count();
     assert_eq!(files(), 3);
     store.write(&[LogChange::Purge { upto: log_id(1, 8) }]).expect("written");
     assert_eq!(files(), 2, "entries 9 to 11, and the purge itself");
     drop(store);
-    let (store, recovered) = open(dir.path(), false);
+    let (store, recovered) = open(dir.path(), LogStoreKind::Segments);
     assert_eq!((recovered.vote, recovered.purged), (Some(vote), Some(log_id(1, 8))));
     assert_eq!(store.read(9..12).expect("read").len(), 3);
 }
 
-/// Cuts the last file anywhere, and flips any bit of it: whole groups survive, or the store refuses to open.
+/// The first segment that remains begins with an earlier purge, which does not reach its entries.
+#[test]
+fn a_log_opens_after_purges_that_span_files() {
+    for kind in STORES {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (store, _) = open(dir.path(), kind);
+        for index in 0..7 {
+            store.write(&[LogChange::Append(vec![entry(1, index, 1 << 20)])]).expect("written");
+            if index == 1 || index == 6 {
+                store.write(&[LogChange::Purge { upto: log_id(1, index - 1) }]).expect("written");
+            }
+        }
+        drop(store);
+        assert_eq!(open(dir.path(), kind).1.indexes(), 6..7, "{kind:?}");
+    }
+}
+
+/// Cuts the last segment anywhere, and flips any bit of it: whole groups survive, or the store refuses to open. This is all that
+/// protects the groups that `durable-end` lacks after a power failure.
 #[test]
 fn a_torn_tail_is_cut_and_damage_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (store, _) = open(dir.path(), false);
+    let (store, _) = open(dir.path(), LogStoreKind::Segments);
     for index in 0..4u64 {
         store
             .write(&[LogChange::Append(vec![entry(1, index, 10)]), LogChange::Vote(Vote::new(index, 1))])
@@ -203,7 +226,7 @@ fn a_torn_tail_is_cut_and_damage_is_refused() {
     }
     // Sectors that never reached the disk are zeros.
     let mut large = whole.clone();
-    let (store, _) = open(dir.path(), false);
+    let (store, _) = open(dir.path(), LogStoreKind::Segments);
     store.write(&[LogChange::Append(vec![entry(1, 4, 2000)])]).expect("written");
     drop(store);
     let written = std::fs::read(&path).expect("read");
@@ -232,17 +255,19 @@ impl LogStore for CountingStore {
 
 #[tokio::test]
 async fn large_entries_are_read_once_each() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let entries: Vec<_> = (0..6).map(|index| entry(1, index, 1 << 20)).collect();
-    open(dir.path(), false).0.write(&[LogChange::Append(entries.clone())]).expect("written");
-    let (store, recovered) = open(dir.path(), false);
-    let store = Arc::new(CountingStore(store, AtomicU64::new(0)));
-    let mut log = RaftLog::new(World::real(), store.clone(), recovered);
-    for (index, entry) in (0..).zip(&entries) {
-        assert_eq!(log.limited_get_log_entries(index, 6).await.expect("read"), std::slice::from_ref(entry));
+    for kind in STORES {
+        let dir = tempfile::tempdir().expect("a directory");
+        let entries: Vec<_> = (0..6).map(|index| entry(1, index, 1 << 20)).collect();
+        open(dir.path(), kind).0.write(&[LogChange::Append(entries.clone())]).expect("written");
+        let (store, recovered) = open(dir.path(), kind);
+        let store = Arc::new(CountingStore(store, AtomicU64::new(0)));
+        let mut log = RaftLog::new(World::real(), store.clone(), recovered);
+        for (index, entry) in (0..).zip(&entries) {
+            assert_eq!(log.limited_get_log_entries(index, 6).await.expect("read"), std::slice::from_ref(entry));
+        }
+        assert_eq!(store.1.load(Ordering::Relaxed), 6);
+        assert_eq!(log.try_get_log_entries(0..6).await.expect("read"), entries);
     }
-    assert_eq!(store.1.load(Ordering::Relaxed), 6);
-    assert_eq!(log.try_get_log_entries(0..6).await.expect("read"), entries);
 }
 
 /// Stores an empty file as the snapshot at `index`.

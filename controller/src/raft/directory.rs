@@ -1,18 +1,21 @@
 //! The controller's directory: its checks, its lock, and the options with which Raft opens it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use odradek_common::config::ControllerConfig;
-use odradek_common::meta_properties;
+use odradek_common::fs::Fs;
+use odradek_common::meta_properties::{self, MetaPropertiesError};
 use odradek_metadata::{Image, bootstrap};
 use odradek_node::World;
 
+use super::startup_check::{refusal, with_remedy};
 use super::types::NodeId;
-use super::{LogStoreKind, RaftOptions};
+use super::{LogStoreKind, RaftOptions, with_path};
 
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = ".lock";
@@ -53,12 +56,15 @@ pub(crate) async fn open_directory(
 }
 
 /// The cluster's id, the metadata that a new cluster starts from, and the guard of the directory's lock.
-fn open_dir(
-    fs: &dyn odradek_common::fs::Fs,
-    dir: &Path,
-    node_id: i32,
-) -> anyhow::Result<(String, Option<Image>, Box<dyn Send + Sync>)> {
-    let properties = meta_properties::read_all(fs, &[dir.to_owned()], node_id)?;
+fn open_dir(fs: &dyn Fs, dir: &Path, node_id: i32) -> anyhow::Result<(String, Option<Image>, Box<dyn Send + Sync>)> {
+    let properties = meta_properties::read_all(fs, &[dir.to_owned()], node_id).map_err(|error| match &error {
+        MetaPropertiesError::Io { path, source } => refusal(dir, &with_path(path, source)),
+        MetaPropertiesError::Malformed { .. } => {
+            odradek_node::program::refuse_restart();
+            with_remedy(dir, error)
+        }
+        _ => error.into(),
+    })?;
     let cluster_id = properties.into_iter().next().map(|meta| meta.cluster_id).context("no directory is configured")?;
     // Older versions made the directory readable for all. A volume may belong to another user, so a failure stops nothing.
     if let Err(error) = fs.exclude_others(dir) {
@@ -68,12 +74,20 @@ fn open_dir(
         );
     }
     match fs.lock(&dir.join(LOCK_FILE)) {
-        Ok(lock) => Ok((cluster_id, bootstrap::read(fs, dir)?, lock)),
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+        Ok(lock) => Ok((cluster_id, read_bootstrap(fs, dir)?, lock)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             bail!("{} is in use by another process; stop that one first", dir.display())
         }
         Err(error) => Err(error).with_context(|| format!("{} cannot be locked", dir.display())),
     }
+}
+
+fn read_bootstrap(fs: &dyn Fs, dir: &Path) -> anyhow::Result<Option<Image>> {
+    bootstrap::read(fs, dir).map_err(|error| {
+        let error =
+            if error.kind() == io::ErrorKind::InvalidData { error } else { with_path(&dir.join(bootstrap::FILE_NAME), &error) };
+        anyhow!("{error}. Once the quorum has formed, the file is no longer needed: remove it. Before that, copy it from another controller")
+    })
 }
 
 fn raft_options(

@@ -71,6 +71,11 @@ impl Recovered {
         promise(self.vote.as_ref(), self.last.as_ref())
     }
 
+    /// The indexes of the entries.
+    pub fn indexes(&self) -> Range<u64> {
+        self.first.zip(self.last).map_or(0..0, |(first, last)| first..last.index + 1)
+    }
+
     /// Whether the store has never held a vote or an entry.
     pub fn is_empty(&self) -> bool {
         self.vote.is_none() && self.last.is_none()

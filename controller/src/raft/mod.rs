@@ -7,6 +7,7 @@
 pub mod activity;
 pub mod convert;
 pub mod directory;
+pub mod durable_end;
 pub mod formation;
 pub mod log_store;
 pub mod majority;
@@ -17,13 +18,16 @@ pub mod roster;
 mod runtime;
 pub mod seat;
 pub mod segment_store;
+mod sled_copy;
+mod sled_panics;
 pub mod sled_store;
 mod sled_sync;
 mod sled_watcher;
 pub mod snapshot;
 pub mod starts_file;
+mod startup_check;
 pub mod state_machine;
-mod store_choice;
+pub mod store_choice;
 mod survey;
 pub mod tick_control;
 pub mod types;
@@ -32,7 +36,6 @@ pub mod witness;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,18 +47,23 @@ use odradek_node::{Shutdown, World};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
+use durable_end::DurableEndFile;
 use formation::Formation;
-use log_store::{LogChange, LogStore, RaftLog};
+use log_store::{RaftLog, Recovered};
 use roster::QuorumRoster;
 use seat::QuorumSeat;
+use startup_check::CheckedDirectory;
 use state_machine::StateMachine;
-use types::{Entry, NodeId, ServerMetrics, TypeConfig, WatchReceiver};
+use types::{NodeId, ServerMetrics, TypeConfig, Vote, WatchReceiver};
 use view::MetadataView;
 use witness::QuorumWitness;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// A stop does not wait longer for a disk that hangs.
+const LAST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The disk format of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -119,13 +127,18 @@ pub struct RaftNode {
     pub silence_max: Duration,
     /// Triggered before Raft stops, which logs an error for each call that it then receives or has not answered.
     pub stopping: Shutdown,
+    end_file: DurableEndFile,
 }
 
 impl RaftNode {
     /// Stops Raft and closes the log. An error of Raft has ended the decider before.
-    pub async fn stop(&self) {
+    pub async fn stop(&self, world: &World) {
         self.stopping.trigger();
         let _ = self.raft.shutdown().await;
+
+        // If the sync fails, the file still holds a lower bound.
+        let end_file = self.end_file.clone();
+        let _ = world.timeout(LAST_SYNC_TIMEOUT, world.on_disk(move || end_file.sync())).await;
     }
 }
 
@@ -151,8 +164,6 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
         // `tick_control` takes the place of both timers.
         enable_tick: false,
         enable_elect: false,
-        // Otherwise a restarted leader would campaign at once, without a pre-vote, and depose its successor.
-        enable_leader_restore: Some(false),
         // A controller with a new disk returns without its log, under the same id. The leader must then send the log from the
         // start, instead of assuming that the follower still has the entries that it acknowledged.
         allow_log_reversion: Some(true),
@@ -164,24 +175,14 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
     )
 }
 
-/// Adds the directory to the errors of a store. The system reports a full disk without a path.
-struct LocatedStore {
-    store: Arc<dyn LogStore>,
-    dir: PathBuf,
+/// Adds a path to an error. The system reports a full or failing disk without one.
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-impl LogStore for LocatedStore {
-    fn write(&self, changes: &[LogChange]) -> io::Result<()> {
-        self.store.write(changes).map_err(|error| in_dir(&self.dir, &error))
-    }
-
-    fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
-        self.store.read(range).map_err(|error| in_dir(&self.dir, &error))
-    }
-}
-
-fn in_dir(dir: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", dir.display()))
+/// Takes a snapshot for each request. Ends with Raft, whose network has the senders.
+async fn take_requested_snapshots(raft: Raft, mut requests: mpsc::Receiver<()>) {
+    while requests.recv().await.is_some() && raft.trigger().snapshot().await.is_ok() {}
 }
 
 /// Opens the log and the snapshots, and joins the quorum. A controller without a log first finds out whether a quorum exists
@@ -193,29 +194,28 @@ fn in_dir(dir: &Path, error: &io::Error) -> io::Error {
 pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNode> {
     runtime::seed(world.entropy.next_u64() ^ options.node_id);
     let config = Arc::new(config(&options)?);
-    let (store, recovered) = world
-        .on_disk({
-            let world = world.clone();
-            let options = options.clone();
-            move || store_choice::open_to_run(&world.fs, &options)
-        })
-        .await
-        .with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
+    let mut directory = CheckedDirectory::check(&world, &options).await?;
+    directory.check_identity().await?;
+    let (store, recovered, machine) = directory.open().await?;
+    let end_file = store.end_file();
+
     let seat = Arc::new(QuorumSeat::open(&world, &options, recovered.is_empty()).await?);
     recovery::take_effect(&world, &options, &seat).await?;
     let roster = Arc::new(QuorumRoster::new(options.node_id, options.voters.clone()));
-    let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });
     let opened = recovered.promise();
-    let log = RaftLog::new(world.clone(), store, recovered);
+    // With a committed vote, openraft would renew the former leader's lease, and a restarted quorum would wait for it to expire. The
+    // former leader itself would campaign at once, without a pre-vote. No read relies on the lease, and the next vote that openraft
+    // saves is at least the stored one, because a term has only one leader.
+    let vote = recovered.vote.map(|vote| Vote { committed: false, ..vote });
+    let log = RaftLog::new(world.clone(), Arc::new(store), Recovered { vote, ..recovered });
     let witness = Arc::new(QuorumWitness::start(&world, &options, seat.clone(), roster.clone(), &log, opened).await?);
     let writes = log.writes();
-    let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
     let view = machine.view();
     let election_timeout = Duration::from_millis(options.election_timeout_ms);
     let leader_timeout = Duration::from_millis(options.leader_timeout_ms);
     let new_timer = || CampaignTimer::new(election_timeout, leader_timeout, world.rng(), world.instant());
     let campaigns = Arc::new(Mutex::new(new_timer()));
-    let network =
+    let (network, snapshot_requests) =
         network::Network::new(&world, &options, seat.clone(), roster.clone(), witness.clone(), campaigns.clone());
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
     roster.attach(&raft);
@@ -253,6 +253,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     };
     // On the thread of Raft's own tasks.
     drop(TypeConfig::spawn(tick_control.run()));
+    drop(TypeConfig::spawn(take_requested_snapshots(raft.clone(), snapshot_requests)));
     let silence_max = leader_timeout * 2;
     Ok(RaftNode {
         raft,
@@ -266,5 +267,6 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         witness,
         silence_max,
         stopping: Shutdown::new(),
+        end_file,
     })
 }

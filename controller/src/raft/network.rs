@@ -35,7 +35,7 @@ use super::RaftOptions;
 use super::convert::{self, Malformed};
 use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
-use super::snapshot::SnapshotFile;
+use super::snapshot::{self, SnapshotFile};
 use super::state_machine::Snapshot;
 use super::types::{AppendResult, NodeId, TypeConfig, Vote};
 use super::witness::QuorumWitness;
@@ -75,11 +75,13 @@ pub struct Network {
     /// The time for a response to a heartbeat, and the least one for an append.
     request_timeout: Duration,
     clients: Arc<Mutex<ClientTable>>,
+    snapshot_requests: mpsc::Sender<()>,
 }
 
 type ClientTable = HashMap<(NodeId, ConnectionPurpose), (HostPort, Client)>;
 
 impl Network {
+    /// The receiver gets a request for a new snapshot whenever the current one turns out to be corrupt.
     pub fn new(
         world: &World,
         options: &RaftOptions,
@@ -87,9 +89,10 @@ impl Network {
         roster: Arc<QuorumRoster>,
         witness: Arc<QuorumWitness>,
         campaigns: Arc<Mutex<CampaignTimer>>,
-    ) -> Self {
+    ) -> (Self, mpsc::Receiver<()>) {
         let lease = leader_lease(Duration::from_millis(options.leader_timeout_ms));
-        Self {
+        let (snapshot_requests, requested) = mpsc::channel(1);
+        let network = Self {
             world: world.clone(),
             cluster_id: options.cluster_id.clone(),
             seat,
@@ -98,7 +101,21 @@ impl Network {
             campaigns,
             request_timeout: Duration::from_millis(options.request_timeout_ms).max(lease),
             clients: Arc::default(),
-        }
+            snapshot_requests,
+        };
+        (network, requested)
+    }
+
+    /// Has a snapshot replaced from the metadata in memory if its file is corrupt or unreadable. No follower could catch up otherwise.
+    async fn replace_if_corrupt(&self, file: SnapshotFile) {
+        let Err(error) = self.world.on_disk(move || snapshot::read(&file).map(drop)).await else { return };
+        tracing::warn!(
+            event = "raft.snapshot_corrupt",
+            recurring = "",
+            remedy = "check the disk of this controller",
+            "{error}; the controller writes a new one"
+        );
+        let _ = self.snapshot_requests.try_send(());
     }
 
     fn connection(&self, target: NodeId, member: &QuorumMember, purpose: ConnectionPurpose) -> PeerConnection {
@@ -342,10 +359,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                 Err(status) if status.code() == Code::Unimplemented => 0,
                 response => response?.into_inner().position,
             };
-            let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot, chunks);
+            let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot.clone(), chunks);
             let receive = client.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(queue));
             // A file that cannot be read closes the stream early, which the receiver refuses.
             let (response, sent) = futures::future::join(receive, send).await;
+            if sent.is_err() || response.as_ref().is_err_and(|status| status.code() == Code::InvalidArgument) {
+                self.network.replace_if_corrupt(snapshot.snapshot).await;
+            }
             if let Err(error) = sent {
                 return Err(Status::aborted(format!("the snapshot could not be read: {error}")));
             }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use futures::future::join_all;
 use odradek_common::ControllerId;
 use odradek_common::config::{ControllerConfig, HostPort, Voter};
@@ -20,12 +20,13 @@ use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
 use super::directory::{ControllerOptions, open_directory};
+use super::durable_end::TrackedStore;
 use super::log_store::{LogChange, LogStore};
 use super::seat::QuorumSeat;
 use super::starts_file::StartsFile;
-use super::state_machine::StateMachine;
+use super::startup_check::CheckedDirectory;
 use super::types::{SnapshotMeta, StoredMembership, Vote, log_id};
-use super::{RaftOptions, convert, formation, network, snapshot, store_choice};
+use super::{RaftOptions, convert, formation, network, snapshot};
 use crate::history::MetadataHistory;
 
 /// More than the elections that a surviving controller can have missed. Brokers use the term as the controller epoch.
@@ -51,7 +52,7 @@ pub struct SurvivingLog {
     /// `controller.quorum.voters`.
     configured: Vec<Voter>,
     seat: QuorumSeat,
-    store: Arc<dyn LogStore>,
+    store: Arc<TrackedStore>,
     history: MetadataHistory,
     /// The highest term that the controller has seen.
     term: u64,
@@ -63,12 +64,8 @@ impl SurvivingLog {
     /// When the directory is in use, damaged or not formatted.
     pub async fn open(world: &World, config: &ControllerConfig, options: &ControllerOptions) -> anyhow::Result<Self> {
         let (options, _, lock) = open_directory(world, config, options).await?;
-        let inner = world.clone();
-        let at = options.clone();
-        let opened = world.on_disk(move || store_choice::open(&inner.fs, &at)).await;
-        let (store, stored) =
-            opened.with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
-        let mut machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
+        let (store, stored, mut machine) = CheckedDirectory::check(world, &options).await?.open().await?;
+        let store = Arc::new(store);
         let mut next = machine.applied_state().await?.0.map_or(0, |id| id.index + 1);
         let end = stored.last.map_or(0, |id| id.index + 1);
         while next < end {
@@ -189,7 +186,8 @@ impl SurvivingLog {
             }
             store.write(&[LogChange::Vote(Vote::new(term, id))])?;
             snapshot::write(&*fs, &options.dir.join("snapshots"), &meta, &image, &history, now)?;
-            store.write(&[LogChange::Purge { upto: last }, LogChange::Committed(last)])
+            store.write(&[LogChange::Purge { upto: last }, LogChange::Committed(last)])?;
+            store.end_file().sync()
         });
         Ok(written.await?)
     }

@@ -17,7 +17,7 @@
 //!
 //! An incomplete frame at the end of the last file was never acknowledged, and is cut off. An invalid frame that is complete, or is
 //! followed by a valid one, is damage: its vote or entries may have been acknowledged. The store then refuses to open, and names
-//! file and position.
+//! file and position. [`super::durable_end`] detects a file that has lost its end.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -34,9 +34,9 @@ use odradek_proto::raft as proto;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::convert;
 use super::log_store::{LogChange, LogStore, Recovered, damaged};
 use super::types::{Entry, LogId, Vote};
+use super::{convert, with_path};
 
 const MAGIC: &[u8; 8] = b"ODRKRAFT";
 /// The only version so far. Another one is refused.
@@ -64,7 +64,22 @@ struct EntryPosition {
     number: u64,
     offset: u64,
     length: u32,
+    /// CRC-32C of the encoding. The checksum on disk covers a whole frame.
+    crc: u32,
     log_id: LogId,
+}
+
+impl EntryPosition {
+    fn read(&self) -> io::Result<Entry> {
+        let located = |error| with_path(Path::new(&file_name(self.number)), &error);
+        let mut bytes = vec![0; self.length as usize];
+        self.file.read_exact_at(&mut bytes, self.offset).map_err(located)?;
+        if crc32c::crc32c(&bytes) != self.crc {
+            return Err(located(damaged(format!("entry {} has changed on disk", self.log_id.index))));
+        }
+        let entry = proto::Entry::decode(Bytes::from(bytes)).map_err(damaged)?;
+        convert::entry_from_proto(entry).map_err(damaged)
+    }
 }
 
 struct Segment {
@@ -81,6 +96,8 @@ struct SegmentState {
     entries: BTreeMap<u64, EntryPosition>,
     /// Ascending. Writes go to the last one.
     segments: Vec<Segment>,
+    /// The last file, if the power failed while it was created. It is not among the `segments`.
+    unfinished: Option<u64>,
 }
 
 /// See the module.
@@ -95,6 +112,18 @@ fn file_name(number: u64) -> String {
 }
 
 impl SegmentStore {
+    /// Passes each entry to `visit`, and returns what [`SegmentStore::open`] would find. The files in `dir` are only read.
+    ///
+    /// # Errors
+    /// When a file is corrupt, unreadable or of another format. A log that has lost its tail is not noticed here.
+    pub fn inspect(fs: &Arc<dyn Fs>, dir: &Path, visit: &mut dyn FnMut(Entry)) -> io::Result<Recovered> {
+        let state = SegmentState::load(&**fs, dir, OpenMode::Read)?;
+        for position in state.entries.values() {
+            visit(position.read().map_err(|error| with_path(dir, &error))?);
+        }
+        Ok(state.recovered())
+    }
+
     /// Opens the files in `dir`, or makes the first.
     ///
     /// # Errors
@@ -104,22 +133,30 @@ impl SegmentStore {
         if let Some(parent) = dir.parent() {
             fs.sync_dir(parent)?;
         }
-        let names = fs.read_dir(dir)?;
-        let numbers = names.iter().filter_map(|entry| entry.name.strip_suffix(".raftlog")?.parse::<u64>().ok());
-        let mut numbers: Vec<u64> = numbers.collect();
-        numbers.sort_unstable();
-        let mut inner = SegmentState::default();
-        for (position, number) in numbers.iter().enumerate() {
-            inner.load(&*fs, dir, *number, position + 1 == numbers.len())?;
+        let mut state = SegmentState::load(&*fs, dir, OpenMode::ReadWrite)?;
+
+        if let Some(number) = state.unfinished.take() {
+            fs.remove_file(&dir.join(file_name(number)))?;
         }
-        let store = Self { fs, dir: dir.to_owned(), inner: Mutex::new(inner) };
-        {
-            let mut inner = store.inner.lock();
-            if inner.segments.is_empty() {
-                store.begin_file(&mut inner, numbers.last().map_or(0, |last| last + 1))?;
+        if let Some(last) = state.segments.last() {
+            if last.file.len()? > last.length {
+                tracing::warn!(
+                    event = "raft.truncated", file = %dir.join(file_name(last.number)).display(), position = last.length,
+                    "truncated an incomplete write"
+                );
+                last.file.set_len(last.length)?;
             }
+            // A killed process may have left its last write, or the name of its last file, in the page cache.
+            last.file.sync_data()?;
         }
-        let recovered = store.inner.lock().recovered();
+        fs.sync_dir(dir)?;
+
+        let recovered = state.recovered();
+        let store = Self { fs, dir: dir.to_owned(), inner: Mutex::default() };
+        if state.segments.is_empty() {
+            store.begin_file(&mut state, 0)?;
+        }
+        *store.inner.lock() = state;
         Ok((store, recovered))
     }
 
@@ -252,23 +289,36 @@ impl SegmentState {
         }
     }
 
-    fn load(&mut self, fs: &dyn Fs, dir: &Path, number: u64, is_last: bool) -> io::Result<()> {
-        let path = dir.join(file_name(number));
-        let file = fs.open(&path, OpenMode::ReadWrite)?;
-        let length = file.len()?;
+    /// Replays all files, without changing any.
+    fn load(fs: &dyn Fs, dir: &Path, mode: OpenMode) -> io::Result<Self> {
+        let names = fs.read_dir(dir).map_err(|error| with_path(dir, &error))?;
+        let numbers = names.iter().filter_map(|entry| entry.name.strip_suffix(".raftlog")?.parse::<u64>().ok());
+        let mut numbers: Vec<u64> = numbers.collect();
+        numbers.sort_unstable();
+
+        let mut state = Self::default();
+        for number in &numbers {
+            let path = dir.join(file_name(*number));
+            let file = fs.open(&path, mode).map_err(|error| with_path(&path, &error))?;
+            state.load_file(file, &path, *number, Some(number) == numbers.last())?;
+        }
+        Ok(state)
+    }
+
+    fn load_file(&mut self, file: Arc<dyn File>, path: &Path, number: u64, is_last: bool) -> io::Result<()> {
+        let length = file.len().map_err(|error| with_path(path, &error))?;
         if length > FILE_BYTES_MAX {
             return Err(damaged(format!("{} has {length} bytes", path.display())));
         }
         let mut bytes = vec![0; length as usize];
-        file.read_exact_at(&mut bytes, 0)?;
+        file.read_exact_at(&mut bytes, 0).map_err(|error| with_path(path, &error))?;
         let bytes = Bytes::from(bytes);
         let header = bytes.get(..HEADER_BYTES as usize);
         let Some(mut header) = header.filter(|header| header.starts_with(MAGIC)) else {
             // The power failed while the file was created, before it had any frame.
             if is_last && !contains_frame(&bytes) {
-                drop(file);
-                fs.remove_file(&path)?;
-                return fs.sync_dir(dir);
+                self.unfinished = Some(number);
+                return Ok(());
             }
             return Err(damaged(format!("{} is not a Raft log file", path.display())));
         };
@@ -285,12 +335,6 @@ impl SegmentState {
                 if !is_last || contains_frame(&rest.slice(1.min(rest.len())..)) || !may_be_torn(&rest, position) {
                     return Err(damaged(format!("{} at byte {position}", path.display())));
                 }
-                tracing::warn!(
-                    event = "raft.truncated", file = %path.display(), position,
-                    "truncated an incomplete write"
-                );
-                file.set_len(position as u64)?;
-                file.sync_data()?;
                 break;
             };
             let start = position + FRAME_HEAD_BYTES;
@@ -323,11 +367,12 @@ impl SegmentState {
                     self.vote = Some(convert::vote_from_proto(Some(&vote)).map_err(damaged)?);
                 }
                 ENTRY => {
+                    let crc = crc32c::crc32c(&message);
                     let entry = proto::Entry::decode(message).map_err(damaged)?;
                     let id = entry.log_id.as_ref().ok_or_else(|| damaged("an entry without id"))?;
                     let log_id = convert::log_id_from_proto(id);
                     self.expect_next(log_id.index)?;
-                    let position = EntryPosition { file: file.clone(), number, offset, length, log_id };
+                    let position = EntryPosition { file: file.clone(), number, offset, length, crc, log_id };
                     self.entries.insert(log_id.index, position);
                 }
                 PURGE => {
@@ -345,9 +390,8 @@ impl SegmentState {
     }
 
     fn expect_next(&self, index: u64) -> io::Result<()> {
-        let last = self.entries.keys().next_back().copied().or(self.purged.map(|purged| purged.index));
-        match last {
-            // Older files may have been removed, so the first entry may have any index.
+        match self.entries.keys().next_back().copied() {
+            // Older files may have been removed after a purge that is recorded later, so the first entry may have any index.
             None => Ok(()),
             Some(last) if index == last + 1 => Ok(()),
             Some(last) => Err(damaged(format!("entry {index} follows entry {last}"))),
@@ -412,16 +456,6 @@ impl LogStore for SegmentStore {
             });
             positions.collect::<io::Result<_>>()?
         };
-        let entries = positions.into_iter().map(|position| {
-            let mut bytes = vec![0; position.length as usize];
-            position.file.read_exact_at(&mut bytes, position.offset)?;
-            let entry = proto::Entry::decode(Bytes::from(bytes)).map_err(damaged)?;
-            let entry = convert::entry_from_proto(entry).map_err(damaged)?;
-            if entry.log_id != position.log_id {
-                return Err(damaged(format!("entry {} changed on disk", position.log_id)));
-            }
-            Ok(entry)
-        });
-        entries.collect()
+        positions.iter().map(EntryPosition::read).collect()
     }
 }

@@ -18,6 +18,8 @@
 //!
 //! sled reuses the space of purged entries but rarely returns it to the file system. A file with little in it is therefore
 //! rewritten ([`SledStore::shrink`]).
+//!
+//! Opening a corrupt database erases part of it, so [`SledStore::inspect`] first reads a copy.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -31,11 +33,11 @@ use odradek_proto::raft as proto;
 use parking_lot::RwLock;
 use prost::Message;
 
-use super::convert;
 use super::log_store::{LogChange, LogStore, Recovered, damaged};
 use super::sled_sync::{self, SEGMENT_BYTES};
 use super::sled_watcher::SledWatcher;
 use super::types::{Entry, LogId};
+use super::{convert, sled_copy, sled_panics, with_path};
 
 /// The only layout so far. Another one is refused.
 const FORMAT_VERSION: u32 = 1;
@@ -53,6 +55,10 @@ const SEGMENT_HEAD_BYTES: usize = 20;
 const COPIED_AT_ONCE: usize = 256;
 /// The suffix of the new database, which is written beside the old one.
 const NEW_SUFFIX: &str = ".new";
+/// The suffix of the copy that [`SledStore::inspect`] reads.
+const CHECK_SUFFIX: &str = ".check";
+/// The suffix of a snapshot that sled is still writing.
+const UNFINISHED_SUFFIX: &str = ".generating";
 /// The name of the new database's file once it is whole. It stays in that database's directory, which older releases remove at a start.
 const REWRITTEN: &str = "db.rewritten";
 
@@ -91,6 +97,37 @@ fn index_of(key: &[u8]) -> io::Result<u64> {
 }
 
 impl SledStore {
+    /// Passes each entry to `visit`, and returns what [`SledStore::open`] would find. The files in `dir` are only read.
+    ///
+    /// # Errors
+    /// When a file is corrupt, unreadable or of another format. A log that has lost its tail is not noticed here.
+    pub fn inspect(
+        fs: &Arc<dyn Fs>,
+        dir: &Path,
+        cache_bytes: u64,
+        visit: &mut dyn FnMut(Entry),
+    ) -> io::Result<Recovered> {
+        let located = |error| with_path(dir, &error);
+        if !fs.exists(&dir.join(COMPLETE)).map_err(located)? {
+            return Ok(Recovered::default());
+        }
+        let files = files_to_open(&**fs, dir).map_err(located)?;
+        let copy = with_suffix(dir, CHECK_SUFFIX);
+        sled_copy::with_copy(&**fs, &files, &copy, || {
+            let read = sled_panics::catch(|| Database::start(fs, &copy, cache_bytes)).and_then(|database| {
+                // The database is dropped separately, because a second panic while unwinding would abort the process.
+                let read = sled_panics::catch(|| database.read_all(visit));
+                let closed = sled_panics::catch(|| database.close(&copy));
+                read.and_then(|recovered| closed.map(|()| recovered))
+            });
+            // sled reports corruption with several kinds of errors, none of which comes from the system.
+            read.map_err(|error| {
+                let is_from_sled = error.raw_os_error().is_none() && error.kind() != io::ErrorKind::InvalidData;
+                located(if is_from_sled { damaged(error) } else { error })
+            })
+        })
+    }
+
     /// Opens the database in `dir`, or creates an empty one. `cache_bytes` is the size of sled's page cache.
     ///
     /// # Errors
@@ -216,9 +253,37 @@ fn write_durable_snapshot(fs: &dyn Fs, dir: &Path, config: &sled::Config) -> io:
     fs.sync_dir(dir)
 }
 
+/// The files that sled would read after [`SledStore::open`] has completed an interrupted rewrite, each with its name at that time.
+fn files_to_open(fs: &dyn Fs, dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+    let rewritten = beside(dir).join(REWRITTEN);
+    let is_rewritten = fs.exists(&rewritten)?;
+    let mut files = Vec::new();
+    for entry in fs.read_dir(dir)? {
+        let path = dir.join(&entry.name);
+        if entry.name == "db" {
+            // A database that this process has just dropped may still be writing.
+            drop(fs.lock_when_free(&path)?);
+        }
+        let is_snapshot = entry.name.starts_with("snap.") && !entry.name.ends_with(UNFINISHED_SUFFIX);
+        if entry.name == "conf" || !is_rewritten && (entry.name == "db" || is_snapshot) {
+            files.push((path, entry.name));
+        }
+    }
+    files.extend(is_rewritten.then(|| (rewritten, "db".to_owned())));
+    Ok(files)
+}
+
+fn config(dir: &Path, cache_bytes: u64) -> sled::Config {
+    sled::Config::new().path(dir).mode(sled::Mode::LowSpace).cache_capacity(cache_bytes).flush_every_ms(None)
+}
+
 fn beside(dir: &Path) -> PathBuf {
+    with_suffix(dir, NEW_SUFFIX)
+}
+
+fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.as_os_str().to_owned();
-    name.push(NEW_SUFFIX);
+    name.push(suffix);
     name.into()
 }
 
@@ -231,37 +296,66 @@ fn closed() -> io::Error {
 }
 
 impl Database {
+    /// Opens a database, or creates an empty one. A power failure meanwhile loses nothing.
     fn open(fs: &Arc<dyn Fs>, dir: &Path, cache_bytes: u64) -> io::Result<Self> {
         fs.create_dir_all(dir)?;
         // If the power fails while sled writes a snapshot, sled later mistakes that file for the newest snapshot and refuses to
         // open. The contents of the file are in the log, too.
         for entry in fs.read_dir(dir)? {
-            if entry.name.starts_with("snap.") && entry.name.ends_with(".generating") {
+            if entry.name.starts_with("snap.") && entry.name.ends_with(UNFINISHED_SUFFIX) {
                 fs.remove_file(&dir.join(&entry.name))?;
             }
         }
-        let config =
-            sled::Config::new().path(dir).mode(sled::Mode::LowSpace).cache_capacity(cache_bytes).flush_every_ms(None);
         if fs.exists(&dir.join("db"))? {
             // A killed process may have left its last write in the page cache.
             fs.open(&dir.join("db"), OpenMode::ReadWrite)?.sync_data()?;
-            write_durable_snapshot(&**fs, dir, &config)?;
+            write_durable_snapshot(&**fs, dir, &config(dir, cache_bytes))?;
         }
-        let db = config.open()?;
-        let file = fs.open(&dir.join("db"), OpenMode::ReadWrite)?;
-        let opened = Self { _watcher: SledWatcher::start(&db)?, db, file, fs: fs.clone(), blobs: dir.join("blobs") };
-        match opened.db.get(b"sformat")? {
-            Some(found) if *found == FORMAT_VERSION.to_be_bytes() => {}
-            Some(found) => {
-                let message = format!("the Raft log in {} has format {found:?}, this version reads 1", dir.display());
-                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-            }
-            None => {
-                opened.db.insert(b"sformat", &FORMAT_VERSION.to_be_bytes())?;
-                opened.make_durable()?;
-            }
+
+        let opened = Self::start(fs, dir, cache_bytes)?;
+        if !opened.has_format()? {
+            opened.db.insert(b"sformat", &FORMAT_VERSION.to_be_bytes())?;
+            opened.make_durable()?;
         }
         Ok(opened)
+    }
+
+    /// Runs sled's own recovery, without the precautions of [`Database::open`].
+    fn start(fs: &Arc<dyn Fs>, dir: &Path, cache_bytes: u64) -> io::Result<Self> {
+        let db = config(dir, cache_bytes).open()?;
+        let file = fs.open(&dir.join("db"), OpenMode::ReadWrite)?;
+        Ok(Self { _watcher: SledWatcher::start(&db)?, db, file, fs: fs.clone(), blobs: dir.join("blobs") })
+    }
+
+    /// Returns false for a database without any key, and fails for one of another format.
+    fn has_format(&self) -> io::Result<bool> {
+        match self.db.get(b"sformat")? {
+            Some(found) if *found != FORMAT_VERSION.to_be_bytes() => {
+                let message = format!("the Raft log has format {found:?}, this version reads {FORMAT_VERSION}");
+                Err(io::Error::new(io::ErrorKind::InvalidData, message))
+            }
+            found => Ok(found.is_some()),
+        }
+    }
+
+    /// Waits until sled's threads have written everything to `dir`, and have released their lock.
+    fn close(self, dir: &Path) -> io::Result<()> {
+        let fs = self.fs.clone();
+        drop(self);
+        fs.lock_when_free(&dir.join("db")).map(drop)
+    }
+
+    /// Reads every page and every entry of a database whose creation had finished.
+    fn read_all(&self, visit: &mut dyn FnMut(Entry)) -> io::Result<Recovered> {
+        if !self.has_format()? {
+            return Err(damaged("even its first key is missing"));
+        }
+        self.db.iter().try_for_each(|pair| pair.map(drop))?;
+        let recovered = self.recover()?;
+        for index in recovered.indexes() {
+            visit(self.read_one(index)?);
+        }
+        Ok(recovered)
     }
 
     /// Whether all keys and values together have at most `bytes` bytes.
@@ -292,11 +386,8 @@ impl Database {
         }
         copy.db.apply_batch(batch.0)?;
         copy.make_durable()?;
-        drop(copy);
-        let file = dir.join("db");
-        // The lock is free once sled's threads have written everything.
-        drop(self.fs.lock_when_free(&file)?);
-        self.fs.open(&file, OpenMode::ReadWrite)?.sync_data()
+        copy.close(dir)?;
+        self.fs.open(&dir.join("db"), OpenMode::ReadWrite)?.sync_data()
     }
 
     fn recover(&self) -> io::Result<Recovered> {
@@ -456,18 +547,20 @@ impl Database {
 
 impl LogStore for SledStore {
     fn write(&self, changes: &[LogChange]) -> io::Result<()> {
-        self.database.read().as_ref().ok_or_else(closed)?.write(changes)?;
-        if !self.database.read().as_ref().ok_or_else(closed)?.missing_spare()?.is_empty() {
-            self.database.write().as_mut().ok_or_else(closed)?.write_spare_segment()?;
-        }
-        self.database.read().as_ref().ok_or_else(closed)?.make_durable()?;
-        if changes.iter().any(|change| matches!(change, LogChange::Purge { .. })) {
-            self.shrink()?;
-        }
-        Ok(())
+        sled_panics::catch(|| {
+            self.database.read().as_ref().ok_or_else(closed)?.write(changes)?;
+            if !self.database.read().as_ref().ok_or_else(closed)?.missing_spare()?.is_empty() {
+                self.database.write().as_mut().ok_or_else(closed)?.write_spare_segment()?;
+            }
+            self.database.read().as_ref().ok_or_else(closed)?.make_durable()?;
+            if changes.iter().any(|change| matches!(change, LogChange::Purge { .. })) {
+                self.shrink()?;
+            }
+            Ok(())
+        })
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
-        self.database.read().as_ref().ok_or_else(closed)?.read(range)
+        sled_panics::catch(|| self.database.read().as_ref().ok_or_else(closed)?.read(range))
     }
 }

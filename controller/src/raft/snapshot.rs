@@ -184,19 +184,21 @@ pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotContent)> 
     Ok((meta, SnapshotContent { position, image, history }))
 }
 
-/// The newest snapshot of a directory. Removes unfinished ones.
+/// The newest snapshot of a directory. Creates the directory if it is missing.
 pub fn newest(fs: &dyn Fs, dir: &Path) -> io::Result<Option<SnapshotFile>> {
     fs.create_dir_all(dir)?;
-    let mut newest = None;
-    for entry in fs.read_dir(dir)? {
-        if entry.name.ends_with(UNFINISHED_SUFFIX) {
-            fs.remove_file(&dir.join(&entry.name))?;
-        } else if entry.name.ends_with(SUFFIX) {
-            newest = Some(dir.join(&entry.name));
-        }
-    }
-    let Some(path) = newest else { return Ok(None) };
+    let Some(entry) = fs.read_dir(dir)?.into_iter().rfind(|entry| entry.name.ends_with(SUFFIX)) else {
+        return Ok(None);
+    };
+    let path = dir.join(entry.name);
     let file = fs.open(&path, OpenMode::Read)?;
     let length = file.len()?;
     Ok(Some(SnapshotFile { path, file, length }))
+}
+
+/// Removes the snapshots that a crash has interrupted.
+pub fn remove_unfinished(fs: &dyn Fs, dir: &Path) -> io::Result<()> {
+    let entries = fs.read_dir(dir)?;
+    let mut unfinished = entries.iter().filter(|entry| entry.name.ends_with(UNFINISHED_SUFFIX));
+    unfinished.try_for_each(|entry| fs.remove_file(&dir.join(&entry.name)))
 }

@@ -39,15 +39,14 @@ impl StartsFile {
     /// Reads a directory's file; the default without one. An error names the file.
     pub fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE_NAME);
-        let problem = match read_file(fs, &path, BYTES_MAX).map(|bytes| Self::decode(&bytes)) {
+        let error = match read_file(fs, &path, BYTES_MAX).map(|bytes| Self::decode(&bytes)) {
             Ok(Some(file)) => return Ok(file),
+            Ok(None) => io::Error::new(io::ErrorKind::InvalidData, "the file is corrupt or of a later version"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => error.to_string(),
-            Ok(None) => {
-                "it is corrupt or of a later version; without it, the controller rejoins as with a new disk".into()
-            }
+            Err(error) => error,
         };
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}: {problem}", path.display())))
+        let hint = "If only this file is affected, remove it. Other controllers then treat this one as a new disk";
+        Err(io::Error::new(error.kind(), format!("{}: {error}. {hint}", path.display())))
     }
 
     /// Replaces a directory's file durably. An error names the file.

@@ -19,10 +19,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
-use super::in_dir;
 use super::snapshot::{self, SnapshotContent, SnapshotFile, StoredSnapshot};
 use super::types::{Applied, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::view::{AppliedBatch, MetadataView};
+use super::with_path;
 use crate::history::{self, MetadataHistory};
 
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -70,7 +70,8 @@ impl StateMachine {
             .on_disk({
                 let fs = world.fs.clone();
                 move || -> io::Result<_> {
-                    let Some(file) = snapshot::newest(&*fs, &dir)? else { return Ok(None) };
+                    let newest = snapshot::newest(&*fs, &dir).map_err(|error| with_path(&dir, &error))?;
+                    let Some(file) = newest else { return Ok(None) };
                     Ok(Some((snapshot::read(&file)?, file)))
                 }
             })
@@ -238,7 +239,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 Ok((snapshot::copy(&*fs, &dir, &meta, &snapshot)?, content))
             })
             .await
-            .map_err(|error| in_dir(&self.dir, &error))?;
+            .map_err(|error| with_path(&self.dir, &error))?;
         tracing::info!(
             event = "raft.snapshot_installed",
             offset = content.position.last_offset,
@@ -281,7 +282,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let timestamp_ms = self.timestamp_ms;
         let stored =
             self.world.on_disk(move || snapshot::write(&*fs, &dir, &meta, &image, &history, timestamp_ms)).await;
-        let stored = stored.map_err(|error| in_dir(&self.dir, &error))?;
+        let stored = stored.map_err(|error| with_path(&self.dir, &error))?;
         self.view.activity().on_snapshot_written(stored.snapshot.length, self.world.instant());
         let mut current = self.current.lock();
         // A newer one may have been received while this was written.

@@ -1,27 +1,37 @@
-//! Finds the store that holds a directory's Raft log.
+//! Finds the store that holds a directory's Raft log, checks the log, and opens it.
 //!
 //! `odradek.quorum.log.store` chooses only the store of a new log. A controller that looked nowhere else would take its log for
 //! lost after a change of that config, and would give up its identity. The calls block and run on the disk pool.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::ensure;
 use odradek_common::fs::Fs;
-use odradek_common::quorum_properties::QuorumProperties;
+use odradek_metadata::batch;
+use odradek_metadata::proto::record::Kind;
 
-use super::log_store::{LogStore, Recovered};
+use super::durable_end::{self, TrackedStore};
+use super::log_store::{Recovered, damaged};
 use super::segment_store::SegmentStore;
-use super::sled_store::{COMPLETE, SledStore};
-use super::starts_file::StartsFile;
-use super::{LogStoreKind, RaftOptions};
+use super::sled_store::SledStore;
+use super::types::{Entry, Membership, Payload};
+use super::{LogStoreKind, RaftOptions, with_path};
 
-type OpenedStore = (Arc<dyn LogStore>, Recovered);
+/// What a check has found in a complete log.
+#[derive(Debug, Default)]
+pub struct LogSummary {
+    pub recovered: Recovered,
+    /// The newest membership in the entries.
+    pub membership: Option<Membership>,
+    /// Known if the log still has the first batch of the cluster.
+    pub cluster_id: Option<String>,
+}
 
 impl LogStoreKind {
-    fn dir(self, options: &RaftOptions) -> PathBuf {
-        options.dir.join(match self {
+    /// The store's directory within that of a controller.
+    pub fn dir(self, controller_dir: &Path) -> PathBuf {
+        controller_dir.join(match self {
             Self::Sled => "raft-log",
             Self::Segments => "raft-segments",
         })
@@ -34,79 +44,78 @@ impl LogStoreKind {
         }
     }
 
-    /// Creates the store if it does not exist.
-    fn open(self, fs: &Arc<dyn Fs>, options: &RaftOptions) -> io::Result<OpenedStore> {
-        let dir = self.dir(options);
-        Ok(match self {
+    /// Reads the whole log in `dir`, without changing its files. A directory that does not exist holds an empty log.
+    ///
+    /// # Errors
+    /// If a file is corrupt or unreadable, or if the log lacks an entry or a vote that it once had.
+    pub fn check(self, fs: &Arc<dyn Fs>, dir: &Path, cache_bytes: u64) -> io::Result<LogSummary> {
+        let mut summary = LogSummary::default();
+        if !fs.exists(dir).map_err(|error| with_path(dir, &error))? {
+            return Ok(summary);
+        }
+
+        let mut is_first_batch = true;
+        let mut visit = |entry: Entry| match entry.payload {
+            Payload::Membership(membership) => summary.membership = Some(membership),
+            Payload::Normal(encoded) if std::mem::take(&mut is_first_batch) => {
+                summary.cluster_id = cluster_id(&encoded.0)
+            }
+            Payload::Normal(_) | Payload::Blank => {}
+        };
+        let recovered = match self {
+            Self::Sled => SledStore::inspect(fs, dir, cache_bytes, &mut visit)?,
+            Self::Segments => SegmentStore::inspect(fs, dir, &mut visit)?,
+        };
+
+        durable_end::check(&**fs, dir, &recovered)?;
+        let start = recovered.purged.map_or(0, |purged| purged.index + 1);
+        if let Some(first) = recovered.first.filter(|first| *first != start) {
+            return Err(with_path(dir, &damaged(format!("its first entry is {first} instead of {start}"))));
+        }
+        Ok(LogSummary { recovered, ..summary })
+    }
+
+    /// Opens the log in `dir`, or creates an empty one. This discards a corrupt tail, so [`Self::check`] has to come first.
+    ///
+    /// # Errors
+    /// What the disk returns.
+    pub fn open(self, fs: &Arc<dyn Fs>, dir: &Path, cache_bytes: u64) -> io::Result<(TrackedStore, Recovered)> {
+        let located = |error| with_path(dir, &error);
+        match self {
             Self::Sled => {
-                let (store, recovered) = SledStore::open(fs.clone(), &dir, options.cache_bytes)?;
-                (Arc::new(store), recovered)
+                let (store, recovered) = SledStore::open(fs.clone(), dir, cache_bytes).map_err(located)?;
+                Ok((TrackedStore::new(&**fs, dir, store, &recovered)?, recovered))
             }
             Self::Segments => {
-                let (store, recovered) = SegmentStore::open(fs.clone(), &dir)?;
-                (Arc::new(store), recovered)
+                let (store, recovered) = SegmentStore::open(fs.clone(), dir).map_err(located)?;
+                Ok((TrackedStore::new(&**fs, dir, store, &recovered)?, recovered))
             }
-        })
-    }
-
-    fn open_existing(self, fs: &Arc<dyn Fs>, options: &RaftOptions) -> io::Result<Option<OpenedStore>> {
-        if fs.exists(&self.dir(options))? { self.open(fs, options).map(Some) } else { Ok(None) }
-    }
-}
-
-/// Opens the directory's log, or a new one in the configured store.
-pub(super) fn open(fs: &Arc<dyn Fs>, options: &RaftOptions) -> anyhow::Result<OpenedStore> {
-    Ok(find(fs, options)?.map_or_else(|| options.store.open(fs, options), Ok)?)
-}
-
-/// As [`open`], but refuses a controller that has lost its log and has no quorum from which to get it again. Its identity then
-/// stays as it is, so that the log can be put back.
-pub(super) fn open_to_run(fs: &Arc<dyn Fs>, options: &RaftOptions) -> anyhow::Result<OpenedStore> {
-    let found = find(fs, options)?;
-    if found.as_ref().is_none_or(|(_, recovered)| recovered.is_empty()) {
-        ensure!(
-            !QuorumProperties::read(&**fs, &options.dir)?.has_log || knows_others(&**fs, options)?,
-            "the log is gone, and this controller knows no other that has it. Put its directory (raft-log or raft-segments) \
-             back. If it is lost, run `odradek quorum recover`"
-        );
-    }
-    Ok(found.map_or_else(|| options.store.open(fs, options), Ok)?)
-}
-
-fn knows_others(fs: &dyn Fs, options: &RaftOptions) -> io::Result<bool> {
-    Ok(options.voters.keys().any(|id| *id != options.node_id)
-        || options.bootstrap_servers.iter().any(|server| ![&options.address, &options.listener].contains(&server))
-        || !StartsFile::read(fs, &options.dir)?.known.is_empty())
-}
-
-/// Releases up to 0.4.0 began a second log when the config changed. The one that has come further counts.
-fn find(fs: &Arc<dyn Fs>, options: &RaftOptions) -> anyhow::Result<Option<OpenedStore>> {
-    refuse_unfinished_sled(&**fs, options)?;
-    let configured = options.store.open_existing(fs, options)?;
-    let progress = configured.as_ref().map(|(_, recovered)| recovered.promise());
-    match options.store.other().open_existing(fs, options)? {
-        Some((store, recovered)) if !recovered.is_empty() && Some(recovered.promise()) > progress => {
-            tracing::warn!(
-                event = "quorum.store_differs",
-                remedy = "restore the former value, or give this controller a new disk if the quorum has a majority without it",
-                "odradek.quorum.log.store applies only to a new log; the controller continues with the one in {}",
-                options.store.other().dir(options).display()
-            );
-            Ok(Some((store, recovered)))
         }
-        _ => Ok(configured),
     }
 }
 
-/// [`SledStore::open`] erases a database whose creation did not finish. One that has held a log has only lost the file that says so.
-fn refuse_unfinished_sled(fs: &dyn Fs, options: &RaftOptions) -> anyhow::Result<()> {
-    let dir = LogStoreKind::Sled.dir(options);
-    ensure!(
-        !fs.exists(&dir.join("db"))?
-            || fs.exists(&dir.join(COMPLETE))?
-            || !QuorumProperties::read(fs, &options.dir)?.has_log,
-        "{} lacks the empty file `{COMPLETE}`. Create that file if the others are intact, or else move the directory away",
-        dir.display()
+fn cluster_id(encoded: &[u8]) -> Option<String> {
+    batch::decode(encoded).ok()?.records.into_iter().find_map(|record| match record.kind {
+        Some(Kind::Cluster(cluster)) => Some(cluster.cluster_id),
+        _ => None,
+    })
+}
+
+/// Checks the logs of both stores, and returns the one to use. Releases up to 0.4.0 began a second log when the config changed.
+/// The one that has come further counts.
+pub(super) fn find(fs: &Arc<dyn Fs>, options: &RaftOptions) -> io::Result<(LogStoreKind, LogSummary)> {
+    let check = |kind: LogStoreKind| kind.check(fs, &kind.dir(&options.dir), options.cache_bytes);
+    let configured = check(options.store)?;
+    let other = check(options.store.other())?;
+    let is_ahead = configured.recovered.is_empty() || other.recovered.promise() > configured.recovered.promise();
+    if other.recovered.is_empty() || !is_ahead {
+        return Ok((options.store, configured));
+    }
+    tracing::warn!(
+        event = "quorum.store_differs",
+        remedy = "restore the former value, or give this controller a new disk if the quorum has a majority without it",
+        "odradek.quorum.log.store applies only to a new log; the controller continues with the one in {}",
+        options.store.other().dir(&options.dir).display()
     );
-    Ok(())
+    Ok((options.store.other(), other))
 }

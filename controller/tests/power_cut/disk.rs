@@ -62,8 +62,9 @@ impl Recorder {
         Self { root, operations: Arc::default() }
     }
 
+    /// `None` for a file that is not recorded. That includes the temporary copy of sled's files, which no later start reads.
     pub fn relative(&self, path: &Path) -> Option<PathBuf> {
-        path.strip_prefix(&self.root).ok().map(Path::to_owned)
+        path.strip_prefix(&self.root).ok().filter(|path| !path.starts_with("log.check")).map(Path::to_owned)
     }
 
     /// Held while an operation runs, so that the record has the order of the disk.

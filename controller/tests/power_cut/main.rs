@@ -18,8 +18,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::fs::{Fs, RealFs};
+use odradek_controller::raft::LogStoreKind;
+use odradek_controller::raft::durable_end::TrackedStore;
 use odradek_controller::raft::log_store::{LogStore, Recovered};
-use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
 
 use disk::{Crash, Recorder};
@@ -36,20 +37,30 @@ fn seed() -> u64 {
 
 type Open = fn(&Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)>;
 
-fn open_sled(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
-    let (store, recovered) = SledStore::open(Arc::new(LibcFs), &dir.join("log"), 1 << 20)?;
+const CACHE_BYTES: u64 = 1 << 20;
+
+/// Checks and opens the log, as a start does. A power failure must never lead to a refusal.
+fn check_and_open(kind: LogStoreKind, fs: Arc<dyn Fs>, dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
+    kind.check(&fs, &dir.join("log"), CACHE_BYTES)?;
+    let (store, recovered) = kind.open(&fs, &dir.join("log"), CACHE_BYTES)?;
     Ok((Arc::new(store), recovered))
+}
+
+fn open_sled(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
+    check_and_open(LogStoreKind::Sled, Arc::new(LibcFs), dir)
 }
 
 /// As `open_sled`, with the file written anew whenever it holds little.
 fn open_shrinking_sled(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
-    let (store, recovered) = SledStore::open_to_shrink(Arc::new(LibcFs), &dir.join("log"), 1 << 20, 0)?;
-    Ok((Arc::new(store), recovered))
+    let fs: Arc<dyn Fs> = Arc::new(LibcFs);
+    let dir = dir.join("log");
+    LogStoreKind::Sled.check(&fs, &dir, CACHE_BYTES)?;
+    let (store, recovered) = SledStore::open_to_shrink(fs.clone(), &dir, CACHE_BYTES, 0)?;
+    Ok((Arc::new(TrackedStore::new(&*fs, &dir, store, &recovered)?), recovered))
 }
 
 fn open_segments(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
-    let (store, recovered) = SegmentStore::open(Arc::new(RealFs), &dir.join("log"))?;
-    Ok((Arc::new(store), recovered))
+    check_and_open(LogStoreKind::Segments, Arc::new(RealFs), dir)
 }
 
 /// Runs the workload, opening the store anew now and then; answers the model after each acknowledged group, by the
@@ -137,11 +148,11 @@ fn check_that_sled_syncs_by_itself() {
 }
 
 /// Fails each sync of a group in turn.
-fn check_that_a_failed_sync_fails_its_group() {
+fn check_that_a_failed_sync_fails_its_group(open: Open) {
     for syncs in 0.. {
         let dir = tempfile::tempdir().expect("a directory");
         let _recording = interpose::start(&Recorder::new(dir.path()));
-        let (store, _) = open_sled(dir.path()).expect("opened");
+        let (store, _) = open(dir.path()).expect("opened");
         *interpose::SYNCS_BEFORE_FAILURE.lock() = Some(syncs);
         let (done, result) = std::sync::mpsc::channel();
         let writer = store.clone();
@@ -160,7 +171,8 @@ fn check_that_a_failed_sync_fails_its_group() {
 fn sled_keeps_what_was_acknowledged() {
     // One after the other, as there is one record.
     check_that_sled_syncs_by_itself();
-    check_that_a_failed_sync_fails_its_group();
+    check_that_a_failed_sync_fails_its_group(open_sled);
+    check_that_a_failed_sync_fails_its_group(open_segments);
     for open in [open_sled as Open, open_shrinking_sled] {
         check_sled(open_sled, open, &workload::start_after_purge(), usize::MAX);
         check_sled(open, open, &workload::steps(seed()), PREFIXES_MAX);
@@ -179,13 +191,7 @@ fn check_segments(steps: &[Step]) {
     let dir = tempfile::tempdir().expect("a directory");
     let recorder = Recorder::new(dir.path());
     let fs = recording_fs::RecordingFs::new(recorder.clone());
-    let acknowledged = record(
-        &recorder,
-        || {
-            let opened = SegmentStore::open(Arc::new(fs.clone()), &dir.path().join("log"));
-            Arc::new(opened.expect("opened").0)
-        },
-        steps,
-    );
+    let open = || check_and_open(LogStoreKind::Segments, Arc::new(fs.clone()), dir.path()).expect("opened").0;
+    let acknowledged = record(&recorder, open, steps);
     check(&recorder, &acknowledged, steps, open_segments, PREFIXES_MAX);
 }

@@ -124,11 +124,7 @@ impl Model {
     }
 
     pub fn read(store: &dyn LogStore, recovered: &Recovered) -> std::io::Result<Self> {
-        let mut entries = BTreeMap::new();
-        if let (Some(first), Some(last)) = (recovered.first, recovered.last) {
-            let read = store.read(first..last.index + 1)?;
-            entries.extend(read.into_iter().map(|entry| (entry.log_id.index, entry)));
-        }
+        let entries = store.read(recovered.indexes())?.into_iter().map(|entry| (entry.log_id.index, entry)).collect();
         Ok(Self { vote: recovered.vote, purged: recovered.purged, entries })
     }
 }

@@ -2,7 +2,9 @@
 
 mod changes;
 mod copied_directories;
+mod corrupt_files;
 mod history;
+mod mixed_versions;
 mod recovery;
 
 use std::fs;

@@ -1,0 +1,246 @@
+//! `durable-end`: a lower bound of the Raft log's end and of the vote, in a file beside those of the store.
+//!
+//! ```text
+//! file := "ODRKDEND" version u32, crc u32, state        big-endian; crc: CRC-32C of the state
+//! state:= vote_term u64, is_vote_committed u8, end u64, last_term u64
+//! ```
+//!
+//! A store cannot tell a corrupt or truncated tail from a write that a power failure interrupted. This file can: whatever it
+//! names was durable in the store. It is overwritten after each group of changes, without a sync, and lies within one sector. So it
+//! is exact after the process was stopped or killed, and after a power failure it lags by the kernel's write-back delay at most.
+//!
+//! The file is inside the store's directory, so that the two are moved and removed together. Releases up to 0.5.0 ignore it.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use odradek_common::fs::{File, Fs, OpenMode, read_file, write_file_atomically};
+
+use super::log_store::{LogChange, LogStore, Recovered, damaged};
+use super::types::{Entry, LogId, Vote};
+use super::with_path;
+
+const FILE_NAME: &str = "durable-end";
+/// The magic number and the only version so far.
+const HEAD: &[u8; 12] = b"ODRKDEND\0\0\0\x01";
+const BYTES_MAX: u64 = 512;
+
+/// The content of the file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct DurableEnd {
+    /// The term of the vote, and whether its candidate has won. Later votes compare as greater.
+    vote: (u64, bool),
+    /// The index after the last entry, whether or not that is purged.
+    end: u64,
+    /// The term of the last entry. 0 after a truncation, which does not reveal it.
+    last_term: u64,
+}
+
+impl DurableEnd {
+    fn of(recovered: &Recovered) -> Self {
+        let mut found = Self::default();
+        recovered.vote.iter().for_each(|vote| found.set_vote(vote));
+        recovered.last.iter().for_each(|last| found.set_last(last));
+        found
+    }
+
+    fn set_vote(&mut self, vote: &Vote) {
+        self.vote = (vote.leader_id.term, vote.committed);
+    }
+
+    fn set_last(&mut self, last: &LogId) {
+        self.end = last.index + 1;
+        self.last_term = last.leader_id.term;
+    }
+
+    fn apply(&mut self, change: &LogChange) {
+        match change {
+            LogChange::Vote(vote) => self.set_vote(vote),
+            LogChange::Append(entries) => entries.last().iter().for_each(|last| self.set_last(&last.log_id)),
+            LogChange::Truncate { from } if *from < self.end => {
+                self.end = *from;
+                self.last_term = 0;
+            }
+            LogChange::Purge { upto } if upto.index + 1 >= self.end => self.set_last(upto),
+            LogChange::Truncate { .. } | LogChange::Purge { .. } | LogChange::Committed(_) => {}
+        }
+    }
+
+    /// The greatest bound that both states satisfy.
+    fn lower_bound(self, other: Self) -> Self {
+        Self {
+            vote: self.vote.min(other.vote),
+            end: self.end.min(other.end),
+            last_term: self.last_term.min(other.last_term),
+        }
+    }
+
+    /// Returns true if a log in the state `found` has lost nothing.
+    ///
+    /// An earlier release may have continued the log without updating the file, and a new leader may then have truncated it. A
+    /// later vote is the evidence of that.
+    fn is_reached_by(self, found: Self) -> bool {
+        found.vote > self.vote || self.lower_bound(found) == self
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut state = Vec::new();
+        state.put_u64(self.vote.0);
+        state.put_u8(self.vote.1.into());
+        state.put_u64(self.end);
+        state.put_u64(self.last_term);
+        [HEAD.as_slice(), &crc32c::crc32c(&state).to_be_bytes(), &state].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (crc, mut state) = bytes.strip_prefix(HEAD)?.split_first_chunk()?;
+        if u32::from_be_bytes(*crc) != crc32c::crc32c(state) {
+            return None;
+        }
+        let vote = (state.try_get_u64().ok()?, state.try_get_u8().ok()? != 0);
+        Some(Self { vote, end: state.try_get_u64().ok()?, last_term: state.try_get_u64().ok()? })
+    }
+
+    /// `None` if the file does not exist, as in a directory of an earlier release.
+    fn read(fs: &dyn Fs, path: &Path) -> io::Result<Option<Self>> {
+        let error = match read_file(fs, path, BYTES_MAX).map(|bytes| Self::decode(&bytes)) {
+            Ok(Some(bound)) => return Ok(Some(bound)),
+            Ok(None) => io::Error::new(io::ErrorKind::InvalidData, "the file is corrupt or of a later version"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => error,
+        };
+        let hint = "If only this file is affected, remove it, and the controller writes it again";
+        Err(io::Error::new(error.kind(), format!("{}: {error}. {hint}", path.display())))
+    }
+}
+
+/// Fails if the log that was found in `dir` lacks an entry or a vote that it once had. Changes nothing.
+pub(super) fn check(fs: &dyn Fs, dir: &Path, recovered: &Recovered) -> io::Result<()> {
+    let found = DurableEnd::of(recovered);
+    match DurableEnd::read(fs, &dir.join(FILE_NAME))? {
+        Some(bound) if !bound.is_reached_by(found) => {
+            let describe =
+                |state: DurableEnd| format!("log end offset {} and a vote of epoch {}", state.end, state.vote.0);
+            let loss = format!("it had reached {}, and now has {}", describe(bound), describe(found));
+            Err(with_path(dir, &damaged(loss)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The open file.
+#[derive(Clone)]
+pub struct DurableEndFile {
+    file: Arc<dyn File>,
+    path: PathBuf,
+}
+
+impl DurableEndFile {
+    fn write(&self, state: DurableEnd) -> io::Result<()> {
+        self.file.write_all_at(&[IoSlice::new(&state.encode())], 0).map_err(|error| with_path(&self.path, &error))
+    }
+
+    /// Makes the bound exact even if the power fails next.
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_data().map_err(|error| with_path(&self.path, &error))
+    }
+}
+
+/// A store that keeps its `durable-end` file up to date. Its errors name the directory, which those of the system do not.
+pub struct TrackedStore {
+    store: Box<dyn LogStore>,
+    dir: PathBuf,
+    file: DurableEndFile,
+    /// As in the file. Only the writer locks it.
+    state: parking_lot::Mutex<DurableEnd>,
+}
+
+impl TrackedStore {
+    /// `recovered` is what `store` has found in `dir`, and must be durable.
+    ///
+    /// # Errors
+    /// `InvalidData` if the log is shorter than the file says.
+    pub fn new(fs: &dyn Fs, dir: &Path, store: impl LogStore, recovered: &Recovered) -> io::Result<Self> {
+        check(fs, dir, recovered)?;
+        let state = DurableEnd::of(recovered);
+        let path = dir.join(FILE_NAME);
+        if DurableEnd::read(fs, &path)? != Some(state) {
+            write_file_atomically(fs, &path, &state.encode()).map_err(|error| with_path(&path, &error))?;
+        }
+        let file = fs.open(&path, OpenMode::ReadWrite).map_err(|error| with_path(&path, &error))?;
+        let file = DurableEndFile { file, path };
+        Ok(Self { store: Box::new(store), dir: dir.to_owned(), file, state: state.into() })
+    }
+
+    pub fn end_file(&self) -> DurableEndFile {
+        self.file.clone()
+    }
+}
+
+impl LogStore for TrackedStore {
+    fn write(&self, changes: &[LogChange]) -> io::Result<()> {
+        let before = *self.state.lock();
+        let mut after = before;
+        let mut lowest = before;
+        for change in changes {
+            after.apply(change);
+            lowest = lowest.lower_bound(after);
+        }
+
+        // A crash can leave any prefix of the group, so the bound has to fall before a truncation does.
+        if lowest != before {
+            self.file.write(lowest)?;
+            self.file.sync()?;
+        }
+        self.store.write(changes).map_err(|error| with_path(&self.dir, &error))?;
+        *self.state.lock() = after;
+        self.file.write(after)
+    }
+
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        self.store.read(range).map_err(|error| {
+            let hint = "Start the controller again. It checks its log, and prints the remedy if the fault remains";
+            io::Error::new(error.kind(), format!("{}: {error}. {hint}", self.dir.display()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BOUND: DurableEnd = DurableEnd { vote: (5, true), end: 9, last_term: 4 };
+
+    #[test]
+    fn version_1_keeps_its_bytes_and_any_corruption_is_detected() {
+        let state = b"\0\0\0\0\0\0\0\x05\x01\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x04";
+        let golden = [&b"ODRKDEND\0\0\0\x01"[..], &crc32c::crc32c(state).to_be_bytes(), state].concat();
+        assert_eq!(BOUND.encode(), golden);
+        assert_eq!(DurableEnd::decode(&golden), Some(BOUND));
+        for at in 0..golden.len() {
+            let flipped = golden.iter().enumerate().map(|(index, byte)| byte ^ u8::from(index == at));
+            assert_eq!(DurableEnd::decode(&flipped.collect::<Vec<u8>>()), None, "a bit of byte {at}");
+            assert_eq!(DurableEnd::decode(golden.split_at(at).0), None, "{at} bytes");
+        }
+    }
+
+    #[test]
+    fn a_log_may_be_shorter_than_its_bound_only_after_a_later_vote() {
+        for (found, is_complete) in [
+            (BOUND, true),
+            (DurableEnd { end: 10, last_term: 5, ..BOUND }, true),
+            (DurableEnd { vote: (6, false), end: 8, ..BOUND }, true),
+            (DurableEnd { end: 8, ..BOUND }, false),
+            (DurableEnd { end: 10, last_term: 3, ..BOUND }, false),
+            (DurableEnd { vote: (5, false), ..BOUND }, false),
+            (DurableEnd { vote: (4, true), ..BOUND }, false),
+        ] {
+            assert_eq!(BOUND.is_reached_by(found), is_complete, "{found:?}");
+        }
+    }
+}

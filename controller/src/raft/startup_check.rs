@@ -1,0 +1,158 @@
+//! Checks all files of a controller's directory before any of them is changed (rule 11).
+//!
+//! A start and `odradek quorum recover` both reach the log through [`CheckedDirectory`]. A directory that fails the check is refused
+//! with the file and the remedy, and stays as it was, because it may hold the only copy of the metadata.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use odradek_common::fs::{Fs, is_full};
+use odradek_common::meta_properties::{self, MetaProperties};
+use odradek_common::quorum_properties::QuorumProperties;
+use odradek_node::World;
+use openraft::storage::RaftStateMachine;
+
+use super::durable_end::TrackedStore;
+use super::log_store::Recovered;
+use super::sled_store::COMPLETE;
+use super::starts_file::StartsFile;
+use super::state_machine::StateMachine;
+use super::store_choice::{self, LogSummary};
+use super::{LogStoreKind, RaftOptions, snapshot};
+
+/// A directory whose files are intact, and whose log is complete.
+pub(super) struct CheckedDirectory {
+    world: World,
+    options: RaftOptions,
+    properties: QuorumProperties,
+    starts: StartsFile,
+    store: LogStoreKind,
+    log: LogSummary,
+    /// Has loaded the snapshot.
+    machine: StateMachine,
+}
+
+impl CheckedDirectory {
+    pub async fn check(world: &World, options: &RaftOptions) -> anyhow::Result<Self> {
+        let refuse = |error| refusal(&options.dir, &error);
+        let fs = world.fs.clone();
+        let dir = options.dir.clone();
+        let (properties, starts) = world.on_disk(move || read_small_files(&*fs, &dir)).await?;
+
+        let fs = world.fs.clone();
+        let at = options.clone();
+        let (store, log) = world.on_disk(move || store_choice::find(&fs, &at)).await.map_err(refuse)?;
+
+        let snapshots = options.dir.join("snapshots");
+        let mut machine = StateMachine::open(world.clone(), snapshots.clone()).await.map_err(refuse)?;
+        let covered = machine.applied_state().await?.0.map(|last| last.index);
+        if let Some(purged) = log.recovered.purged.filter(|purged| Some(purged.index) > covered) {
+            let cause =
+                format!("{} lacks the snapshot of the entries up to offset {}", snapshots.display(), purged.index);
+            return Err(with_remedy(&options.dir, cause));
+        }
+        Ok(Self { world: world.clone(), options: options.clone(), properties, starts, store, log, machine })
+    }
+
+    /// Refuses a controller that could not serve its cluster from this directory.
+    pub async fn check_identity(&mut self) -> anyhow::Result<()> {
+        // The directory keeps its ID, so that the log can be put back.
+        if self.log.recovered.is_empty() {
+            ensure!(
+                !self.properties.has_log || self.knows_other_controllers(),
+                "the Raft log in {} is gone, and this controller knows no other that has it. Put its directory (raft-log or \
+                 raft-segments) back. If it is lost, run `odradek quorum recover`",
+                self.options.dir.display()
+            );
+            return Ok(());
+        }
+
+        // `meta.properties` has Kafka's format, without a checksum, so its IDs are compared with those in the log.
+        let path = self.options.dir.join(meta_properties::FILE_NAME);
+        let image = self.machine.view().image();
+        let cluster_id = self.log.cluster_id.as_deref().unwrap_or(image.cluster_id());
+        ensure!(
+            cluster_id.is_empty() || cluster_id == &*self.options.cluster_id,
+            "{} has cluster.id={}, but the Raft log belongs to cluster {cluster_id}. If the file is corrupt or was edited, \
+             correct that line",
+            path.display(),
+            self.options.cluster_id
+        );
+
+        // Other voters accept a directory with a new ID as a new disk. The only voter would wait for them for ever.
+        let (_, of_snapshot) = self.machine.applied_state().await?;
+        let membership = self.log.membership.as_ref().unwrap_or(of_snapshot.membership());
+        let id = self.options.node_id;
+        if self.properties.has_log
+            && !self.starts.is_copy
+            && membership.voter_ids().eq([id])
+            && let Some(expected) = membership.get_node(&id).and_then(|member| member.directory)
+        {
+            let fs = self.world.fs.clone();
+            let dir = self.options.dir.clone();
+            let meta = self.world.on_disk(move || MetaProperties::read(&*fs, &dir)).await?;
+            ensure!(
+                meta.and_then(|meta| meta.directory_id) == Some(expected),
+                "{} lacks the ID by which the Raft log knows its only voter. If the file is corrupt or was edited, set \
+                 directory.id={expected} in it",
+                path.display()
+            );
+        }
+        Ok(())
+    }
+
+    fn knows_other_controllers(&self) -> bool {
+        let options = &self.options;
+        options.voters.keys().any(|id| *id != options.node_id)
+            || options.bootstrap_servers.iter().any(|server| ![&options.address, &options.listener].contains(&server))
+            || !self.starts.known.is_empty()
+    }
+
+    /// Removes what a crash has left behind, and opens the log for writing.
+    pub async fn open(self) -> anyhow::Result<(TrackedStore, Recovered, StateMachine)> {
+        let Self { world, options, store, machine, .. } = self;
+        let fs = world.fs.clone();
+        let dir = options.dir.clone();
+        let opening = world.on_disk(move || {
+            snapshot::remove_unfinished(&*fs, &dir.join("snapshots"))?;
+            QuorumProperties::add_checksum(&*fs, &dir)?;
+            store.open(&fs, &store.dir(&dir), options.cache_bytes)
+        });
+        let (store, recovered) =
+            opening.await.with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
+        Ok((store, recovered, machine))
+    }
+}
+
+fn read_small_files(fs: &dyn Fs, dir: &Path) -> anyhow::Result<(QuorumProperties, StartsFile)> {
+    let refuse = |error| refusal(dir, &error);
+    let properties = QuorumProperties::read(fs, dir).map_err(refuse)?;
+    let starts = StartsFile::read(fs, dir).map_err(refuse)?;
+
+    // sled's store erases a database whose creation did not finish. One that has held a log has only lost the file that says so.
+    let sled = LogStoreKind::Sled.dir(dir);
+    let exists = |name| fs.exists(&sled.join(name)).map_err(|error| refuse(super::with_path(&sled, &error)));
+    if properties.has_log && exists("db")? && !exists(COMPLETE)? {
+        bail!(
+            "{} lacks the empty file `{COMPLETE}`. Create that file if the others are intact, or else move the directory away",
+            sled.display()
+        );
+    }
+    Ok((properties, starts))
+}
+
+/// Adds the remedy to an error that names a file of the controller's directory `dir`, unless the file itself is intact.
+pub(super) fn refusal(dir: &Path, error: &io::Error) -> anyhow::Error {
+    let is_access_denied = matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem);
+    if is_access_denied || is_full(error) { anyhow!("{error}") } else { with_remedy(dir, error) }
+}
+
+pub(super) fn with_remedy(dir: &Path, cause: impl std::fmt::Display) -> anyhow::Error {
+    anyhow!(
+        "{cause}. No file was changed. If the fault remains, move {} away and keep it. If the other controllers have a majority, \
+         then run `odradek storage format --no-initial-controllers` and start this controller, which rejoins them. Otherwise run \
+         `odradek quorum recover` on a controller that is intact, or here with `-b BROKER` if there is none",
+        dir.display()
+    )
+}
