@@ -96,13 +96,15 @@ impl DeciderTask {
     /// # Errors
     /// [`FatalError`]: the process has to end.
     pub async fn run(mut self, shutdown: Shutdown) -> Result<(), FatalError> {
-        let mut metrics = self.node.raft.server_metrics();
+        let mut server_state = self.node.server_state.clone();
         let mut progress = self.node.view.subscribe();
         let mut leadership: Option<Leadership> = None;
         let mut last_tick = self.world.instant();
         // The requests that go before the next tick. A series of ticks would otherwise keep heartbeats waiting, and take their
         // brokers for silent.
         let mut requests_first = 0usize;
+        // Raft refuses every proposal while it transfers the leadership. Without a pause, the loop would begin and end for ever.
+        let mut last_begin = None;
         loop {
             let term = self.leading_term();
             if leadership.as_ref().is_some_and(|leadership| Some(leadership.term) != term) {
@@ -111,7 +113,9 @@ impl DeciderTask {
             if let (None, Some(term)) = (&leadership, term)
                 && self.has_applied_all_of(term)
                 && self.has_lease()
+                && last_begin.is_none_or(|(begun, at)| begun != term || self.world.instant() >= at + TICK_INTERVAL)
             {
+                last_begin = Some((term, self.world.instant()));
                 leadership = Some(self.begin(term).await?);
                 if let Some(on_active) = self.on_active.take() {
                     let _ = on_active.send(());
@@ -143,7 +147,7 @@ impl DeciderTask {
                     }
                     return Ok(());
                 }
-                changed = metrics.changed() => {
+                changed = server_state.changed() => {
                     if changed.is_err() {
                         return if shutdown.is_triggered() { Ok(()) } else { Err(self.raft_stopped()) };
                     }

@@ -21,7 +21,7 @@ use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
@@ -35,9 +35,9 @@ use super::RaftOptions;
 use super::convert::{self, Malformed};
 use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
-use super::snapshot::SnapshotFile;
+use super::snapshot::{self, SnapshotFile};
 use super::state_machine::Snapshot;
-use super::types::{NodeId, TypeConfig, Vote};
+use super::types::{AppendResult, NodeId, TypeConfig, Vote};
 use super::witness::QuorumWitness;
 
 /// An append of entries may wait for the follower's disk. A large one gets a further second for each `APPEND_BYTES_PER_SECOND`.
@@ -75,11 +75,13 @@ pub struct Network {
     /// The time for a response to a heartbeat, and the least one for an append.
     request_timeout: Duration,
     clients: Arc<Mutex<ClientTable>>,
+    snapshot_requests: mpsc::Sender<()>,
 }
 
 type ClientTable = HashMap<(NodeId, ConnectionPurpose), (HostPort, Client)>;
 
 impl Network {
+    /// The receiver gets a request for a new snapshot whenever the current one turns out to be corrupt.
     pub fn new(
         world: &World,
         options: &RaftOptions,
@@ -87,9 +89,10 @@ impl Network {
         roster: Arc<QuorumRoster>,
         witness: Arc<QuorumWitness>,
         campaigns: Arc<Mutex<CampaignTimer>>,
-    ) -> Self {
+    ) -> (Self, mpsc::Receiver<()>) {
         let lease = leader_lease(Duration::from_millis(options.leader_timeout_ms));
-        Self {
+        let (snapshot_requests, requested) = mpsc::channel(1);
+        let network = Self {
             world: world.clone(),
             cluster_id: options.cluster_id.clone(),
             seat,
@@ -98,7 +101,21 @@ impl Network {
             campaigns,
             request_timeout: Duration::from_millis(options.request_timeout_ms).max(lease),
             clients: Arc::default(),
-        }
+            snapshot_requests,
+        };
+        (network, requested)
+    }
+
+    /// Has a snapshot replaced from the metadata in memory if its file is corrupt or unreadable. No follower could catch up otherwise.
+    async fn replace_if_corrupt(&self, file: SnapshotFile) {
+        let Err(error) = self.world.on_disk(move || snapshot::read(&file).map(drop)).await else { return };
+        tracing::warn!(
+            event = "raft.snapshot_corrupt",
+            recurring = "",
+            remedy = "check the disk of this controller",
+            "{error}; the controller writes a new one"
+        );
+        let _ = self.snapshot_requests.try_send(());
     }
 
     fn connection(&self, target: NodeId, member: &QuorumMember, purpose: ConnectionPurpose) -> PeerConnection {
@@ -136,11 +153,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The calls of one purpose to one peer. openraft keeps it while the peer's address or directory changes.
+/// The calls of one purpose to one peer. openraft replaces it when the membership changes the peer's address or directory.
 pub struct PeerConnection {
     network: Network,
     target: NodeId,
-    /// The peer as it was last seen in the membership.
     member: QuorumMember,
     purpose: ConnectionPurpose,
     heartbeats: HeartbeatPipeline,
@@ -154,12 +170,9 @@ struct CallTarget {
 }
 
 impl PeerConnection {
-    async fn next_target(&mut self) -> Result<CallTarget, Unreachable<TypeConfig>> {
+    async fn next_target(&self) -> Result<CallTarget, Unreachable<TypeConfig>> {
         let Network { world, roster, witness, .. } = &self.network;
         witness.greeted().await;
-        if let Some(member) = roster.member(self.target) {
-            self.member = member;
-        }
         let address = roster.next_address(self.target, &self.member, world.instant());
         let client = self.network.client(self.target, self.purpose, &address);
         let receiver = witness.receiver(self.target, self.member.directory).map_err(Unreachable::from_string)?;
@@ -201,7 +214,7 @@ impl PeerConnection {
             cluster_id: self.network.cluster_id.to_string(),
             vote: Some(convert::vote_to_proto(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(convert::log_id_to_proto),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
             receiver,
         }
     }
@@ -247,21 +260,23 @@ fn vote_response(response: &proto::VoteResponse) -> Result<VoteResponse<TypeConf
     Ok(VoteResponse::new(vote, last, response.granted))
 }
 
-fn append_response(
+/// Converts the response to a request whose entries follow `previous` and end with `last`. Without entries, the two are equal.
+fn append_result(
     response: proto::AppendEntriesResponse,
-    has_previous: bool,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<proto::LogId>,
+    last: Option<proto::LogId>,
+) -> Result<AppendResult, Malformed> {
     use proto::append_entries_response::Outcome;
-    match response.outcome.ok_or(Malformed::Missing("outcome"))? {
-        Outcome::Success(_) => Ok(AppendEntriesResponse::Success),
-        Outcome::PartialSuccess(last) => {
-            Ok(AppendEntriesResponse::PartialSuccess(Some(convert::log_id_from_proto(&last))))
+    Ok(match response.outcome.ok_or(Malformed::Missing("outcome"))? {
+        Outcome::Success(_) => Ok(last.as_ref().map(convert::log_id_from_proto)),
+        Outcome::PartialSuccess(accepted) => Ok(Some(convert::log_id_from_proto(&accepted))),
+        Outcome::Conflict(_) => {
+            // The start of the log cannot conflict.
+            let previous = previous.ok_or(Malformed::Invalid("outcome.conflict"))?;
+            Err(AppendError::Conflict { log_id: convert::log_id_from_proto(&previous), hint: None })
         }
-        // The start of the log cannot conflict. openraft would panic on such a response.
-        Outcome::Conflict(_) if !has_previous => Err(Malformed::Invalid("outcome.conflict")),
-        Outcome::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
-        Outcome::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(convert::vote_from_proto(Some(&vote))?)),
-    }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(convert::vote_from_proto(Some(&vote))?)),
+    })
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerConnection {
@@ -271,8 +286,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let has_previous = rpc.prev_log_id.is_some();
+    ) -> Result<AppendResult, RPCError<TypeConfig>> {
         let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let request = proto::AppendEntriesRequest {
             cluster_id: self.network.cluster_id.to_string(),
@@ -285,11 +299,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         if self.purpose == ConnectionPurpose::Heartbeat {
             return self.heartbeat(client, address, request, option.soft_ttl()).await;
         }
+        let previous = request.previous;
+        let last = request.entries.last().map_or(previous, |entry| entry.log_id);
         let transfer = Duration::from_secs((request.encoded_len() / APPEND_BYTES_PER_SECOND) as u64);
         let limit = APPEND_TIMEOUT.max(self.network.request_timeout) + transfer;
         let response = self.call(&address, limit, client.append_entries(request)).await?;
         self.check_responder(response.responder.as_ref())?;
-        append_response(response, has_previous).map_err(malformed)
+        append_result(response, previous, last).map_err(malformed)
     }
 
     async fn vote(
@@ -343,10 +359,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                 Err(status) if status.code() == Code::Unimplemented => 0,
                 response => response?.into_inner().position,
             };
-            let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot, chunks);
+            let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot.clone(), chunks);
             let receive = client.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(queue));
             // A file that cannot be read closes the stream early, which the receiver refuses.
             let (response, sent) = futures::future::join(receive, send).await;
+            if sent.is_err() || response.as_ref().is_err_and(|status| status.code() == Code::InvalidArgument) {
+                self.network.replace_if_corrupt(snapshot.snapshot).await;
+            }
             if let Err(error) = sent {
                 return Err(Status::aborted(format!("the snapshot could not be read: {error}")));
             }
