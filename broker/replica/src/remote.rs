@@ -1,6 +1,6 @@
 //! Tiered storage on a broker (KIP-405). `docs/decisions/0033-tiered-storage.md` has the design.
 //!
-//! - `bucket` is the store with timeouts, counters and alarms, and `claim` ties it to this cluster.
+//! - `bucket` is the store with timeouts, counters and alarms, and `claim` ties it to this cluster. `proposals` deletes the claims that lost.
 //! - `cache` shares downloads and keeps their results; `reader` finds records and timestamps through it.
 //! - `commits` sends heads to the controller.
 //! - `leader` expires the segments of one partition and has `upload` write new ones; `compacted` keeps the backup of a compacted one.
@@ -22,6 +22,7 @@ mod compacted;
 mod eviction;
 mod garbage;
 mod leader;
+mod proposals;
 mod reader;
 mod repair;
 mod restarts;

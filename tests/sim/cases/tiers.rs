@@ -53,6 +53,11 @@ fn the_store_of_another_cluster_is_left_alone() {
 }
 
 #[test]
+fn a_claim_that_has_lost_is_deleted_even_after_a_crash() {
+    play("abandoned-claim");
+}
+
+#[test]
 fn a_restore_from_the_store_equals_its_preview() {
     play("bucket-restore");
 }

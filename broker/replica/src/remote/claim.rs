@@ -26,6 +26,7 @@ use odradek_remote::{
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::bucket::{Bucket, StoreAccess};
+use super::proposals::ClaimProposals;
 use super::{RemoteError, RemoteTier};
 use crate::controller::{ControllerChannel, RemoteCommit};
 
@@ -130,25 +131,25 @@ impl RemoteTier {
     pub(super) async fn keep_claim(self: Arc<Self>, controller: Arc<dyn ControllerChannel>) {
         let world = &self.context.world;
         let claim = &self.bucket.claim;
-        claim.wanted.notified().await;
+        let mut proposals = ClaimProposals::load(&self.context).await;
+        if proposals.is_empty() {
+            claim.wanted.notified().await;
+        }
         // The same for all attempts, so that failed ones leave one object at most.
         let proposed = world.random_uuid();
-        let mut is_proposed = false;
         let mut backoff = Backoff::PEER;
         loop {
             let result = match self.context.registry.image().remote_incarnation() {
                 Some(incarnation) => self.confirm(incarnation).await.map(|()| Some(incarnation)),
-                None => self.propose(proposed, &mut is_proposed, &*controller).await.map(|()| None),
+                None => self.propose(proposed, &mut proposals, &*controller).await.map(|()| None),
             };
             match result {
                 Ok(Some(incarnation)) => {
                     log::ended("remote.wrong_store", "", "the store is that of this cluster");
                     log::ended("remote.newer_backup", "", "the store has no backup that is newer than the metadata");
                     claim.confirmed.send_if_modified(|known| known.replace(incarnation).is_none());
-                    if is_proposed && incarnation != proposed {
-                        let request = self.bucket.store.delete(vec![owner_key(proposed)]);
-                        is_proposed = self.bucket.ask(StoreAccess::Delete, request).await.is_err();
-                    }
+                    // After an error, the next renewal tries again.
+                    let _ = proposals.withdraw(&self.bucket, incarnation).await;
                     backoff.reset();
                 }
                 Ok(None) | Err(ClaimError::Store(_)) => {}
@@ -200,7 +201,7 @@ impl RemoteTier {
     async fn propose(
         &self,
         incarnation: Uuid,
-        is_proposed: &mut bool,
+        proposals: &mut ClaimProposals<'_>,
         controller: &dyn ControllerChannel,
     ) -> Result<(), ClaimError> {
         let own = owner_text(self.context.dirs.cluster_id());
@@ -214,7 +215,7 @@ impl RemoteTier {
                 }
             }
         }
-        *is_proposed = true;
+        proposals.note(incarnation).await;
         self.bucket.put(&owner_key(incarnation), own.into_bytes()).await?;
         // The metadata shows which claim has won.
         let _ = controller.commit_remote(RemoteCommit { claim: Some(incarnation), ..RemoteCommit::default() }).await;

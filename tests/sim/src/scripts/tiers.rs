@@ -62,6 +62,11 @@ pub(super) const SCRIPTS: &[Script] = &[
     ),
     script("lost-object", "a person deletes one object and damages another, and puts both back", lost_object),
     script("foreign-bucket", "the store has the claim of another cluster, and later lacks this one's", foreign_bucket),
+    script(
+        "abandoned-claim",
+        "a broker is killed after it has written a claim that loses to another one",
+        abandoned_claim,
+    ),
 ];
 
 const fn settings_with(line: &'static str) -> [&'static str; SETTINGS.len() + 1] {
@@ -619,5 +624,29 @@ fn foreign_bucket(cluster: &mut Cluster<'_>) {
     assert!(offset(cluster, EARLIEST_LOCAL) <= uploaded, "rule 1: records left the disk before their upload");
     own.into_iter().for_each(|(body, key)| cluster.store.set_object(&key, body));
     log.write_remote(cluster, RECORDS);
+    log.finish(cluster, 0);
+}
+
+/// Broker 1 writes its claim, but does not reach the controller, and is killed before it learns which claim has won. It deletes its own
+/// after the restart.
+fn abandoned_claim(cluster: &mut Cluster<'_>) {
+    let claims = |cluster: &Cluster<'_>| cluster.store.keys().iter().filter(|key| key.starts_with(OWNERS)).count();
+    cluster.store.hold(&[""]);
+    let (mut log, watcher) = TieredLog::create(cluster);
+    log.write(cluster, RECORDS);
+    cluster.run_until_so("1 writes its claim", |cluster| cluster.store.has_held());
+    cluster.block_sending(&broker(1), CONTROLLER);
+    cluster.block_sending(CONTROLLER, &broker(1));
+    cluster.store.hold(&[]);
+    cluster.run_for(Duration::from_millis(200));
+    cluster.kill(&broker(1), Crash::Process);
+
+    watcher.until_led_by(cluster, 2);
+    log.write_remote(cluster, RECORDS);
+    assert_eq!(claims(cluster), 2, "the claims while 1 is down");
+    cluster.unblock_sending(&broker(1), CONTROLLER);
+    cluster.unblock_sending(CONTROLLER, &broker(1));
+    cluster.restart(&broker(1));
+    watcher.until_in_sync(cluster, 3);
     log.finish(cluster, 0);
 }
