@@ -40,6 +40,7 @@ pub use odradek::admin::v2 as admin;
 pub use odradek::broker::v1 as broker;
 pub use odradek::metadata::v1 as metadata;
 pub use odradek::raft::v1 as raft;
+pub use prost::Message;
 
 /// The encoded `FileDescriptorSet` of all contracts, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

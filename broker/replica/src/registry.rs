@@ -15,7 +15,7 @@ use odradek_broker_core::missed_records::RefusedReads;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
 use odradek_common::unread::HarmlessDeletions;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
 use parking_lot::Mutex;
@@ -47,7 +47,16 @@ pub(super) struct PartitionRegistry {
     /// Few partitions have any, so they take no room in each.
     pub refused_reads: Mutex<BTreeMap<TopicIdPartition, RefusedReads>>,
     pub harmless_deletions: Mutex<BTreeMap<TopicIdPartition, HarmlessDeletions>>,
+    /// The last DeleteRecords that this broker has applied as the leader of a partition. The next leader may lack it.
+    pub applied_deletions: Mutex<BTreeMap<TopicIdPartition, AppliedDeletion>>,
     clock: Mutex<DeletionClock>,
+}
+
+/// The leader of `leader_epoch` has deleted the records before `offset`, on a client's request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct AppliedDeletion {
+    pub offset: Offset,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// The result of [`PartitionRegistry::all`], kept until a partition is added or removed.
@@ -74,6 +83,7 @@ impl PartitionRegistry {
             losses: Arc::default(),
             refused_reads: Mutex::default(),
             harmless_deletions: Mutex::default(),
+            applied_deletions: Mutex::default(),
         }
     }
 
@@ -162,6 +172,7 @@ impl PartitionRegistry {
         self.forget_list();
         self.refused_reads.lock().remove(&id);
         self.harmless_deletions.lock().remove(&id);
+        self.applied_deletions.lock().remove(&id);
         Some(taken)
     }
 

@@ -1,4 +1,6 @@
 //! DeleteRecords (KIP-107): moves the beginning of logs, and answers when every living replica has followed.
+//!
+//! With an own tagged field, a former leader passes on a deletion that the present leader has missed.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -6,16 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::Topic;
+use odradek_proto::broker::InterruptedDeletion;
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
-use odradek_wire::{ApiKey, Str};
+use odradek_wire::{ApiKey, Str, own};
+use prost::Message as _;
 
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, Resource};
+use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// Keeps each partition once, with the last offset that the request has for it, and no topic without partitions, as Kafka does by
 /// putting the request into a map.
@@ -42,6 +46,19 @@ impl Api {
         client_request: ClientRequest<DeleteRecordsRequest>,
     ) -> HandlerOutcome<DeleteRecordsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
+        if let [topic] = &*request.topics
+            && let [partition] = &*topic.partitions
+            && let Some(field) = own::field(&partition.unknown_tagged_fields, own::INTERRUPTED_DELETION)
+        {
+            let partition_index = partition.partition_index;
+            let error_code = self.complete_deletion(&context, partition_index, field).err().map_or(0, ErrorCode::code);
+            let result =
+                DeleteRecordsPartitionResult { partition_index, low_watermark: -1, error_code, ..Default::default() };
+            let result =
+                DeleteRecordsTopicResult { name: topic.name.clone(), partitions: vec![result], ..Default::default() };
+            return HandlerOutcome::Done(DeleteRecordsResponse { topics: vec![result], ..Default::default() });
+        }
+
         let image = self.cache.image();
         // One result for each partition. Those of deletions are filled in when they are done.
         let mut response = DeleteRecordsResponse::default();
@@ -87,6 +104,16 @@ impl Api {
             }
             response
         })
+    }
+
+    fn complete_deletion(&self, context: &RequestContext, partition: i32, field: &[u8]) -> Result<(), ErrorCode> {
+        if !self.authorize(context, ApiKey::DeleteRecords, Operation::ClusterAction, Resource::Cluster) {
+            return Err(ErrorCode::ClusterAuthorizationFailed);
+        }
+        let deletion = InterruptedDeletion::decode(field).map_err(|_| ErrorCode::InvalidRequest)?;
+        let topic_id = Uuid(deletion.topic_id.try_into().map_err(|_| ErrorCode::InvalidRequest)?);
+        let id = TopicIdPartition { topic_id, partition: PartitionIndex(partition) };
+        self.replicas.complete_deletion(id, Offset(deletion.offset), LeaderEpoch(deletion.leader_epoch))
     }
 }
 

@@ -29,6 +29,11 @@ fn a_removed_oldest_segment_deletes_nothing_at_the_other_replicas() {
 }
 
 #[test]
+fn a_deletion_that_an_election_interrupts_reaches_all_replicas() {
+    play("interrupted-deletion");
+}
+
+#[test]
 fn a_returning_replica_keeps_the_last_copy_of_lost_records() {
     play("lost-records-erased");
 }

@@ -22,6 +22,7 @@
 //! The leader of a mirrored partition fetches from another cluster with the same task ([`sources`], [`mirroring`]).
 
 mod applying;
+mod deletions;
 mod forks;
 mod mirroring;
 mod requests;

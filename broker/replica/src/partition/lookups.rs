@@ -162,17 +162,18 @@ impl Partition {
 
     /// DeleteRecords: moves the log start to `offset` (-1: to the high watermark). `waiter` is settled when all living
     /// replicas have followed; if that takes longer, its id is returned. The start of a tiered partition is in its head, and
-    /// `commit_start` has it committed there. `note_request` gets the offsets that go, before a reader can see the effect.
+    /// `commit_start` has it committed there. `note_request` gets the offsets that go and the leader epoch, before a reader can see
+    /// the effect.
     pub fn delete_records(
         &self,
         offset: Offset,
         waiter: DeleteWaiter,
         commit_start: impl FnOnce(Offset),
-        note_request: impl FnOnce(Range<Offset>),
+        note_request: impl FnOnce(Range<Offset>, LeaderEpoch),
         context: PartitionContext<'_>,
     ) -> Result<Option<WaiterId>, PartitionError> {
         let mut guard = self.inner.lock();
-        guard.leader(LeaderEpoch::NONE)?;
+        let leader_epoch = guard.leader(LeaderEpoch::NONE)?.0.leader_epoch();
         guard.check_writable()?;
         let is_tiered = guard.starts_by_head();
         let start = guard.log.as_ref().map_or(Offset::ZERO, |log| guard.log_start(log));
@@ -189,7 +190,7 @@ impl Partition {
             return Err(PartitionError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is negative")));
         }
         if start < offset && offset <= log.high_watermark() {
-            note_request(start..offset);
+            note_request(start..offset, leader_epoch);
         }
         if is_tiered && offset <= log.high_watermark() {
             commit_start(offset);

@@ -3,6 +3,9 @@
 //! A deletion waits, in its partition, for the least log start of the leader and of every living follower (the low
 //! watermark). It moves with the followers' fetches, which say where their logs begin, and with brokers that go. The leader
 //! answers only after it has stored its own start, and each follower stores its start a moment after it has followed.
+//!
+//! A leader may be replaced before its successor has followed. It then passes the deletion on (`following::fetcher::deletions`), so
+//! that the replicas do not start at different offsets for good.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,12 +14,13 @@ use std::time::Duration;
 
 use odradek_broker_core::purgatory::WaiterId;
 use odradek_broker_storage::LogDir;
-use odradek_common::{ErrorCode, Offset, TopicIdPartition, Uuid};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use odradek_node::world::DiskWork;
 
 use crate::ReplicaManager;
 use crate::partition::Partition;
 use crate::partition::waiting::{DeleteWaiter, Join};
+use crate::registry::AppliedDeletion;
 use crate::requests::{DeletedRecords, Outcome};
 
 /// Kafka answers a request without a timeout at once if no follower has to be waited for. The disk gets this long anyway.
@@ -38,7 +42,8 @@ impl Drop for DeleteGuard {
 
 impl ReplicaManager {
     /// A request excuses only the offsets that it deletes. Retention may have taken unread records before them.
-    fn note_requested_deletion(&self, id: TopicIdPartition, offsets: Range<Offset>) {
+    fn note_requested_deletion(&self, id: TopicIdPartition, offsets: Range<Offset>, leader_epoch: LeaderEpoch) {
+        self.registry.applied_deletions.lock().insert(id, AppliedDeletion { offset: offsets.end, leader_epoch });
         let (start, end) = (offsets.start.0, offsets.end.0);
         let mut known = self.registry.harmless_deletions.lock();
         let known = known.entry(id).or_default();
@@ -47,6 +52,24 @@ impl ReplicaManager {
         } else {
             known.note_empty(start..end);
         }
+    }
+
+    /// Repeats a deletion that the leader of `leader_epoch` has applied, without waiting for the followers.
+    ///
+    /// Records of later epochs stay. After an unclean election they can have the same offsets, and nobody has asked to delete them.
+    pub fn complete_deletion(
+        &self,
+        id: TopicIdPartition,
+        offset: Offset,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<(), ErrorCode> {
+        let partition = self.registry.required(id).map_err(|error| error.code)?;
+        let epoch_end =
+            partition.offset_for_leader_epoch(LeaderEpoch::NONE, leader_epoch).map_err(|error| error.code)?;
+        // An unknown end is -1, which would stand for the high watermark.
+        let offset = offset.min(epoch_end.end).max(Offset::ZERO);
+        drop(self.delete_records(vec![(id, offset)], Duration::ZERO));
+        Ok(())
     }
 
     /// Moves the log start of each partition to its offset (-1: the high watermark). Answers when all living replicas
@@ -71,7 +94,7 @@ impl ReplicaManager {
                 Ok(partition) => {
                     let commit_start =
                         |start| self.remote.iter().for_each(|remote| remote.delete_records(partition.clone(), start));
-                    let note_request = |offsets| self.note_requested_deletion(id, offsets);
+                    let note_request = |offsets, epoch| self.note_requested_deletion(id, offsets, epoch);
                     let context = self.registry.context(&image);
                     let deleted = partition.delete_records(offset, waiter, commit_start, note_request, context);
                     if let (Ok(_), Some(dir)) = (&deleted, partition.saved_dir()) {

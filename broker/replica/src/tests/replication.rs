@@ -137,6 +137,24 @@ async fn the_isr_shrinks_and_grows_with_its_followers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_that_is_passed_on_spares_the_records_of_later_epochs() {
+    let mut cluster = Cluster::start(1, FAST).await;
+    let at = tp(cluster.create_topic("orders", &[&[1]], &[]), 0);
+    cluster.until_leads(1, at).await;
+    cluster.produced(1, at, batch(&["a", "b", "c"]), -1).await;
+    cluster.elect(at, 1, &[1]);
+    let leader = cluster.manager(1);
+    let described = || leader.describe_partition(at).expect("the log is open");
+    cluster.until("a new epoch has begun", || described().leader_epoch.0 == 1).await;
+    cluster.produced(1, at, batch(&["d", "e", "f"]), -1).await;
+
+    for (offset, epoch, start) in [(5, 9, 0), (5, -1, 0), (2, 0, 2), (5, 0, 3), (1, 0, 3), (5, 1, 5)] {
+        assert_eq!(leader.complete_deletion(at, Offset(offset), epoch.into()), Ok(()));
+        assert_eq!(described().log_start, Offset(start), "before {offset} in epoch {epoch}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_records_were_deleted_starts_at_the_leaders_start() {
     let (mut cluster, tp) = three(FAST, "1").await;
     cluster.produced(1, tp, batch(&["a"]), -1).await;

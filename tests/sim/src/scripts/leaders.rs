@@ -4,20 +4,30 @@ use std::time::Duration;
 
 use odradek_test_disks::Crash;
 
-use super::plain::{check_kept, create_assigned, elect, send};
+use super::plain::{check_kept, create_assigned, elect, insist, send};
 use super::{PartitionWatcher, Script, ask, broker, replicas_agree};
 use crate::client::{BatchOptions, Client, RecordToSend};
 use crate::cluster::Cluster;
 
-pub(super) const SCRIPTS: &[Script] = &[Script {
-    name: "missed-leader",
-    about: "a leader sleeps while another one leads, and leads again when it wakes",
-    controllers: 3,
-    brokers: 3,
-    // Broker 3 must stay in the ISR while it is paused.
-    settings: &["odradek.fence.witnessed.ms=3000"],
-    play: missed_leader,
-}];
+pub(super) const SCRIPTS: &[Script] = &[
+    Script {
+        name: "missed-leader",
+        about: "a leader sleeps while another one leads, and leads again when it wakes",
+        controllers: 3,
+        brokers: 3,
+        // Broker 3 must stay in the ISR while it is paused.
+        settings: &["odradek.fence.witnessed.ms=3000"],
+        play: missed_leader,
+    },
+    Script {
+        name: "interrupted-deletion",
+        about: "a leader is replaced after a DeleteRecords that no follower has seen",
+        controllers: 1,
+        brokers: 3,
+        settings: &[],
+        play: interrupted_deletion,
+    },
+];
 
 /// Broker 1 leads and is paused when 3 has its latest records and 2 lacks them. Meanwhile 2 leads, 3 truncates these
 /// records, and 1 is elected again. When 1 resumes, it receives both changes at once. The offset that 3 had reached in the
@@ -71,6 +81,41 @@ fn missed_leader(cluster: &mut Cluster<'_>) {
     check_kept(cluster, TOPIC, &acknowledged);
     replicas_agree(cluster, TOPIC, 0);
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Broker 1 deletes records, and 2 is elected before it has fetched the new start. All replicas end up with that start. (Rule 2.)
+fn interrupted_deletion(cluster: &mut Cluster<'_>) {
+    const TOPIC: &str = "story";
+    const START: i64 = 7;
+    create_assigned(cluster, TOPIC, &[1, 2, 3], &[]);
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    watcher.until_in_sync(cluster, 3);
+    elect(cluster, TOPIC, false);
+    watcher.until_led_by(cluster, 1);
+    send(cluster, TOPIC, -1, 10);
+
+    [2, 3].into_iter().for_each(|id| cluster.block_sending(&broker(1), &broker(id)));
+    let deleted = ask(cluster, "the deletion is answered", |world| async {
+        let mut client = Client::new(world, vec![(broker(1), 9092)]);
+        client.refresh(TOPIC).await?;
+        client.delete_records(TOPIC, 0, START).await
+    });
+    assert!(deleted.is_err(), "the followers have not confirmed the deletion: {deleted:?}");
+    prefer(cluster, TOPIC, &[2, 1, 3]);
+    watcher.until_led_by(cluster, 2);
+    assert_eq!(log_starts(cluster, TOPIC), [START, 0, 0], "the starts after the election");
+
+    [2, 3].into_iter().for_each(|id| cluster.unblock_sending(&broker(1), &broker(id)));
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(log_starts(cluster, TOPIC), [START; 3], "rule 2: the starts of the replicas");
+    cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+fn log_starts(cluster: &mut Cluster<'_>, topic: &'static str) -> [i64; 3] {
+    [1, 2, 3].map(|id| {
+        let read = async move |client: &mut Client| client.read_replica(id, (topic, 0), false).await;
+        insist(cluster, "a replica is read", topic, read).log_start
+    })
 }
 
 /// Changes the order of the replicas, and elects the first one. The requests go to broker 2, because the others may be

@@ -21,6 +21,7 @@ use crate::following::truncation::cut_logs;
 use crate::partition::{
     Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects, RefusedFetch,
 };
+use crate::registry::AppliedDeletion;
 use crate::requests::timestamp;
 use crate::throttle::ReplicationSide;
 
@@ -33,6 +34,8 @@ enum FollowUp {
     Tiered(Arc<Partition>, Following, FetchedFrom),
     /// Cut the log.
     Diverging(Arc<Partition>, Following, Cut),
+    /// Pass on a deletion that the leader has missed.
+    MissedDeletion(Arc<Partition>, AppliedDeletion),
     /// Apply the metadata, as the role has changed.
     Superseded(Arc<Partition>, Following),
 }
@@ -65,6 +68,7 @@ impl FetcherTask {
         let mut out_of_range = Vec::new();
         let mut tiered = Vec::new();
         let mut cuts = Vec::new();
+        let mut deletions = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let id = TopicIdPartition { topic_id: topic.topic_id, partition: PartitionIndex(data.partition_index) };
@@ -80,6 +84,7 @@ impl FetcherTask {
                     FollowUp::OutOfRange(partition, following) => out_of_range.push((partition, following)),
                     FollowUp::Tiered(partition, following, from) => tiered.push((partition, following, from)),
                     FollowUp::Diverging(partition, following, cut) => cuts.push((partition, following, cut)),
+                    FollowUp::MissedDeletion(partition, deletion) => deletions.push((partition, deletion)),
                     FollowUp::Superseded(partition, following) => self.supersede(&partition, following),
                 }
             }
@@ -98,6 +103,9 @@ impl FetcherTask {
             }
         }
         self.apply_cuts(cuts).await;
+        for (partition, deletion) in deletions {
+            self.pass_on(&partition, deletion).await;
+        }
         bytes
     }
 
@@ -212,6 +220,13 @@ impl FetcherTask {
         let follow_up = self.continue_after(&partition, following, result);
         if let Some((bytes, lags)) = appended {
             self.hold_back(&partition, bytes, lags);
+        }
+        if matches!(follow_up, FollowUp::Done)
+            && error == ErrorCode::None
+            && data.log_start_offset < log_start.0
+            && let Some(deletion) = self.missed_deletion(&partition, data)
+        {
+            return FollowUp::MissedDeletion(partition, deletion);
         }
         follow_up
     }
@@ -354,7 +369,7 @@ impl FetcherTask {
         }
     }
 
-    fn on_lookup_failed(&mut self, partition: &Partition, error: &io::Error) {
+    pub(super) fn on_lookup_failed(&mut self, partition: &Partition, error: &io::Error) {
         tracing::info!(
             event = "follower.lookup_failed", partition = %partition.name, %error,
             "cannot look up the leader's offsets"

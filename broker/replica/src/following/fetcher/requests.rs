@@ -8,7 +8,10 @@ use std::time::Duration;
 use odradek_broker_core::fetch_session::ClientRequest;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition, Uuid};
 use odradek_node::Connection;
+use odradek_proto::Message as _;
+use odradek_proto::broker::InterruptedDeletion;
 use odradek_records::BatchHeader;
+use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use odradek_wire::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsResponse};
@@ -18,6 +21,7 @@ use super::{FetcherContext, FetcherId};
 use crate::following::followed::FetchTarget;
 use crate::following::source::trouble::SourceTrouble;
 use crate::partition::{FetchPosition, Partition, RestartPoint};
+use crate::registry::AppliedDeletion;
 use crate::requests::timestamp;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
@@ -25,6 +29,8 @@ use crate::requests::timestamp;
 pub(super) const FETCH_VERSION: i16 = 18;
 /// The first version with the first local offset. Every release serves it.
 const LIST_OFFSETS_VERSION: i16 = 8;
+/// The first version with tagged fields. Every release serves it.
+const DELETE_RECORDS_VERSION: i16 = 2;
 
 /// The time limit for connecting, and for requests that the leader answers at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -228,6 +234,32 @@ async fn ask_offset(
         Some(listed) => Err(ErrorCode::from_code(listed.error_code)),
         None => Err(ErrorCode::UnknownServerError),
     })
+}
+
+/// Asks the leader to repeat a deletion. Releases up to 0.5.0 ignore the tagged field, and the offset 0 deletes nothing there.
+pub(super) async fn pass_on_deletion(
+    context: &FetcherContext,
+    connection: &mut Connection,
+    partition: &Partition,
+    deletion: AppliedDeletion,
+) -> io::Result<ErrorCode> {
+    let message = InterruptedDeletion {
+        topic_id: partition.id.topic_id.0.to_vec(),
+        offset: deletion.offset.0,
+        leader_epoch: deletion.leader_epoch.0,
+    };
+    let field = RawTaggedField { tag: own::INTERRUPTED_DELETION, data: message.encode_to_vec().into() };
+    let partitions = vec![DeleteRecordsPartition {
+        partition_index: partition.id.partition.0,
+        offset: 0,
+        unknown_tagged_fields: [field].into_iter().collect(),
+    }];
+    let topic = DeleteRecordsTopic { name: Str::from(partition.name.topic.as_str()), partitions, ..Default::default() };
+    let request = DeleteRecordsRequest { topics: vec![topic], ..Default::default() };
+
+    let response = context.world.timeout(REQUEST_TIMEOUT, connection.call(DELETE_RECORDS_VERSION, &request)).await??;
+    let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+    Ok(result.map_or(ErrorCode::UnknownServerError, |result| ErrorCode::from_code(result.error_code)))
 }
 
 /// Measures the round trip by a request that needs no work.
