@@ -1,10 +1,11 @@
 //! `odradek broker log-dirs`.
 
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_operations::cluster::unserved::UnservedSurvey;
 use odradek_operations::cluster::usage;
 use odradek_operations::insight::{integrity, span};
 use odradek_proto::admin::{LogDir, LogDirIntegrity};
-use odradek_terminal::output::{self, OutputFormat, Table};
+use odradek_terminal::output::{self, OutputFormat, Page, Table};
 use serde::Serialize;
 
 use super::Context;
@@ -25,6 +26,8 @@ struct DirectoryEntry {
     kept_bytes: Option<u64>,
     /// The size of the logs that were set aside. Absent if unknown.
     stray_bytes: Option<u64>,
+    /// The size of the former segment files that repairs keep. Absent if unknown.
+    replaced_bytes: Option<u64>,
     /// The size of the file system. Absent if unknown.
     total_bytes: Option<u64>,
     usable_bytes: Option<u64>,
@@ -82,7 +85,7 @@ struct ReplicaEntry {
 }
 
 impl DirectoryEntry {
-    fn new(dir: LogDir) -> Self {
+    fn new(dir: LogDir, unserved: &UnservedSurvey) -> Self {
         let size = |bytes: i64| bytes.max(0).unsigned_abs();
         let replicas = dir.replicas.into_iter().map(|one| ReplicaEntry {
             topic: one.topic,
@@ -92,6 +95,7 @@ impl DirectoryEntry {
             future: one.future,
         });
         let replicas: Vec<ReplicaEntry> = replicas.collect();
+        let replaced_bytes = unserved.replaced.get(&(dir.broker_id, dir.path.clone())).copied();
         Self {
             broker_id: dir.broker_id,
             directory: dir.path,
@@ -99,6 +103,7 @@ impl DirectoryEntry {
             bytes: replicas.iter().map(|replica| replica.bytes).sum(),
             kept_bytes: dir.kept_bytes.map(size),
             stray_bytes: dir.stray_bytes.map(size),
+            replaced_bytes,
             total_bytes: dir.total_bytes.map(size),
             usable_bytes: dir.usable_bytes.map(size),
             integrity: dir.integrity.as_ref().map(IntegrityEntry::new),
@@ -118,7 +123,10 @@ pub async fn execute(context: &Context, ids: &[i32], topics: &[String]) -> Resul
     if let Some(gap) = gaps.pop() {
         return Err(gap);
     }
-    let mut directories: Vec<_> = dirs.into_iter().map(DirectoryEntry::new).collect();
+    // Brokers count the replaced segments only in this request, because that lists the directory of every replica.
+    let unserved =
+        UnservedSurvey::read_from(&brokers, context.options.timeout, dirs.iter().map(|dir| dir.broker_id)).await?;
+    let mut directories: Vec<_> = dirs.into_iter().map(|dir| DirectoryEntry::new(dir, &unserved)).collect();
     if !topics.is_empty() {
         directories.iter_mut().for_each(|one| one.replicas.retain(|replica| topics.contains(&replica.topic)));
         let is_there =
@@ -132,9 +140,17 @@ pub async fn execute(context: &Context, ids: &[i32], topics: &[String]) -> Resul
     }
     let listing = DirectoriesReport { directories };
     output::print(context.output, &listing, |listing| match topics {
-        [] => text_of_directories(listing, context.output),
-        _ => text_of_replicas(listing, context.output),
+        [] => Page::from(text_of_directories(listing, context.output))
+            .lines(listing.directories.iter().filter_map(|one| replaced_note(one, context.output))),
+        _ => text_of_replicas(listing, context.output).into(),
     })
+}
+
+/// Few directories have replaced segments, so they have no column.
+fn replaced_note(entry: &DirectoryEntry, format: OutputFormat) -> Option<String> {
+    let size = format.bytes(entry.replaced_bytes.filter(|bytes| *bytes > 0)?);
+    let DirectoryEntry { directory, broker_id, .. } = entry;
+    Some(format!("Segments that repairs have replaced use another {size} in {directory} of broker {broker_id}."))
 }
 
 fn text_of_directories(listing: &DirectoriesReport, format: OutputFormat) -> Table {

@@ -14,6 +14,8 @@ pub struct UnservedLogs {
     /// The bytes of each deleted topic that can be restored, by its id.
     pub kept: BTreeMap<String, u64>,
     pub strays: Vec<StrayDescription>,
+    /// The size of the former segment files that repairs keep beside the replicas. `None` from releases up to 0.5.0.
+    pub replaced_bytes: Option<u64>,
 }
 
 /// A log that was set aside.

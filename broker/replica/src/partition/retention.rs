@@ -101,7 +101,7 @@ impl Partition {
         Some(())
     }
 
-    fn view(&self) -> Option<LogView> {
+    pub fn view(&self) -> Option<LogView> {
         self.inner.lock().log.as_ref().map(Log::view)
     }
 

@@ -16,6 +16,7 @@ use crate::error::LogError;
 use crate::leader_epochs::EpochEntry;
 use crate::log::Log;
 use crate::log::damage::{first_marked, marked_error};
+use crate::names::ReplacedFile;
 use crate::partition_dir::PartitionDir;
 use crate::segment::Segment;
 use crate::timestamp_lookup::{TimestampLookup, first_record};
@@ -80,6 +81,14 @@ impl Log {
 }
 
 impl LogView {
+    /// The size of the former segment files that repairs keep in the log's directory. A file that cannot be read counts as empty.
+    pub fn replaced_bytes(&self) -> u64 {
+        let dir = &self.dir;
+        let entries = dir.fs.read_dir(&dir.path).unwrap_or_default();
+        let replaced = entries.iter().filter(|entry| ReplacedFile::parse(&entry.name).is_some());
+        replaced.filter_map(|entry| dir.fs.len(&dir.path.join(&entry.name)).ok()).sum()
+    }
+
     pub fn config(&self) -> &LogConfig {
         &self.config
     }

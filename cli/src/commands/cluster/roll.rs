@@ -94,6 +94,7 @@ impl RollRun<'_> {
         for doubt in call.doubts() {
             output::note(&format!("warning: {doubt}. The roll may spread that address to the other brokers."));
         }
+        self.warn_of_corrupt_replicas(&survey).await;
         if args.dry_run {
             return Ok(());
         }
@@ -139,6 +140,23 @@ impl RollRun<'_> {
             })
         };
         self.wait(None, depth, limit, lacks_quorum).await
+    }
+
+    /// The roll cannot know which version the user's command starts, so it warns before every roll.
+    async fn warn_of_corrupt_replicas(&mut self, survey: &ClusterSurvey) {
+        let (dirs, gaps) = self.surveyor.log_dirs(survey).await.unwrap_or_else(|error| (Vec::new(), vec![error]));
+        let mut warnings =
+            Vec::from_iter(gaps.iter().map(|gap| format!("the check for corrupt replicas has failed: {gap}")));
+        warnings.extend(dirs.iter().filter_map(preflight::corruption));
+        for warning in &warnings {
+            output::note(&format!("warning: {warning}"));
+        }
+        if !warnings.is_empty() {
+            output::note(
+                "Do not downgrade to 0.4.0 or older until `odradek status` reports no corrupt replica. Those versions repair \
+                 nothing, and can delete the intact copies of the records.",
+            );
+        }
     }
 
     /// A missing permission must stop the roll before the first restart. An election of no partition's leader changes nothing.

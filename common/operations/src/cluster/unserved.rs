@@ -23,6 +23,8 @@ pub struct UnservedSurvey {
     pub strays: Vec<BrokerStray>,
     /// The bytes of all replicas of each deleted topic, by its id.
     pub kept: BTreeMap<String, u64>,
+    /// The size of the segment files that repairs have replaced, by broker and log directory.
+    pub replaced: BTreeMap<(i32, String), u64>,
     /// Why the logs of a broker or of a directory are missing.
     pub gaps: Vec<String>,
     /// The brokers of Apache Kafka or of an earlier release, which list no such logs.
@@ -31,10 +33,19 @@ pub struct UnservedSurvey {
 
 impl UnservedSurvey {
     pub async fn read(brokers: &mut BrokerClient, within: Duration) -> Result<Self, ClientError> {
+        Self::read_from(brokers, within, brokers.broker_ids()).await
+    }
+
+    /// Asks only these brokers.
+    pub async fn read_from(
+        brokers: &BrokerClient,
+        within: Duration,
+        ids: impl IntoIterator<Item = i32>,
+    ) -> Result<Self, ClientError> {
         let unknown_tagged_fields = vec![RawTaggedField { tag: own::UNSERVED_LOGS, data: Default::default() }];
         let request = DescribeLogDirsRequest { topics: Some(Vec::new()), unknown_tagged_fields };
-        let ids = brokers.broker_ids();
-        let mut responses = brokers.call_all(within, (2, 4), &request).await;
+        let ids = BTreeSet::from_iter(ids);
+        let mut responses = brokers.call_each(within, (2, 4), ids.iter().map(|id| (*id, request.clone()))).await;
         let mut survey = Self::default();
         for broker_id in ids {
             let Some(response) = responses.remove(&broker_id) else {
@@ -47,7 +58,7 @@ impl UnservedSurvey {
             for dir in response.results {
                 let field = own::field(&dir.unknown_tagged_fields, own::UNSERVED_LOGS);
                 match field.and_then(|json| serde_json::from_slice(json).ok()) {
-                    Some(logs) => survey.add(broker_id, logs),
+                    Some(logs) => survey.add(broker_id, &dir.log_dir, logs),
                     None if dir.error_code == 0 => drop(survey.unaware.insert(broker_id)),
                     None => survey.gaps.push(format!("{} of broker {broker_id} is offline", dir.log_dir)),
                 }
@@ -56,7 +67,8 @@ impl UnservedSurvey {
         Ok(survey)
     }
 
-    fn add(&mut self, broker_id: i32, logs: UnservedLogs) {
+    fn add(&mut self, broker_id: i32, directory: &str, logs: UnservedLogs) {
+        self.replaced.extend(logs.replaced_bytes.map(|bytes| ((broker_id, directory.to_owned()), bytes)));
         self.strays.extend(logs.strays.into_iter().map(|log| BrokerStray { broker_id, log }));
         for (topic_id, bytes) in logs.kept {
             *self.kept.entry(topic_id).or_default() += bytes;

@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Context, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
+use odradek_tests::cli::CliOutput;
 use odradek_tests::client::NewTopic;
 use odradek_tests::console::Console;
 use odradek_tests::secure::{Login, Security};
@@ -57,6 +58,68 @@ fn every_report_names_the_disk_until_it_is_repaired_and_afterwards() {
         wait_for("a note is left", LIMIT, || cli.says("status", 0, &note).map(Some))?;
         wait_value(broker, &gauge("corrupt_replicas"), 0.0)?;
         wait_value(broker, &gauge("repaired_replicas"), 1.0)
+    });
+}
+
+#[test]
+fn log_dirs_counts_the_segments_that_repairs_keep() {
+    without_scrub(2).run(|cluster| {
+        let cli = cluster.cli();
+        let replaced_bytes = || -> anyhow::Result<Vec<Option<u64>>> {
+            let listed = cli.json("broker log-dirs")?;
+            let directories = listed["directories"].as_array().context("directories")?;
+            Ok(directories.iter().map(|directory| directory["replaced_bytes"].as_u64()).collect())
+        };
+        fill(cluster, "repaired", &[1, 2])?;
+        fill(cluster, "lost", &[1])?;
+        ensure_eq!(replaced_bytes()?, [Some(0), Some(0)]);
+        ensure!(!cli.ok("broker log-dirs")?.contains("Segments that repairs have replaced"), "a needless note");
+
+        let mut damaged_bytes = 0;
+        for topic in ["repaired", "lost"] {
+            let segment = segments(cluster, 1, topic, 0)?.swap_remove(3);
+            damaged_bytes += fs::metadata(&segment)?.len();
+            Damage::FlippedBit.apply(&segment)?;
+            cli.says(&format!("topic verify {topic}"), 1, "1 replica is corrupt")?;
+            wait_for("the repair has ended", LIMIT, || cli.ok(&format!("topic verify {topic}")).map(Some))?;
+        }
+        ensure_eq!(replaced_bytes()?, [Some(damaged_bytes), Some(0)]);
+        cli.says("broker log-dirs 1", 0, "Segments that repairs have replaced use another")?;
+
+        cluster.broker(1).stop()?;
+        cluster.broker(1).start()?;
+        wait_for("the files count after a restart", LIMIT, || {
+            ensure_eq!(replaced_bytes()?, [Some(damaged_bytes), Some(0)]);
+            Ok(Some(()))
+        })
+    });
+}
+
+#[test]
+fn a_roll_warns_of_corrupt_replicas_until_they_are_repaired() {
+    without_scrub(2).set("odradek.repair.partitions.per.day", 0).run(|cluster| {
+        let state = cluster.scratch("roll")?;
+        let roll = |cli: &Cli| {
+            let mut command = cli.command("cluster roll --dry-run --command true");
+            command.env("XDG_STATE_HOME", &state);
+            CliOutput::of(command)
+        };
+        fill(cluster, "orders", &[1, 2])?;
+        Damage::FlippedBit.apply(&segments(cluster, 2, "orders", 0)?[3])?;
+        cluster.cli().says("topic verify orders", 1, "1 replica is corrupt")?;
+        let warning = format!("broker 2 has 1 corrupt replica in {} (orders-0)", cluster.broker(2).data().display());
+        for cli in [cluster.broker_cli(), Cli::admin(&cluster.admin())] {
+            let output = wait_for("a warning", LIMIT, || roll(&cli)?.expect(0, &warning).map(Some))?;
+            ensure!(output.contains("Do not downgrade"), "{output}");
+        }
+
+        cluster.cli().ok("config set brokers odradek.repair.partitions.per.day=10")?;
+        wait_whole(cluster, "orders", &[1, 2])?;
+        wait_for("no warning is left", LIMIT, || {
+            let output = roll(&cluster.cli())?;
+            ensure!(output.code == Some(0) && output.err.is_empty(), "{output}");
+            Ok(Some(()))
+        })
     });
 }
 

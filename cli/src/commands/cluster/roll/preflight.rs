@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_proto::admin::Reassignment;
+use odradek_proto::admin::{LogDir, Reassignment};
 use odradek_terminal::output::{counted, some_of};
 use serde::Serialize;
 
@@ -162,6 +162,14 @@ pub fn arrears(survey: &ClusterSurvey, node: RollNode) -> Option<String> {
     let behind: Vec<String> = behind.map(SurveyedPartition::name).collect();
     (!behind.is_empty())
         .then(|| format!("{node} is out of sync in {} ({})", counted(behind.len(), "partition"), some_of(&behind)))
+}
+
+/// Describes the corrupt replicas of a log directory, if it has any.
+pub fn corruption(dir: &LogDir) -> Option<String> {
+    let integrity = dir.integrity.as_ref().filter(|integrity| integrity.marked_count > 0)?;
+    let count = counted(integrity.marked_count as usize, "corrupt replica");
+    let names = some_of(integrity.marked.iter().map(|replica| format!("{}-{}", replica.topic, replica.partition)));
+    Some(format!("broker {} has {count} in {} ({names})", dir.broker_id, dir.path))
 }
 
 /// The partitions that prefer this broker as their leader, and have another one.

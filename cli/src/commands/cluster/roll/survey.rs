@@ -14,9 +14,9 @@ use odradek_common::config::HostPort;
 use odradek_metadata::is_under_replicated;
 use odradek_node::{World, grpc};
 use odradek_operations::cluster::facts::MIN_ISR;
-use odradek_operations::cluster::{BrokerClient, brokers, configs};
+use odradek_operations::cluster::{BrokerClient, brokers, configs, usage};
 use odradek_proto::admin::{
-    BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest,
+    BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest, LogDir,
     QuorumStatusRequest, QuorumStatusResponse, TopicListing,
 };
 use odradek_proto::call::AdminCall;
@@ -172,6 +172,15 @@ impl ClusterSurveyor {
             self.brokers = Some(brokers);
         }
         Ok(survey)
+    }
+
+    /// The log directories of the serving brokers, and the errors of those that have not answered.
+    pub async fn log_dirs(&mut self, survey: &ClusterSurvey) -> Result<(Vec<LogDir>, Vec<ClientError>), ClientError> {
+        if !survey.brokers.keys().any(|id| survey.is_serving(*id)) {
+            return Ok(Default::default());
+        }
+        let mut brokers = self.broker_client(survey);
+        usage::log_dirs(&mut brokers, Vec::new()).await
     }
 
     /// Asks each controller itself. The active one knows only what a follower had before it stopped.
