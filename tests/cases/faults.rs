@@ -17,3 +17,4 @@ mod outages;
 mod refused_starts;
 mod restart;
 mod returning;
+mod soak;

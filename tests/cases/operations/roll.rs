@@ -81,7 +81,12 @@ impl<'a> RollBench<'a> {
 
 /// Rolls all brokers.
 pub fn roll_brokers(cluster: &Cluster) -> anyhow::Result<()> {
-    check(&RollBench::new(cluster)?.roll("--role broker", restart)?.0, 0, &["is complete"])
+    roll_with(cluster, "--role broker")
+}
+
+/// Rolls the nodes that these flags select.
+pub fn roll_with(cluster: &Cluster, flags: &str) -> anyhow::Result<()> {
+    check(&RollBench::new(cluster)?.roll(flags, restart)?.0, 0, &["is complete"])
 }
 
 fn restart(node: &Node) -> anyhow::Result<bool> {
