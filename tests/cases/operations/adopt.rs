@@ -1,5 +1,6 @@
 //! `odradek adopt`: a cluster of Apache Kafka becomes one of ours, in its own directories.
 
+mod compaction;
 mod groups;
 
 use std::collections::BTreeMap;
