@@ -1,8 +1,8 @@
 //! Distinguishes a retry of one of a producer's last five batches from new records that reuse its sequences.
 //!
 //! sarama 1.38 sends the records that it has buffered during a retry with sequence 0. Acknowledging them as a duplicate would lose
-//! them. A different checksum proves nothing, because sarama and KafkaJS encode a retry with new timestamps, so the records are
-//! compared with the stored ones.
+//! them. A different checksum proves nothing, because sarama and KafkaJS encode a retry with new timestamps, so the keys and
+//! values are compared with the stored ones. Headers are not, because sarama runs its interceptors again for each retry.
 //!
 //! An append only marks such a batch as [`AppendInfo::is_unconfirmed`]. Nothing is written whatever the comparison finds, so it runs
 //! afterwards in a [`LogView`], without the partition's lock and on a thread that may wait for the disk.
@@ -81,7 +81,5 @@ fn has_records_of(stored: &Batch, header: &BatchHeader, sent: &[u8]) -> Result<b
 }
 
 fn has_same_content<'a>(stored: &RawRecord<'a>, sent: &RawRecord<'a>) -> bool {
-    let (stored_value, stored_headers) = stored.value_and_headers();
-    let (sent_value, sent_headers) = sent.value_and_headers();
-    stored.key == sent.key && stored_value == sent_value && stored_headers.eq(sent_headers)
+    stored.key == sent.key && stored.value_and_headers().0 == sent.value_and_headers().0
 }

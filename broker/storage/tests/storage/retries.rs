@@ -52,7 +52,7 @@ fn new_records_with_the_sequences_of_a_recent_batch_are_refused() {
                 ("another key", pair(Codec::None, NOW, "x", Some(""), "h"), REFUSED),
                 ("another value", pair(Codec::Lz4, NOW, "k", Some("x"), "h"), REFUSED),
                 ("a null value", pair(Codec::None, NOW, "k", None, "h"), REFUSED),
-                ("another header", pair(Codec::None, NOW, "k", Some(""), "x"), REFUSED),
+                ("another header", pair(Codec::None, NOW, "k", Some(""), "x"), Ok(0)),
             ] {
                 assert_eq!(send(log, &batch), expected, "{case}, {name}, {when}");
             }
