@@ -1,5 +1,6 @@
 //! Nodes, disks and networks that fail.
 
+mod clean_stops;
 mod corruption;
 mod directories;
 mod disasters;

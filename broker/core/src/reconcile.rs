@@ -322,7 +322,8 @@ impl ReplicaFacts<'_> {
     fn may_be_committed(&self, from: Offset) -> bool {
         let may_be_committed = Some(from) < self.local.cleaned_to.max(Some(self.local.high_watermark))
             || self.history.has_recovery_after(self.local.last_epoch())
-            || self.later_elections().next().is_some();
+            || self.later_elections().next().is_some()
+            || from < self.local.acknowledged_end;
         may_be_committed && !active(Bug::NameProvesLog)
     }
 

@@ -182,6 +182,7 @@ struct PartitionState {
     pause: Option<Box<handover::AppendPause>>,
     /// The records after the high watermark may have been acknowledged with `acks=1`.
     may_be_sole_holder: bool,
+    acknowledged: handover::AcknowledgedEnds,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -273,6 +274,7 @@ impl Partition {
             mirror: PartitionMirror::of(id.topic_id, image),
             move_credit: None,
             pause: None,
+            acknowledged: handover::AcknowledgedEnds::default(),
             end: LogEnd::Free,
         };
         Self {

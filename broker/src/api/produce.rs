@@ -257,7 +257,7 @@ impl Api {
         let appended = if entries.is_empty() {
             Outcome::Done(PartitionList::new())
         } else {
-            self.replicas.append_observed(entries, *acks, *timeout, on_refused)
+            self.replicas.append_observed(entries, self.replicas.handovers.required_acks(*acks), *timeout, on_refused)
         };
         drop(permit);
         match appended {

@@ -21,6 +21,10 @@ use odradek_broker_services::metadata::{ControllerClient, ImageWriters, Metadata
 /// The wait for the metadata that explains why the controller has ended this registration.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A stopping broker gives up on a controlled shutdown when no active controller has answered for this long. It covers the election of
+/// another controller, and leaves half of Docker's default grace period for closing the logs.
+const CONTROLLER_SILENCE_MAX: Duration = Duration::from_secs(5);
+
 /// A registered broker with all its parts.
 pub struct RunningBroker {
     pub world: World,
@@ -127,7 +131,9 @@ impl RunningBroker {
         }
         if failure.is_none() {
             let deadline = self.world.instant() + self.config.life.controlled_shutdown_timeout;
+            self.replicas.handovers.begin_shutdown();
             self.move_leaders_away().await;
+            self.replicas.handovers.drain().await;
             self.linger(&network, deadline).await;
         }
         network.stop();
@@ -192,7 +198,7 @@ impl RunningBroker {
     }
 
     /// Waits until the controller has moved this broker's leaderships, for at most
-    /// `odradek.controlled.shutdown.timeout.ms`.
+    /// `odradek.controlled.shutdown.timeout.ms`, and only while there is an active controller.
     async fn move_leaders_away(&self) {
         if !self.config.life.controlled_shutdown_enable {
             return;
@@ -205,6 +211,10 @@ impl RunningBroker {
             tokio::select! {
                 biased;
                 _ = is_permitted => {}
+                () = self.liveness.until_unanswered_for(&self.world, CONTROLLER_SILENCE_MAX) => tracing::warn!(
+                    event = "broker.stop_timed_out",
+                    "there is no active controller to move the leaders away; stopping anyway"
+                ),
                 never = self.report_sole_copies() => match never {},
             }
         };

@@ -21,6 +21,9 @@ pub struct LocalLog<'a> {
     pub start: Offset,
     pub high_watermark: Offset,
     pub end: Offset,
+    /// This replica acknowledged the records before this offset with `acks=1`, and then stopped cleanly or handed its leadership over.
+    /// No fault explains their loss, so they are treated like committed ones.
+    pub acknowledged_end: Offset,
     /// Ascending. The last one may have no record yet.
     pub epochs: Vec<EpochStart>,
     /// Whether a cleaner may have removed records, here or in a log that this one was copied from.

@@ -20,6 +20,7 @@ fn log() -> LocalLog<'static> {
         start: Offset(10),
         high_watermark: Offset(100),
         end: Offset(120),
+        acknowledged_end: Offset::ZERO,
         epochs: vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(10) }],
         is_compacted: false,
         cleaned_to: None,

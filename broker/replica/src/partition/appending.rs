@@ -258,7 +258,10 @@ impl PartitionState {
                 acks = ALL;
             }
         }
-        self.may_be_sole_holder |= acks == 1;
+        if acks == 1 {
+            self.may_be_sole_holder = true;
+            self.acknowledged.latest = info.log_end;
+        }
         if let Some(log) = self.log.as_ref().filter(|_| info.is_unconfirmed) {
             *part.unconfirmed = Some(Box::new(UnconfirmedRetry { view: log.view(), original: *info }));
         }

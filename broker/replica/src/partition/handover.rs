@@ -3,6 +3,9 @@
 //! Produce requests wait outside the partition while it is paused (`serving::handovers`). One that has passed that check just before
 //! the pause is appended, and is acknowledged only when it is committed. Coordinators continue to append, because they acknowledge
 //! only committed records anyway.
+//!
+//! If a handover times out, or a broker stops without one, the next leader may still lack records that were acknowledged with `acks=1`.
+//! The replica remembers where those end, so that a truncation sets them aside and reports the loss.
 
 use super::*;
 
@@ -13,6 +16,25 @@ pub(super) struct AppendPause {
     until: Instant,
     /// The end of the last batch that a producer has appended.
     pub produced_end: Offset,
+}
+
+/// The ends of the records that this replica has acknowledged with `acks=1`. Neither is after the log end offset.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct AcknowledgedEnds {
+    pub latest: Offset,
+    /// The value of `latest` at the last planned leader change or clean shutdown.
+    pub promised: Offset,
+}
+
+impl AcknowledgedEnds {
+    pub fn on_handed_over(&mut self) {
+        self.promised = self.promised.max(self.latest);
+    }
+
+    pub fn on_truncated(&mut self, log_end: Offset) {
+        self.latest = self.latest.min(log_end);
+        self.promised = self.promised.min(log_end);
+    }
 }
 
 impl Partition {
@@ -30,7 +52,30 @@ impl Partition {
             inner.pause.get_or_insert_with(|| Box::new(AppendPause { leader_epoch, until, produced_end: log_end }));
         let Role::Leader(leader) = &inner.role else { return true };
         // A mirror may have truncated the log since.
-        inner.end != LogEnd::Written && leader.is_replicated(pause.produced_end.min(log_end), successor)
+        let is_replicated = leader.is_replicated(pause.produced_end.min(log_end), successor);
+        if !is_replicated {
+            inner.subscribers.end_follower_waits();
+        }
+        inner.end != LogEnd::Written && is_replicated
+    }
+
+    /// The leader epoch, if this replica leads and has acknowledged records that are not committed.
+    pub fn epoch_with_uncommitted_acks(&self) -> Option<LeaderEpoch> {
+        let inner = self.inner.lock();
+        let Role::Leader(leader) = &inner.role else { return None };
+        (leader.high_watermark() < inner.acknowledged.latest).then(|| leader.leader_epoch())
+    }
+
+    /// Reads what the broker's previous process has acknowledged. Call it on the disk pool, before a truncation.
+    pub(super) fn load_acknowledged_end(&self) -> Result<(), FollowError> {
+        let view = self.inner.lock().log.as_ref().filter(|log| log.high_watermark() < log.log_end()).map(Log::view);
+        let Some(view) = view else { return Ok(()) };
+        let stored = view.stored_acknowledged_end();
+        let mut inner = self.inner.lock();
+        if let Some(end) = stored.map_err(|error| inner.on_follow_error(error.into()))? {
+            inner.acknowledged.promised = inner.acknowledged.promised.max(end);
+        }
+        Ok(())
     }
 
     /// Whether this replica is the only one in sync, and may have acknowledged records that the eligible leader replicas lack.
@@ -51,6 +96,19 @@ impl PartitionState {
         let PartitionRegistration { leader, isr, elr, .. } = &*self.registration;
         let follows_below_minimum = *leader != local && isr.contains(&local) && !elr.is_empty();
         self.may_be_sole_holder = (self.may_be_sole_holder || follows_below_minimum) && !self.is_all_committed();
+    }
+
+    /// Tells the broker's next process about acknowledged records that are not committed.
+    pub(super) fn store_acknowledged_end(&self, name: &TopicPartition) {
+        if let Some(log) = &self.log
+            && log.high_watermark() < self.acknowledged.latest
+            && let Err(error) = log.store_acknowledged_end(self.acknowledged.latest)
+        {
+            tracing::error!(
+                event = "log.not_closed", partition = %name, %error,
+                "cannot note the records that only this replica may have; their truncation would not be reported"
+            );
+        }
     }
 
     fn is_all_committed(&self) -> bool {

@@ -28,7 +28,9 @@ impl Partition {
         self.is_throttled.store(inner.config.has_throttle() || registration.balance_goal.is_some(), Ordering::Relaxed);
         inner.review_sole_holder(context.local);
         inner.registration = registration.clone();
-        inner.pause.take_if(|pause| pause.leader_epoch < registration.leader_epoch);
+        if inner.pause.take_if(|pause| pause.leader_epoch < registration.leader_epoch).is_some() {
+            inner.acknowledged.on_handed_over();
+        }
         if let LogEnd::Cut { has_new_metadata } = &mut inner.end {
             // The cut ends with `Superseded`, and then the metadata is applied again.
             *has_new_metadata = true;

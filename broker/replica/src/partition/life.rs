@@ -142,6 +142,7 @@ impl Partition {
     /// Closes the log for a clean shutdown. Returns the last flush, which `flushed` completes.
     pub fn shut_down(&self, now: Now) -> Result<Option<FlushJob>, LogError> {
         let mut inner = self.lock_end();
+        inner.store_acknowledged_end(&self.name);
         let result = match &mut inner.log {
             Some(log) => {
                 let result = log.begin_close(now.wall);

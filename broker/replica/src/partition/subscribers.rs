@@ -26,11 +26,20 @@ struct Pending {
     waiting: Option<(u64, Arc<Notify>)>,
     /// That of the last wait. The next one uses its memory if nobody holds it any more.
     last_notify: Option<Arc<Notify>>,
-    /// The last request whose reader has ended its wait (`FetchSet::end_poll`).
+    /// The request that has begun the last wait.
+    last_request: u64,
+    /// The last request whose wait was ended, by its reader (`FetchSet::end_poll`) or by a handover.
     ended: u64,
 }
 
 impl Pending {
+    fn end(&mut self, request: u64) {
+        self.ended = request;
+        if let Some((_, notify)) = self.waiting.take() {
+            notify.notify_one();
+        }
+    }
+
     fn is_enough(&self, missing: u64) -> bool {
         self.is_urgent || (self.bytes > 0 && self.bytes >= missing)
     }
@@ -62,10 +71,15 @@ impl Notifications {
     }
 
     pub fn end(&self, request: u64) {
+        self.0.lock().end(request);
+    }
+
+    /// Makes the waiting fetch, if there is one, return what it has.
+    fn end_wait(&self) {
         let mut pending = self.0.lock();
-        pending.ended = request;
-        if let Some((_, notify)) = pending.waiting.take() {
-            notify.notify_one();
+        if pending.waiting.is_some() {
+            let request = pending.last_request;
+            pending.end(request);
         }
     }
 
@@ -85,6 +99,7 @@ impl Notifications {
             None => notify = Arc::default(),
         }
         pending.last_notify = Some(notify.clone());
+        pending.last_request = request;
         // Only the last request may wait. An older one is woken, and finds in the table that it is out of date.
         if let Some((_, former)) = pending.waiting.replace((missing, notify.clone())) {
             former.notify_one();
@@ -183,6 +198,15 @@ impl Subscribers {
     pub fn has_waiting_client(&self) -> bool {
         let mut clients = self.all.values().filter(|found| matches!(found.interest.reader, Reader::Client(_)));
         clients.any(|client| client.is_idle || client.notifications.is_waiting())
+    }
+
+    /// Answers the fetches of followers that have records to read, but are waiting for `replica.fetch.min.bytes`.
+    pub fn end_follower_waits(&self) {
+        for subscriber in self.all.values() {
+            if subscriber.interest.reader == Reader::Follower && !subscriber.is_idle {
+                subscriber.notifications.end_wait();
+            }
+        }
     }
 
     pub fn remove(&mut self, subscriber: u64) {

@@ -67,6 +67,7 @@ impl Partition {
         image: &Image,
         now: Timestamp,
     ) -> Result<FetchPosition, FollowError> {
+        self.load_acknowledged_end()?;
         let mut guard = self.lock_end();
         let mut log = guard.follower_log(following)?.0.clone();
         let plan = match cut.current_reason(&log) {
@@ -85,6 +86,7 @@ impl Partition {
         log.set_config(inner.config.log.clone());
         self.save(&log);
         let position = position(&log, inner.config.is_durable() && !following.is_source());
+        inner.acknowledged.on_truncated(log.log_end());
         inner.log = Some(log);
         inner.on_leader_cut();
         let result = match result {
@@ -177,7 +179,12 @@ impl PartitionState {
     ) -> Result<Option<TruncationPlan>, FollowError> {
         let Some(log) = &self.log else { return Ok(None) };
         let is_electable = !matches!(&self.role, Role::Follower(follower) if !follower.is_electable);
-        let local = LocalLog { is_electable, mirror: self.mirrored_log(log), ..local_log(log) };
+        let local = LocalLog {
+            is_electable,
+            acknowledged_end: self.acknowledged.promised,
+            mirror: self.mirrored_log(log),
+            ..local_log(log)
+        };
         Ok(reconcile(&local, following.upstream, reason, PartitionHistory::of(id, image), image.losses())?)
     }
 
@@ -196,6 +203,7 @@ fn local_log(log: &Log) -> LocalLog<'static> {
         start: log.log_start(),
         high_watermark: log.high_watermark(),
         end: log.log_end(),
+        acknowledged_end: Offset::ZERO,
         epochs: log.epoch_entries().iter().map(|entry| EpochStart { epoch: entry.epoch, start: entry.start }).collect(),
         is_compacted: log.was_compacted(),
         cleaned_to: log.cleaned_to(),

@@ -2,9 +2,12 @@
 //!
 //! A produce request for a paused partition waits, and is not refused. A refusal could not name the new leader yet, so the client
 //! would back off for much longer than the change takes.
+//!
+//! A stopping broker cannot count on a handover, because the controllers may have stopped before it. It therefore treats `acks=1` as
+//! `acks=all`, and gives its followers the earlier records before it closes its ports.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
@@ -18,6 +21,9 @@ use crate::requests::AppendEntry;
 
 /// Paused partitions are polled, so that the fetches of followers need no check for a handover.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How long a stopping broker waits for its followers. A handover by the controller has the same limit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A leadership that the controller is about to end.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +41,7 @@ pub struct LeaderHandovers {
     applied: watch::Receiver<Option<Arc<Image>>>,
     /// The [`Instant`] at which the last pause ends. Later requests need not look at their partitions.
     last_pause_end: AtomicU64,
+    is_stopping: AtomicBool,
 }
 
 impl LeaderHandovers {
@@ -43,7 +50,7 @@ impl LeaderHandovers {
         registry: Arc<PartitionRegistry>,
         applied: watch::Receiver<Option<Arc<Image>>>,
     ) -> Self {
-        Self { world, registry, applied, last_pause_end: AtomicU64::new(0) }
+        Self { world, registry, applied, last_pause_end: AtomicU64::new(0), is_stopping: AtomicBool::new(false) }
     }
 
     /// Pauses the partitions until their leaders change, for at most `pause_max`. Returns when their successors have all records, or
@@ -62,6 +69,30 @@ impl LeaderHandovers {
                 return;
             }
             self.world.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// From now on, records are acknowledged only when they are committed.
+    pub fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// The `acks` with which to append the records of a produce request.
+    #[inline]
+    pub fn required_acks(&self, requested: i16) -> i16 {
+        if requested == 1 && self.is_stopping.load(Ordering::Acquire) { -1 } else { requested }
+    }
+
+    /// Waits until the in-sync followers have all acknowledged records of the partitions that this broker still leads.
+    pub async fn drain(&self) {
+        let mut partitions = Vec::new();
+        for partition in self.registry.all().iter() {
+            if let Some(leader_epoch) = partition.epoch_with_uncommitted_acks() {
+                partitions.push(PartitionHandover { partition: partition.id, leader_epoch, successor: BrokerId::NONE });
+            }
+        }
+        if !partitions.is_empty() {
+            self.hand_over(partitions, DRAIN_TIMEOUT).await;
         }
     }
 

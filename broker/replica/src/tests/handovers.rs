@@ -93,3 +93,48 @@ async fn only_uncommitted_records_with_acks_1_make_a_sole_copy() {
     cluster.until("the last change is applied", || handovers.sole_copies().contains(&sole)).await;
     assert_eq!(handovers.sole_copies(), [sole]);
 }
+
+/// Broker 2 leads without the record that broker 1 has acknowledged. Returns the offsets that broker 1 sets aside.
+async fn set_aside_after_election(cluster: &mut Cluster, tp: TopicIdPartition) -> Vec<(i64, i64)> {
+    cluster.start_broker(2).await;
+    cluster.until_leads(2, tp).await;
+    cluster.produced(2, tp, batch(&["one", "two"]), 1).await;
+    cluster.until_log_ends(1, tp, 2).await;
+    let dirs = cluster.manager(1).log_dirs().clone();
+    dirs.find_strays();
+    dirs.strays()
+        .iter()
+        .filter_map(|stray| stray.tail.as_ref())
+        .map(|it| (it.offsets.start.0, it.offsets.end.0))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_records_are_set_aside_after_a_handover_that_timed_out_but_not_after_a_failover() {
+    for is_planned in [true, false] {
+        let (mut cluster, tp) = ahead_of_the_follower().await;
+        if is_planned {
+            cluster.manager(1).handovers.hand_over(handover(tp, 0), Duration::from_millis(20)).await;
+        }
+        cluster.elect(tp, 2, &[2]);
+        assert_eq!(set_aside_after_election(&mut cluster, tp).await, Vec::from_iter(is_planned.then_some((0, 1))));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_clean_stops_only_acknowledged_records_are_set_aside() {
+    for acks in [1, 0] {
+        let mut cluster = Cluster::start(2, "").await;
+        let tp = tp(cluster.create_topic("t", &[&[1, 2]], &[]), 0);
+        cluster.until_leads(1, tp).await;
+        cluster.stop_broker(2, true).await;
+        cluster.produced(1, tp, batch(&["early"]), acks).await;
+        cluster.stop_broker(1, true).await;
+        cluster.elect(tp, 2, &[2]);
+        // A process that stops before it has truncated must not lose the note of its predecessor.
+        cluster.start_broker(1).await;
+        cluster.stop_broker(1, true).await;
+        cluster.start_broker(1).await;
+        assert_eq!(set_aside_after_election(&mut cluster, tp).await, Vec::from_iter((acks == 1).then_some((0, 1))));
+    }
+}

@@ -16,6 +16,7 @@ use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use odradek_broker_core::peer_silence::{PeerId, PeerSilence};
 use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
@@ -75,6 +76,7 @@ impl Default for LifeStatus {
 pub struct Liveness {
     status: watch::Receiver<LifeStatus>,
     report: Arc<watch::Sender<HeartbeatReport>>,
+    answered_at: watch::Receiver<Instant>,
     task: TaskHandle,
 }
 
@@ -109,6 +111,7 @@ impl Liveness {
     ) -> Self {
         let (status_sender, status) = watch::channel(LifeStatus::default());
         let report = Arc::new(watch::Sender::new(HeartbeatReport::default()));
+        let (answered_sender, answered_at) = watch::channel(world.instant());
         let stream = LivenessStream {
             world: world.clone(),
             active: controller.active().clone(),
@@ -125,6 +128,7 @@ impl Liveness {
             marked: replicas.marked_replicas(),
             last_replicas: replicas.last_replicas(),
             status: status_sender,
+            answered_at: answered_sender,
             controller_state,
             workers: WorkerProbe::new(world),
             are_workers_stalled: false,
@@ -133,7 +137,7 @@ impl Liveness {
             has_answered: false,
         };
         let task = world.spawn_isolated("liveness", stream.run());
-        Self { status, report, task }
+        Self { status, report, answered_at, task }
     }
 
     /// The next regular heartbeat carries them, for the comparison with those of other nodes.
@@ -146,6 +150,17 @@ impl Liveness {
 
     pub fn status(&self) -> watch::Receiver<LifeStatus> {
         self.status.clone()
+    }
+
+    /// Completes when no active controller has answered a heartbeat for `timeout`.
+    pub async fn until_unanswered_for(&self, world: &World, timeout: Duration) {
+        loop {
+            let deadline = *self.answered_at.borrow() + timeout;
+            if world.instant() >= deadline {
+                return;
+            }
+            world.clock.sleep_until(deadline).await;
+        }
     }
 
     /// Asks the controller to move this broker's leaderships away and to permit its shutdown.
@@ -200,6 +215,7 @@ struct LivenessStream {
     marked: watch::Receiver<BTreeMap<TopicIdPartition, MarkedReplica>>,
     last_replicas: watch::Receiver<BTreeMap<TopicIdPartition, LastReplicaCheck>>,
     status: watch::Sender<LifeStatus>,
+    answered_at: watch::Sender<Instant>,
     controller_state: ActiveControllerState,
     workers: WorkerProbe,
     /// Whether the workers stood still at the last check.
@@ -516,6 +532,7 @@ impl LivenessStream {
         if code.is_error() {
             return Err(LivenessStreamEnd::Refused { code, message: response.error_message });
         }
+        self.answered_at.send_replace(self.world.instant());
         self.active.set(controller.clone());
         log_reached(controller);
         log_same_history();

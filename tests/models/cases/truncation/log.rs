@@ -100,6 +100,7 @@ impl ModelLog {
             start: Offset(self.start),
             high_watermark: Offset(self.high_watermark),
             end: Offset(self.end),
+            acknowledged_end: Offset::ZERO,
             epochs: self.epochs.iter().map(start).collect(),
             is_compacted,
             cleaned_to: self.cleaned_to.map(Offset),

@@ -20,6 +20,18 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 
 pub(super) const SCRIPTS: &[Script] = &[
     script("planned-changes", "each kind of planned change replaces a leader that is ahead", planned_changes),
+    Script {
+        settings: &["replica.fetch.min.bytes=16384", "replica.fetch.wait.max.ms=5000"],
+        ..script(
+            "waiting-followers",
+            "leaders change while the fetches of followers wait for more bytes",
+            waiting_followers,
+        )
+    },
+    Script {
+        settings: &["replica.fetch.min.bytes=16384", "replica.fetch.wait.max.ms=5000"],
+        ..script("controllers-stop-first", "a leader stops gracefully after all controllers", controllers_stop_first)
+    },
     script("last-leader", "all replicas stop gracefully, and the last leader returns last", last_leader),
     script("stuck-handovers", "a handover that cannot end meets a crash, and loses its controllers", stuck_handovers),
 ];
@@ -125,6 +137,48 @@ fn planned_changes(cluster: &mut Cluster<'_>) {
     reassign(cluster, vec![4, 1, 3]);
     settle(cluster, 4);
 
+    producer.check_kept(cluster);
+    cluster.history.stop.store(true, Ordering::Relaxed);
+}
+
+fn waiting_followers(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    let producer = EagerProducer::start(cluster);
+    for replicas in [[2, 3, 1], [3, 1, 2], [1, 2, 3], [2, 3, 1]] {
+        watcher.until_in_sync(cluster, 3);
+        producer.until_acknowledged(cluster, 30);
+        reassign(cluster, replicas.to_vec());
+        elect(cluster, TOPIC, false);
+        watcher.until_led_by(cluster, replicas[0]);
+    }
+
+    producer.stop(cluster);
+    cluster.run_for(SECOND * 15);
+    producer.check_kept(cluster);
+    cluster.history.stop.store(true, Ordering::Relaxed);
+}
+
+/// The followers lack the leader's last records when it is told to stop. One of them leads before it returns.
+fn controllers_stop_first(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
+    let watcher = PartitionWatcher::start(cluster, TOPIC);
+    watcher.until_in_sync(cluster, 3);
+    let producer = EagerProducer::start(cluster);
+    let controllers = cluster.node_names("controller-");
+    controllers.iter().for_each(|name| cluster.shut_down(name, SECOND * 30));
+    producer.until_acknowledged(cluster, 30);
+    for id in 1..=3 {
+        expect_within(cluster, SECOND * 7, "a broker stops", |cluster| cluster.shut_down(&broker(id), SECOND * 60));
+    }
+    producer.stop(cluster);
+
+    controllers.iter().for_each(|name| cluster.restart(name));
+    for id in [2, 3, 1] {
+        cluster.restart(&broker(id));
+        cluster.run_for(SECOND * 20);
+    }
+    cluster.await_full_isr(super::LONG);
     producer.check_kept(cluster);
     cluster.history.stop.store(true, Ordering::Relaxed);
 }

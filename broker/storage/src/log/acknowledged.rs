@@ -1,0 +1,66 @@
+//! The file `acknowledged-offset`, in which a stopping broker notes the uncommitted records that it has acknowledged with `acks=1`.
+//!
+//! ```text
+//! 0          version
+//! 1          number of lines that follow
+//! 7 1234     leader epoch of the last such record, and the offset after it
+//! ```
+//!
+//! If another replica becomes the leader without these records, the file tells the next process that truncating them is a data loss.
+//! The epoch identifies the records, so an outdated file has no effect, and nothing needs to remove it.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io;
+
+use odradek_common::fs::read_file;
+use odradek_common::{LeaderEpoch, Offset};
+
+use crate::checkpoints::{parse_lines, write_file_unsynced};
+use crate::error::LogError;
+use crate::log::{Log, LogView};
+
+pub(crate) const FILE: &str = "acknowledged-offset";
+const FILE_BYTES_MAX: u64 = 1024;
+
+impl Log {
+    /// Notes that the records before `end` were acknowledged. The file is not synced, because a shutdown may write thousands, and
+    /// no record depends on it.
+    pub fn store_acknowledged_end(&self, end: Offset) -> io::Result<()> {
+        let Some(epoch) = self.epoch_at(end.plus(-1)) else { return Ok(()) };
+        write_file_unsynced(&*self.dir.fs, &self.dir.path.join(FILE), format!("0\n1\n{epoch} {end}\n").as_bytes())
+    }
+}
+
+impl LogView {
+    /// The offset of [`Log::store_acknowledged_end`], if the log still has the records that it refers to.
+    pub fn stored_acknowledged_end(&self) -> Result<Option<Offset>, LogError> {
+        let path = self.dir.path.join(FILE);
+        let bytes = match read_file(&*self.dir.fs, &path, FILE_BYTES_MAX) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+                return Ok(None);
+            }
+            result => self.dir.guard("reading", || path, result)?,
+        };
+        let Some((epoch, end)) = parse(&bytes) else { return Ok(None) };
+        let last_epoch = self.epochs.iter().rfind(|entry| entry.start < end).map(|entry| entry.epoch);
+        Ok((end <= self.log_end && last_epoch == Some(epoch)).then_some(end))
+    }
+}
+
+fn parse(bytes: &[u8]) -> Option<(LeaderEpoch, Offset)> {
+    let (epoch, end) = parse_lines(bytes).ok()?.first()?.split_once(' ')?;
+    Some((LeaderEpoch(epoch.parse().ok()?), Offset(end.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_file_counts() {
+        let file = b"0\n1\n7 1234\n";
+        assert_eq!(parse(file), Some((LeaderEpoch(7), Offset(1234))));
+        assert_eq!((0..file.len()).find_map(|len| parse(file.get(..len)?)), None);
+    }
+}
