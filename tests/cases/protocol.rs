@@ -8,6 +8,7 @@ mod configs;
 mod consumer_groups;
 mod differential;
 mod idempotence;
+mod late_requests;
 mod leniency;
 mod produce_fetch;
 mod remade_topics;

@@ -14,6 +14,7 @@ use odradek_wire::add_partitions_to_txn_response::{
 use odradek_wire::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, ApiKey, Str};
 
 use super::dispatch::ClientRequest;
+use super::late_requests::GuardedResponse;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource, metadata};
 
 /// The first version that brokers send; clients send older ones.
@@ -26,7 +27,7 @@ impl Api {
     pub(super) fn add_partitions_to_txn(
         self: &Arc<Self>,
         client_request: ClientRequest<AddPartitionsToTxnRequest>,
-    ) -> HandlerOutcome<AddPartitionsToTxnResponse> {
+    ) -> HandlerOutcome<GuardedResponse<AddPartitionsToTxnResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         if version < FROM_BROKERS {
             let transaction = AddPartitionsToTxnTransaction {
@@ -37,17 +38,17 @@ impl Api {
                 ..AddPartitionsToTxnTransaction::default()
             };
             let added = self.add_to_transaction(&context, version, transaction);
-            return added.map(|result| AddPartitionsToTxnResponse {
+            let respond = |result: AddPartitionsToTxnResult| AddPartitionsToTxnResponse {
                 results_by_topic_v3_and_below: result.topic_results,
                 ..AddPartitionsToTxnResponse::default()
-            });
+            };
+            return added.map(move |added| added.map(respond));
         }
         if !self.authorize(&context, ApiKey::AddPartitionsToTxn, Operation::ClusterAction, Resource::Cluster) {
             let error_code = ErrorCode::ClusterAuthorizationFailed.code();
-            return HandlerOutcome::Done(AddPartitionsToTxnResponse {
-                error_code,
-                ..AddPartitionsToTxnResponse::default()
-            });
+            return HandlerOutcome::Done(
+                AddPartitionsToTxnResponse { error_code, ..AddPartitionsToTxnResponse::default() }.into(),
+            );
         }
         let transactions = request.transactions.into_iter();
         let added: Vec<_> =
@@ -55,9 +56,9 @@ impl Api {
         HandlerOutcome::waiting(async move {
             let mut results_by_transaction = Vec::with_capacity(added.len());
             for result in added {
-                results_by_transaction.push(result.wait().await);
+                results_by_transaction.push(result.wait().await.message);
             }
-            AddPartitionsToTxnResponse { results_by_transaction, ..AddPartitionsToTxnResponse::default() }
+            AddPartitionsToTxnResponse { results_by_transaction, ..AddPartitionsToTxnResponse::default() }.into()
         })
     }
 
@@ -66,7 +67,7 @@ impl Api {
         context: &RequestContext,
         version: i16,
         transaction: AddPartitionsToTxnTransaction,
-    ) -> HandlerOutcome<AddPartitionsToTxnResult> {
+    ) -> HandlerOutcome<GuardedResponse<AddPartitionsToTxnResult>> {
         let AddPartitionsToTxnTransaction {
             transactional_id, producer_id, producer_epoch, verify_only, topics, ..
         } = transaction;
@@ -75,7 +76,9 @@ impl Api {
         if is_client
             && !self.authorize(context, ApiKey::AddPartitionsToTxn, Operation::Write, Resource::TransactionalId(&id))
         {
-            return HandlerOutcome::Done(same_for_all(id, &topics, ErrorCode::TransactionalIdAuthorizationFailed));
+            return HandlerOutcome::Done(
+                same_for_all(id, &topics, ErrorCode::TransactionalIdAuthorizationFailed).into(),
+            );
         }
         // All partitions are added, or none.
         let errors = self.check_partitions(context, is_client, &topics);
@@ -84,10 +87,10 @@ impl Api {
             let results = topics.iter().zip(&errors).map(|(topic, errors)| {
                 topic_result(&topic.name, topic.partitions.iter().copied().zip(errors.iter().map(error_of)))
             });
-            return HandlerOutcome::Done(transaction_result(id, results.collect()));
+            return HandlerOutcome::Done(transaction_result(id, results.collect()).into());
         }
         if id.is_empty() {
-            return HandlerOutcome::Done(same_for_all(id, &topics, ErrorCode::InvalidRequest));
+            return HandlerOutcome::Done(same_for_all(id, &topics, ErrorCode::InvalidRequest).into());
         }
         let producer = Producer { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) };
         let mut partitions: Vec<NamedPartition> = Vec::new();
@@ -98,20 +101,23 @@ impl Api {
         if verify_only {
             let verified: HandlerOutcome<_> = self.transactions.verify(&id, producer, partitions).into();
             return verified.map(move |verified| match verified {
-                Ok(verified) => transaction_result(id, by_topic(verified)),
-                Err(error) => same_for_all(id, &topics, error),
+                Ok(verified) => transaction_result(id, by_topic(verified)).into(),
+                Err(error) => same_for_all(id, &topics, error).into(),
             });
         }
         let version_of_client = if is_client { TransactionVersion::V0 } else { TransactionVersion::V2 };
-        let added: HandlerOutcome<_> =
-            self.transactions.add_partitions(&id, producer, partitions, version_of_client).into();
-        added.map(move |added| match added {
+        let added: HandlerOutcome<_> = self
+            .transactions
+            .add_partitions(is_client.then(|| context.source()), &id, producer, partitions, version_of_client)
+            .into();
+        let respond = move |added| match added {
             Ok(()) => same_for_all(id, &topics, ErrorCode::None),
             Err(ErrorCode::ProducerFenced) if version < PRODUCER_FENCED => {
                 same_for_all(id, &topics, ErrorCode::InvalidProducerEpoch)
             }
             Err(error) => same_for_all(id, &topics, error),
-        })
+        };
+        added.map(move |added| GuardedResponse::of(added, respond))
     }
 
     /// The errors of all partitions, by topic.

@@ -29,6 +29,8 @@ use odradek_broker_replica::{HeldSession, PeerContact};
 pub struct RequestContext {
     /// Unique within the process.
     pub connection: u64,
+    /// When the connection became ready for requests.
+    pub connected_at: Instant,
     pub identity: Identity,
     /// The client has logged in, or has shown a certificate.
     pub is_authenticated: bool,
@@ -64,6 +66,7 @@ impl Client {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
+            connected_at: Instant::default(),
             identity: Identity::anonymous(),
             is_authenticated: false,
             is_for_operator: false,
@@ -82,6 +85,11 @@ impl Client {
             request_began: Instant::default(),
             contact: None,
         }
+    }
+
+    /// Call this after the handshakes, and before the first request.
+    pub fn on_connected(&mut self, now: Instant) {
+        Arc::make_mut(&mut self.context).connected_at = now;
     }
 
     /// Sets the identity that a certificate or a login has proved. A connection that acts for an operator keeps the operator's.

@@ -10,6 +10,7 @@ use odradek_node::log::audit;
 use odradek_wire::frame::RequestFrame;
 use odradek_wire::{ApiKey, Request};
 
+use super::late_requests::{self, GuardedResponse};
 use super::response::{Envelope, ResponseBody, encode};
 use super::{Api, Client, HandlerOutcome, RequestContext, RequestOutcome, table};
 use crate::memory::MemoryPermit;
@@ -94,6 +95,17 @@ impl Call<'_> {
         handler: impl FnOnce(&Arc<Api>, ClientRequest<R>) -> HandlerOutcome<A>,
     ) -> HandlerOutcome<RequestOutcome> {
         let encode = |envelope, answer: A| encode(envelope, &answer.into());
+        self.run_with(client, |api, _, client_request| handler(api, client_request), encode)
+    }
+
+    /// For a request that its coordinator may refuse as a late copy.
+    pub fn run_guarded<R: Request<Response: Send + 'static>>(
+        self,
+        client: &mut Client,
+        handler: impl FnOnce(&Arc<Api>, ClientRequest<R>) -> HandlerOutcome<GuardedResponse<R::Response>>,
+    ) -> HandlerOutcome<RequestOutcome> {
+        let context = self.context.clone();
+        let encode = move |envelope, response| late_requests::encode(&context, envelope, response);
         self.run_with(client, |api, _, client_request| handler(api, client_request), encode)
     }
 

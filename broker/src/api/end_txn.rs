@@ -10,6 +10,7 @@ use odradek_wire::{ApiKey, EndTxnRequest, EndTxnResponse};
 
 use super::add_partitions_to_txn::PRODUCER_FENCED;
 use super::dispatch::ClientRequest;
+use super::late_requests::GuardedResponse;
 use super::{Api, HandlerOutcome, Operation, Resource};
 
 /// The first version of the second protocol, whose response carries the next epoch.
@@ -19,20 +20,22 @@ impl Api {
     pub(super) fn end_txn(
         self: &Arc<Self>,
         client_request: ClientRequest<EndTxnRequest>,
-    ) -> HandlerOutcome<EndTxnResponse> {
+    ) -> HandlerOutcome<GuardedResponse<EndTxnResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let id = Resource::TransactionalId(&request.transactional_id);
         if !self.authorize(&context, ApiKey::EndTxn, Operation::Write, id) {
-            return HandlerOutcome::Done(failed(ErrorCode::TransactionalIdAuthorizationFailed));
+            return HandlerOutcome::Done(failed(ErrorCode::TransactionalIdAuthorizationFailed).into());
         }
         if request.transactional_id.is_empty() {
-            return HandlerOutcome::Done(failed(ErrorCode::InvalidRequest));
+            return HandlerOutcome::Done(failed(ErrorCode::InvalidRequest).into());
         }
         let producer = Producer { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let protocol = if version >= BUMPED_EPOCH { TransactionVersion::V2 } else { TransactionVersion::V0 };
-        let ended: HandlerOutcome<_> =
-            self.transactions.end(&request.transactional_id, producer, request.committed, protocol).into();
-        ended.map(move |ended| match ended {
+        let ended: HandlerOutcome<_> = self
+            .transactions
+            .end(context.source(), &request.transactional_id, producer, request.committed, protocol)
+            .into();
+        let respond = move |ended: Result<Producer, ErrorCode>| match ended {
             Ok(producer) => EndTxnResponse {
                 producer_id: producer.id.0,
                 producer_epoch: producer.epoch.0,
@@ -40,7 +43,8 @@ impl Api {
             },
             Err(ErrorCode::ProducerFenced) if version < PRODUCER_FENCED => failed(ErrorCode::InvalidProducerEpoch),
             Err(error) => failed(error),
-        })
+        };
+        ended.map(move |ended| GuardedResponse::of(ended, respond))
     }
 }
 

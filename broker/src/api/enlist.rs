@@ -84,7 +84,7 @@ impl Api {
         match enlisting {
             Enlisting::Add => {
                 let version = TransactionVersion::V2;
-                let added = self.transactions.add_partitions(transactional_id, producer, partitions, version);
+                let added = self.transactions.add_partitions(None, transactional_id, producer, partitions, version);
                 vec![added.wait().await.err().unwrap_or(ErrorCode::None); count]
             }
             Enlisting::Verify { .. } => {

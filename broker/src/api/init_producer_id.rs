@@ -14,6 +14,7 @@ use odradek_wire::init_producer_id_request::InitProducerIdRequest;
 use odradek_wire::init_producer_id_response::InitProducerIdResponse;
 
 use super::dispatch::ClientRequest;
+use super::late_requests::GuardedResponse;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 use odradek_broker_replica::VERIFICATION_LASTS;
 
@@ -30,22 +31,22 @@ impl Api {
     pub(super) fn init_producer_id(
         self: &Arc<Self>,
         client_request: ClientRequest<InitProducerIdRequest>,
-    ) -> HandlerOutcome<InitProducerIdResponse> {
+    ) -> HandlerOutcome<GuardedResponse<InitProducerIdResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let two_phase = TwoPhase { enable: request.enable2_pc, keep_prepared: request.keep_prepared_txn };
         if let Err(error) = self.authorize_producer(&context, request.transactional_id.as_deref(), two_phase) {
-            return HandlerOutcome::Done(failed(error));
+            return HandlerOutcome::Done(failed(error).into());
         }
         let has_id = request.producer_id != NO_PRODUCER_ID;
         let has_epoch = request.producer_epoch != NO_PRODUCER_EPOCH;
         if request.transactional_id.as_ref().is_some_and(|id| id.is_empty()) || has_id != has_epoch {
-            return HandlerOutcome::Done(failed(ErrorCode::InvalidRequest));
+            return HandlerOutcome::Done(failed(ErrorCode::InvalidRequest).into());
         }
         let Some(id) = request.transactional_id else { return self.next_producer_id() };
         let expected = has_id
             .then_some(Producer { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) });
         let mut initialised: HandlerOutcome<_> =
-            self.transactions.init(&id, request.transaction_timeout_ms, expected, two_phase).into();
+            self.transactions.init(context.source(), &id, request.transaction_timeout_ms, expected, two_phase).into();
         if two_phase.keep_prepared {
             let world = self.world.clone();
             initialised = HandlerOutcome::waiting(async move {
@@ -57,11 +58,12 @@ impl Api {
                 initialised
             });
         }
-        initialised.map(move |initialised| match initialised {
+        let respond = move |initialised| match initialised {
             Ok((producer, ongoing)) => answer(producer, ongoing),
             Err(ErrorCode::ProducerFenced) if version < PRODUCER_FENCED => failed(ErrorCode::InvalidProducerEpoch),
             Err(error) => failed(error),
-        })
+        };
+        initialised.map(move |initialised| GuardedResponse::of(initialised, respond))
     }
 
     fn authorize_producer(
@@ -82,13 +84,13 @@ impl Api {
         is_allowed.then_some(()).ok_or(ErrorCode::TransactionalIdAuthorizationFailed)
     }
 
-    fn next_producer_id(&self) -> HandlerOutcome<InitProducerIdResponse> {
+    fn next_producer_id(&self) -> HandlerOutcome<GuardedResponse<InitProducerIdResponse>> {
         let fresh = |id| answer(Producer { id, epoch: ProducerEpoch(0) }, None);
         if let Some(id) = self.producer_ids.try_next() {
-            return HandlerOutcome::Done(fresh(id));
+            return HandlerOutcome::Done(fresh(id).into());
         }
         let ids = self.producer_ids.clone();
-        HandlerOutcome::waiting(async move { ids.next().await.map_or_else(failed, fresh) })
+        HandlerOutcome::waiting(async move { ids.next().await.map_or_else(failed, fresh).into() })
     }
 }
 

@@ -36,6 +36,7 @@ mod forward;
 mod heartbeat;
 mod init_producer_id;
 mod join_group;
+mod late_requests;
 mod leaders;
 mod leave_group;
 mod list_config_resources;

@@ -32,6 +32,14 @@ impl RequestOutcome {
             Self::Nothing | Self::Close => 0,
         }
     }
+
+    pub fn closes_connection(&self) -> bool {
+        match self {
+            Self::Send(response) => response.closes_connection,
+            Self::Nothing => false,
+            Self::Close => true,
+        }
+    }
 }
 
 /// A whole frame, its length included.
@@ -42,6 +50,8 @@ pub struct Response {
     pub errors: ErrorTally,
     /// Metrics count the fetches of followers apart from those of consumers.
     pub is_for_follower: bool,
+    /// The connection starts no further request, and is closed after this response.
+    pub closes_connection: bool,
 }
 
 /// A response without records has one part, which needs no list.
@@ -161,7 +171,13 @@ fn assemble(
         };
         parts.push(part);
     }
-    RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower })
+    RequestOutcome::Send(Response {
+        parts,
+        throttle: Duration::ZERO,
+        errors,
+        is_for_follower,
+        closes_connection: false,
+    })
 }
 
 /// Encodes a message without a frame. `None`: this version cannot express it, or its records are outside.
@@ -188,5 +204,11 @@ pub fn encode_around(
     if let Some(first) = parts.first_mut() {
         *first = Part::Bytes(start.freeze());
     }
-    Some(RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower: false }))
+    Some(RequestOutcome::Send(Response {
+        parts,
+        throttle: Duration::ZERO,
+        errors,
+        is_for_follower: false,
+        closes_connection: false,
+    }))
 }

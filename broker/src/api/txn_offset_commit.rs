@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use odradek_broker_core::coordinator::InTransaction;
+use odradek_broker_core::coordinator::{InTransaction, RequestSource};
 use odradek_broker_core::group::{GroupRequest, OFFSETS_TOPIC};
 use odradek_broker_core::transaction::Producer;
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId, TopicIdPartition, VerificationGuard};
@@ -16,6 +16,7 @@ use odradek_wire::{ApiKey, OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffse
 
 use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
+use super::late_requests::GuardedResponse;
 use super::offset_commit::{committed, refused};
 use super::{Api, HandlerOutcome, Operation, Resource};
 use odradek_broker_replica::UnverifiedBatch;
@@ -34,7 +35,7 @@ impl Api {
     pub(super) fn txn_offset_commit(
         self: &Arc<Self>,
         client_request: ClientRequest<TxnOffsetCommitRequest>,
-    ) -> HandlerOutcome<TxnOffsetCommitResponse> {
+    ) -> HandlerOutcome<GuardedResponse<TxnOffsetCommitResponse>> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
         let mut topics: Vec<_> = std::mem::take(&mut request.topics).into_iter().map(to_commit).collect();
         let may = |operation, resource| self.authorize(&context, ApiKey::TxnOffsetCommit, operation, resource);
@@ -46,28 +47,30 @@ impl Api {
             None
         };
         if let Some(error) = refusal {
-            return HandlerOutcome::Done(response(version, topics.iter().map(|topic| refused(topic, error)).collect()));
+            return HandlerOutcome::Done(
+                response(version, topics.iter().map(|topic| refused(topic, error)).collect()).into(),
+            );
         }
         let draft = self.draft_commit(&context, ApiKey::TxnOffsetCommit, version >= TOPIC_IDS, &mut topics);
         if topics.is_empty() {
-            return HandlerOutcome::Done(response(version, draft.topics));
+            return HandlerOutcome::Done(response(version, draft.topics).into());
         }
         if request.group_id.is_empty() {
-            return HandlerOutcome::Done(response(
-                version,
-                draft.filled(&self.cache.image(), Err(ErrorCode::InvalidGroupId)),
-            ));
+            return HandlerOutcome::Done(
+                response(version, draft.filled(&self.cache.image(), Err(ErrorCode::InvalidGroupId))).into(),
+            );
         }
         let api = self.clone();
         HandlerOutcome::waiting(async move {
-            let committed = api.commit_in_transaction(version, &request, topics).await;
+            let committed = api.commit_in_transaction(context.source(), version, &request, topics).await;
             drop(permit);
-            response(version, draft.filled(&api.cache.image(), committed))
+            GuardedResponse::of(committed, |committed| response(version, draft.filled(&api.cache.image(), committed)))
         })
     }
 
     async fn commit_in_transaction(
         self: &Arc<Self>,
+        source: RequestSource,
         version: i16,
         request: &TxnOffsetCommitRequest,
         topics: Vec<OffsetCommitRequestTopic>,
@@ -87,7 +90,7 @@ impl Api {
             ..OffsetCommitRequest::default()
         };
         let commit = GroupRequest::CommitInTransaction { transaction, request: commit, api_version: version };
-        self.groups.request(&request.group_id, commit).wait().await.and_then(committed)
+        self.groups.commit(source, &request.group_id, commit).wait().await.and_then(committed)
     }
 
     /// Makes sure that the group's partition is part of the transaction. The guard is absent if that was known before.

@@ -119,8 +119,7 @@ pub(super) enum ConnectionEnd {
     Write(#[from] io::Error),
     #[error("idle for longer than connections.max.idle.ms")]
     Idle,
-    /// Kafka closes the connection, too.
-    #[error("the last request can only be answered by closing the connection")]
+    #[error("the last request was refused in a way that closes the connection")]
     Refused,
     #[error("the SASL session has expired, or could not be renewed")]
     SessionEnded,
@@ -140,8 +139,9 @@ impl Connection {
         api: Arc<Api>,
         (memory, response_memory): (RequestMemory, ResponseMemory),
         activity: ConnectionActivity,
-        AdmittedClient { socket, client, session, .. }: AdmittedClient,
+        AdmittedClient { socket, mut client, session, .. }: AdmittedClient,
     ) -> Self {
+        client.on_connected(api.world.instant());
         let network = &api.config.network;
         Self {
             frames: FrameReader::new(network.request_bytes_max),
@@ -266,7 +266,11 @@ impl Connection {
 
     fn is_open_for_requests(&self) -> bool {
         let last = self.queue.back().map(|entry| &entry.state);
-        let is_blocked = matches!(last, Some(RequestState::Ordered(_) | RequestState::Ready(RequestOutcome::Close)));
+        let is_blocked = match last {
+            Some(RequestState::Ordered(_)) => true,
+            Some(RequestState::Ready(outcome)) => outcome.closes_connection(),
+            _ => false,
+        };
         // A frame that has begun is completed, because others would wait for its memory until the pause ends.
         let is_muted = self.client.is_muted() && !self.frames.is_within_frame();
         self.queue.len() < IN_FLIGHT_MAX
@@ -500,20 +504,17 @@ impl Connection {
             self.queue.pop_front_if(|entry| entry.state.is_ready())
         {
             self.meter.on_taken(timed, &mut reply);
-            match reply {
-                RequestOutcome::Nothing => {}
-                RequestOutcome::Close => {
-                    refused = true;
-                    break;
+            refused = reply.closes_connection();
+            if let RequestOutcome::Send(Response { parts: more, .. }) = reply {
+                if parts.is_empty() {
+                    parts = more;
+                } else {
+                    parts.reserve(more.len() + self.queue.len());
+                    parts.extend(more);
                 }
-                RequestOutcome::Send(Response { parts: more, .. }) => {
-                    if parts.is_empty() {
-                        parts = more;
-                    } else {
-                        parts.reserve(more.len() + self.queue.len());
-                        parts.extend(more);
-                    }
-                }
+            }
+            if refused {
+                break;
             }
         }
         self.client.busy_time().inspect(|busy| busy.start(self.meter.last_reading()));

@@ -12,9 +12,10 @@
 //! 3. When all is quiet, no transaction holds back a last stable offset, and its coordinator knows of none that is open.
 //! 4. Who was told that a transaction is committed was told the truth.
 //! 5. No two producers have one id and epoch: who begins gets an epoch that nobody had.
+//! 6. A late InitProducerId or AddPartitionsToTxn changes nothing.
 //!
-//! With the first protocol a request of one transaction cannot be told from one of the next, as the epoch is the same: its scopes
-//! leave out requests to the coordinator that come late. A marker can be told, as its coordinator says which decision it is of and
+//! In the first protocol, consecutive transactions have the same epoch, so the coordinator recognises a late request only by its
+//! connection. `orders` shows what happens without that check. A marker can be told, as its coordinator says which decision it is of and
 //! which leadership it is for; what becomes of one that does not say so (Kafka's, or an operator's) is shown in `orders` by
 //! `a_late_marker_that_does_not_tell_its_decision_ends_the_next_transaction`.
 
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
-use odradek_broker_core::coordinator::{Runtime, RuntimeConfig, Ticket};
+use odradek_broker_core::coordinator::{LATE_REQUEST, RequestSource, Runtime, RuntimeConfig, Ticket};
 use odradek_broker_core::transaction::{
     NamedPartition, Producer, Transaction, TransactionConfig, TransactionEffect, TransactionQuery, TransactionRequest,
     TransactionResponse, TransactionShard, TransactionState as Stage, TransactionVersion, TwoPhase,
@@ -61,8 +62,10 @@ struct TransactionScope {
     producers: usize,
     /// Responses that are lost.
     unheard: u8,
-    /// Requests of clients that come once more, at any time.
+    /// Requests of clients that come once more, at any time, on a connection that the client has abandoned.
     late_requests: u8,
+    /// Whether the coordinator is told the connection of each request. Kafka's is not.
+    checks_connections: bool,
     /// Markers that come once more, at any time.
     late_markers: u8,
     /// Whether markers say what they are of.
@@ -118,6 +121,8 @@ enum Phase {
 
 #[derive(Clone, Debug)]
 struct Client {
+    /// When its connection to the coordinator was opened.
+    connected_at: Instant,
     producer: Option<Producer>,
     sequences: [i32; PARTITIONS],
     phase: Phase,
@@ -176,7 +181,10 @@ struct TransactionWorld {
     partitions: Vec<Partition>,
     clients: Vec<Client>,
     batches: Vec<Batch>,
-    late_requests: Vec<CoordinatorRequest>,
+    /// Each with the time at which its connection was opened.
+    late_requests: Vec<(CoordinatorRequest, Instant)>,
+    /// Advances whenever a connection is opened or the coordinator changes. Only the order of these events matters.
+    connection_clock: Instant,
     markers: Vec<Marker>,
     begun: u8,
     /// Ids and epochs that producers have had.
@@ -347,6 +355,7 @@ impl Partition {
 impl TransactionWorld {
     fn new(scope: TransactionScope) -> Self {
         let client = Client {
+            connected_at: Instant(0),
             producer: None,
             sequences: [0; PARTITIONS],
             phase: Phase::Absent,
@@ -365,6 +374,7 @@ impl TransactionWorld {
             clients: vec![client; scope.producers],
             batches: Vec::new(),
             late_requests: Vec::new(),
+            connection_clock: Instant(0),
             markers: Vec::new(),
             begun: 0,
             given: BTreeSet::new(),
@@ -397,11 +407,25 @@ impl TransactionWorld {
         now: Now,
         request: impl Fn(Option<ProducerId>) -> TransactionRequest,
     ) -> Result<TransactionResponse, ErrorCode> {
+        self.request_from(None, now, request)
+    }
+
+    fn request_from(
+        &mut self,
+        source: Option<RequestSource>,
+        now: Now,
+        request: impl Fn(Option<ProducerId>) -> TransactionRequest,
+    ) -> Result<TransactionResponse, ErrorCode> {
         let mut rng = SplitMix64::new(1);
         let mut fresh = None;
         loop {
             let ticket = Ticket(0);
-            let mut done = self.coordinator.request(ticket, request(fresh), now, &mut rng, &mut self.log);
+            let mut done = match source {
+                Some(source) => {
+                    self.coordinator.request_from(source, ticket, request(fresh), now, &mut rng, &mut self.log)
+                }
+                None => self.coordinator.request(ticket, request(fresh), now, &mut rng, &mut self.log),
+            };
             done.extend(self.coordinator.on_high_watermark(Offset(self.log.end), now, &mut rng, &mut self.log));
             let (_, answer) = done.into_iter().next().expect("what is committed is answered");
             if fresh.is_none() && answer == Ok(TransactionResponse::NeedsProducerId) {
@@ -444,27 +468,30 @@ impl TransactionWorld {
         }
     }
 
-    fn ask(&mut self, ask: CoordinatorRequest) -> Result<TransactionResponse, ErrorCode> {
+    fn ask(&mut self, ask: CoordinatorRequest, connected_at: Instant) -> Result<TransactionResponse, ErrorCode> {
+        let source = self.scope.checks_connections.then(|| RequestSource::new(connected_at, ID));
         let version = self.scope.version;
         let id: Arc<str> = ID.into();
         match ask {
-            CoordinatorRequest::Init { expected } => self.request(NOW, |fresh| TransactionRequest::Init {
+            CoordinatorRequest::Init { expected } => self.request_from(source, NOW, |fresh| TransactionRequest::Init {
                 id: id.clone(),
                 timeout_ms: TIMEOUT_MS,
                 expected,
                 two_phase: TwoPhase::default(),
                 fresh,
             }),
-            CoordinatorRequest::Add { producer } => self.request(NOW, |_| TransactionRequest::AddPartitions {
-                id: id.clone(),
-                producer,
-                partitions: all_partitions(),
-                version,
-                timeout: Duration::ZERO,
-            }),
+            CoordinatorRequest::Add { producer } => {
+                self.request_from(source, NOW, |_| TransactionRequest::AddPartitions {
+                    id: id.clone(),
+                    producer,
+                    partitions: all_partitions(),
+                    version,
+                    timeout: Duration::ZERO,
+                })
+            }
             CoordinatorRequest::End { producer, is_commit, transaction } => {
                 let was_open = self.transaction().is_some_and(|before| before.state == Stage::Ongoing);
-                let answer = self.request(NOW, |fresh| TransactionRequest::End {
+                let answer = self.request_from(source, NOW, |fresh| TransactionRequest::End {
                     id: id.clone(),
                     producer,
                     is_commit,
@@ -480,6 +507,15 @@ impl TransactionWorld {
     }
 
     // ---- clients ----
+
+    fn tick(&mut self) -> Instant {
+        self.connection_clock.0 += 1;
+        self.connection_clock
+    }
+
+    fn reconnect(&mut self, client: usize) {
+        self.clients[client].connected_at = self.tick();
+    }
 
     fn asks(&self, client: usize) -> Option<CoordinatorRequest> {
         let Client { producer, phase, transaction, .. } = self.clients[client];
@@ -773,8 +809,7 @@ impl Model for TransactionWorld {
                     if may_be_unheard {
                         steps.push(TransactionStep::Ask { client, is_heard: false, comes_again: false });
                     }
-                    // With the first protocol it cannot be told from the request of the next transaction.
-                    if may_come_again && scope.version.bumps_epoch() {
+                    if may_come_again {
                         steps.push(TransactionStep::Ask { client, is_heard: true, comes_again: true });
                     }
                 }
@@ -817,13 +852,22 @@ impl Model for TransactionWorld {
 
     fn step(&mut self, step: TransactionStep) -> Result<(), String> {
         match step {
-            TransactionStep::Start(client) => self.clients[client].phase = Phase::Init,
+            TransactionStep::Start(client) => {
+                self.reconnect(client);
+                self.clients[client].phase = Phase::Init;
+            }
             TransactionStep::Ask { client, is_heard, comes_again } => {
                 let Some(ask) = self.asks(client) else { return Ok(()) };
-                let answer = self.ask(ask);
                 if comes_again {
                     self.used.late_requests += 1;
-                    self.late_requests.push(ask);
+                    self.late_requests.push((ask, self.clients[client].connected_at));
+                    self.reconnect(client);
+                }
+                let mut answer = self.ask(ask, self.clients[client].connected_at);
+                if answer == Err(LATE_REQUEST) {
+                    self.reconnect(client);
+                    answer = self.ask(ask, self.clients[client].connected_at);
+                    assert_ne!(answer, Err(LATE_REQUEST), "a new connection is never refused");
                 }
                 if is_heard {
                     self.hear(client, answer)?;
@@ -832,8 +876,13 @@ impl Model for TransactionWorld {
                 }
             }
             TransactionStep::LateRequest(at) => {
-                let ask = self.late_requests.remove(at);
-                let _ = self.ask(ask);
+                let (ask, connected_at) = self.late_requests.remove(at);
+                let before = self.transaction().cloned();
+                let _ = self.ask(ask, connected_at);
+                let is_end = matches!(ask, CoordinatorRequest::End { .. });
+                if self.scope.checks_connections && !is_end && self.transaction() != before.as_ref() {
+                    return Err(format!("rule 6: the late {ask:?} has changed the transaction"));
+                }
             }
             TransactionStep::Decide { client, is_commit } => self.clients[client].phase = Phase::End(is_commit),
             TransactionStep::Produce { client, comes_again } => {
@@ -875,6 +924,9 @@ impl Model for TransactionWorld {
                 self.used.coordinators_lost += 1;
                 self.coordinator_epoch += 1;
                 self.load();
+                // The worst case is a return to the same broker, where all connections and their late requests still exist.
+                let returned_at = self.tick();
+                self.coordinator.on_returned(returned_at);
             }
             TransactionStep::LoseLeader(at) => {
                 self.used.leaders_lost += 1;
@@ -933,7 +985,7 @@ impl Model for TransactionWorld {
         write!(text, "{:?}{:?}{unmarked:?}{}", self.used, self.transaction(), self.coordinator_epoch)?;
         write!(text, "{:?}{:?}{:?}", self.partitions, self.clients, self.batches)?;
         write!(text, "{:?}{:?}{}{:?}", self.late_requests, self.markers, self.begun, self.decided)?;
-        write!(text, "{:?}", self.given)?;
+        write!(text, "{:?}{:?}", self.given, self.coordinator.connections())?;
         out.write_str(&with_numbered_guards(&text))
     }
 }

@@ -16,6 +16,7 @@
 //! with the leadership.
 
 mod events;
+mod late_requests;
 pub mod memory_log;
 mod partition;
 mod runtime;
@@ -25,6 +26,7 @@ mod timeline;
 mod timers;
 
 pub use events::{CoordinatorEvent, EventCounts};
+pub use late_requests::{LATE_REQUEST, NewestConnections, REQUEST_DELAY_MAX, RequestSource, RetryKey};
 pub use partition::{java_hash, partition_for};
 pub use runtime::{Completion, LoadError, Runtime, RuntimeConfig, TIMER_RETRY_AFTER, TransactionEnd};
 pub use shard::{

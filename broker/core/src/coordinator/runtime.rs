@@ -11,6 +11,7 @@ use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionDe
 use odradek_records::{Batches, Compression, EndTxnMarker, RecordBatchBuilder};
 
 use super::events::EventCounts;
+use super::late_requests::{LATE_REQUEST, NewestConnections, RequestSource};
 use super::shard::{
     Append, AppendKind, AppendOutcome, CoordinatorLog, CoordinatorNote, InTransaction, Origin, Shard, ShardTurn,
     Ticket, Turn, TurnSection, response_error,
@@ -82,6 +83,7 @@ pub struct Runtime<S: Shard> {
     skipped: BTreeMap<String, u64>,
     /// Present during a load that began with a survey.
     survey: Option<Survey>,
+    connections: NewestConnections,
 }
 
 impl<S: Shard> Runtime<S> {
@@ -99,11 +101,21 @@ impl<S: Shard> Runtime<S> {
             events: EventCounts::default(),
             skipped: BTreeMap::new(),
             survey: None,
+            connections: NewestConnections::default(),
         }
     }
 
     pub fn shard(&self) -> &S {
         &self.shard
+    }
+
+    pub fn connections(&self) -> &NewestConnections {
+        &self.connections
+    }
+
+    /// See [`NewestConnections::on_returned`].
+    pub fn on_returned(&mut self, returned_at: Instant) {
+        self.connections.on_returned(returned_at);
     }
 
     pub fn set_clock_doubted(&mut self, is_doubted: bool) {
@@ -245,6 +257,25 @@ impl<S: Shard> Runtime<S> {
         log: &mut dyn CoordinatorLog,
     ) -> Vec<Completion<S>> {
         self.respond(ticket, now, rng, log, |shard, turn| shard.handle(ticket, request, turn))
+    }
+
+    /// As [`Runtime::request`], for a client's request. Replies with [`LATE_REQUEST`] if it may be a late copy that would do harm.
+    pub fn request_from(
+        &mut self,
+        source: RequestSource,
+        ticket: Ticket,
+        request: S::Request,
+        now: Now,
+        rng: &mut dyn Rng,
+        log: &mut dyn CoordinatorLog,
+    ) -> Vec<Completion<S>> {
+        if let Some(key) = S::retry_key(&request)
+            && self.connections.may_be_abandoned(key, source, now.instant)
+            && self.shard.is_harmful_if_late(&request)
+        {
+            return vec![(ticket, Err(LATE_REQUEST))];
+        }
+        self.request(ticket, request, now, rng, log)
     }
 
     /// Sends an answer after a record written now is committed. This proves that no other coordinator took over before: it would

@@ -11,6 +11,7 @@ use odradek_common::{
 use odradek_wire::{DecodeError, EncodeError};
 
 use super::events::{CoordinatorEvent, EventCounts};
+use super::late_requests::RetryKey;
 
 /// Identifies a request until its reply. The caller chooses the number and never reuses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -100,6 +101,16 @@ pub trait Shard {
     ///
     /// [`Runtime::confirm`]: super::Runtime::confirm
     fn is_final(answer: &Result<Self::Response, ErrorCode>) -> bool;
+
+    /// Identifies a request together with its retries. `None` if a late copy of it can be recognised by its content, or is harmless.
+    fn retry_key(_request: &Self::Request) -> Option<RetryKey> {
+        None
+    }
+
+    /// Whether a request with a [`Shard::retry_key`] would do harm in the present state if it were a late copy.
+    fn is_harmful_if_late(&self, _request: &Self::Request) -> bool {
+        true
+    }
 
     /// A record without effect on any reader.
     fn blank(&self) -> Self::Record;

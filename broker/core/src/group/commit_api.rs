@@ -16,6 +16,9 @@ impl CommitApi {
     /// As `OFFSET_COMMIT_EPOCHS`, of TxnOffsetCommit.
     const TXN_OFFSET_COMMIT_EPOCHS: i16 = 6;
 
+    /// The first version of TxnOffsetCommit whose transactions each have a producer epoch of their own (KIP-890).
+    pub const TXN_OFFSET_COMMIT_BUMPS_EPOCH: i16 = 5;
+
     pub fn is_transactional(self) -> bool {
         matches!(self, Self::TxnOffsetCommit { .. })
     }

@@ -29,12 +29,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_common::time::Now;
 use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId};
-use odradek_wire::{EncodeError, describe_transactions_response, list_transactions_response};
+use odradek_wire::{ApiKey, EncodeError, describe_transactions_response, list_transactions_response};
 
 use self::ages::TransactionAges;
 pub use self::records::TransactionRecord;
 pub use self::state::{NamedPartition, Transaction, TransactionState, TransactionVersion};
-use crate::coordinator::{AppendOutcome, EncodedRecord, Origin, Shard, ShardTurn, SkipReason, Ticket, TimelineMap};
+use crate::coordinator::{
+    AppendOutcome, EncodedRecord, Origin, RetryKey, Shard, ShardTurn, SkipReason, Ticket, TimelineMap,
+};
 
 /// The topic of transactions.
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
@@ -288,6 +290,32 @@ impl Shard for TransactionShard {
                     | ErrorCode::InvalidProducerIdMapping
                     | ErrorCode::TransactionAbortable
             ),
+        }
+    }
+
+    /// In the second protocol, the producer epoch identifies the transaction of a request. InitProducerId need not name an epoch.
+    fn retry_key(request: &TransactionRequest) -> Option<RetryKey> {
+        match request {
+            TransactionRequest::Init { id, .. } => Some(RetryKey::of((ApiKey::InitProducerId, id))),
+            TransactionRequest::AddPartitions { producer, version, .. } if !version.bumps_epoch() => {
+                Some(RetryKey::of((ApiKey::AddPartitionsToTxn, producer.id, producer.epoch)))
+            }
+            TransactionRequest::End { producer, version, .. } if !version.bumps_epoch() => {
+                Some(RetryKey::of((ApiKey::EndTxn, producer.id, producer.epoch)))
+            }
+            _ => None,
+        }
+    }
+
+    fn is_harmful_if_late(&self, request: &TransactionRequest) -> bool {
+        let is_open = |id: &str| self.transaction(id).is_some_and(|current| current.state == TransactionState::Ongoing);
+        match request {
+            // It would fence the producer, and abort its transaction.
+            TransactionRequest::Init { id, .. } => self.transaction(id).is_some(),
+            // It would begin a transaction that nobody ends, and whose timeout fences the producer.
+            TransactionRequest::AddPartitions { id, .. } => !is_open(id),
+            TransactionRequest::End { id, .. } => is_open(id),
+            _ => false,
         }
     }
 

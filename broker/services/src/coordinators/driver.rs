@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::{
-    Append, Completion, CoordinatorLog, Runtime, RuntimeConfig, Shard, Ticket, TransactionEnd,
+    Append, Completion, CoordinatorLog, RequestSource, Runtime, RuntimeConfig, Shard, Ticket, TransactionEnd,
 };
 use odradek_common::rng::SplitMix64;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -83,6 +83,8 @@ struct DriverState<S: Shard> {
     /// An append was refused because the partition is in a later epoch: its records are missing from this state.
     was_fenced: bool,
     has_load_failed: bool,
+    /// When this broker last forgot its clients' connections, because a leadership ended or the shard was loaded again.
+    returned_at: Option<Instant>,
 }
 
 enum DriverPhase<S: Shard> {
@@ -140,11 +142,13 @@ impl CoordinatorLog for DriverLog<'_> {
 
 impl<S: DrivenShard> Driver<S> {
     /// Begins a leadership and loads the shard from the log. Until then requests receive COORDINATOR_LOAD_IN_PROGRESS.
+    /// `has_returned`: requests for an earlier leadership of this broker may still arrive.
     pub fn start(
         world: World,
         replicas: Arc<ReplicaManager>,
         partition: CoordinatedPartition,
         epoch: LeaderEpoch,
+        has_returned: bool,
         make: ShardMaker<S>,
         sink: EffectSink<S>,
     ) -> Arc<Self> {
@@ -157,6 +161,7 @@ impl<S: DrivenShard> Driver<S> {
             sleeps_until: None,
             was_fenced: false,
             has_load_failed: false,
+            returned_at: has_returned.then(|| world.instant()),
         };
         let driver = Arc::new_cyclic(|own| Self {
             own: own.clone(),
@@ -220,6 +225,11 @@ impl<S: DrivenShard> Driver<S> {
     /// Decides a request. Its records are appended when this returns.
     pub fn request(&self, request: S::Request) -> Outcome<CoordinatorReply<S>> {
         self.ask(|runtime, ticket, now, rng, log| runtime.request(ticket, request, now, rng, log))
+    }
+
+    /// As [`Driver::request`], for a client's request that may be a late copy.
+    pub fn request_from(&self, source: RequestSource, request: S::Request) -> Outcome<CoordinatorReply<S>> {
+        self.ask(|runtime, ticket, now, rng, log| runtime.request_from(source, ticket, request, now, rng, log))
     }
 
     /// Appends the end of a transaction, and replies with `response` when that is committed.
@@ -333,6 +343,7 @@ impl<S: DrivenShard> Driver<S> {
             return;
         }
         state.was_fenced = false;
+        state.returned_at = Some(self.world.instant());
         let ended = std::mem::replace(&mut state.phase, next);
         let done = match ended {
             DriverPhase::Active(runtime) => runtime.unload(ErrorCode::NotCoordinator),
@@ -480,9 +491,12 @@ impl<S: DrivenShard> Driver<S> {
         // Read after `now`, so that a jump in it is seen.
         let is_clock_doubted = self.replicas.deletion_time().0 < now.wall.0;
         let mut state = self.state.lock();
-        if let Some(runtime) = loaded
+        if let Some(mut runtime) = loaded
             && matches!(state.phase, DriverPhase::Loading)
         {
+            if let Some(returned_at) = state.returned_at {
+                runtime.on_returned(returned_at);
+            }
             state.phase = DriverPhase::Active(runtime);
         }
         let done = state.step(self, |runtime, rng, log| {

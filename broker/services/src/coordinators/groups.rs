@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::{RuntimeConfig, TransactionEnd};
+use odradek_broker_core::coordinator::{RequestSource, RuntimeConfig, TransactionEnd};
 use odradek_broker_core::group::{
     Assignor, CommittedOffset, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard,
     MigrationPolicy, OFFSETS_TOPIC, OffsetKey,
@@ -98,6 +98,19 @@ impl GroupCoordinators {
             return Outcome::Done(Ok(refusal));
         }
         self.led.request(group, request)
+    }
+
+    /// As [`GroupCoordinators::request`], for a client's offset commit, which may be a late copy.
+    pub fn commit(
+        &self,
+        source: RequestSource,
+        group: &str,
+        request: GroupRequest,
+    ) -> Outcome<CoordinatorReply<GroupShard>> {
+        if let Some(refusal) = request.refusal(&self.groups) {
+            return Outcome::Done(Ok(refusal));
+        }
+        self.led.request_from(source, group, request)
     }
 
     /// As [`GroupCoordinators::request`], for the requests of share groups and streams groups.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_broker_core::coordinator::{RuntimeConfig, partition_for};
+use odradek_broker_core::coordinator::{REQUEST_DELAY_MAX, RequestSource, RuntimeConfig, partition_for};
+use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
@@ -27,6 +28,8 @@ struct LedPartitions<S: DrivenShard> {
     /// The number of the topic's partitions, once the topic exists.
     partition_count: Option<i32>,
     drivers: BTreeMap<PartitionIndex, Arc<Driver<S>>>,
+    /// When this broker last stopped leading each partition.
+    resigned_at: BTreeMap<PartitionIndex, Instant>,
 }
 
 /// Finds the coordinator of a key. Every method may be called from any task.
@@ -41,7 +44,12 @@ pub(super) struct Leaderships<S: DrivenShard> {
 
 impl<S: DrivenShard> Leaderships<S> {
     pub fn new(world: World, local: BrokerId, replicas: Arc<ReplicaManager>, settings: TopicSettings) -> Self {
-        let led = RwLock::new(LedPartitions { topic: None, partition_count: None, drivers: BTreeMap::new() });
+        let led = RwLock::new(LedPartitions {
+            topic: None,
+            partition_count: None,
+            drivers: BTreeMap::new(),
+            resigned_at: BTreeMap::new(),
+        });
         Self { world, local, replicas, settings, led, counters: Arc::default() }
     }
 
@@ -78,6 +86,14 @@ impl<S: DrivenShard> Leaderships<S> {
     pub fn request(&self, key: &str, request: S::Request) -> Outcome<CoordinatorReply<S>> {
         match self.driver(key) {
             Ok(driver) => driver.request(request),
+            Err(error) => Outcome::Done(Err(error)),
+        }
+    }
+
+    /// As [`Leaderships::request`], for a client's request that may be a late copy.
+    pub fn request_from(&self, source: RequestSource, key: &str, request: S::Request) -> Outcome<CoordinatorReply<S>> {
+        match self.driver(key) {
+            Ok(driver) => driver.request_from(source, request),
             Err(error) => Outcome::Done(Err(error)),
         }
     }
@@ -136,8 +152,11 @@ impl<S: DrivenShard> Leaderships<S> {
         sink: &EffectSink<S>,
     ) -> Option<Arc<Driver<S>>> {
         let registration = image.partition(topic_id, index)?;
+        let now = self.world.instant();
         if registration.leader != self.local {
-            return led.drivers.remove(&index);
+            let ended = led.drivers.remove(&index)?;
+            led.resigned_at.insert(index, now);
+            return Some(ended);
         }
         let epoch = registration.leader_epoch;
         if let Some(driver) = led.drivers.get(&index)
@@ -152,8 +171,17 @@ impl<S: DrivenShard> Leaderships<S> {
             load_bytes: self.settings.load_bytes,
             counters: self.counters.clone(),
         };
-        let driver =
-            Driver::start(self.world.clone(), self.replicas.clone(), partition, epoch, make.clone(), sink.clone());
+        let has_returned = led.drivers.contains_key(&index)
+            || led.resigned_at.get(&index).is_some_and(|resigned| now.saturating_since(*resigned) < REQUEST_DELAY_MAX);
+        let driver = Driver::start(
+            self.world.clone(),
+            self.replicas.clone(),
+            partition,
+            epoch,
+            has_returned,
+            make.clone(),
+            sink.clone(),
+        );
         led.drivers.insert(index, driver)
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI16, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::RuntimeConfig;
+use odradek_broker_core::coordinator::{RequestSource, RuntimeConfig};
 use odradek_broker_core::transaction::{
     NamedPartition, Producer, TRANSACTIONS_TOPIC, TransactionConfig, TransactionEffect, TransactionQuery,
     TransactionRequest, TransactionResponse, TransactionShard, TransactionVersion, TwoPhase,
@@ -100,13 +100,14 @@ impl TransactionCoordinators {
     /// InitProducerId. Also returns the producer whose open transaction was taken over.
     pub fn init(
         &self,
+        source: RequestSource,
         id: &str,
         timeout_ms: i32,
         expected: Option<Producer>,
         two_phase: TwoPhase,
     ) -> Outcome<Result<(Producer, Option<Producer>), ErrorCode>> {
         let name: Arc<str> = id.into();
-        let asked = self.ask_with_producer_id(id, move |fresh| TransactionRequest::Init {
+        let asked = self.ask_with_producer_id(source, id, move |fresh| TransactionRequest::Init {
             id: name.clone(),
             timeout_ms,
             expected,
@@ -123,13 +124,14 @@ impl TransactionCoordinators {
     /// EndTxn.
     pub fn end(
         &self,
+        source: RequestSource,
         id: &str,
         producer: Producer,
         is_commit: bool,
         version: TransactionVersion,
     ) -> Outcome<Result<Producer, ErrorCode>> {
         let name: Arc<str> = id.into();
-        let asked = self.ask_with_producer_id(id, move |fresh| TransactionRequest::End {
+        let asked = self.ask_with_producer_id(source, id, move |fresh| TransactionRequest::End {
             id: name.clone(),
             producer,
             is_commit,
@@ -143,9 +145,11 @@ impl TransactionCoordinators {
     }
 
     /// Adds partitions, after the end of the previous transaction if necessary. If the request were refused meanwhile, a client that
-    /// then aborts would end a transaction that never began, and librdkafka treats that error as fatal.
+    /// then aborts would end a transaction that never began, and librdkafka treats that error as fatal. `source` is `None` if a
+    /// broker adds them on the client's behalf.
     pub fn add_partitions(
         &self,
+        source: Option<RequestSource>,
         id: &str,
         producer: Producer,
         partitions: Vec<NamedPartition>,
@@ -153,7 +157,11 @@ impl TransactionCoordinators {
     ) -> Outcome<Result<(), ErrorCode>> {
         let timeout = self.add_partitions_timeout;
         let request = TransactionRequest::AddPartitions { id: id.into(), producer, partitions, version, timeout };
-        self.led.request(id, request).map(|answer| answer.map(drop))
+        let reply = match source {
+            Some(source) => self.led.request_from(source, id, request),
+            None => self.led.request(id, request),
+        };
+        reply.map(|answer| answer.map(drop))
     }
 
     /// Asks whether partitions are in a transaction. Returns one error for all of them, or one for each.
@@ -173,6 +181,7 @@ impl TransactionCoordinators {
     /// Sends a request without an unused producer id, and repeats it with one if it needs one, which is rare.
     fn ask_with_producer_id(
         &self,
+        source: RequestSource,
         id: &str,
         request: impl Fn(Option<ProducerId>) -> TransactionRequest + Send + 'static,
     ) -> Outcome<CoordinatorReply<TransactionShard>> {
@@ -180,17 +189,17 @@ impl TransactionCoordinators {
             Ok(driver) => driver,
             Err(error) => return Outcome::Done(Err(error)),
         };
-        match driver.request(request(None)) {
+        match driver.request_from(source, request(None)) {
             Outcome::Done(Ok(TransactionResponse::NeedsProducerId)) => {}
             asked => return asked,
         }
         if let Some(fresh) = self.ids.try_next() {
-            return driver.request(request(Some(fresh)));
+            return driver.request_from(source, request(Some(fresh)));
         }
         let ids = self.ids.clone();
         Outcome::Waiting(Box::pin(async move {
             let fresh = ids.next().await?;
-            driver.request(request(Some(fresh))).wait().await
+            driver.request_from(source, request(Some(fresh))).wait().await
         }))
     }
 

@@ -37,6 +37,11 @@ impl ProducerIdBlocks for Blocks {
 }
 
 /// The coordinators of one broker.
+/// A connection that is newer than every leadership.
+fn source() -> RequestSource {
+    RequestSource::new(odradek_common::time::Instant(u64::MAX), "")
+}
+
 struct Broker {
     cache: MetadataCache,
     groups: Arc<GroupCoordinators>,
@@ -91,18 +96,18 @@ impl TransactionBench {
     }
 
     async fn init(&self, id: i32) -> Result<Producer, ErrorCode> {
-        let initialised = self.transactions(id).init(ID, 60_000, None, TwoPhase::default()).wait().await;
+        let initialised = self.transactions(id).init(source(), ID, 60_000, None, TwoPhase::default()).wait().await;
         initialised.map(|(producer, _)| producer)
     }
 
     async fn add(&self, id: i32, producer: Producer, version: TransactionVersion) {
         let partitions = vec![("data".into(), 0)];
-        let added = self.transactions(id).add_partitions(ID, producer, partitions, version);
+        let added = self.transactions(id).add_partitions(None, ID, producer, partitions, version);
         added.wait().await.expect("added");
     }
 
     fn end(&self, id: i32, producer: Producer, version: TransactionVersion) -> Outcome<Result<Producer, ErrorCode>> {
-        self.transactions(id).end(ID, producer, true, version)
+        self.transactions(id).end(source(), ID, producer, true, version)
     }
 
     /// The transaction's state, and the number of topics without a marker.
@@ -216,7 +221,8 @@ async fn partitions_of_the_next_transaction_wait_for_the_end_of_the_last() {
     bench.cluster.elect(bench.data, -1, &[1]);
     bench.publish(1);
     bench.end(1, producer, TransactionVersion::V0).wait().await.expect("committed");
-    let added = bench.transactions(1).add_partitions(ID, producer, vec![("data".into(), 0)], TransactionVersion::V0);
+    let added =
+        bench.transactions(1).add_partitions(None, ID, producer, vec![("data".into(), 0)], TransactionVersion::V0);
     assert!(!added.is_done());
     bench.cluster.elect(bench.data, 1, &[1]);
     bench.publish(1);

@@ -13,6 +13,7 @@ const QUIET: TransactionScope = TransactionScope {
     producers: 1,
     unheard: 0,
     late_requests: 0,
+    checks_connections: true,
     late_markers: 0,
     tells_decision: true,
     coordinators_lost: 0,
@@ -40,6 +41,24 @@ fn answers_that_nobody_hears_break_no_transaction() {
 #[test]
 fn messages_that_come_again_break_no_transaction() {
     holds("late messages", TransactionScope { late_requests: 1, late_markers: 1, given_up: 1, ..QUIET });
+}
+
+#[test]
+fn late_requests_break_no_transaction_even_if_the_coordinator_moves_and_returns() {
+    let scope = TransactionScope { version: TransactionVersion::V0, late_requests: 1, coordinators_lost: 1, ..QUIET };
+    assert!(check("a late request of the first protocol", TransactionWorld::new(scope), scope.states_max).is_complete);
+    holds("late requests", TransactionScope { late_requests: 2, coordinators_lost: 1, ..QUIET });
+    holds("late requests of two producers", TransactionScope { late_requests: 1, producers: 2, ..QUIET });
+}
+
+/// KAFKA-17754.
+#[test]
+fn without_the_check_of_connections_a_late_end_txn_ends_the_next_transaction() {
+    let scope =
+        TransactionScope { version: TransactionVersion::V0, late_requests: 1, checks_connections: false, ..QUIET };
+    let broken = search(TransactionWorld::new(scope), scope.states_max).expect_err("the epochs are equal");
+    assert!(broken.rule.starts_with("rule 1"), "{broken}");
+    assert!(broken.steps.iter().any(|step| step.starts_with("LateRequest")), "{broken}");
 }
 
 #[test]

@@ -23,10 +23,11 @@ use bytes::Bytes;
 use odradek_common::time::Now;
 use odradek_common::{ErrorCode, Offset, ProducerId};
 use odradek_metadata::Image;
-use odradek_wire::EncodeError;
+use odradek_wire::{ApiKey, EncodeError};
 
 use self::offsets::RemovedTopics;
 use super::classic::{ClassicGroup, ClassicState};
+use super::commit_api::CommitApi;
 use super::config::GroupConfig;
 use super::consumer::{ConsumerContext, ConsumerGroup, ConsumerState, start_sessions};
 use super::journal::{Cause, CauseKind, GroupStanding, Journals, RebalanceHistory, RebalanceOutcome};
@@ -39,7 +40,7 @@ use super::share::ShareGroup;
 use super::streams::StreamsGroup;
 use super::topics::GroupTopics;
 use super::turn::{GroupPending, GroupTimer, GroupTurn};
-use crate::coordinator::{AppendOutcome, EncodedRecord, Origin, Shard, SkipReason, Ticket};
+use crate::coordinator::{AppendOutcome, EncodedRecord, InTransaction, Origin, RetryKey, Shard, SkipReason, Ticket};
 
 /// Groups and offsets of one partition.
 ///
@@ -247,6 +248,31 @@ impl Shard for GroupShard {
 
     fn is_final(response: &Result<GroupResponse, ErrorCode>) -> bool {
         is_final(response)
+    }
+
+    /// Commits without a member ID have no key, because unrelated consumers may share a group and a client ID.
+    fn retry_key(request: &GroupRequest) -> Option<RetryKey> {
+        match request {
+            GroupRequest::Commit(_, request) if !request.member_id.is_empty() => {
+                Some(RetryKey::of((ApiKey::OffsetCommit, request.group_id.as_str(), request.member_id.as_str())))
+            }
+            GroupRequest::CommitInTransaction { transaction, request, .. } => {
+                let InTransaction { producer, epoch, .. } = transaction;
+                Some(RetryKey::of((ApiKey::TxnOffsetCommit, request.group_id.as_str(), producer, epoch)))
+            }
+            _ => None,
+        }
+    }
+
+    fn is_harmful_if_late(&self, request: &GroupRequest) -> bool {
+        match request {
+            GroupRequest::Commit(_, request) => self.rewinds_offset(request),
+            GroupRequest::CommitInTransaction { transaction, api_version, .. } => {
+                // In the second protocol, the epoch fences other transactions. A guard shows that this one has no offsets to replace.
+                *api_version < CommitApi::TXN_OFFSET_COMMIT_BUMPS_EPOCH || transaction.guard.is_none()
+            }
+            _ => false,
+        }
     }
 
     /// No topic has an empty name, so this tombstone removes nothing.

@@ -81,6 +81,16 @@ impl GroupShard {
         turn.reply(ticket, GroupResponse::Commit(response));
     }
 
+    /// Whether the request would move a committed offset backwards.
+    pub(super) fn rewinds_offset(&self, request: &OffsetCommitRequest) -> bool {
+        request.topics.iter().any(|topic| {
+            topic.partitions.iter().any(|partition| {
+                let current = self.committed_offset(&request.group_id, &topic.name, partition.partition_index);
+                current.is_some_and(|current| partition.committed_offset < current.offset)
+            })
+        })
+    }
+
     /// Writes offsets that count from the commit of their transaction on (KIP-98, KIP-447).
     pub(super) fn commit_in_transaction(
         &mut self,
