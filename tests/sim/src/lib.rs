@@ -7,7 +7,7 @@
 //!   `cluster/hands` changes their files as operators do, `cluster/quorum` adds, moves and recovers controllers,
 //!   `cluster/copies` puts one back from a copy, and
 //!   `cluster/security` secures them. `addresses` tracks the controllers' ports, `linux_fs` returns the errors of Linux,
-//!   `slow_disk` delays file system calls, and `stall` fills sockets.
+//!   `slow_disk` delays file system calls, `stall` fills sockets, and `late_requests` delays requests on abandoned connections.
 //! - `store` is the object store of tiered storage, with its faults.
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
 //!   faults of all kinds. `quorum_changes` is the operator of a changing quorum, and `lost_history` makes
@@ -46,6 +46,7 @@ pub mod entropy;
 mod erring;
 pub mod faults;
 pub mod large;
+mod late_requests;
 pub mod links;
 mod linux_fs;
 mod lost_history;

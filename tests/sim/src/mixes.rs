@@ -225,6 +225,15 @@ pub fn all(cluster: &mut Cluster<'_>) {
     play(cluster, mix_all);
 }
 
+/// The seed selects the workloads, so that consecutive seeds cover all APIs that the simulation's clients use.
+pub fn late_requests(cluster: &mut Cluster<'_>) {
+    let mixes = [mix_groups, mix_transactions, mix_queues, mix_produce, mix_admin, mix_storage, mix_people];
+    play(cluster, |mix| {
+        mixes[mix.cluster.seed() as usize % mixes.len()](mix);
+        crate::late_requests::start(mix.cluster);
+    });
+}
+
 fn mix_produce(mix: &mut Mix<'_, '_>) {
     mix.produce(4, 5);
     for (topic, pace_ms) in [(PLAIN_ALL, 30), (PLAIN_ONE, 20), (PLAIN_NONE, 20)] {

@@ -59,6 +59,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::transactions,
     },
     Scenario {
+        name: "late-requests",
+        about: "requests of every API arrive late, on connections that their senders have abandoned",
+        brokers: 3,
+        start: Cluster::tiered,
+        run: mixes::late_requests,
+    },
+    Scenario {
         name: "storage",
         about: "compaction and retention of small segments, and brokers that stay away for long",
         brokers: 3,

@@ -166,7 +166,7 @@ impl Net for SimNet {
         let gate = self.gate.clone();
         Box::pin(async move {
             let stream = gate.clone().pass(TcpStream::connect((host.as_str(), port))).await?;
-            socket(stream, gate)
+            socket(stream, gate).map(crate::late_requests::intercept)
         })
     }
 }
