@@ -10,6 +10,7 @@ mod kafka_quorum;
 mod kafka_tool_set;
 mod kafka_tools;
 mod kafkajs;
+mod late_requests;
 mod librdkafka;
 mod old_clients;
 mod python;

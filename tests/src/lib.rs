@@ -26,6 +26,7 @@ mod environment;
 pub mod faults;
 pub mod go;
 pub mod history;
+pub mod holding_proxy;
 pub mod http;
 pub mod install;
 pub mod java;

@@ -5,6 +5,7 @@
 //! | line | meaning |
 //! | --- | --- |
 //! | `ACKED VALUE` | the client has reported the record as delivered, or its transaction as committed |
+//! | `ABORTED VALUE` | the application has aborted the record's transaction |
 //! | `FAILED VALUE ERROR` | the client has reported an error; the record may be in the log all the same |
 //! | `FATAL NAME ERROR` | a transactional producer cannot continue |
 //! | `DONE` | every record has its delivery report |
@@ -22,9 +23,9 @@ use odradek_tests::history::compare_replicas;
 use odradek_tests::install::install;
 use odradek_tests::process::Process;
 use odradek_tests::scripts::node;
-use odradek_tests::{Cluster, Spec, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
-const BROKERS: [i32; 3] = [1, 2, 3];
+pub(super) const BROKERS: [i32; 3] = [1, 2, 3];
 const PARTITIONS: i32 = 6;
 const ROLLS: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,8 +57,10 @@ fn a_rolling_restart_loses_no_record_of_old_clients() {
         let files = tempfile::tempdir()?;
         let end_file = files.path().join("end");
         let mut producers = Vec::new();
-        for ((client, mode), command) in PRODUCERS.into_iter().zip(commands) {
-            producers.push(OldProducer::start(cluster, command, client, mode, &end_file)?);
+        for ((client, mode), mut command) in PRODUCERS.into_iter().zip(commands) {
+            let topic = format!("{client}-{mode}");
+            command.args([cluster.bootstrap(), &topic, &topic, mode]);
+            producers.push(OldProducer::start(cluster, command, &topic, mode == "acks1", &end_file)?);
         }
         wait_for_progress(&mut producers)?;
         for _ in 0..ROLLS {
@@ -88,7 +91,7 @@ fn command_of(client: &str) -> Option<Command> {
 }
 
 /// Stops a broker cleanly, starts it, and returns its partitions to it.
-fn restart(cluster: &Cluster, id: i32, producers: &mut [OldProducer]) -> anyhow::Result<()> {
+pub(super) fn restart(cluster: &Cluster, id: i32, producers: &mut [OldProducer]) -> anyhow::Result<()> {
     let status = cluster.broker(id).stop()?;
     ensure!(status.success(), "the broker ended with {status}");
     wait_for_progress(producers)?;
@@ -104,7 +107,7 @@ fn restart(cluster: &Cluster, id: i32, producers: &mut [OldProducer]) -> anyhow:
     wait_for_progress(producers)
 }
 
-fn wait_for_progress(producers: &mut [OldProducer]) -> anyhow::Result<()> {
+pub(super) fn wait_for_progress(producers: &mut [OldProducer]) -> anyhow::Result<()> {
     let before = Vec::from_iter(producers.iter().map(OldProducer::acknowledged_count));
     for (producer, before) in producers.iter_mut().zip(before) {
         wait_for(&format!("{} has further acknowledgements", producer.topic), TIMEOUT, || {
@@ -117,7 +120,7 @@ fn wait_for_progress(producers: &mut [OldProducer]) -> anyhow::Result<()> {
     Ok(())
 }
 
-struct OldProducer {
+pub(super) struct OldProducer {
     topic: String,
     /// Without idempotence, a retry may store a record twice.
     may_duplicate: bool,
@@ -125,18 +128,18 @@ struct OldProducer {
 }
 
 impl OldProducer {
-    fn start(
+    /// Creates the topic, and starts the program with `end_file` as its last argument.
+    pub fn start(
         cluster: &Cluster,
         mut command: Command,
-        client: &str,
-        mode: &str,
+        topic: &str,
+        may_duplicate: bool,
         end_file: &Path,
     ) -> anyhow::Result<Self> {
-        let topic = format!("{client}-{mode}");
-        cluster.client().create_topic(&NewTopic::new(&topic, PARTITIONS, 3))?;
-        command.args([cluster.bootstrap(), &topic, &topic, mode]).arg(end_file);
-        let process = Process::start(command, &end_file.with_file_name(&topic))?;
-        Ok(Self { topic, may_duplicate: mode == "acks1", process })
+        cluster.client().create_topic(&NewTopic::new(topic, PARTITIONS, 3))?;
+        command.arg(end_file);
+        let process = Process::start(command, &end_file.with_file_name(topic))?;
+        Ok(Self { topic: topic.to_owned(), may_duplicate, process })
     }
 
     fn output(&self) -> String {
@@ -150,12 +153,13 @@ impl OldProducer {
     /// The last lines that are no acknowledgements.
     fn other_lines(&self) -> String {
         let output = self.output();
-        let lines = Vec::from_iter(output.lines().filter(|line| !line.starts_with("ACKED ")));
+        let lines =
+            Vec::from_iter(output.lines().filter(|line| !line.starts_with("ACKED ") && !line.starts_with("ABORTED ")));
         lines[lines.len().saturating_sub(30)..].join("\n")
     }
 
     /// Waits for the end of the program, and compares its delivery reports with the committed records of its topic.
-    fn check(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+    pub fn check(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         let status = self.process.wait(TIMEOUT).with_context(|| self.other_lines())?;
         let output = self.output();
         ensure!(status.success() && output.lines().any(|line| line == "DONE"), "{status}:\n{}", self.other_lines());
@@ -166,6 +170,13 @@ impl OldProducer {
             ensure!(lost.is_empty(), "{} are lost, first {}", lost.len(), lost[0]);
             Ok(Some(copies))
         })?;
+        let mut aborted = output.lines().filter_map(|line| line.strip_prefix("ABORTED "));
+        ensure_eq!(
+            aborted.find(|value| copies.contains_key(*value)),
+            None,
+            "an aborted record of {} is visible",
+            self.topic
+        );
         let repeated = Vec::from_iter(copies.iter().filter(|(_, count)| **count > 1).map(|(value, _)| value));
         let failed = output.lines().filter(|line| line.starts_with("FAILED ")).count();
         let count = acknowledged(&output).count();

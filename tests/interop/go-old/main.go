@@ -2,6 +2,7 @@
 //
 //	go-old BOOTSTRAP TOPIC NAME idempotent|acks1 END_FILE   produces until END_FILE exists
 //	go-old BOOTSTRAP TOPIC GROUP consume END_FILE           consumes and commits until END_FILE exists
+//	go-old BOOTSTRAP TOPIC NAME traced END_FILE             produces three records with sarama 1.45 and an interceptor
 package main
 
 import (
@@ -20,7 +21,7 @@ const recordInterval = 2 * time.Millisecond
 
 func main() {
 	if len(os.Args) != 6 {
-		log.Fatal("usage: go-old BOOTSTRAP TOPIC NAME idempotent|acks1|consume END_FILE")
+		log.Fatal("usage: go-old BOOTSTRAP TOPIC NAME idempotent|acks1|consume|traced END_FILE")
 	}
 	brokers, topic, name, mode, endFile := strings.Split(os.Args[1], ","), os.Args[2], os.Args[3], os.Args[4], os.Args[5]
 	config := sarama.NewConfig()
@@ -36,6 +37,8 @@ func main() {
 		err = produce(running, brokers, topic, config)
 	case "acks1":
 		err = produce(running, brokers, topic, config)
+	case "traced":
+		err = produceTraced(brokers, topic)
 	case "consume":
 		err = consume(running, brokers, topic, config)
 	default:

@@ -8,6 +8,8 @@
 //	interop franz-go exactly-once BOOTSTRAP
 //	                                       copies by transactional sessions; prints `BROKER kill ID` and `BROKER start ID`
 //	                                       for whoever runs it to do so
+//	interop franz-go|sarama transactions BOOTSTRAP TOPIC NAME FILE
+//	                                       commits and aborts transactions until FILE is there, and prints DONE
 //	interop franz-go share-worker BOOTSTRAP
 //	                                       works in a share group until it is killed
 //	interop franz-go|sarama secured PLAN   logs in with each login of a JSON file, and produces and consumes
@@ -41,6 +43,12 @@ func main() {
 	if scenario == "secured" {
 		secured(name, os.Args[3])
 		fmt.Println("OK")
+		return
+	}
+	if scenario == "transactions" {
+		check(len(os.Args) == 7, "transactions needs a topic, a name and a file")
+		transactionLoad(name, bootstrap, os.Args[4], os.Args[5], os.Args[6])
+		fmt.Println("DONE")
 		return
 	}
 	if scenario == "registry" {

@@ -39,7 +39,10 @@ import org.apache.kafka.common.serialization.StringDeserializer;
  * <p>It prints {@code BROKER kill ID} and {@code BROKER start ID} for whoever runs it to do so, and OK.
  */
 public final class ExactlyOnce {
-    private static final int RECORDS = 6_000;
+    /** Whoever runs the job restarts the brokers in turn. The job then runs for longer, and asks for no kill. */
+    private static final boolean ROLLING = Boolean.getBoolean("rolling");
+    private static final int RECORDS = ROLLING ? 60_000 : 6_000;
+    private static final int FAILS_AFTER = 1_500;
     private static final int EACH_SECOND = 500;
     private static final int PARALLELISM = 2;
     private static final int PARTITIONS = 3;
@@ -116,11 +119,11 @@ public final class ExactlyOnce {
         public String map(String record) throws Exception {
             int passed = PASSED.incrementAndGet();
             since++;
-            if (checkpointed && passed > RECORDS / 4 && since > PASSED_SINCE && FAILED.compareAndSet(false, true)) {
+            if (checkpointed && passed > FAILS_AFTER && since > PASSED_SINCE && FAILED.compareAndSet(false, true)) {
                 System.out.println("the job fails after " + passed + " records");
                 throw new IllegalStateException("as it is meant to");
             }
-            if (passed > RECORDS / 2 && FAILED.get() && KILLED.compareAndSet(false, true)) {
+            if (!ROLLING && passed > RECORDS / 2 && FAILED.get() && KILLED.compareAndSet(false, true)) {
                 new Thread(Flaky::killSome).start();
             }
             return record;

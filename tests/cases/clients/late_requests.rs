@@ -1,0 +1,211 @@
+//! Real clients whose requests arrive late or are retried, and healthy ones that the protection against late requests must not disturb.
+
+use std::cell::OnceCell;
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::{free_port, repository};
+use odradek_tests::holding_proxy::{HoldingProxy, RequestFate};
+use odradek_tests::install::install;
+use odradek_tests::process::{Process, run_ok};
+use odradek_tests::scripts::{node, python};
+use odradek_tests::{Cluster, Spec, ensure_eq, go, java, real, wait_for};
+use odradek_wire::ApiKey;
+use rdkafka::producer::{BaseProducer, Producer};
+
+use super::frameworks::OPENED_TO_FLINK;
+use super::old_clients::{BROKERS, OldProducer, restart, wait_for_progress};
+use crate::protocol::transactions::{LIMIT, read, send};
+
+const RUN_LIMIT: Duration = Duration::from_secs(300);
+
+/// Runs one broker, which clients reach through the proxy.
+fn behind_proxy(body: impl FnOnce(&Cluster, &HoldingProxy) -> anyhow::Result<()>) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let proxy = OnceCell::new();
+    let start = |cluster: &Cluster| {
+        let started = HoldingProxy::start(&address, &cluster.broker(1).address)?;
+        proxy.get_or_init(|| started);
+        cluster.format()
+    };
+    let spec = Spec::new(1, 1).small_internal_topics();
+    spec.set_broker(1, "advertised.listeners", format!("PLAINTEXT://{address}"))
+        .run_prepared(start, |cluster| body(cluster, proxy.get().context("the proxy")?));
+}
+
+/// KAFKA-17754. `run` ends a transaction with a debit, and then one with a debit and a credit in the opposite way. The first EndTxn
+/// times out, and reaches the broker between the second debit and its credit.
+fn check_late_end_txn(run: impl Fn(&Cluster, &str, bool) -> anyhow::Result<()>) {
+    behind_proxy(|cluster, proxy| {
+        for (name, commits_first, debits, credits) in
+            [("late-commit", true, &["first"][..], &[][..]), ("late-abort", false, &["second"], &["second"])]
+        {
+            let expected = [(format!("{name}-debits"), debits), (format!("{name}-credits"), credits)];
+            for (topic, _) in &expected {
+                cluster.client().create_topic(&NewTopic::new(topic, 1, 1))?;
+            }
+            let mut script =
+                [(ApiKey::EndTxn, RequestFate::Hold), (ApiKey::AddPartitionsToTxn, RequestFate::ReleaseHeld)]
+                    .into_iter()
+                    .peekable();
+            proxy.decide_by(move |api, frame| {
+                let is_due = api == ApiKey::EndTxn || frame.windows(7).any(|bytes| bytes == b"credits");
+                script.next_if(|(next, _)| *next == api && is_due).map_or(RequestFate::Forward, |(_, fate)| fate)
+            });
+
+            run(cluster, name, commits_first)?;
+            ensure_eq!(proxy.fates(), [RequestFate::Hold, RequestFate::ReleaseHeld]);
+            wait_for("the last markers", LIMIT, || {
+                let described = cluster.broker_cli().json(&format!("txn describe {name}"))?;
+                Ok(described["state"].as_str().filter(|state| state.starts_with("Complete")).map(drop))
+            })?;
+            for (topic, values) in expected {
+                ensure_eq!(read(cluster, &topic, 0, "read_committed")?, values, "{topic}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_late_end_txn_of_java_3_9_does_not_end_the_next_transaction() {
+    let Some(class_path) = java::class_path("java-old/3.9") else { return };
+    // The client's default is 30 seconds.
+    let timeout_ms = if std::env::var_os("ODRADEK_LONG").is_some() { "30000" } else { "4000" };
+    check_late_end_txn(|cluster, name, commits_first| {
+        let arguments = ["two", cluster.bootstrap(), name, if commits_first { "commit" } else { "abort" }, timeout_ms];
+        run_ok(java::java(&class_path, "interop.Transfers", &arguments), RUN_LIMIT).map(drop)
+    });
+}
+
+#[test]
+fn a_late_end_txn_of_librdkafka_does_not_end_the_next_transaction() {
+    check_late_end_txn(|cluster, name, commits_first| {
+        let mut config = real::config(cluster.bootstrap());
+        let producer: BaseProducer = config.set("transactional.id", name).set("socket.timeout.ms", "3000").create()?;
+        producer.init_transactions(LIMIT)?;
+        for (value, topics, commits) in
+            [("first", &["debits"][..], commits_first), ("second", &["debits", "credits"], !commits_first)]
+        {
+            producer.begin_transaction()?;
+            for topic in topics {
+                send(&producer, &format!("{name}-{topic}"), 0, value)?;
+                producer.flush(LIMIT)?;
+            }
+            if commits { producer.commit_transaction(LIMIT)? } else { producer.abort_transaction(LIMIT)? }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn a_retry_to_which_saramas_interceptor_has_added_a_header_is_a_duplicate() {
+    let Some(_) = install("go-old") else { return };
+    behind_proxy(|cluster, proxy| {
+        cluster.client().create_topic(&NewTopic::new("traced", 1, 1))?;
+        let mut produces = 0;
+        proxy.decide_by(move |api, _| {
+            produces += usize::from(api == ApiKey::Produce);
+            if api == ApiKey::Produce && produces == 2 { RequestFate::LoseResponse } else { RequestFate::Forward }
+        });
+        let mut command = Command::new(repository().join("target/go-old/bin/go-old"));
+        command.args([cluster.bootstrap(), "traced", "traced", "traced", "unused"]);
+        run_ok(command, RUN_LIMIT)?;
+        ensure_eq!(proxy.fates(), [RequestFate::LoseResponse]);
+        ensure_eq!(read(cluster, "traced", 0, "read_committed")?, ["first", "second", "third"]);
+        Ok(())
+    });
+}
+
+// ---- healthy clients ----
+
+const CLIENTS: [&str; 8] =
+    ["java-3.0", "java-3.9", "java-4.4", "librdkafka", "franz-go", "sarama", "aiokafka", "kafkajs"];
+
+/// A program that prints the lines of `old_clients`. `None`, reported as skipped, on a machine that lacks its language.
+fn transactional_load(client: &str) -> Option<Command> {
+    let of_java = |class_path: String| java::java(&class_path, "interop.Transfers", &["load"]);
+    match client {
+        "java-3.0" => java::class_path("java-old/3.0").map(of_java),
+        "java-3.9" => java::class_path("java-old/3.9").map(of_java),
+        // The first jars in the class path are used.
+        "java-4.4" => Some(of_java(format!("{}:{}", java::class_path("java")?, java::class_path("java-old/3.9")?))),
+        "franz-go" | "sarama" => {
+            let mut command = Command::new(go::program()?);
+            command.args([client, "transactions"]);
+            Some(command)
+        }
+        "kafkajs" => node("transactions.js", &[]),
+        _ => python("transactions.py", &[client]),
+    }
+}
+
+fn rolling_cluster() -> Spec {
+    let spec = Spec::new(1, 3).set("min.insync.replicas", 2).set("odradek.controlled.shutdown.linger.ms", 2_000);
+    spec.set("transaction.state.log.num.partitions", 3).set("offsets.topic.num.partitions", 3)
+}
+
+fn refusals(cluster: &Cluster) -> Vec<String> {
+    let logs: String = cluster.brokers().map(|broker| broker.log_text()).collect();
+    logs.lines().filter(|line| line.contains("request.late")).map(str::to_owned).collect()
+}
+
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_survive_returning_coordinators() {
+    let Some(commands) = CLIENTS.into_iter().map(transactional_load).collect::<Option<Vec<_>>>() else { return };
+    rolling_cluster().run(|cluster| {
+        let end_file = cluster.scratch("producers")?.join("end");
+        let mut producers = Vec::new();
+        for (client, mut command) in CLIENTS.into_iter().zip(commands) {
+            command.args([cluster.bootstrap(), client, client]);
+            producers.push(OldProducer::start(cluster, command, client, false, &end_file)?);
+        }
+        wait_for_progress(&mut producers)?;
+        for id in BROKERS {
+            restart(cluster, id, &mut producers).with_context(|| format!("the restart of broker {id}"))?;
+        }
+        ensure_eq!(refusals(cluster), Vec::<String>::new());
+
+        // Every coordinator leaves its broker and returns, while the clients' connections stay open.
+        for id in BROKERS {
+            cluster.cli().ok(&format!("broker fence {id}"))?;
+            wait_for_progress(&mut producers)?;
+            cluster.cli().ok(&format!("broker unfence {id}"))?;
+            cluster.cli().ok("wait --in-sync")?;
+            cluster.cli().ok("elect preferred --all")?;
+            wait_for_progress(&mut producers)?;
+        }
+        eprintln!("{}", refusals(cluster).join("\n"));
+        ensure!(!refusals(cluster).is_empty(), "no client had to reconnect");
+
+        fs::write(&end_file, "")?;
+        producers.iter_mut().try_for_each(|producer| producer.check(cluster))
+    });
+}
+
+/// The job fails once, and a new producer commits the transactions of its last checkpoint.
+#[test]
+#[ignore = "long: further clients and frameworks"]
+fn flink_is_undisturbed_by_a_rolling_restart() {
+    let Some(class_path) = java::class_path("flink") else { return };
+    rolling_cluster().run(|cluster| {
+        let mut command = java::java(&class_path, "interop.ExactlyOnce", &[cluster.bootstrap()]);
+        command.env("JDK_JAVA_OPTIONS", format!("{OPENED_TO_FLINK} -Drolling=true"));
+        let mut job = Process::start(command, &cluster.scratch("flink")?.join("log"))?;
+        let output = |job: &Process| fs::read_to_string(job.log()).unwrap_or_default();
+        wait_for("the job's failure", RUN_LIMIT, || Ok(output(&job).contains("the job fails").then_some(())))
+            .with_context(|| output(&job))?;
+        for id in BROKERS {
+            restart(cluster, id, &mut [])?;
+        }
+        ensure!(job.exited().is_none(), "the job has ended before the last restart:\n{}", output(&job));
+        ensure!(job.wait(RUN_LIMIT)?.success(), "{}", output(&job));
+        ensure_eq!(refusals(cluster), Vec::<String>::new());
+        Ok(())
+    });
+}
