@@ -3,7 +3,6 @@
 //!
 //! The caller pushes the broker's new state into the draft first, because the draft's image decides which brokers can lead.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::seeded_bugs::{Bug, active};
@@ -65,13 +64,8 @@ impl Draft {
     pub(crate) fn leave(&mut self, departure: IsrDeparture, settings: &Settings) {
         let broker = match departure {
             IsrDeparture::None => return,
-            // The partitions that have waited for this broker continue to do so until it is unfenced.
-            IsrDeparture::Clean(broker) => {
-                let awaiting =
-                    self.select_held(broker, |partition| !partition.has_leader() && partition.isr.contains(&broker));
-                let awaiting = BTreeSet::from_iter(awaiting);
-                return self.leave_isrs_except_sole_copies(broker, |at| awaiting.contains(&at), settings);
-            }
+            // Where it was the last leader, the partition waits until it is unfenced.
+            IsrDeparture::Clean(broker) => return self.leave_isrs_except_sole_copies(broker, |_| true, settings),
             IsrDeparture::Crashed(broker) => broker,
             IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) | IsrDeparture::Unregistered(broker) => {
                 self.intact = self.intact.iter().copied().filter(|(_, id)| *id != broker).collect();

@@ -8,6 +8,9 @@
 //! 2. Once it has applied that change, it acknowledges nothing more. It names the partitions with such records, its *sole copies*.
 //! 3. It is fenced, and leaves all other ISRs.
 //!
+//! A broker that stops without a controller cannot name its sole copies, and remains the leader in the metadata. If it registers again
+//! before it is fenced, it stays in the ISRs wherever it is the last member, and leads again a moment later.
+//!
 //! Any sign of a failure removes the broker from the ISR as usual: a crash before step 3, a registration after an unclean shutdown,
 //! a lost log or directory, or its unregistration. An unclean election also ends the wait. The ledger of losses gets an entry
 //! in these cases, except for a crash before step 3, when no sole copy is known yet.
@@ -36,14 +39,16 @@ impl Draft {
         may_be_sole_copy: impl Fn(TopicIdPartition) -> bool,
         settings: &Settings,
     ) {
+        let is_running = self.image.broker(broker).is_some_and(|registration| registration.in_controlled_shutdown);
         let mut cache = TopicSettingsCache::default();
         for at in self.select_held(broker, |partition| partition.isr.contains(&broker)) {
             let image = &self.image;
             let Some(topic_settings) = cache.get(at, image, settings) else { continue };
             let stays = image.partition(at.topic_id, at.partition).is_some_and(|partition| {
-                // A leader hands over to a running member of the ELR.
-                let has_successor =
-                    partition.has_leader() && partition.elr.iter().any(|id| can_lead(image, partition, *id));
+                // A running leader hands over to a running member of the ELR.
+                let has_successor = is_running
+                    && partition.has_leader()
+                    && partition.elr.iter().any(|id| can_lead(image, partition, *id));
                 is_last_before_elr(image, partition, broker) && !has_successor && may_be_sole_copy(at)
             });
             self.depart(at, topic_settings, if stays { IsrDeparture::None } else { IsrDeparture::Clean(broker) });

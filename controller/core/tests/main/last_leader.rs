@@ -117,3 +117,26 @@ fn an_unclean_election_ends_the_wait_with_the_eligible_replica() {
     assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
     assert_eq!(open_losses(&cluster), [[3]]);
 }
+
+#[test]
+fn a_last_leader_that_stopped_without_a_controller_leads_again_if_it_returns_within_its_session() {
+    for returns in [true, false] {
+        let mut cluster = Cluster::new(settings(&[MINIMUM]));
+        let brokers: Vec<Broker> = (1..=3).map(|id| cluster.start(id)).collect();
+        cluster.create_on("t", &[3, 1, 2]);
+        for follower in &brokers[..2] {
+            assert!(may_stop(&mut cluster, follower, true, false));
+            cluster.kill(follower);
+        }
+        cluster.change_leader(settings(&[MINIMUM]));
+        let mut two = cluster.start_after(2, brokers[1].epoch);
+        assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
+        if returns {
+            cluster.start_after(3, brokers[2].epoch);
+            assert_eq!(cluster.state("t"), "leader 3 isr [3] elr [2]");
+        } else {
+            cluster.pass(Duration::from_secs(30), &mut [&mut two]);
+            assert_eq!(cluster.state("t"), "leader 2 isr [2] elr [3]");
+        }
+    }
+}
