@@ -122,7 +122,9 @@ impl Verifier<'_> {
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
-            } else if ![txn_index::CHECKSUMS_FILE, gaps::FILE].contains(&entry.name.as_str()) {
+            } else if ![txn_index::CHECKSUMS_FILE, gaps::FILE, crate::log::acknowledged::FILE]
+                .contains(&entry.name.as_str())
+            {
                 self.note(&path, "is not a file of a log".to_owned());
             }
         }
