@@ -37,11 +37,12 @@ import org.apache.kafka.common.errors.RecordTooLargeException;
 import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 import org.apache.kafka.common.errors.WakeupException;
+import org.apache.kafka.common.record.CompressionType;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * What a program does that brings a client of years ago along, in terms that the clients 2.1 and 2.8 have in common.
+ * What a program does that brings a client of years ago along, in terms that the clients 2.0, 2.1 and 2.8 have in common.
  *
  * <pre>
  * BOOTSTRAP ASSIGNOR...   all of it; asks for the end of a broker under load in a line `BROKER kill 2`; prints OK at the end
@@ -65,9 +66,10 @@ public final class Old {
     public static void main(String[] args) throws Exception {
         try (AdminClient admin = AdminClient.create(Collections.singletonMap("bootstrap.servers", args[0]))) {
             Old old = new Old(args[0], admin);
-            for (String codec : Arrays.asList("none", "gzip", "snappy", "lz4", "zstd")) {
-                old.codec(codec, false);
-                old.codec(codec, true);
+            // The client 2.0 has no zstd.
+            for (CompressionType codec : CompressionType.values()) {
+                old.codec(codec.name, false);
+                old.codec(codec.name, true);
             }
             old.refusals();
             old.fill();
