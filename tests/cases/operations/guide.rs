@@ -73,6 +73,7 @@ pages! {
     queues: "queues.md",
     streams: "streams.md",
     replication: "replication.md",
+    by_hand: "by-hand.md",
     brokers: "brokers.md",
     controllers: "controllers.md",
     reassignment: "reassignment.md",

@@ -147,6 +147,8 @@ fn add_disk(shell: &mut GuideReader, section: &GuidePage) -> anyhow::Result<()> 
 fn upgrade(shell: &mut GuideReader, section: &GuidePage) -> anyhow::Result<()> {
     let state = format!("{}; cat /etc/odradek/*; stat -c %U:%G:%a /etc/odradek/*", show("MainPID", &UNITS));
     let before = shell.run(&state)?;
+    // The test has only one version of the package.
+    shell.replace("install --yes ./", "install --yes --reinstall ./");
     shell.follow(section)?;
     ensure!(shell.run(&state)? == before, "the upgrade has restarted a service or changed a config");
     shell.run(&format!("readlink /proc/$({})/exe | grep deleted", show("MainPID", &["odradek-broker"])))?;
