@@ -127,6 +127,8 @@ pub const REPAIR_BATCHES: u32 = 10_084;
 
 /// In the response to [`REPAIR_QUERY`]: the headers of the intact batches just before and after the requested offsets.
 pub const REPAIR_NEIGHBOURS: u32 = 10_085;
+/// In a partition of DeleteRecords with the offset 0, from a follower: an `odradek.broker.v1.InterruptedDeletion`.
+pub const INTERRUPTED_DELETION: u32 = 10_095;
 
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
