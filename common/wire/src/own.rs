@@ -68,6 +68,8 @@ pub const LOG_DIR_INTEGRITY: u32 = 10_023;
 /// The response has no directories, but an error code, the offset of the next segment or -1, the bytes that were read, 1 if the log may
 /// have been compacted or else 0, and the start and the end of each range in which the replica is corrupt.
 pub const CHECK_REPLICA: u32 = 10_024;
+/// In AlterReplicaLogDirs: an `odradek.broker.v1.RecordsToGiveUp`. The response has one partition with the error code.
+pub const GIVE_UP_RECORDS: u32 = 10_025;
 /// In a record of `__consumer_offsets` that copies a committed offset to another key: the position of the original record in
 /// the same log, one number. The copy is as old as that record.
 pub const OFFSET_COPIED_FROM: u32 = 10_011;
