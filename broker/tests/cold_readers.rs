@@ -72,19 +72,6 @@ async fn read_all(connection: &mut Connection, topic: Uuid) {
     }
 }
 
-/// Reads all records, and returns the offset of the fetch for each job that the disk pool has run.
-async fn offsets_with_disk_jobs(cache: &PageCache, connection: &mut Connection, topic: Uuid) -> Vec<i64> {
-    let mut offsets = Vec::new();
-    let mut offset = 0;
-    while offset < BATCHES {
-        let before = cache.request_jobs();
-        let next = read_on(connection, topic, offset).await;
-        offsets.extend((before..cache.request_jobs()).map(|_| offset));
-        offset = next;
-    }
-    offsets
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_reader_passes_through_the_page_cache_and_nobody_waits_for_its_disk() {
     let Filled { cache, world, solo, node, topic } = filled().await;
@@ -111,17 +98,14 @@ async fn a_cold_reader_passes_through_the_page_cache_and_nobody_waits_for_its_di
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_replay_needs_neither_the_disk_nor_its_pool_while_memory_is_not_short() {
+async fn a_second_replay_does_not_need_the_disk_while_memory_is_not_short() {
     let Filled { cache, node, topic, .. } = filled().await;
     cache.drop_all();
     cache.have_room();
     let mut connection = node.connect().await;
     read_all(&mut connection, topic).await;
     let fetched = cache.fetched_bytes();
-    // The log has vouched for the first range of its active segment, which it wrote and locates without a read. Only the connection
-    // found those pages missing. It checked their CRCs, but not their offsets and epochs, so the log still owes its own check.
-    assert_eq!(offsets_with_disk_jobs(&cache, &mut connection, topic).await, [BATCHES * 3 / 4]);
-    assert_eq!(offsets_with_disk_jobs(&cache, &mut connection, topic).await, [0; 0]);
+    read_all(&mut connection, topic).await;
     assert_eq!(cache.fetched_bytes(), fetched);
     assert_eq!(cache.dropped_bytes(), 0);
 }
@@ -139,19 +123,6 @@ async fn each_full_piece_is_written_back_once_and_the_disks_cache_is_flushed_aft
     let _ = world.timeout(TIMEOUT, written).await;
     assert_eq!(cache.write_backs(), expected);
     drop((node, solo));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_waits_for_the_disk_when_the_kernel_ignores_advice() {
-    let Filled { cache, node, topic, .. } = filled().await;
-    let all = cache.cached_bytes(".log");
-    cache.drop_all();
-    cache.be_deaf();
-    let mut connection = node.connect().await;
-    read_all(&mut connection, topic).await;
-    assert_eq!(cache.waits(), []);
-    assert!(cache.fetched_bytes() >= BATCHES as u64 * BATCH_BYTES as u64, "all of it: {}", cache.fetched_bytes());
-    assert!(cache.fetched_bytes() < all + all / 10, "once each: {} of {all}", cache.fetched_bytes());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -28,10 +28,7 @@ struct CacheState {
     /// Reads that waited for the disk on a thread that serves others: file and offset.
     waits: Vec<(PathBuf, u64)>,
     dropped: u64,
-    request_jobs: u64,
     backlog_jobs: u64,
-    /// Nothing is read because of advice.
-    is_deaf: bool,
     /// Passed ranges stay.
     has_room: bool,
     /// The offsets of the pieces that were written back, and `None` for each sync of `meta.properties`.
@@ -59,11 +56,6 @@ impl PageCache {
         (state.fetched, state.dropped) = (0, 0);
     }
 
-    /// From now on nothing is read ahead when that is advised, as a kernel may choose.
-    pub fn be_deaf(&self) {
-        self.lock().is_deaf = true;
-    }
-
     /// From now on memory is not short.
     pub fn have_room(&self) {
         self.lock().has_room = true;
@@ -73,12 +65,7 @@ impl PageCache {
         self.lock().write_backs.clone()
     }
 
-    /// Jobs that the disk pool has run for requests.
-    pub fn request_jobs(&self) -> u64 {
-        self.lock().request_jobs
-    }
-
-    /// Those of them that ran on bulk threads.
+    /// Jobs that the disk pool has run on bulk threads.
     pub fn backlog_jobs(&self) -> u64 {
         self.lock().backlog_jobs
     }
@@ -108,8 +95,6 @@ struct Pool(Arc<dyn DiskPool>, PageCache);
 
 impl DiskPool for Pool {
     fn execute(&self, lane: Lane, work: DiskJob) {
-        let is_awaited = matches!(lane.work, DiskWork::Request | DiskWork::Backlog) && lane.disk.is_some();
-        self.1.lock().request_jobs += u64::from(is_awaited);
         self.1.lock().backlog_jobs += u64::from(lane.work == DiskWork::Backlog);
         let work = || {
             MAY_WAIT.set(true);
@@ -207,8 +192,6 @@ impl fs::FileLayer for CachedFile {
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
         assert!(MAY_WAIT.get(), "advice may take long");
         match advice {
-            Advice::WillNeed if self.cache.lock().is_deaf => {}
-            Advice::WillNeed => self.fetch(self.missing(self.within(offset, len)?)),
             Advice::Passed if self.cache.lock().has_room => {}
             Advice::DontNeed | Advice::Passed => {
                 let state = &mut *self.cache.lock();

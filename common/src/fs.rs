@@ -17,6 +17,7 @@ use crate::time::Timestamp;
 mod cache_budget;
 mod cache_mark;
 mod cached_pages;
+mod direct;
 mod kernel;
 mod layer;
 mod lock;
@@ -69,11 +70,10 @@ pub struct DiskSpace {
 /// Intended use of a range of a file, as a hint for the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {
-    /// Starts to load the range. One aligned range of [`FOLIO_BYTES`] is loaded as a unit, which is cheaper to send.
-    WillNeed,
     DontNeed,
     /// Old data that was loaded for one reader, which has passed it. It is dropped if memory is short.
     Passed,
+    /// Doubles the kernel's read-ahead for this handle.
     Sequential,
 }
 
@@ -182,6 +182,14 @@ pub trait File: Send + Sync + Debug {
     fn advise(&self, _offset: u64, _len: u64, _advice: Advice) -> io::Result<()> {
         Ok(())
     }
+    /// Makes all later reads of this handle come from the device instead of the page cache. The handle must not be written to.
+    fn bypass_cache(&self) {}
+    /// Whether the file's owner has recently written or verified this range, so that it may be sent without a check.
+    fn is_verified(&self, _offset: u64, _len: usize) -> bool {
+        true
+    }
+    /// Tells the file's owner that a reader has found invalid content in it.
+    fn report_corruption(&self) {}
     /// The first position from `offset` on that may have non-zero bytes, holes of the file system skipped. `None` if there is
     /// none.
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
@@ -353,6 +361,13 @@ pub fn write_temporary(fs: &dyn Fs, path: &Path, bytes: &[u8], sync: bool) -> io
 /// Whether an operation failed because the disk or a quota is full or no descriptor is free. The disk is intact then.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) || is_out_of_descriptors(error)
+}
+
+/// Whether a read failed because the device could not deliver a block. The content may be intact, and a later read may succeed.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    // Direct I/O reports a medium error as ENODATA, and a failed integrity check as EILSEQ.
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::NODATA | Errno::ILSEQ))
 }
 
 /// Whether an operation failed because the process or the system has reached its limit of open files.

@@ -1,13 +1,11 @@
-//! The page cache around a reader far behind a log's end: which ranges to read ahead of it, and which to drop behind
-//! it.
+//! The page cache behind a reader far from a log's end: which ranges to drop.
 //!
 //! Without this, a consumer that reads a week of records would fill the page cache with them and push out the logs'
-//! ends, which all others read. A reader that goes through a log in order and finds records that are not in memory has
-//! the next ones read ahead. Ranges that were loaded for this reader alone are dropped behind it, if memory is short.
-//! Ranges that were in memory before stay, and so do those that another reader, a little behind, is about to read.
+//! ends, which all others read. Ranges that were loaded for a reader that goes through a log in order are dropped behind it,
+//! if memory is short. Ranges that were in memory before stay, and so do those that another reader, a little behind, is about
+//! to read. Reading ahead is left to the kernel.
 //!
-//! Pure: the inputs are the ranges that are read and those that had to be loaded from the disk; the results are ranges
-//! of files.
+//! Pure: the inputs are the ranges that are read and those that were not in memory; the results are ranges of files.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -39,30 +37,13 @@ pub type SegmentPosition = (i64, u64);
 
 /// This many ranges, each beginning where the one before ended, show that the reader goes through the log in order.
 const RUNS_MIN: u32 = 2;
-/// How far to read ahead. Twice a consumer's usual fetch from all partitions of a broker takes a disk a few
-/// milliseconds.
-const AHEAD_BYTES: u64 = 4 << 20;
-/// A reader that has found this much in memory is served like any other again. It is more than is ever read ahead.
-const WARM_AFTER_BYTES: u64 = 4 * AHEAD_BYTES;
+/// Missing ranges are noted this far ahead of the reader, because those that the kernel has read ahead look like the pages of
+/// another reader.
+const SURVEY_BYTES: u64 = 8 << 20;
 /// Loaded ranges are kept for other readers behind, up to this size; the oldest is dropped first.
 const KEPT_BYTES_MAX: u64 = 32 << 20;
 /// The number of ranges that are kept; adjacent ranges count as one.
 const KEPT_SPANS_MAX: usize = 64;
-
-/// What to load into the page cache, and what to drop.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CachePlan {
-    /// To be loaded; parts that were not in memory are reported to [`ColdReader::on_brought`].
-    pub ahead: Option<SegmentRange>,
-    /// To be dropped if memory is short.
-    pub behind: Vec<SegmentRange>,
-}
-
-impl CachePlan {
-    pub fn is_empty(&self) -> bool {
-        self.ahead.is_none() && self.behind.is_empty()
-    }
-}
 
 /// One reader of one log.
 #[derive(Clone, Debug, Default)]
@@ -70,10 +51,8 @@ pub struct ColdReader {
     last: Option<SegmentRange>,
     /// Consecutive ranges after the first.
     runs: u32,
-    /// What it still has to find in memory before it counts as warm.
-    cold_bytes: u64,
-    /// The end of the range read ahead in its segment.
-    ahead_to: u64,
+    /// The end of the surveyed bytes in its segment.
+    surveyed_to: u64,
     /// Ranges loaded for it and not dropped yet, in the order of the log.
     brought: VecDeque<SegmentRange>,
 }
@@ -81,31 +60,33 @@ pub struct ColdReader {
 impl ColdReader {
     /// It reads `span`, and has read everything before.
     pub fn on_read(&mut self, span: SegmentRange) {
-        let Some(last) = self.last.replace(span) else {
-            self.ahead_to = span.to;
-            return;
-        };
-        if last == span {
-            return;
-        }
+        let Some(last) = self.last.replace(span).filter(|last| *last != span) else { return };
         // A range may end inside a batch, with which the next one begins.
         let goes_on = span.segment == last.segment && (last.from..=last.to).contains(&span.from);
         let is_next = span.segment > last.segment && span.from == 0;
         if !goes_on && !is_next {
             // It has jumped. The kernel decides on the ranges that were loaded.
-            *self = Self { last: Some(span), ahead_to: span.to, ..Self::default() };
+            *self = Self { last: Some(span), ..Self::default() };
             return;
         }
         self.runs = self.runs.saturating_add(1);
-        // One large range does not end it, as its pages are not looked up yet.
-        self.cold_bytes = self.cold_bytes.saturating_sub(span.to.saturating_sub(span.from).min(AHEAD_BYTES));
-        self.ahead_to = if is_next { span.to } else { self.ahead_to.max(span.to) };
+        if is_next {
+            self.surveyed_to = 0;
+        }
     }
 
-    /// `span` was not in memory, and has been loaded.
+    /// The whole folios of its segment, below `end`, that have not been looked up in the page cache yet. Report the missing ones to
+    /// [`ColdReader::on_brought`].
+    pub fn take_survey(&mut self, end: u64) -> Option<SegmentRange> {
+        let last = self.last?;
+        let from = self.surveyed_to.max(last.from - last.from % FOLIO_BYTES);
+        let to = (last.to + SURVEY_BYTES).next_multiple_of(FOLIO_BYTES).min(end);
+        self.surveyed_to = self.surveyed_to.max(to);
+        (from < to).then_some(SegmentRange { segment: last.segment, from, to })
+    }
+
+    /// `span` is not in memory, and will be loaded for this reader.
     pub fn on_brought(&mut self, span: SegmentRange) {
-        self.cold_bytes = WARM_AFTER_BYTES;
-        // A range read ahead and one loaded by the reader itself may overlap.
         let at = self.brought.partition_point(|known| *known < span);
         self.brought.insert(at, span);
         let mut merged: VecDeque<SegmentRange> = VecDeque::with_capacity(self.brought.len());
@@ -126,9 +107,9 @@ impl ColdReader {
         self.last.map(|last| (last.segment, last.from))
     }
 
-    /// Whether some of its last records had to be loaded from the disk.
-    pub fn is_cold(&self) -> bool {
-        self.cold_bytes > 0
+    /// Whether it goes through the log in order.
+    pub fn is_sequential(&self) -> bool {
+        self.runs >= RUNS_MIN
     }
 
     /// Whether no range is left to be dropped.
@@ -136,27 +117,9 @@ impl ColdReader {
         self.brought.is_empty()
     }
 
-    /// What to load and drop now. `ahead_max` bounds the reading ahead in its segment; `others` are the positions of
-    /// the log's other readers.
-    pub fn plan(&mut self, ahead_max: u64, others: &[SegmentPosition]) -> CachePlan {
-        let Some(last) = self.last.filter(|_| self.runs >= RUNS_MIN) else {
-            return CachePlan::default();
-        };
-        let ahead = if self.is_cold() { self.ahead_of(last, ahead_max) } else { None };
-        CachePlan { ahead, behind: self.behind(last, others) }
-    }
-
-    fn ahead_of(&mut self, last: SegmentRange, ahead_max: u64) -> Option<SegmentRange> {
-        let to = (last.to + AHEAD_BYTES).min(ahead_max);
-        // In large steps, as each costs a call.
-        if self.ahead_to >= to || (self.ahead_to > last.to + AHEAD_BYTES / 2 && to < ahead_max) {
-            return None;
-        }
-        let from = std::mem::replace(&mut self.ahead_to, to);
-        Some(SegmentRange { segment: last.segment, from, to })
-    }
-
-    fn behind(&mut self, last: SegmentRange, others: &[SegmentPosition]) -> Vec<SegmentRange> {
+    /// The ranges to drop now, if memory is short. `others` are the positions of the log's other readers.
+    pub fn take_passed(&mut self, others: &[SegmentPosition]) -> Vec<SegmentRange> {
+        let Some(last) = self.last.filter(|_| self.is_sequential()) else { return Vec::new() };
         let place = (last.segment, last.from);
         // Of the readers that are behind, the one farthest behind.
         let wanted_from = others.iter().copied().filter(|other| *other < place).min().unwrap_or(place);
@@ -197,31 +160,34 @@ mod tests {
         SegmentRange { segment, from: from * MIB, to: to * MIB }
     }
 
-    /// Reads MiB after MiB of a segment of 100 MiB, all of which has to be fetched.
-    fn read(reader: &mut ColdReader, from: u64, to: u64, others: &[SegmentPosition]) -> Vec<CachePlan> {
-        let mut plans = Vec::new();
-        for at in from..to {
+    /// Reads MiB after MiB, none of which is in memory. Returns what is dropped after each.
+    fn read(reader: &mut ColdReader, from: u64, to: u64, others: &[SegmentPosition]) -> Vec<Vec<SegmentRange>> {
+        let read_one = |at| {
             reader.on_read(span(0, at, at + 1));
             reader.on_brought(span(0, at, at + 1));
-            plans.push(reader.plan(100 * MIB, others));
-        }
-        plans
+            reader.take_passed(others)
+        };
+        (from..to).map(read_one).collect()
     }
 
     #[test]
-    fn a_cold_reader_in_order_is_read_ahead_and_dropped_behind() {
+    fn whole_folios_are_dropped_behind_a_reader_in_order() {
+        let dropped = read(&mut ColdReader::default(), 0, 6, &[]);
+        assert_eq!(dropped, [vec![], vec![], vec![span(0, 0, 2)], vec![], vec![span(0, 2, 4)], vec![]]);
+    }
+
+    #[test]
+    fn each_folio_is_surveyed_once_and_before_the_kernel_reads_it_ahead() {
         let mut reader = ColdReader::default();
-        let plans = read(&mut reader, 0, 6, &[]);
-        assert_eq!(
-            plans[..2],
-            [CachePlan::default(), CachePlan::default()],
-            "who reads two ranges need not read a third"
-        );
-        assert_eq!(plans[2], CachePlan { ahead: Some(span(0, 3, 7)), behind: vec![span(0, 0, 2)] });
-        // Not again before half of it is used.
-        assert_eq!(plans[3], CachePlan::default());
-        assert_eq!(plans[4], CachePlan { ahead: Some(span(0, 7, 9)), behind: vec![span(0, 2, 4)] });
-        assert_eq!(plans[5].behind, [], "half a folio");
+        let mut survey = |read| {
+            reader.on_read(read);
+            reader.take_survey(15 * MIB)
+        };
+        assert_eq!(survey(span(0, 3, 4)), Some(span(0, 2, 12)));
+        assert_eq!(survey(span(0, 4, 5)), Some(span(0, 12, 14)));
+        assert_eq!(survey(span(0, 5, 6)), None);
+        assert_eq!(survey(span(0, 6, 7)), Some(span(0, 14, 15)));
+        assert_eq!(survey(span(7, 0, 1)), Some(span(7, 0, 10)));
     }
 
     #[test]
@@ -229,57 +195,39 @@ mod tests {
         let mut reader = ColdReader::default();
         for at in 0..10 {
             reader.on_read(span(0, at, at + 1));
-            assert_eq!(reader.plan(100 * MIB, &[]), CachePlan::default(), "it finds all in memory");
+            assert_eq!(reader.take_passed(&[]), [], "it finds all in memory");
         }
         // One range of those to come was not there.
-        reader.on_read(span(0, 10, 11));
-        reader.on_brought(span(0, 10, 11));
-        assert_eq!(reader.plan(100 * MIB, &[]).behind, []);
+        assert_eq!(read(&mut reader, 10, 11, &[]), [[]]);
         reader.on_read(span(0, 11, 12));
-        assert_eq!(reader.plan(100 * MIB, &[]).behind, [span(0, 10, 11)]);
+        assert_eq!(reader.take_passed(&[]), [span(0, 10, 11)]);
         assert!(reader.is_done());
-    }
-
-    #[test]
-    fn a_reader_that_reaches_cached_records_is_warm_again() {
-        let mut reader = ColdReader::default();
-        read(&mut reader, 0, 6, &[]);
-        for at in 6..40 {
-            reader.on_read(span(0, at, at + 1));
-            let plan = reader.plan(100 * MIB, &[]);
-            assert_eq!(reader.is_cold(), at < 21, "at {at}");
-            assert!(reader.is_cold() || plan.is_empty(), "the disk pool has no work at {at}");
-        }
-        assert_eq!(read(&mut reader, 40, 41, &[])[0].ahead, Some(span(0, 41, 45)));
     }
 
     #[test]
     fn who_jumps_is_no_reader_in_order() {
         let mut reader = ColdReader::default();
         for at in [5, 3, 90, 17, 40, 2] {
-            reader.on_read(span(0, at, at + 1));
-            reader.on_brought(span(0, at, at + 1));
-            assert_eq!(reader.plan(100 * MIB, &[]), CachePlan::default());
+            assert_eq!(read(&mut reader, at, at + 1, &[]), [[]]);
         }
         // The same range once more, as when an answer was lost, is no jump; nor is a range that begins with the batch
         // in which the former ended.
         reader.on_read(span(0, 2, 3));
         reader.on_read(SegmentRange { segment: 0, from: 3 * MIB - 100, to: 4 * MIB });
         reader.on_read(span(0, 4, 5));
-        assert!(reader.plan(100 * MIB, &[]).ahead.is_some());
+        assert_eq!(reader.take_passed(&[]), [span(0, 2, 3)]);
     }
 
     #[test]
     fn what_another_reader_is_about_to_read_is_kept_within_bounds() {
         let mut reader = ColdReader::default();
-        let plans = read(&mut reader, 0, 20, &[(0, 0)]);
-        assert!(plans.iter().all(|plan| plan.behind.is_empty()), "it is 20 MiB behind at most");
+        assert_eq!(read(&mut reader, 0, 20, &[(0, 0)]).concat(), [], "it is 20 MiB behind at most");
         // It comes closer: what it has read goes.
         reader.on_read(span(0, 20, 21));
-        assert_eq!(reader.plan(100 * MIB, &[(0, 18 * MIB)]).behind, [span(0, 0, 18)]);
+        assert_eq!(reader.take_passed(&[(0, 18 * MIB)]), [span(0, 0, 18)]);
         // And gets ahead.
         reader.on_read(span(0, 21, 22));
-        assert_eq!(reader.plan(100 * MIB, &[(0, 30 * MIB)]).behind, [span(0, 18, 20)]);
+        assert_eq!(reader.take_passed(&[(0, 30 * MIB)]), [span(0, 18, 20)]);
 
         let mut reader = ColdReader::default();
         read(&mut reader, 0, 40, &[(0, 0)]);
@@ -292,9 +240,7 @@ mod tests {
         let mut reader = ColdReader::default();
         read(&mut reader, 95, 100, &[]);
         reader.on_read(span(7, 0, 1));
-        let plan = reader.plan(2 * MIB, &[]);
-        assert_eq!(plan.behind, [span(0, 98, 100)], "the rest of the one before");
-        assert_eq!(plan.ahead, Some(span(7, 1, 2)), "no farther than the segment goes");
+        assert_eq!(reader.take_passed(&[]), [span(0, 98, 100)], "the rest of the one before");
         assert_eq!(reader.place(), Some((7, 0)));
     }
 }

@@ -2,7 +2,8 @@
 //! (`docs/decisions/0042-replica-repair.md`).
 //!
 //! **Invariant:** no step removes or overwrites an intact record that nobody has deleted, except a new copy of a compacted log, which
-//! keeps the old one. Offsets are given up only if every replica has answered that it lacks them.
+//! keeps the old one. Offsets are given up only if every replica has answered that it lacks them. If a disk merely
+//! cannot read them, that takes an operator's permission as well.
 
 #[cfg(test)]
 mod tests;
@@ -73,7 +74,10 @@ impl RepairState {
             Self::PeersDisagree => {
                 "compare the replicas with `odradek topic verify`, and reassign the partition away from the wrong one"
             }
-            Self::AwaitsOperator => "make the segment's file accessible",
+            Self::AwaitsOperator => {
+                "no replica can read these records, and the broker keeps trying: repair the disk or make the segment's file \
+                 accessible, or give the records up with `odradek loss give-up TOPIC:PARTITION`"
+            }
             Self::AllCorrupt => {
                 "all replicas of this compacted partition are corrupt: reassign it to the least damaged one alone, which \
                  loses that replica's damaged offsets even if another replica has them intact"
@@ -104,6 +108,8 @@ pub struct PeerAnswer {
     pub lacks_to: Offset,
     /// Some of those offsets are damaged there, and not just absent.
     pub is_damaged: bool,
+    /// Its disk cannot read some of them at present.
+    pub is_unreadable: bool,
     /// It lacks all the offsets, and has no hole between any of its segments. Kafka's cleaner would have left some.
     pub is_contiguous: bool,
 }
@@ -122,7 +128,7 @@ pub enum PeerReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageCause {
     Corrupt,
-    /// Their file cannot be opened, and may be intact.
+    /// Their file cannot be opened or read, and may be intact.
     Inaccessible,
     /// A hole that a cleaner may have left.
     Hole,
@@ -136,6 +142,8 @@ pub struct DamageFacts<'a> {
     /// Not empty, and not below the local log's start.
     pub offsets: Range<Offset>,
     pub cause: DamageCause,
+    /// An operator has permitted to give up the offsets that cannot be read.
+    pub is_loss_permitted: bool,
     pub was_compacted: bool,
     pub high_watermark: Offset,
     /// The end of the records in the object store, for a tiered partition.
@@ -215,6 +223,13 @@ impl DamageFacts<'_> {
         }
     }
 
+    /// Whether the records may still exist on a disk that cannot read them now, and no operator has given them up.
+    fn awaits_operator(&self) -> bool {
+        let is_unreadable =
+            self.cause == DamageCause::Inaccessible || self.answers().any(|(_, answer)| answer.is_unreadable);
+        is_unreadable && !self.is_loss_permitted
+    }
+
     fn about_hole(&self) -> RepairStep {
         let end = self.offsets.end;
         let mut witnesses = Vec::from_iter(self.replies.iter().filter(|(id, _)| self.partition.isr.contains(id)));
@@ -278,7 +293,7 @@ impl DamageFacts<'_> {
             && !removing.contains(&self.local)
             && self.replies.iter().all(|(id, reply)| removing.contains(id) && matches!(reply, PeerReply::Answer(_)))
             && self.answers().all(|answer| is_no_source(&answer));
-        if is_chosen && self.cause == DamageCause::Corrupt {
+        if is_chosen && (self.cause == DamageCause::Corrupt || self.is_loss_permitted) {
             return RepairStep::GiveUp(self.offsets.end);
         }
         if self.partition.has_leader() && self.answers().filter(is_no_source).count() == self.replies.len() {
@@ -320,9 +335,7 @@ impl DamageFacts<'_> {
             PeerReply::Outdated | PeerReply::Disagrees | PeerReply::Silent => from,
         });
         match lacks_to.fold(self.offsets.end, Offset::min) {
-            end if end > from && self.cause == DamageCause::Inaccessible => {
-                RepairStep::Wait(RepairState::AwaitsOperator)
-            }
+            end if end > from && self.awaits_operator() => RepairStep::Wait(RepairState::AwaitsOperator),
             end if end > from => RepairStep::GiveUp(end),
             _ if self.replies.iter().any(|(_, reply)| *reply == PeerReply::Disagrees) => {
                 RepairStep::Wait(RepairState::PeersDisagree)

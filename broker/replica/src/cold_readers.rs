@@ -2,17 +2,16 @@
 //! that serves others.
 //!
 //! A partition keeps its readers far behind ([`ColdReaders`]); the file ranges that they receive carry their
-//! [`ColdStream`]. The connection reports to the stream which bytes it had to load from the disk, and has the disk pool
-//! read ahead and release ranges while the next response is sent. The core decides on the ranges ([`ColdReader`]). A released
+//! [`ColdStream`]. Their batches are checked on the disk pool, for a fast reader while the previous response is sent. The same job
+//! notes which bytes come from the disk, and releases those that the reader has passed. The core decides on the ranges ([`ColdReader`]). A released
 //! range is dropped only if memory is short ([`Advice::Passed`]).
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use odradek_broker_core::cold_reader::{CachePlan, ColdReader, SegmentPosition, SegmentRange};
-use odradek_broker_storage::{Log, ReadSlice};
+use odradek_broker_core::cold_reader::{ColdReader, SegmentPosition, SegmentRange};
+use odradek_broker_storage::{ColdRange, Log, ReadSlice};
 use odradek_common::fs::{Advice, FOLIO_BYTES, File};
 use odradek_common::time::Instant;
 use parking_lot::Mutex;
@@ -26,19 +25,22 @@ const READERS_MAX: usize = 16;
 const READER_IDLE_MAX: Duration = Duration::from_secs(30);
 /// Files that may have ranges to drop: the one that is read, and those before it.
 const FILES_MAX: usize = 4;
-/// The page cache is asked for, and filled, in pieces of this size.
-const PIECE_BYTES: u64 = 256 << 10;
-/// Missing pieces are noted this far before they are loaded. The kernel reads ahead too, and what it has loaded would look like
-/// the pages of another reader.
-const SURVEY_BYTES: u64 = 8 << 20;
+/// A reader that fetches at least this often has its next bytes checked ahead. For a slower one, that check would expire.
+const FAST_INTERVAL: Duration = Duration::from_millis(500);
+/// Two responses are checked ahead, up to this size.
+const AHEAD_BYTES_MAX: usize = 4 << 20;
 
 /// The readers of one partition that are far behind, by their connections.
 #[derive(Debug, Default)]
 pub(super) struct ColdReaders(Vec<(SocketAddr, Instant, Arc<ColdStream>)>);
 
-/// The state that a reader shares with its connection.
-#[derive(Debug)]
-pub struct ColdStream(Mutex<ColdStreamState>);
+/// The state that a reader shares with the disk pool.
+#[derive(Debug, Default)]
+pub struct ColdStream {
+    state: Mutex<ColdStreamState>,
+    /// Held during a check, so that the next one starts where it has ended. Only this reader waits for it.
+    checking: Mutex<()>,
+}
 
 #[derive(Debug, Default)]
 struct ColdStreamState {
@@ -48,15 +50,10 @@ struct ColdStreamState {
     /// Records from here on are near the log's end, and are left alone.
     far_to: u64,
     others: Vec<SegmentPosition>,
-    /// The disk pool is working for this reader.
-    is_at_work: bool,
-}
-
-/// Work of the disk pool for one reader.
-#[must_use]
-pub struct ColdWork {
-    stream: Arc<ColdStream>,
-    plan: CachePlan,
+    /// When it last moved on, and whether that was soon after the time before.
+    moved: Option<(Instant, bool)>,
+    /// For its connection to start.
+    check_ahead: Option<ColdRange>,
 }
 
 /// Where in the slice's segment the records begin that are near the log's end.
@@ -92,7 +89,7 @@ impl ColdReaders {
             Some(at) => at,
             None if self.0.len() >= READERS_MAX => return None,
             None => {
-                self.0.push((reader, now, Arc::new(ColdStream(Mutex::default()))));
+                self.0.push((reader, now, Arc::default()));
                 self.0.len() - 1
             }
         };
@@ -100,7 +97,7 @@ impl ColdReaders {
         let (_, seen, stream) = self.0.get_mut(at)?;
         *seen = now;
         let stream = stream.clone();
-        if stream.on_read(span, file, far_to, others) && is_near {
+        if stream.on_read(span, file, far_to, others, now) && is_near {
             self.0.swap_remove(at);
         }
         Some(stream)
@@ -116,18 +113,24 @@ impl ColdReaders {
 }
 
 impl ColdStream {
-    /// Whether its records have to be loaded from the disk.
-    pub fn is_cold(&self) -> bool {
-        self.0.lock().reader.is_cold()
-    }
-
     fn place(&self) -> Option<SegmentPosition> {
-        self.0.lock().reader.place()
+        self.state.lock().reader.place()
     }
 
     /// Returns whether no range is left to be dropped.
-    fn on_read(&self, span: SegmentRange, file: &Arc<dyn File>, far_to: u64, others: Vec<SegmentPosition>) -> bool {
-        let mut state = self.0.lock();
+    fn on_read(
+        &self,
+        span: SegmentRange,
+        file: &Arc<dyn File>,
+        far_to: u64,
+        others: Vec<SegmentPosition>,
+        now: Instant,
+    ) -> bool {
+        let mut state = self.state.lock();
+        if state.reader.place() != Some((span.segment, span.from)) {
+            let is_fast = state.moved.is_some_and(|(at, _)| now.saturating_since(at) < FAST_INTERVAL);
+            state.moved = Some((now, is_fast));
+        }
         state.reader.on_read(span);
         state.far_to = far_to;
         state.others = others;
@@ -144,90 +147,52 @@ impl ColdStream {
         state.reader.is_done()
     }
 
-    /// `len` bytes of `file`, which it reads, were loaded from the disk.
-    pub fn on_brought(&self, file: &Arc<dyn File>, offset: u64, len: usize) {
-        let mut state = self.0.lock();
-        let of = state.files.iter().find(|(_, known)| std::ptr::addr_eq(known.as_ptr(), Arc::as_ptr(file)));
-        if let Some((segment, _)) = of {
-            let span = SegmentRange { segment: *segment, from: offset, to: offset + len as u64 };
-            if span.to <= state.far_to {
-                state.reader.on_brought(span);
-            }
-        }
+    /// Plans the check of the bytes after the slice that the reader is about to receive.
+    pub(super) fn plan_check_ahead(&self, log: &Log, slice: &ReadSlice) {
+        let mut state = self.state.lock();
+        let is_wanted = state.reader.is_sequential() && state.moved.is_some_and(|(_, is_fast)| is_fast);
+        state.check_ahead = is_wanted.then(|| log.check_after(slice, AHEAD_BYTES_MAX.min(2 * slice.len))).flatten();
     }
 
-    /// Starts to load the missing pieces of the folios around a range, up to the records near the log's end. Call it on the disk
-    /// pool.
-    pub fn load(&self, file: &Arc<dyn File>, range: Range<u64>) {
-        for folio in (range.start / FOLIO_BYTES..range.end.div_ceil(FOLIO_BYTES)).map(|number| number * FOLIO_BYTES) {
-            let missing = self.note_missing(file, folio..folio + FOLIO_BYTES);
-            if missing.iter().map(|piece| piece.end - piece.start).sum::<u64>() == FOLIO_BYTES {
-                let _ = file.advise(folio, FOLIO_BYTES, Advice::WillNeed);
-                continue;
-            }
-            for piece in missing {
-                let _ = file.advise(piece.start, piece.end - piece.start, Advice::WillNeed);
-            }
-        }
+    /// The check to start on the disk pool before a response is sent.
+    pub fn take_check_ahead(self: &Arc<Self>) -> Option<ColdRange> {
+        let check = self.state.lock().check_ahead.take()?;
+        Some(self.clone().adopt(check))
     }
 
-    /// Starts to load a range that is about to be checked, unless it is in memory. Call it on the disk pool.
-    pub fn load_missing(&self, file: &Arc<dyn File>, range: Range<u64>) {
-        if file.is_cached(range.start, (range.end - range.start) as usize) {
-            return;
-        }
-        if self.is_cold() {
-            return self.load(file, range);
-        }
-        for piece in self.note_missing(file, range) {
-            let _ = file.advise(piece.start, piece.end - piece.start, Advice::WillNeed);
-        }
+    /// Makes a check of this reader's batches look after the page cache too.
+    pub(super) fn adopt(self: Arc<Self>, check: ColdRange) -> ColdRange {
+        check.run_by(move |check| {
+            let _one_at_a_time = self.checking.lock();
+            self.manage_cache();
+            check();
+        })
     }
 
-    /// Returns the pieces of a range that are not in memory, and counts them as loaded for this reader. The other pieces belong
-    /// to other readers, and stay.
-    fn note_missing(&self, file: &Arc<dyn File>, range: Range<u64>) -> Vec<Range<u64>> {
-        let end = range.end.min(self.0.lock().far_to);
-        let pieces = (range.start..end).step_by(PIECE_BYTES as usize).map(|from| from..end.min(from + PIECE_BYTES));
-        let len = |piece: &Range<u64>| (piece.end - piece.start) as usize;
-        let missing: Vec<_> = pieces.filter(|piece| !file.is_cached(piece.start, len(piece))).collect();
-        missing.iter().for_each(|piece| self.on_brought(file, piece.start, len(piece)));
-        missing
-    }
-
-    /// The next work, one at a time.
-    pub fn next_work(self: &Arc<Self>) -> Option<ColdWork> {
-        let mut guard = self.0.lock();
-        let state = &mut *guard;
-        if state.is_at_work {
-            return None;
-        }
-        let plan = state.reader.plan(state.far_to, &state.others);
-        state.is_at_work = !plan.is_empty();
-        (!plan.is_empty()).then(|| ColdWork { stream: self.clone(), plan })
-    }
-
-    fn file(&self, segment: i64) -> Option<Arc<dyn File>> {
-        let state = self.0.lock();
-        state.files.iter().find(|(base, _)| *base == segment)?.1.upgrade()
-    }
-}
-
-impl ColdWork {
-    /// Call it on the disk pool. Errors are ignored, as the kernel takes this as advice.
-    pub fn run(self) {
-        let Self { stream, plan } = self;
-        for span in &plan.behind {
-            if let Some(file) = stream.file(span.segment) {
+    /// Errors are ignored, as the kernel takes this as advice.
+    fn manage_cache(&self) {
+        let (passed, survey) = {
+            let state = &mut *self.state.lock();
+            (state.reader.take_passed(&state.others), state.reader.take_survey(state.far_to))
+        };
+        for span in passed {
+            if let Some(file) = self.file(span.segment) {
                 let _ = file.advise(span.from, span.to - span.from, Advice::Passed);
             }
         }
-        if let Some(span) = plan.ahead
-            && let Some(file) = stream.file(span.segment)
-        {
-            stream.note_missing(&file, span.from + SURVEY_BYTES..span.to + SURVEY_BYTES);
-            stream.load(&file, span.from..span.to);
+
+        let Some((survey, file)) = survey.and_then(|survey| Some((survey, self.file(survey.segment)?))) else { return };
+        let _ = file.advise(0, 0, Advice::Sequential);
+        for from in (survey.from..survey.to).step_by(FOLIO_BYTES as usize) {
+            let to = survey.to.min(from + FOLIO_BYTES);
+            if !file.is_cached(from, (to - from) as usize) {
+                self.state.lock().reader.on_brought(SegmentRange { from, to, ..survey });
+            }
         }
-        stream.0.lock().is_at_work = false;
+    }
+
+    fn file(&self, segment: i64) -> Option<Arc<dyn File>> {
+        let state = self.state.lock();
+        state.files.iter().find(|(base, _)| *base == segment)?.1.upgrade()
     }
 }

@@ -15,9 +15,9 @@
 //! - `following` copies records from leaders.
 //! - `remote` uploads segments to tiered storage, and reads them there.
 //! - `serving` appends and reads for producers, consumers, coordinators and followers.
+//! - `repair` finds damaged replicas, and repairs them from the others. It shares the cleaner with `upkeep`.
 //! - `opening` brings partitions into service.
-//! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks.
-//! - `repair` finds damaged replicas, and repairs them from the others.
+//! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks. `stray_expiry` erases the logs of moved replicas.
 //! - `assignments` brings all of that in line with new metadata.
 //! - `inspection` describes it to operators.
 //!
@@ -55,6 +55,7 @@ mod repair;
 mod requests;
 mod serving;
 mod standing_timer;
+mod stray_expiry;
 mod throttle;
 mod traffic;
 mod upkeep;

@@ -42,6 +42,7 @@ use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
 use super::repair::{CheckedSegment, LastReplicaCheck, MarkedReplica, RepairContext, Repairs, ScrubDescription};
 use super::requests::{AppendEntry, AppendResult, FetchEntry, FetchParams, ListedOffset, Outcome, PartitionError};
 use super::serving::{Appends, FetchSet, IsrSender, LeaderHandovers, Reads, ReadsByThread, SessionResult};
+use super::stray_expiry::StrayExpiry;
 use super::throttle::Quotas;
 use super::upkeep::Upkeep;
 use super::upkeep::cleaner::LogCleaner;
@@ -49,7 +50,6 @@ use super::upkeep::disks::DiskWatcher;
 use super::upkeep::kept_review::KeptLogReview;
 use super::upkeep::moves::LogMoves;
 use super::upkeep::retention::Retention;
-use super::upkeep::stray_expiry::StrayExpiry;
 
 /// The partitions that this broker is a replica of. Every method may be called from any task.
 pub struct ReplicaManager {
@@ -118,6 +118,10 @@ impl ReplicaManager {
         dirs: Arc<LogDirs>,
         remote_store: Option<Arc<dyn RemoteStore>>,
     ) -> (Self, FreedPartitions) {
+        for dir in dirs.dirs() {
+            let clock = world.clock.clone();
+            dir.set_clock(move || clock.instant());
+        }
         let tasks = Arc::new(BackgroundTasks::new(world.clone()));
         let registry = Arc::new(PartitionRegistry::new(world.clone(), config));
         let configs = Arc::new(ReplicaConfigs::new(config.clone()));
@@ -158,14 +162,6 @@ impl ReplicaManager {
             kept: deletion.kept.clone(),
             deletion: deletion.clone(),
         });
-        let opener = Arc::new(LogOpener::new(
-            world.clone(),
-            registry.clone(),
-            store,
-            fetchers.clone(),
-            directories.clone(),
-            deletion.clone(),
-        ));
         let moves = Arc::new(LogMoves::new(
             world.clone(),
             dirs.clone(),
@@ -174,15 +170,6 @@ impl ReplicaManager {
             checkpoints.clone(),
             directories.clone(),
             quotas.clone(),
-        ));
-        let disks = Arc::new(DiskWatcher::new(
-            world.clone(),
-            config.clone(),
-            dirs.clone(),
-            registry.clone(),
-            checkpoints.clone(),
-            moves.clone(),
-            opener.clone(),
         ));
         let retention = Arc::new(Retention::new(world.clone(), registry.clone(), flusher.clone(), checkpoints.clone()));
         let cleaner = Arc::new(LogCleaner::new(
@@ -230,6 +217,24 @@ impl ReplicaManager {
             cleaner: cleaner.clone(),
             remote: remote.clone(),
         }));
+        let opener = Arc::new(LogOpener::new(
+            world.clone(),
+            registry.clone(),
+            store,
+            fetchers.clone(),
+            directories.clone(),
+            deletion.clone(),
+            repairs.clone(),
+        ));
+        let disks = Arc::new(DiskWatcher::new(
+            world.clone(),
+            config.clone(),
+            dirs.clone(),
+            registry.clone(),
+            checkpoints.clone(),
+            moves.clone(),
+            opener.clone(),
+        ));
         let reads = Reads {
             world: world.clone(),
             registry: registry.clone(),
@@ -327,6 +332,7 @@ impl ReplicaManager {
             registry: registry.clone(),
             configs: self.configs.clone(),
             deletion: self.assignments.deletion.clone(),
+            repairs: self.repairs.clone(),
         };
         tasks.spawn("logs of moved replicas", strays.run());
         tasks.spawn("isr lag", upkeep.clone().watch_lag(replication.lag_time_max));
@@ -362,6 +368,17 @@ impl ReplicaManager {
     /// The first offset that an election has lost. Its leader knows that before the ledger does.
     pub fn first_lost(&self, election: &Loss) -> Option<Offset> {
         election.from.or_else(|| first_lost(&self.registry, election))
+    }
+
+    /// Takes an operator's permission to give up offsets of a marked replica that no replica can read.
+    ///
+    /// # Errors
+    /// INVALID_REQUEST unless the replica waits for that decision about exactly these offsets.
+    pub fn permit_loss(&self, id: TopicIdPartition, offsets: std::ops::Range<Offset>) -> Result<(), ErrorCode> {
+        self.repairs.permit_loss(id, offsets)?;
+        // A log that cannot be opened need not wait for its next attempt.
+        self.opener.open_again(Vec::from_iter(self.registry.get(id)));
+        Ok(())
     }
 
     /// Passes a finding on to the ledger of losses.

@@ -3,13 +3,14 @@
 //! (`held_logs`).
 //!
 //! `reopening` tries such logs again, as `opening_attempts` allows. `losses` reports those that lack records to the controller.
-//! `file_checks` looks at the files of logs that were opened without them.
+//! `file_checks` looks at the files of logs that were opened without them. `unreadable` handles those that the disk cannot read.
 
 pub(super) mod file_checks;
 pub(super) mod held_logs;
 pub(super) mod losses;
 mod opening_attempts;
 mod reopening;
+mod unreadable;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use super::following::Fetchers;
 use super::logs::{FreedPartitions, LogDeletion, LogStore, OpenError, ReplicaDirectories};
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
+use super::repair::Repairs;
 
 /// Jobs into which the opening of many logs of one disk is split.
 const OPENING_JOBS: usize = 4;
@@ -37,6 +39,7 @@ pub(super) struct LogOpener {
     fetchers: Arc<Fetchers>,
     directories: Arc<ReplicaDirectories>,
     deletion: Arc<LogDeletion>,
+    repairs: Arc<Repairs>,
     pub(super) held: HeldLogs,
     pub(super) attempts: OpeningAttempts,
 }
@@ -55,10 +58,11 @@ impl LogOpener {
         fetchers: Arc<Fetchers>,
         directories: Arc<ReplicaDirectories>,
         deletion: Arc<LogDeletion>,
+        repairs: Arc<Repairs>,
     ) -> Self {
         let held = HeldLogs::default();
         let attempts = OpeningAttempts::default();
-        Self { world, registry, store, fetchers, directories, deletion, held, attempts }
+        Self { world, registry, store, fetchers, directories, deletion, repairs, held, attempts }
     }
 
     /// Opens the logs of partitions, each by the threads of its own disk.
@@ -116,7 +120,8 @@ impl LogOpener {
             }
             return self.delete_found(&partition);
         }
-        let log = match self.store.open(&partition, new_in) {
+        let opened = self.store.open(&partition, new_in).or_else(|error| self.open_salvaged(&partition, error));
+        let log = match opened {
             Ok(log) => log,
             Err(error) => return self.on_failure(&partition, &error),
         };
@@ -174,6 +179,8 @@ impl LogOpener {
                 let (last_epoch, log_end) = found.reach(partition).unwrap_or((LeaderEpoch::NONE, Offset::ZERO));
                 self.held.hold_lost(partition, last_epoch, log_end);
             }
+            // A report would enter a loss in the ledger, and the disk may work again.
+            _ if self.awaits_operator(partition, error) => {}
             // It is damaged, or of another topic. Others may lead; a directory that has failed is reported as a whole.
             OpenError::Log(_) | OpenError::Unreadable(_)
                 if !self.store.dirs.has_failed() && found.suspicion(partition.id) != Some(Suspicion::Settled) =>

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use odradek_broker_core::repair::{DAY_MS, RepairState};
 use odradek_broker_storage::{DamageKind, DamageMark, LogDir, LogDirs, ScrubCheckpoint};
 use odradek_common::time::Timestamp;
-use odradek_common::{Offset, TopicIdPartition, Uuid};
+use odradek_common::{ErrorCode, Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
 use odradek_node::metrics::Counter;
 use parking_lot::Mutex;
@@ -74,6 +74,8 @@ pub struct Repairs {
     last_replicas: watch::Sender<BTreeMap<TopicIdPartition, LastReplicaCheck>>,
     by_dir: BTreeMap<Uuid, Arc<DirRepairs>>,
     whole_checks: Mutex<BTreeMap<TopicIdPartition, answering::WholeCheck>>,
+    /// The unreadable offsets that operators have given up. A restart ends the permission, because the disk may work again.
+    permitted_losses: Mutex<BTreeMap<TopicIdPartition, Range<Offset>>>,
 }
 
 /// The state that the tasks of one log directory share.
@@ -143,6 +145,7 @@ impl Repairs {
             last_replicas: watch::Sender::default(),
             by_dir,
             whole_checks: Mutex::default(),
+            permitted_losses: Mutex::default(),
         }
     }
 
@@ -171,6 +174,40 @@ impl Repairs {
         if !marks.is_empty() {
             self.request(id, directory, None);
         }
+    }
+
+    /// Reports a replica whose log cannot be opened, because the disk cannot read a block among these offsets. Its job ends the report
+    /// once the log is open.
+    pub fn note_unreadable_log(
+        &self,
+        id: TopicIdPartition,
+        directory: Uuid,
+        offsets: Range<Offset>,
+        state: RepairState,
+    ) {
+        self.note_marks(id, directory, &[DamageMark { offsets, kind: DamageKind::Inaccessible }]);
+        self.set_state(id, state);
+    }
+
+    /// Takes an operator's permission to give up those of these offsets that no replica can read.
+    ///
+    /// # Errors
+    /// INVALID_REQUEST unless the replica waits for that decision, and its marks reach from the first of these offsets to the last.
+    pub fn permit_loss(&self, id: TopicIdPartition, offsets: Range<Offset>) -> Result<(), ErrorCode> {
+        let waits = |replica: &MarkedReplica| {
+            let extent = replica.offsets.first().zip(replica.offsets.last()).map(|(first, last)| first.start..last.end);
+            replica.state == RepairState::AwaitsOperator && extent.as_ref() == Some(&offsets)
+        };
+        if !self.marked.borrow().get(&id).is_some_and(waits) {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        self.permitted_losses.lock().insert(id, offsets);
+        Ok(())
+    }
+
+    pub fn is_loss_permitted(&self, id: TopicIdPartition, offsets: &Range<Offset>) -> bool {
+        let covers = |permitted: &Range<Offset>| permitted.start <= offsets.start && offsets.end <= permitted.end;
+        self.permitted_losses.lock().get(&id).is_some_and(covers)
     }
 
     /// Call after each check outside of a job. Readers raise no suspicion at a mark, so nothing else would start its job.
@@ -219,6 +256,7 @@ impl Repairs {
 
     fn unmark(&self, id: TopicIdPartition) {
         self.marked.send_if_modified(|marked| marked.remove(&id).is_some());
+        self.permitted_losses.lock().remove(&id);
     }
 
     /// Starts a job for the partition, which first checks the segment with `offset`.

@@ -3,7 +3,7 @@
 //!
 //! - `retention` deletes old segments, and `cleaner` compacts logs.
 //! - `moves` moves logs from one directory to another; `disks` copes with directories that fail or fill up.
-//! - `kept_review` compares the logs of deleted topics with the metadata, and `stray_expiry` those of moved replicas.
+//! - `kept_review` compares the logs of deleted topics with the metadata.
 //! - `write_back` hands written records to the disk at a steady pace.
 
 pub(super) mod cleaner;
@@ -11,7 +11,6 @@ pub(super) mod disks;
 pub(super) mod kept_review;
 pub(super) mod moves;
 pub(super) mod retention;
-pub(super) mod stray_expiry;
 pub(super) mod write_back;
 
 use std::sync::Arc;

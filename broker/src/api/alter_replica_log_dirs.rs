@@ -1,6 +1,7 @@
 //! AlterReplicaLogDirs (KIP-113): moves replicas of this broker to other directories of its `log.dirs`.
 //!
-//! A request with the own tagged field `REMOVE_STRAYS` removes stray logs instead.
+//! A request with the own tagged field `REMOVE_STRAYS` removes stray logs instead. One with `GIVE_UP_RECORDS` lets a replica
+//! give up records that no disk can read.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -8,13 +9,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use odradek_common::{ErrorCode, TopicPartition};
+use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition, TopicPartition, Uuid};
 use odradek_node::unserved::StrayRemoval;
+use odradek_proto::broker::RecordsToGiveUp;
 use odradek_wire::alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
 use odradek_wire::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsResponse,
 };
 use odradek_wire::{ApiKey, RawTaggedField, Str, own};
+use prost::Message as _;
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -27,6 +30,10 @@ impl Api {
         let ClientRequest { context, body: request, .. } = client_request;
         if let Some(paths) = own::field(&request.unknown_tagged_fields, own::REMOVE_STRAYS) {
             return self.remove_strays(&context, paths);
+        }
+        if let Some(field) = own::field(&request.unknown_tagged_fields, own::GIVE_UP_RECORDS) {
+            let code = self.give_up_records(&context, field).err().unwrap_or(ErrorCode::None);
+            return HandlerOutcome::Done(response([((Str::default(), 0), code)].into_iter()));
         }
         // A partition that is named twice goes where it is named last, as in Kafka's map.
         let mut targets: BTreeMap<(Str, i32), Str> = BTreeMap::new();
@@ -58,6 +65,22 @@ impl Api {
             });
             response(keys.into_iter().zip(codes))
         })
+    }
+
+    fn give_up_records(&self, context: &RequestContext, field: &[u8]) -> Result<(), ErrorCode> {
+        if !self.authorize(context, ApiKey::AlterReplicaLogDirs, Operation::Alter, Resource::Cluster) {
+            return Err(ErrorCode::ClusterAuthorizationFailed);
+        }
+        let records = RecordsToGiveUp::decode(field).map_err(|_| ErrorCode::InvalidRequest)?;
+        let topic_id = Uuid(records.topic_id[..].try_into().map_err(|_| ErrorCode::InvalidRequest)?);
+        let id = TopicIdPartition { topic_id, partition: PartitionIndex(records.partition) };
+        self.replicas.permit_loss(id, Offset(records.from_offset)..Offset(records.to_offset))?;
+        tracing::warn!(
+            event = "repair.loss_permitted", principal = %context.identity.principal, %topic_id,
+            partition = records.partition, from = records.from_offset, to = records.to_offset,
+            "an operator has given up records that no replica can read"
+        );
+        Ok(())
     }
 
     /// A field that cannot be read is not answered, as by a broker that does not know it.

@@ -1,29 +1,27 @@
 //! Writes the parts of responses to a socket: bytes, and ranges of files from the page cache.
+//!
+//! No record leaves unverified. A small range is copied, and the CRCs of the copy are checked. A large one is sent with `sendfile`
+//! only while it is in memory and its log has recently written or verified it. Otherwise the disk pool checks it again first.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::io::{self, IoSlice};
 
+use odradek_broker_replica::ColdStream;
+use odradek_broker_storage::check_batches;
 use odradek_common::bulk;
-use odradek_common::fs::{Advice, File};
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane, SocketWriter, send_file, send_slices};
+use odradek_records::{BatchError, slices};
 use smallvec::SmallVec;
 
 use super::write_timeout::{WatchedWriter, WriteTimeout};
 use crate::api::{FilePart, Part};
-use odradek_broker_replica::ColdStream;
 
 /// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
 /// waits for a disk, and other tasks of the thread run between two pieces.
 const PIECE_BYTES: usize = 1024 * 1024;
-
-/// The disk pool reads missing pages into the page cache in steps of this size. A connection that needs them is also sent no
-/// more at once: its reader is behind, and must not delay the other connections of this thread.
-const WARM_BYTES: usize = 256 * 1024;
-
-/// Pages this close to each other are read together.
-const READ_STEP_BYTES: usize = 64 * 1024;
 
 /// A file range up to this size is copied beside its neighbours. `sendfile` takes three more system calls for each range.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
@@ -74,7 +72,7 @@ pub(super) async fn send_parts(
 /// memory. Returns the buffer, the part that has to be sent by itself after it, and the other parts.
 fn gather(mut parts: &[Part]) -> io::Result<(Vec<u8>, Option<&Part>, &[Part])> {
     let is_small = |part: &Part| match part {
-        Part::File(range) => range.len <= COPIED_BYTES_MAX && range.stream.is_none(),
+        Part::File(range) => range.len <= COPIED_BYTES_MAX,
         Part::Bytes(_) | Part::Shared(_) => true,
     };
     let ends = parts.iter().take_while(|part| is_small(part)).scan(0, |end, part| {
@@ -101,12 +99,12 @@ fn gather(mut parts: &[Part]) -> io::Result<(Vec<u8>, Option<&Part>, &[Part])> {
     }
 }
 
-/// Appends a range to the buffer if all of it is in memory.
+/// Appends a range to the buffer if all of it is in memory, and checks its batches.
 fn copy_cached(range: &FilePart, buffer: &mut Vec<u8>) -> io::Result<bool> {
     let start = buffer.len();
     buffer.resize(start + range.len, 0);
     match range.file.read_at_now(buffer.get_mut(start..).unwrap_or_default(), range.offset) {
-        Ok(read) if read == range.len => return Ok(true),
+        Ok(read) if read == range.len => return check_copy(range, buffer.split_at(start).1).map(|()| true),
         Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
             return Err(error);
         }
@@ -115,19 +113,26 @@ fn copy_cached(range: &FilePart, buffer: &mut Vec<u8>) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Corruption ends the connection, as the response may have begun. The client's next fetch makes the log mark the batch.
+fn check_copy(range: &FilePart, copy: &[u8]) -> io::Result<()> {
+    match slices(copy).try_for_each(|batch| batch.and_then(|batch| batch.header.check_crc(batch.bytes))) {
+        // A range may end inside a batch, which its reader discards.
+        Ok(()) | Err(BatchError::Incomplete { .. }) => Ok(()),
+        Err(_) if active(Bug::UncheckedBytesServed) => Ok(()),
+        Err(error) => {
+            range.file.report_corruption();
+            Err(io::Error::new(io::ErrorKind::InvalidData, error))
+        }
+    }
+}
+
 /// Whether the range's reader is far behind the log's end. A file outside of all logs is a chunk from tiered storage.
 fn is_backlog(range: &FilePart) -> bool {
     range.stream.is_some() || range.file.disk().is_none()
 }
 
 fn piece_bytes_max(range: &FilePart, has_live_traffic: bool) -> usize {
-    if has_live_traffic && is_backlog(range) {
-        bulk::STEP_BYTES
-    } else if range.stream.as_ref().is_some_and(|stream| stream.is_cold()) {
-        WARM_BYTES
-    } else {
-        PIECE_BYTES
-    }
+    if has_live_traffic && is_backlog(range) { bulk::STEP_BYTES } else { PIECE_BYTES }
 }
 
 async fn send_range(
@@ -136,63 +141,56 @@ async fn send_range(
     range: &FilePart,
     has_live_traffic: bool,
 ) -> io::Result<()> {
-    // Reads from disk run on the disk pool, not on this task.
+    let FilePart { file, stream, .. } = range;
+    if let Some(next) = stream.as_ref().and_then(ColdStream::take_check_ahead) {
+        world.disk.execute(lane(range), Box::new(move || next.warm()));
+    }
+
     let piece_max = piece_bytes_max(range, has_live_traffic);
+    let end = range.offset + range.len as u64;
     let mut offset = range.offset;
-    let mut left = range.len;
-    let mut is_checked = false;
-    while left > 0 {
-        let mut piece = left.min(piece_max);
-        if !range.file.is_cached(offset, piece) {
-            piece = piece.min(WARM_BYTES);
-            bring_in(world, range, offset, piece).await?;
-            if !std::mem::replace(&mut is_checked, true) {
-                check(world, range).await?;
-            }
+    // The bytes that this task has had checked, and a batch from which the next check can start.
+    let mut checked_to = range.offset;
+    let mut batch_at = range.offset;
+    while offset < end {
+        let piece = piece_max.min((end - offset) as usize);
+        let is_checked = offset + piece as u64 <= checked_to;
+        // A small range comes here only if it was not in memory, and the attempt to copy it has begun to load it.
+        let is_trusted = || range.len > COPIED_BYTES_MAX && file.is_verified(offset, piece);
+        if !(is_checked || is_trusted()) || !file.is_cached(offset, piece) {
+            checked_to = end.min(offset + PIECE_BYTES as u64);
+            // A piece that has left the page cache after its check lies before that batch.
+            let start = if batch_at <= offset { batch_at } else { range.offset };
+            let (file, wanted) = (file.clone(), offset..checked_to);
+            batch_at = world.on_lane(lane(range), move || check_batches(&*file, start..end, wanted)).await?;
         }
-        if range.file.descriptor().is_some() {
-            if let Err(error) = send_file(writer, &*range.file, offset, piece).await {
-                read_again(world, range, offset, piece, error.kind()).await;
+
+        if file.descriptor().is_some() {
+            if let Err(error) = send_file(writer, &**file, offset, piece).await {
+                read_again(world, range, error.kind()).await;
                 return Err(error);
             }
         } else {
             // A simulated file has no descriptor.
             let mut buffer = vec![0; piece];
-            range.file.read_exact_at(&mut buffer, offset)?;
+            file.read_exact_at(&mut buffer, offset)?;
             send_slices(writer, &mut [IoSlice::new(&buffer)]).await?;
         }
         offset += piece as u64;
-        left -= piece;
-        if left > 0 {
+        if offset < end {
             tokio::task::yield_now().await;
         }
-    }
-    if let Some(work) = range.stream.as_ref().and_then(ColdStream::next_work) {
-        world.disk.execute(lane(range), Box::new(move || work.run()));
     }
     Ok(())
 }
 
 /// `sendfile` uses the descriptor alone, so the log does not see its short or failed reads. It sees this one, and then checks the
 /// segment. Otherwise it would offer the same range to the client's next connection.
-async fn read_again(world: &World, range: &FilePart, offset: u64, len: usize, failure: io::ErrorKind) {
+async fn read_again(world: &World, range: &FilePart, failure: io::ErrorKind) {
     if !matches!(failure, io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset | io::ErrorKind::TimedOut) {
-        let file = range.file.clone();
-        let _ = world.on_lane(lane(range), move || read_through(&*file, offset, len)).await;
+        let (file, bytes) = (range.file.clone(), range.offset..range.offset + range.len as u64);
+        let _ = world.on_lane(lane(range), move || check_batches(&*file, bytes.clone(), bytes)).await;
     }
-}
-
-/// Checks a range whose pages have left the page cache since the log vouched for them. Damage ends the connection, as the
-/// response has begun. The client's next fetch then makes the log check the range, and mark it.
-async fn check(world: &World, range: &FilePart) -> io::Result<()> {
-    let FilePart { file, offset, len, stream } = range.clone();
-    let check = move || {
-        if let Some(stream) = stream {
-            stream.load_missing(&file, offset..offset + len as u64);
-        }
-        odradek_broker_storage::check_batches(&*file, offset, len)
-    };
-    world.on_lane(lane(range), check).await
 }
 
 /// The lane of the disk pool on which a request waits for the range.
@@ -200,56 +198,14 @@ fn lane(range: &FilePart) -> Lane {
     Lane { work: if is_backlog(range) { DiskWork::Backlog } else { DiskWork::Request }, disk: range.file.disk() }
 }
 
-/// Reads a part of the range into the page cache on the disk pool, unless it is there.
-async fn bring_in(world: &World, range: &FilePart, offset: u64, len: usize) -> io::Result<()> {
-    let file = range.file.clone();
-    let cold_stream = range.stream.clone().filter(|stream| stream.is_cold());
-    let brought = world.on_lane(lane(range), move || {
-        // The missing page may lie behind this part. Pages that are cached already belong to another reader.
-        let is_missing = !file.is_cached(offset, len);
-        if is_missing && let Some(stream) = cold_stream {
-            stream.load(&file, offset..offset + len as u64);
-        }
-        if is_missing { warm(&*file, offset, len).map(|()| true) } else { Ok(false) }
-    });
-    if brought.await?
-        && let Some(stream) = &range.stream
-    {
-        stream.on_brought(&range.file, offset, len);
-    }
-    Ok(())
-}
-
-/// Reads a part of a file into the page cache and waits for it. To avoid copies, it requests the whole part and then reads one
-/// byte of each few pages.
-fn warm(file: &dyn File, offset: u64, len: usize) -> io::Result<()> {
-    let _ = file.advise(offset, len as u64, Advice::WillNeed);
-    let mut byte = [0u8; 1];
-    for at in (0..len).step_by(READ_STEP_BYTES).chain(len.checked_sub(1)) {
-        file.read_at(&mut byte, offset + at as u64)?;
-    }
-    // The kernel may ignore the advice.
-    if file.is_cached(offset, len) { Ok(()) } else { read_through(file, offset, len) }
-}
-
-fn read_through(file: &dyn File, mut offset: u64, mut left: usize) -> io::Result<()> {
-    let mut buffer = vec![0; left.min(READ_STEP_BYTES)];
-    while left > 0 {
-        let room = left.min(buffer.len());
-        let read = file.read_at(buffer.get_mut(..room).unwrap_or_default(), offset)?;
-        if read == 0 {
-            return Ok(());
-        }
-        offset += read as u64;
-        left = left.saturating_sub(read);
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::indexing_slicing)]
 mod tests {
     use std::sync::Arc;
+
+    use odradek_common::fs::File;
+    use odradek_common::time::Timestamp;
+    use odradek_records::RecordBatchBuilder;
 
     use super::*;
 
@@ -332,6 +288,20 @@ mod tests {
         let chunk = FilePart { file: Arc::new(PatternFile), offset: 0, len: PIECE_BYTES, stream: None };
         assert_eq!([true, false].map(|is_live| piece_bytes_max(&chunk, is_live)), [bulk::STEP_BYTES, PIECE_BYTES]);
         assert_eq!(lane(&chunk).work, DiskWork::Backlog);
+    }
+
+    #[test]
+    fn a_copy_is_refused_if_a_whole_batch_in_it_is_corrupt() {
+        let mut builder = RecordBatchBuilder::new();
+        builder.append(Timestamp(1), None, Some(b"value"));
+        let batch = builder.build().unwrap();
+        let mut copy = batch.repeat(2);
+        let part = FilePart { file: Arc::new(PatternFile), offset: 0, len: copy.len(), stream: None };
+        check_copy(&part, &copy).unwrap();
+
+        copy[2 * batch.len() - 3] ^= 1;
+        assert_eq!(check_copy(&part, &copy).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        check_copy(&part, &copy[..copy.len() - 1]).unwrap();
     }
 
     #[test]

@@ -1,15 +1,21 @@
-//! The bytes of an open file that may be sent without a check: this process has written or checked them, and they have not been
-//! seen to leave the page cache since. The knowledge ends when the file is closed, so an idle log needs no memory for it.
+//! The bytes of an open file that may be sent without a check, because this process has written or verified them in the last few
+//! seconds.
+//!
+//! Trust ends with time, because nothing tells a process that the kernel has evicted a page and read it from the disk again. It ends
+//! earlier when a read waits for the disk or fails, and when the file is changed from outside. An idle log has no open file, and so
+//! needs no memory for this.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use odradek_common::time::{Instant, Timestamp};
 
-/// A missing page makes the kernel read ahead, and those pages then look as if they had never left.
-const READ_AHEAD_BYTES: u64 = 16 << 20;
-/// Each reader extends one run. The oldest is forgotten first.
-const RUNS_MAX: usize = 64;
+/// Long enough for followers and for consumers that keep up, and far shorter than the time that the kernel keeps a page in use.
+const TRUST_LASTS: Duration = Duration::from_secs(3);
+/// Bytes that are written or verified within this time share one expiry.
+const GENERATION: Duration = Duration::from_millis(1_500);
+/// Each reader adds up to two runs. The oldest is forgotten first.
+const RUNS_MAX: usize = 256;
 
 /// Whole batches that have passed a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,67 +25,83 @@ pub(crate) struct CheckedRun {
     pub next_offset: i64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct CheckedBytes {
-    /// This process has written all bytes from here on. It is all that appends and readers at the log's end look at.
-    written_from: AtomicU64,
-    runs: Mutex<Vec<CheckedRun>>,
-}
-
-impl Default for CheckedBytes {
-    fn default() -> Self {
-        Self { written_from: AtomicU64::new(u64::MAX), runs: Mutex::default() }
-    }
+    /// The last two generations of writes, the older one first: all bytes from the position on were written since that time.
+    written: [Option<(u64, Instant)>; 2],
+    /// Each with the time of its first check.
+    runs: Vec<(CheckedRun, Instant)>,
+    /// The length and the modification time of a closed segment's file, at its last read.
+    stat: Option<(u64, Option<Timestamp>)>,
 }
 
 impl CheckedBytes {
-    pub fn on_write(&self, position: u64) {
-        if position < self.written_from() {
-            self.written_from.store(position, Ordering::Relaxed);
+    pub fn on_write(&mut self, position: u64, now: Instant) {
+        let [_, latest] = self.written;
+        if latest.is_none_or(|(_, since)| now.saturating_since(since) >= GENERATION) {
+            self.written = [latest, Some((position, now))];
         }
     }
 
-    pub fn written_from(&self) -> u64 {
-        self.written_from.load(Ordering::Relaxed)
+    /// This process has recently written all bytes from here on.
+    pub fn written_from(&self, now: Instant) -> u64 {
+        let recent = self.written.iter().flatten().find(|(_, since)| now.saturating_since(*since) < TRUST_LASTS);
+        recent.map_or(u64::MAX, |(position, _)| *position)
     }
 
-    /// The run that contains `position` or ends there.
-    pub fn run_at(&self, position: u64) -> Option<CheckedRun> {
-        let runs = self.runs.lock();
-        runs.iter().find(|run| run.bytes.start <= position && position <= run.bytes.end).cloned()
-    }
+    /// The recently verified bytes from `position` on. They are empty if a run ends there.
+    pub fn run_from(&self, position: u64, now: Instant) -> Option<CheckedRun> {
+        let recent = self.runs.iter().filter(|(_, since)| now.saturating_since(*since) < TRUST_LASTS);
+        let reaching = |at: u64| {
+            let runs = recent.clone().map(|(run, _)| run).filter(|run| (run.bytes.start..=run.bytes.end).contains(&at));
+            runs.max_by_key(|run| run.bytes.end)
+        };
 
-    pub fn add(&self, mut new: CheckedRun) {
-        let mut runs = self.runs.lock();
-        let Range { start, end } = new.bytes;
-        for run in runs.extract_if(.., |run| run.bytes.start <= end && start <= run.bytes.end) {
-            new.bytes.start = new.bytes.start.min(run.bytes.start);
-            if run.bytes.end > new.bytes.end {
-                new.bytes.end = run.bytes.end;
-                new.next_offset = run.next_offset;
-            }
+        let mut last = reaching(position)?;
+        while let Some(next) = reaching(last.bytes.end).filter(|next| next.bytes.end > last.bytes.end) {
+            last = next;
         }
-        if runs.len() >= RUNS_MAX {
-            runs.remove(0);
+        Some(CheckedRun { bytes: position..last.bytes.end, next_offset: last.next_offset })
+    }
+
+    pub fn covers(&self, bytes: Range<u64>, now: Instant) -> bool {
+        let end = bytes.end.min(self.written_from(now));
+        bytes.start >= end || self.run_from(bytes.start, now).is_some_and(|run| run.bytes.end >= end)
+    }
+
+    pub fn add(&mut self, new: CheckedRun, now: Instant) {
+        self.runs.retain(|(_, since)| now.saturating_since(*since) < TRUST_LASTS);
+        let is_continued = |(run, since): &&mut (CheckedRun, Instant)| {
+            run.bytes.end == new.bytes.start && now.saturating_since(*since) < GENERATION
+        };
+        if let Some((run, _)) = self.runs.iter_mut().find(is_continued) {
+            *run = CheckedRun { bytes: run.bytes.start..new.bytes.end, ..new };
+            return;
         }
-        runs.push(new);
+
+        if self.runs.len() >= RUNS_MAX {
+            self.runs.remove(0);
+        }
+        self.runs.push((new, now));
     }
 
-    /// Some of these bytes have to come from the disk.
-    pub fn on_miss(&self, position: u64, len: usize) {
-        let end = position.saturating_add(len as u64).saturating_add(READ_AHEAD_BYTES);
-        self.written_from.fetch_max(end, Ordering::Relaxed);
-        self.runs.lock().retain(|run| run.bytes.end <= position || run.bytes.start >= end);
+    /// Ends the trust in these bytes, and in those that were written or verified together with them.
+    pub fn forget(&mut self, bytes: Range<u64>) {
+        self.written = self.written.map(|written| written.filter(|(position, _)| *position >= bytes.end));
+        self.runs.retain(|(run, _)| run.bytes.end <= bytes.start || run.bytes.start >= bytes.end);
     }
 
-    /// Somebody else has cut the file. What is checked before the cut stays so, or its readers would never get it.
-    pub fn on_found_short(&self, len: u64) {
-        self.written_from.store(u64::MAX, Ordering::Relaxed);
-        self.on_cut(len);
+    /// This process has truncated the file.
+    pub fn on_cut(&mut self, len: u64) {
+        self.written = self.written.map(|written| written.map(|(position, since)| (position.min(len), since)));
+        self.runs.retain(|(run, _)| run.bytes.end <= len);
     }
 
-    pub fn on_cut(&self, len: u64) {
-        self.runs.lock().retain(|run| run.bytes.end <= len);
+    /// Call before each read of a closed segment. This process does not change its file, so a difference is somebody else's work.
+    pub fn on_stat(&mut self, len: u64, modified: Option<Timestamp>) {
+        if self.stat.replace((len, modified)) != Some((len, modified)) {
+            self.forget(0..u64::MAX);
+        }
     }
 }
 
@@ -87,20 +109,53 @@ impl CheckedBytes {
 mod tests {
     use super::*;
 
+    fn at(ms: u64) -> Instant {
+        Instant(ms * 1_000_000)
+    }
+
+    fn run(bytes: Range<u64>) -> CheckedRun {
+        CheckedRun { next_offset: bytes.end as i64 / 100, bytes }
+    }
+
     #[test]
-    fn adjacent_runs_merge_and_a_missing_page_ends_the_trust_in_what_follows() {
-        let checked = CheckedBytes::default();
-        let far = 2 * READ_AHEAD_BYTES;
-        for (bytes, next_offset) in [(0..100, 1), (200..300, 3), (100..200, 2), (500..600, 6), (far..far + 1, 9)] {
-            checked.add(CheckedRun { bytes, next_offset });
+    fn written_bytes_are_trusted_for_at_least_one_generation_and_never_longer_than_the_limit() {
+        let mut checked = CheckedBytes::default();
+        for ms in (0..20_000).step_by(100) {
+            checked.on_write(ms, at(ms));
+            let age_ms = ms - checked.written_from(at(ms));
+            assert!((ms.min(1_500)..3_000).contains(&age_ms), "{age_ms} at {ms}");
         }
-        checked.on_write(1_000);
-        checked.on_miss(400, 1);
-        assert_eq!(checked.run_at(300), Some(CheckedRun { bytes: 0..300, next_offset: 3 }));
-        assert_eq!(checked.run_at(500), None);
-        assert!(checked.run_at(far).is_some());
-        assert_eq!(checked.written_from(), 401 + READ_AHEAD_BYTES);
-        checked.on_write(2_000);
-        assert_eq!(checked.written_from(), 2_000);
+        assert_eq!(checked.written_from(at(23_000)), u64::MAX);
+    }
+
+    #[test]
+    fn a_reader_that_goes_on_does_not_prolong_the_trust_in_what_it_has_passed() {
+        let mut checked = CheckedBytes::default();
+        for second in 0..4 {
+            checked.add(run(second * 100..second * 100 + 100), at(second * 990));
+        }
+        assert_eq!(checked.run_from(50, at(2_990)), Some(run(50..400)));
+        assert_eq!(checked.run_from(50, at(3_000)), None);
+        assert_eq!(checked.run_from(400, at(3_000)), Some(run(400..400)));
+
+        checked.on_write(400, at(3_000));
+        assert!(checked.covers(200..500, at(3_000)) && !checked.covers(199..500, at(3_000)));
+    }
+
+    #[test]
+    fn a_read_from_the_disk_or_a_change_from_outside_ends_the_trust_at_once() {
+        let mut checked = CheckedBytes::default();
+        checked.on_stat(1_000, None);
+        checked.add(run(0..100), at(0));
+        checked.add(run(200..300), at(0));
+        checked.on_write(900, at(0));
+
+        checked.forget(250..260);
+        checked.on_stat(1_000, None);
+        let covered = |checked: &CheckedBytes| [0..100, 200..210, 900..1_000].map(|bytes| checked.covers(bytes, at(0)));
+        assert_eq!(covered(&checked), [true, false, true]);
+
+        checked.on_stat(1_000, Some(Timestamp(5)));
+        assert_eq!(covered(&checked), [false; 3]);
     }
 }

@@ -18,10 +18,10 @@
 mod lines;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::Path;
 
-use odradek_common::fs::{Fs, read_file, write_file_atomically, write_temporary};
+use odradek_common::fs::{File, Fs, is_unreadable, read_file, write_file_atomically, write_temporary};
 use odradek_common::{Offset, TopicId, TopicPartition, Uuid};
 
 pub(crate) use self::lines::{CheckpointLines, OffsetLines};
@@ -98,6 +98,37 @@ pub(crate) fn parse_lines(bytes: &[u8]) -> io::Result<Vec<&str>> {
     Ok(lines)
 }
 
+/// Reads a file that can be written again from other data. If the disk cannot read it, it counts as corrupt: `InvalidData`.
+pub(crate) fn read_derived_file(fs: &dyn Fs, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    read_file(fs, path, bytes_max).map_err(|error| {
+        if !is_unreadable(&error) {
+            return error;
+        }
+        let message = format!("reading {} failed: {error}", path.display());
+        tracing::error!(event = "disk.read_failed", recurring = %path.display(), "{message}");
+        invalid(message)
+    })
+}
+
+/// Replaces the content of a derived file in place, without a sync.
+pub(crate) fn overwrite(file: &dyn File, bytes: &[u8]) -> io::Result<()> {
+    match file.write_all_at(&[IoSlice::new(bytes)], 0) {
+        // The kernel reads a block before it overwrites a part of it.
+        Err(error) if is_unreadable(&error) && has_unreadable_end(file) => {
+            file.set_len(0)?;
+            file.write_all_at(&[IoSlice::new(bytes)], 0)?;
+        }
+        result => result?,
+    }
+    file.set_len(bytes.len() as u64)
+}
+
+/// Whether the disk cannot read the last block of a file, which makes appends fail.
+pub(crate) fn has_unreadable_end(file: &dyn File) -> bool {
+    let last = file.len().ok().and_then(|len| len.checked_sub(1));
+    last.is_some_and(|last| file.read_at(&mut [0], last).is_err_and(|error| is_unreadable(&error)))
+}
+
 /// Replaces a file by a rename, without a sync.
 pub(crate) fn write_file_unsynced(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
@@ -109,7 +140,7 @@ pub(crate) fn write_file_unsynced(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io:
 
 /// Reads an offset checkpoint. A missing file has no entries. A damaged one causes `InvalidData`.
 pub fn read_offsets(fs: &dyn Fs, path: &Path) -> io::Result<BTreeMap<TopicPartition, Offset>> {
-    let bytes = match read_file(fs, path, CHECKPOINT_BYTES_MAX) {
+    let bytes = match read_derived_file(fs, path, CHECKPOINT_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         result => result?,
     };
@@ -157,7 +188,7 @@ pub(crate) fn write_lines(fs: &dyn Fs, path: &Path, lines: &OffsetLines) -> io::
 
 /// Reads the topic id in a partition's directory. Returns `None` if the file is missing or damaged.
 pub fn read_topic_id(fs: &dyn Fs, dir: &Path) -> io::Result<Option<TopicId>> {
-    let bytes = match read_file(fs, &dir.join(PARTITION_METADATA), SMALL_BYTES_MAX) {
+    let bytes = match read_derived_file(fs, &dir.join(PARTITION_METADATA), SMALL_BYTES_MAX) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => return Ok(None),
         result => result?,
     };
@@ -186,7 +217,8 @@ pub(crate) fn read_summary_crc(fs: &dyn Fs, dir: &Path) -> io::Result<Option<u32
 }
 
 fn read_marker(fs: &dyn Fs, dir: &Path, field: &str) -> io::Result<Option<Option<i64>>> {
-    let bytes = match read_file(fs, &dir.join(CLEAN_SHUTDOWN), SMALL_BYTES_MAX) {
+    let bytes = match read_derived_file(fs, &dir.join(CLEAN_SHUTDOWN), SMALL_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Vec::new(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result?,
     };

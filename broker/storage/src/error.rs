@@ -21,6 +21,8 @@ pub struct StorageError {
     pub kind: io::ErrorKind,
     /// The process has reached its limit of open files.
     pub lacks_descriptor: bool,
+    /// The device could not deliver a block of the file.
+    pub is_unreadable: bool,
     pub message: String,
 }
 
@@ -48,6 +50,12 @@ impl StorageError {
         let is_of_one_file = self.is_of_path() || matches!(self.operation, OPENING | READING);
         let inner = || self.path.strip_prefix(&self.dir).ok()?.components().next()?.as_os_str().to_str();
         is_of_one_file && !self.is_full() && inner().is_some_and(is_partition_dir)
+    }
+
+    /// The base offset of the segment, if the disk cannot read a block of its log file.
+    pub fn unreadable_segment(&self) -> Option<Offset> {
+        let base = self.path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()?;
+        self.is_unreadable.then_some(Offset(base))
     }
 
     /// The path is missing, inaccessible, or something else than expected.

@@ -9,11 +9,10 @@
 use std::io;
 use std::ops::Range;
 
-use odradek_common::fs::read_file;
 use odradek_common::{LeaderEpoch, Offset, optional_assert};
 use odradek_records::BatchHeader;
 
-use crate::checkpoints::{parse_lines, write_file_unsynced};
+use crate::checkpoints::{parse_lines, read_derived_file, write_file_unsynced};
 use crate::error::StorageError;
 use crate::partition_dir::{PartitionDir, Unsynced};
 
@@ -65,7 +64,7 @@ impl LeaderEpochs {
     /// Loads the stored entries. Returns `None` if the file is missing or damaged.
     pub fn load(dir: &PartitionDir) -> Result<Option<Self>, StorageError> {
         let path = dir.path.join(FILE);
-        let bytes = match read_file(&*dir.fs, &path, FILE_BYTES_MAX) {
+        let bytes = match read_derived_file(&*dir.fs, &path, FILE_BYTES_MAX) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
                 return Ok(None);
             }

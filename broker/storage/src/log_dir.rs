@@ -18,8 +18,9 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
 use odradek_common::Uuid;
-use odradek_common::fs::{DiskSpace, File, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
+use odradek_common::fs::{DiskSpace, File, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors, is_unreadable};
 use odradek_common::meta_properties;
+use odradek_common::time::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use thread_local::ThreadLocal;
 
@@ -27,7 +28,7 @@ pub use self::findings::LogFindings;
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
-use crate::error::{SYNCING, StorageError};
+use crate::error::{READING, SYNCING, StorageError};
 use crate::open_files::OpenFiles;
 use crate::write_back::WriteBackQueue;
 
@@ -64,6 +65,7 @@ pub struct LogDir {
     /// The bytes that each thread has yet to subtract from `left`.
     written: ThreadLocal<CachePadded<AtomicI64>>,
     on_failure: OnceLock<FailureHook>,
+    clock: OnceLock<Box<dyn Fn() -> Instant + Send + Sync>>,
     /// The file whose mark tells the next process that this one's writes are safe in the page cache.
     pub(crate) cache_mark: OnceLock<Arc<dyn File>>,
     /// Operations on the directory hang at the moment.
@@ -120,6 +122,7 @@ impl LogDir {
             gap: AtomicI64::new(0),
             written: ThreadLocal::new(),
             on_failure: OnceLock::new(),
+            clock: OnceLock::new(),
             cache_mark: OnceLock::new(),
             is_still: AtomicBool::new(false),
             is_cordoned: AtomicBool::new(false),
@@ -191,6 +194,15 @@ impl LogDir {
     /// are ignored.
     pub fn on_failure(&self, hook: impl Fn() + Send + Sync + 'static) {
         let _ = self.on_failure.set(Box::new(hook));
+    }
+
+    /// Sets the clock by which the trust in written and verified bytes expires. Without one, as in tools, time stands still.
+    pub fn set_clock(&self, clock: impl Fn() -> Instant + Send + Sync + 'static) {
+        let _ = self.clock.set(Box::new(clock));
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.clock.get().map_or(Instant(0), |clock| clock())
     }
 
     /// Sets whether operations on the directory hang at the moment. It gets no new logs then.
@@ -331,9 +343,15 @@ impl LogDir {
     }
 
     pub(crate) fn error(&self, operation: &'static str, path: PathBuf, error: &io::Error) -> StorageError {
-        let kind = error.kind();
-        let lacks_descriptor = is_out_of_descriptors(error);
-        StorageError { dir: self.path.clone(), path, operation, kind, lacks_descriptor, message: error.to_string() }
+        StorageError {
+            dir: self.path.clone(),
+            path,
+            operation,
+            kind: error.kind(),
+            lacks_descriptor: is_out_of_descriptors(error),
+            is_unreadable: operation == READING && is_unreadable(error),
+            message: error.to_string(),
+        }
     }
 
     /// Takes the directory offline if the operation has failed, unless the disk was full.

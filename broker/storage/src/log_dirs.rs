@@ -7,6 +7,7 @@ mod checkpointing;
 mod found;
 mod identity;
 mod kept;
+mod salvage;
 mod strays;
 mod summaries;
 
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use odradek_common::fs::{DiskSpace, Fs, write_file_atomically};
+use odradek_common::fs::{DiskSpace, Fs, is_unreadable, write_file_atomically};
 use odradek_common::meta_properties::{FILE_NAME as META_PROPERTIES, MetaProperties, MetaPropertiesError, format_all};
 use odradek_common::rng::Rng;
 use odradek_common::{BrokerId, TopicId, TopicIdPartition, TopicPartition, Uuid, time::Timestamp};
@@ -152,6 +153,14 @@ impl LogDirs {
             }
             match MetaProperties::read(&*fs, dir) {
                 Ok(meta) => metas.push((dir.clone(), meta)),
+                Err(MetaPropertiesError::Io { source, .. }) if is_unreadable(&source) => {
+                    let message = format!(
+                        "{} cannot be read ({source}): restore it from a backup, or move the directory's content away and format \
+                         the directory; its replicas are then copied from the other brokers",
+                        dir.join(META_PROPERTIES).display()
+                    );
+                    failures.push(DirFailure::logged(dir.clone(), &std::io::Error::other(message)));
+                }
                 Err(MetaPropertiesError::Io { source, .. }) => {
                     failures.push(DirFailure::logged(dir.clone(), &source));
                 }

@@ -11,8 +11,7 @@
 //! Access to an open file takes only the lock of its `LazyFile`.
 //!
 //! Readers read without locks, possibly long after the lookup. An open file knows which of its bytes they may get without a check
-//! ([`CheckedBytes`]), and forgets that for bytes that are not in memory, cannot be read, or are no longer there. A short or failed
-//! read also starts a check of the segment.
+//! ([`CheckedBytes`]). A short or failed read starts a check of the segment.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -24,7 +23,7 @@ use std::sync::{Arc, Weak};
 
 use odradek_common::Uuid;
 use odradek_common::fs::{Advice, File, is_full};
-use odradek_common::time::Timestamp;
+use odradek_common::time::{Instant, Timestamp};
 use parking_lot::Mutex;
 
 use crate::checked_bytes::CheckedBytes;
@@ -41,9 +40,9 @@ pub(crate) struct LogFile {
     usage: FileUsage,
     /// Written since the last sync.
     is_unsynced: AtomicBool,
-    pub checked: CheckedBytes,
-    /// A read has started a check. That check meets the same fault, and must not start another.
-    is_suspected: AtomicBool,
+    pub checked: Mutex<CheckedBytes>,
+    /// A short read has started a check. Later readers of the file meet the same end, and must not start another.
+    was_found_short: AtomicBool,
     /// Number of `LazyFile`s that refer to this file. The last one closes it.
     slots: AtomicUsize,
 }
@@ -88,13 +87,13 @@ impl LazyFile {
         };
 
         let file = Arc::new(LogFile {
-            checked: CheckedBytes::default(),
+            checked: Mutex::default(),
             file,
             path,
             log_dir: log_dir.clone(),
             usage: FileUsage::default(),
             is_unsynced: AtomicBool::new(false),
-            is_suspected: AtomicBool::new(false),
+            was_found_short: AtomicBool::new(false),
             slots: AtomicUsize::new(1),
         });
         slot.file = Arc::downgrade(&file);
@@ -150,33 +149,34 @@ impl OpenFile for LogFile {
 }
 
 impl LogFile {
+    pub fn now(&self) -> Instant {
+        self.log_dir.now()
+    }
+
     fn note_read(&self, offset: u64, len: usize, result: io::Result<usize>) -> io::Result<usize> {
+        let bytes = offset..offset.saturating_add(len as u64);
         match &result {
             // Readers of a segment ask only for bytes that the log has.
             Ok(0) if len > 0 => {
-                self.checked.on_found_short(offset);
-                self.suspect();
+                self.checked.lock().forget(offset..u64::MAX);
+                if !self.was_found_short.swap(true, Ordering::Relaxed) {
+                    self.log_dir.suspect_file(&self.path);
+                }
             }
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => self.checked.on_miss(offset, len),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.checked.lock().forget(bytes),
             Err(error) => {
                 tracing::error!(
                     event = "disk.read_failed", recurring = %self.path.display(),
                     "reading {} at byte {offset} failed: {error}", self.path.display()
                 );
-                self.checked.on_miss(offset, len);
+                self.checked.lock().forget(bytes);
                 self.log_dir.probes.want();
-                self.suspect();
+                self.log_dir.suspect_file(&self.path);
             }
         }
         result
-    }
-
-    fn suspect(&self) {
-        if !self.is_suspected.swap(true, Ordering::Relaxed) {
-            self.log_dir.suspect_file(&self.path);
-        }
     }
 }
 
@@ -192,7 +192,7 @@ impl File for LogFile {
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
         self.log_dir.calls.writes.count(|| self.file.write_all_at(buffers, offset))?;
-        self.checked.on_write(offset);
+        self.checked.lock().on_write(offset, self.now());
         let len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
         self.log_dir.write_backs.note(&self.file, &self.path, offset..offset + len as u64);
         Ok(())
@@ -204,7 +204,7 @@ impl File for LogFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
-        self.checked.on_cut(len);
+        self.checked.lock().on_cut(len);
         self.log_dir.calls.writes.count(|| self.file.set_len(len))
     }
 
@@ -231,12 +231,17 @@ impl File for LogFile {
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        // A reader's range often reaches beyond the checked bytes, which must not lose their trust for that.
-        let run = (offset < self.checked.written_from()).then(|| self.checked.run_at(offset)).flatten();
-        let checked = run.map_or(0, |run| (run.bytes.end - offset).min(len as u64) as usize);
-        let parts = [(offset, checked), (offset + checked as u64, len - checked)];
-        let missing = parts.into_iter().find(|(offset, len)| *len > 0 && !self.file.is_cached(*offset, *len));
-        missing.inspect(|(offset, len)| self.checked.on_miss(*offset, *len)).is_none()
+        self.file.is_cached(offset, len)
+    }
+
+    fn is_verified(&self, offset: u64, len: usize) -> bool {
+        self.checked.lock().covers(offset..offset + len as u64, self.now())
+    }
+
+    /// The next lookup then checks its range, and marks the damage.
+    fn report_corruption(&self) {
+        self.checked.lock().forget(0..u64::MAX);
+        self.log_dir.suspect_file(&self.path);
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

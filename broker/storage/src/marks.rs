@@ -24,9 +24,9 @@ pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageKind {
-    /// The batches are corrupt, unreadable or missing.
+    /// The batches are corrupt or missing.
     Corrupt,
-    /// The segment's file exists, and cannot be opened. Its records may be intact.
+    /// The segment's file cannot be opened, or the disk cannot read the batches. They may be intact.
     Inaccessible,
     /// No segment of a compacted log has these offsets. Kafka's cleaner leaves such holes, so only other replicas can tell whether
     /// records are missing.

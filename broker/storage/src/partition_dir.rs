@@ -11,9 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use odradek_common::Offset;
-use odradek_common::fs::{File, Fs, OpenMode};
+use odradek_common::fs::{File, Fs, OpenMode, is_unreadable};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::checkpoints::has_unreadable_end;
 use crate::descriptors::insist;
 use crate::error::{Corruption, LogError, OPENING, READING, SYNCING, StorageError};
 use crate::log_dir::LogDir;
@@ -182,7 +183,12 @@ impl PartitionDir {
         path: impl FnOnce() -> PathBuf,
         result: io::Result<T>,
     ) -> Result<T, StorageError> {
-        let result = self.log_dir.guard(operation, path, result);
+        let result = match result {
+            Err(error) if operation == "writing" && is_unreadable(&error) => {
+                return Err(self.fail_write(path(), &error));
+            }
+            result => self.log_dir.guard(operation, path, result),
+        };
         if let Err(error) = &result
             && error.is_of_partition()
             && !self.lacks_only_a_segment(error)
@@ -190,6 +196,19 @@ impl PartitionDir {
             self.end(error);
         }
         result
+    }
+
+    /// An append reads the last block of its file, unless that is in memory. If the disk cannot read the block, only this log ends.
+    fn fail_write(&self, path: PathBuf, error: &io::Error) -> StorageError {
+        // One call appends to both indexes.
+        let time_index = path.extension().is_some_and(|it| it == "index").then(|| path.with_extension("timeindex"));
+        let is_cause = |path: &PathBuf| self.fs.open(path, OpenMode::Read).is_ok_and(|file| has_unreadable_end(&*file));
+        let failure = match [path.clone()].into_iter().chain(time_index).find(is_cause) {
+            Some(unreadable) => self.log_dir.fail(READING, unreadable, error),
+            None => self.log_dir.fail("writing", path, error),
+        };
+        self.end(&failure);
+        failure
     }
 
     /// A segment that cannot be opened or read fails only its readers, unless the whole directory is missing.

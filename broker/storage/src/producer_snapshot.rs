@@ -13,11 +13,12 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::Arc;
 
-use odradek_common::fs::{File, OpenMode, is_full, read_file};
+use odradek_common::fs::{File, OpenMode, is_full};
 
+use crate::checkpoints::{overwrite, read_derived_file};
 use crate::partition_dir::PartitionDir;
 use crate::producer_entry::{ActiveProducer, BatchMetadata, ProducerEntry};
 
@@ -110,19 +111,18 @@ pub(crate) fn write(
 ) -> io::Result<Arc<dyn File>> {
     let file = dir.fs.open(&dir.file(offset, SUFFIX), OpenMode::Create)?;
     let bytes = encode(producers);
-    if let Err(error) = file.write_all_at(&[IoSlice::new(&bytes)], 0) {
+    if let Err(error) = overwrite(&*file, &bytes) {
         if is_full(&error) {
             let _ = dir.fs.remove_file(&dir.file(offset, SUFFIX));
         }
         return Err(error);
     }
-    file.set_len(bytes.len() as u64)?;
     Ok(file)
 }
 
 /// Returns `None` if the file is damaged.
 pub(crate) fn read(dir: &PartitionDir, offset: i64) -> io::Result<Option<BTreeMap<i64, ProducerEntry>>> {
-    match read_file(&*dir.fs, &dir.file(offset, SUFFIX), FILE_BYTES_MAX) {
+    match read_derived_file(&*dir.fs, &dir.file(offset, SUFFIX), FILE_BYTES_MAX) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => Ok(None),
         result => result.map(|bytes| decode(&bytes)),
     }

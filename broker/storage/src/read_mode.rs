@@ -81,13 +81,10 @@ impl ColdRange {
         self.unchecked().map_or(0, |bytes| bytes.len)
     }
 
-    /// Has `load` run before such a check, on the same thread.
-    pub fn loaded_by(self, load: impl Fn() + Send + Sync + 'static) -> Self {
+    /// Has such a check run by `runner`, which is given the check.
+    pub fn run_by(self, runner: impl Fn(&dyn Fn()) + Send + Sync + 'static) -> Self {
         let ColdPart::Batches(bytes, check) = self.0 else { return self };
-        Self::of_check(*bytes, move || {
-            load();
-            check();
-        })
+        Self::of_check(*bytes, move || runner(&*check))
     }
 
     /// The id of its log directory.

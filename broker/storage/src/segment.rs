@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use odradek_common::fs::{File, OpenMode};
+use odradek_common::fs::{File, OpenMode, is_unreadable};
 use odradek_common::time::Timestamp;
 use odradek_records::BatchHeader;
 use parking_lot::Mutex;
@@ -339,6 +339,8 @@ impl Segment {
             let file = self.file(dir)?;
             self.first_timestamp = match Scan::new(&*file, 0, self.size, LOOKUP_BUFFER_BYTES).next() {
                 Ok(first) => first.map(|(_, header)| header.max_timestamp.0),
+                // The segment's age then counts from its creation. Appends must not depend on its first block.
+                Err(ScanError::Io(error)) if is_unreadable(&error) => Some(-1),
                 Err(ScanError::Io(error)) => return Err(dir.log_dir.fail("reading", self.path(dir), &error)),
                 Err(ScanError::Batch(..)) => None,
             };

@@ -4,22 +4,26 @@
 //! with the log's leader epochs. Offsets that are merely skipped inside a segment are no damage: compaction leaves such gaps, and
 //! a damaged base offset in a log without gaps always contradicts a neighbour.
 //!
-//! After damage the walk searches for the next intact batch, so that one bad block costs only the batches that it touches.
+//! After damage the walk searches for the next intact batch, so that one bad block costs only the batches that it touches. A batch
+//! with a block that the disk cannot read is inaccessible, and not corrupt: it may be intact at the next attempt.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::io::{self, IoSlice};
+mod tolerant_file;
+
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use odradek_common::fs::{Advice, File};
+use odradek_common::fs::File;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::{BatchError, BatchHeader, HEADER_BYTES};
 
+use self::tolerant_file::TolerantFile;
 use crate::error::{READING, StorageError};
 use crate::leader_epochs::EpochEntry;
+use crate::marks::DamageKind;
 use crate::partition_dir::PartitionDir;
 use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError};
 
@@ -33,7 +37,7 @@ pub(crate) enum SegmentPiece {
     /// `contradicts_epochs`: it and a neighbour agree on another epoch than the log's, whose file is therefore wrong.
     Batch { position: u64, header: BatchHeader, contradicts_epochs: bool },
     /// `header` is what the first damaged batch says about itself.
-    Damage { position: u64, offsets: Range<Offset>, header: Option<BatchHeader>, reason: String },
+    Damage { position: u64, offsets: Range<Offset>, kind: DamageKind, header: Option<BatchHeader>, reason: String },
     /// A closed segment ends before the next one begins.
     Hole(Range<Offset>),
 }
@@ -64,7 +68,7 @@ impl SegmentBounds {
 
 #[derive(Clone, Debug)]
 pub(crate) struct BatchWalk {
-    file: Arc<ZeroFilledFile>,
+    file: Arc<TolerantFile>,
     pub bounds: SegmentBounds,
     /// Where the next piece begins.
     pub position: u64,
@@ -73,8 +77,6 @@ pub(crate) struct BatchWalk {
     previous: Option<(LeaderEpoch, bool)>,
     /// Damage that reaches further than this counts up to the end of the segment.
     pub search_bytes_max: u64,
-    /// Whether damage is read from the disk a second time before it counts.
-    pub reads_twice: bool,
     /// The batches are those that one replica gives to another.
     is_for_repair: bool,
 }
@@ -83,13 +85,12 @@ impl BatchWalk {
     /// A walk from the segment's start.
     pub fn new(dir: &Arc<PartitionDir>, file: Arc<dyn File>, bounds: SegmentBounds) -> Self {
         Self {
-            file: Arc::new(ZeroFilledFile { file, dir: dir.clone(), has_failed: AtomicBool::new(false) }),
+            file: Arc::new(TolerantFile::new(file, dir.clone())),
             position: 0,
             next_offset: Offset(bounds.base),
             bounds,
             previous: None,
             search_bytes_max: u64::MAX,
-            reads_twice: true,
             is_for_repair: false,
         }
     }
@@ -98,8 +99,9 @@ impl BatchWalk {
         Self { is_for_repair: true, ..self }
     }
 
-    pub fn file(&self) -> &dyn File {
-        &*self.file
+    /// Makes the walk read the device instead of the page cache. Its file must have been opened for it alone.
+    pub fn bypass_cache(&self) {
+        self.file.bypass_cache();
     }
 
     /// Continues at a batch that is expected to begin at `next_offset`.
@@ -149,6 +151,10 @@ impl BatchWalk {
     pub fn read(&self, bytes: Range<u64>) -> Result<Vec<u8>, StorageError> {
         let mut buffer = vec![0; (bytes.end - bytes.start) as usize];
         self.file.read_exact_at(&mut buffer, bytes.start).map_err(|error| self.read_failed(&error))?;
+        if let Some(error) = self.file.failure_in(bytes) {
+            self.file.dir.suspect(Offset(self.bounds.base));
+            return Err(self.read_failed(&error));
+        }
         Ok(buffer)
     }
 
@@ -161,15 +167,15 @@ impl BatchWalk {
     fn next_piece(&mut self, scan: &mut Scan<'_>) -> io::Result<Option<SegmentPiece>> {
         let position = self.position;
         let mut judged = self.judge(scan, position)?;
-        if judged.is_err() && self.reads_twice {
+        if judged.is_err() {
+            // The fault may be in memory only.
             let len =
                 scan.header_at(position)?.map_or(0, |header| header.size as u64).clamp(STEP_BYTES, 8 * STEP_BYTES);
-            let _ = self.file.file.advise(position - position % self.file.file.page_bytes(), len, Advice::DontNeed);
+            self.file.drop_cached(position, len);
             scan.forget_buffer();
             judged = self.judge(scan, position)?;
         }
         let reason = match judged {
-            Err(_) if self.file.has_failed.load(Ordering::Relaxed) => "the disk cannot read it".to_owned(),
             Err(reason) => reason,
             Ok(header) => {
                 let contradicts_epochs = self.bounds.contradicts(&header);
@@ -183,7 +189,11 @@ impl BatchWalk {
         let from = self.next_offset;
         let (resumed, end) = self.resume(scan, header)?.unwrap_or((self.bounds.size, self.bounds.end));
         self.seek(resumed, end);
-        Ok((from < end).then_some(SegmentPiece::Damage { position, offsets: from..end, header, reason }))
+        let (kind, reason) = match self.file.failure_in(position..resumed) {
+            Some(error) => (DamageKind::Inaccessible, format!("the disk cannot read it: {error}")),
+            None => (DamageKind::Corrupt, reason),
+        };
+        Ok((from < end).then_some(SegmentPiece::Damage { position, offsets: from..end, kind, header, reason }))
     }
 
     /// The batch at `position`, or the reason why there is no intact one.
@@ -199,6 +209,10 @@ impl BatchWalk {
             Err(ScanError::Batch(_, error)) => return Ok(Err(error.to_string())),
             Err(ScanError::Io(error)) => return Err(error),
         };
+        // Its checksum matches if the unreadable block holds only zeros.
+        if let Some(error) = self.file.failure_in(position..position + header.size as u64) {
+            return Ok(Err(error.to_string()));
+        }
         let base = header.base_offset;
         if base < self.next_offset || header.next_offset() > self.bounds.end {
             return Ok(Err(format!("the batch begins at offset {base}")));
@@ -246,74 +260,38 @@ impl BatchWalk {
     }
 }
 
-/// Reads the pages that the disk refuses as zeros, which no batch survives, as long as the rest of the disk works.
-#[derive(Debug)]
-struct ZeroFilledFile {
-    file: Arc<dyn File>,
-    dir: Arc<PartitionDir>,
-    has_failed: AtomicBool,
-}
-
-impl File for ZeroFilledFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        match self.file.read_at(buffer, offset) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => {}
-            result => return result,
-        }
-        let page_bytes = self.file.page_bytes();
-        let (page, _) = buffer.split_at_mut(buffer.len().min((page_bytes - offset % page_bytes) as usize));
-        if let Ok(read) = self.file.read_at(page, offset) {
-            return Ok(read);
-        }
-        if !self.has_failed.swap(true, Ordering::Relaxed) {
-            self.dir.log_dir.probes.want();
-            let _ = self.dir.log_dir.probe(&*self.dir.fs);
-        }
-        self.dir.check_failure().map_err(io::Error::other)?;
-        page.fill(0);
-        Ok(page.len())
-    }
-
-    fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
-        self.file.advise(offset, len, advice)
-    }
-}
-
-/// Checks the CRCs of the whole batches in a range that begins with one, for a sender that finds some of its pages missing.
+/// Checks the CRCs of the whole batches among `batches` that overlap `wanted`, for a sender. `batches` begins with one. Returns the
+/// position of the batch that reaches beyond `wanted`, with which the next call may begin.
 ///
 /// # Errors
-/// `InvalidData` for a damaged batch.
-pub fn check_batches(file: &dyn File, position: u64, len: usize) -> io::Result<()> {
-    let mut scan = Scan::new(file, position, position + len as u64, RECOVERY_BUFFER_BYTES);
-    loop {
-        let checked = match scan.next() {
-            Ok(None) | Err(ScanError::Batch(_, BatchError::Incomplete { .. })) => return Ok(()),
-            Ok(Some((position, header))) => scan.check_crc(position, &header),
-            Err(error) => Err(error),
-        };
+/// `InvalidData` for a corrupt batch, which is reported to the file's log.
+pub fn check_batches(file: &dyn File, batches: Range<u64>, wanted: Range<u64>) -> io::Result<u64> {
+    let mut scan = Scan::new(file, batches.start, batches.end, RECOVERY_BUFFER_BYTES);
+    scan.needed_to = wanted.end;
+    let mut position = batches.start;
+    while position < wanted.end {
+        let checked = scan.next().and_then(|found| match found {
+            Some((_, header)) if position + header.size as u64 <= wanted.start => Ok(header.size),
+            Some((_, header)) => scan.check_crc(position, &header).map(|()| header.size),
+            None => Err(ScanError::Batch(position, BatchError::Incomplete { have: 0, need: HEADER_BYTES })),
+        });
         match checked {
+            Ok(size) if position + size as u64 <= wanted.end => position += size as u64,
+            Ok(_) => break,
             Err(ScanError::Io(error)) => return Err(error),
-            Err(ScanError::Batch(_, error)) if !active(Bug::UncheckedBytesServed) => {
+            // A range may end inside a batch, which its reader discards. It is loaded, so that its sender does not wait.
+            Err(ScanError::Batch(_, error))
+                if matches!(error, BatchError::Incomplete { .. }) || active(Bug::UncheckedBytesServed) =>
+            {
+                let from = position.max(wanted.start);
+                file.read_exact_at(&mut vec![0; (wanted.end - from).min(STEP_BYTES) as usize], from)?;
+                break;
+            }
+            Err(ScanError::Batch(_, error)) => {
+                file.report_corruption();
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
-            Err(ScanError::Batch(..)) => return Ok(()),
-            Ok(()) => {}
         }
     }
+    Ok(position)
 }

@@ -1,5 +1,4 @@
-//! The kernel's calls that report which pages of a file are in the page cache, without reading missing ones, and the call that
-//! loads a range as one large folio.
+//! The kernel's calls that report which pages of a file are in the page cache, without reading missing ones.
 
 use std::fs::File;
 use std::io;
@@ -78,52 +77,11 @@ pub(super) fn ready_bytes(file: &File, offset: u64, len: usize) -> io::Result<us
     Ok((ready * page).saturating_sub(before).min(len))
 }
 
-/// Loads the [`FOLIO_BYTES`] from an aligned `offset` on as one folio, and waits for its first page. `POSIX_FADV_WILLNEED`
-/// loads single pages, for which `sendfile` takes about twice the processor time.
-///
-/// A page fault in a mapping that asks for huge pages is the only request for a large folio of a known extent (Linux 5.18). Other
-/// kernels and file systems load single pages, or nothing, so errors are ignored.
-#[allow(unsafe_code)]
-pub(super) fn load_folio(file: &File, offset: u64) {
-    const PAGE_BYTES: usize = 4096;
-    // Some kernels load nothing beyond the mapping.
-    let len = FOLIO_BYTES as usize;
-    // With larger pages, a huge page has up to 512 MiB.
-    let Some(start) = libc::off_t::try_from(offset).ok().filter(|_| page_bytes() == PAGE_BYTES as u64) else { return };
-    // SAFETY: the mapping is new, is never accessed, and is removed here. A failed read is an error of `madvise`, and no signal.
-    unsafe {
-        let mapping = libc::mmap(std::ptr::null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), start);
-        if mapping == libc::MAP_FAILED {
-            return;
-        }
-        // Without `MADV_RANDOM` the fault would load the next folio too.
-        for (advice, advised) in
-            [(libc::MADV_HUGEPAGE, len), (libc::MADV_RANDOM, len), (libc::MADV_POPULATE_READ, PAGE_BYTES)]
-        {
-            if libc::madvise(mapping, advised, advice) != 0 {
-                break;
-            }
-        }
-        libc::munmap(mapping, len);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
-
-    #[test]
-    fn a_folio_is_loaded_without_its_neighbours_and_not_behind_the_end() {
-        let file = tempfile::tempfile().expect("a file");
-        file.set_len(4 * FOLIO_BYTES).expect("a hole");
-        load_folio(&file, FOLIO_BYTES);
-        load_folio(&file, 4 * FOLIO_BYTES);
-        for neighbour in [0, 2 * FOLIO_BYTES] {
-            assert_eq!(ready_bytes(&file, neighbour, FOLIO_BYTES as usize).expect("mapped"), 0);
-        }
-    }
 
     #[test]
     fn unread_pages_are_not_cached_and_a_check_does_not_load_them() {

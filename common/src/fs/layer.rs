@@ -80,6 +80,9 @@ layer! {
         fn sync_data(&self) -> io::Result<()>;
         fn write_back(&self, offset: u64) -> io::Result<bool>;
         fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()>;
+        fn bypass_cache(&self) -> ();
+        fn is_verified(&self, offset: u64, len: usize) -> bool;
+        fn report_corruption(&self) -> ();
         fn next_data(&self, offset: u64) -> io::Result<Option<u64>>;
         fn page_bytes(&self) -> u64;
         fn growth_step(&self) -> u64;

@@ -6,18 +6,16 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use super::direct::DirectReads;
 use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
 use super::writeback::WrittenRange;
 use super::{
-    Advice, DirEntry, DiskSpace, FOLIO_BYTES, File, Fs, OpenMode, WholeFs, cache_budget, cache_mark, cached_pages,
-    kernel, pipes, steps,
+    Advice, DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs, cache_budget, cache_mark, cached_pages, kernel, pipes,
+    steps,
 };
 use crate::bulk;
 use crate::time::Timestamp;
-
-/// The kernel reads no more than this for one hint, with its default settings.
-const WILL_NEED_BYTES: usize = 128 * 1024;
 
 /// Larger folios save no more, and the zeros that fill them leave the processor's cache before they are overwritten.
 const GROWTH_STEP_BYTES: u64 = 256 * 1024;
@@ -29,13 +27,24 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;
 
-/// The flag: writes get large folios.
 #[derive(Debug)]
-struct RealFile(std::fs::File, PageCacheView, WrittenRange, OnceLock<bool>);
+struct RealFile {
+    file: std::fs::File,
+    cache: PageCacheView,
+    written: WrittenRange,
+    writes_large_folios: OnceLock<bool>,
+    direct: OnceLock<DirectReads>,
+}
 
 impl RealFile {
     fn shared(file: std::fs::File) -> Arc<dyn File> {
-        Arc::new(Self(file, PageCacheView::default(), WrittenRange::default(), OnceLock::new()))
+        Arc::new(Self {
+            file,
+            cache: PageCacheView::default(),
+            written: WrittenRange::default(),
+            writes_large_folios: OnceLock::new(),
+            direct: OnceLock::new(),
+        })
     }
 
     fn write_at_once(&self, buffers: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
@@ -43,19 +52,19 @@ impl RealFile {
         const BUFFERS_MAX: usize = 1024;
         for chunk in buffers.chunks(BUFFERS_MAX) {
             let mut left: usize = chunk.iter().map(|buffer| buffer.len()).sum();
-            self.2.note(offset..offset.saturating_add(left as u64));
+            self.written.note(offset..offset.saturating_add(left as u64));
             let mut skip = 0;
             while left > 0 {
                 // After a short write (rare: a signal, a nearly full disk) the next call continues where it ended.
                 let written = if skip == 0 {
-                    rustix::io::pwritev(&self.0, chunk, offset)
+                    rustix::io::pwritev(&self.file, chunk, offset)
                 } else {
                     let mut passed = 0;
                     let rest = chunk.iter().find_map(|buffer| {
                         passed += buffer.len();
                         (passed > skip).then(|| buffer.get(buffer.len() - (passed - skip)..).unwrap_or_default())
                     });
-                    rustix::io::pwrite(&self.0, rest.unwrap_or_default(), offset)
+                    rustix::io::pwrite(&self.file, rest.unwrap_or_default(), offset)
                 };
                 match written {
                     Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -293,15 +302,18 @@ fn next_data(file: &std::fs::File, offset: u64) -> io::Result<Option<u64>> {
 
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if bulk::may_give_way() {
-            steps::read(buffer, offset, |step, start| self.1.read(&self.0, step, start))
+        if let Some(direct) = self.direct.get() {
+            bulk::give_way();
+            direct.read(&self.file, buffer, offset)
+        } else if bulk::may_give_way() {
+            steps::read(buffer, offset, |step, start| self.cache.read(&self.file, step, start))
         } else {
-            self.1.read(&self.0, buffer, offset)
+            self.cache.read(&self.file, buffer, offset)
         }
     }
 
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.1.read_now(&self.0, buffer, offset)
+        self.cache.read_now(&self.file, buffer, offset)
     }
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -313,45 +325,41 @@ impl File for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.2.sync(&self.0)
+        self.written.sync(&self.file)
     }
 
     fn write_back(&self, offset: u64) -> io::Result<bool> {
-        self.2.write_piece(&self.0, offset)
+        self.written.write_piece(&self.file, offset)
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
-        let advise = |offset, len, advice| rustix::fs::fadvise(&self.0, offset, std::num::NonZeroU64::new(len), advice);
         bulk::give_way();
-        if advice == Advice::WillNeed && len == FOLIO_BYTES && offset.is_multiple_of(FOLIO_BYTES) {
-            cached_pages::load_folio(&self.0, offset);
-        }
-        match advice {
-            Advice::WillNeed => (0..len)
-                .step_by(WILL_NEED_BYTES)
-                .map(|at| (offset + at, (WILL_NEED_BYTES as u64).min(len - at)))
-                .try_for_each(|(at, len)| advise(at, len, rustix::fs::Advice::WillNeed))?,
-            Advice::Passed if cache_budget::admits(len) => {}
-            Advice::DontNeed | Advice::Passed => advise(offset, len, rustix::fs::Advice::DontNeed)?,
-            Advice::Sequential => advise(offset, len, rustix::fs::Advice::Sequential)?,
-        }
-        Ok(())
+        let advice = match advice {
+            Advice::Passed if cache_budget::admits(len) => return Ok(()),
+            Advice::DontNeed | Advice::Passed => rustix::fs::Advice::DontNeed,
+            Advice::Sequential => rustix::fs::Advice::Sequential,
+        };
+        Ok(rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), advice)?)
+    }
+
+    fn bypass_cache(&self) {
+        self.direct.get_or_init(|| DirectReads::enable(&self.file));
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        next_data(&self.0, offset)
+        next_data(&self.file, offset)
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        self.1.is_cached(&self.0, offset, len)
+        self.cache.is_cached(&self.file, offset, len)
     }
 
     fn page_bytes(&self) -> u64 {
@@ -359,25 +367,25 @@ impl File for RealFile {
     }
 
     fn growth_step(&self) -> u64 {
-        let ask = || rustix::fs::fstatfs(&self.0).is_ok_and(|stat| kernel::writes_large_folios(stat.f_type as u32));
-        if *self.3.get_or_init(ask) { GROWTH_STEP_BYTES } else { 0 }
+        let ask = || rustix::fs::fstatfs(&self.file).is_ok_and(|stat| kernel::writes_large_folios(stat.f_type as u32));
+        if *self.writes_large_folios.get_or_init(ask) { GROWTH_STEP_BYTES } else { 0 }
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.0.as_fd())
+        Some(self.file.as_fd())
     }
 
     fn modified(&self) -> Option<Timestamp> {
-        let since = self.0.metadata().ok()?.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+        let since = self.file.metadata().ok()?.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
         i64::try_from(since.as_millis()).ok().map(Timestamp)
     }
 
     fn set_cache_mark(&self, is_set: bool) -> io::Result<()> {
-        cache_mark::set(&self.0, is_set)
+        cache_mark::set(&self.file, is_set)
     }
 
     fn has_cache_mark(&self) -> bool {
-        cache_mark::is_set(&self.0)
+        cache_mark::is_set(&self.file)
     }
 }
 

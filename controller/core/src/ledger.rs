@@ -120,7 +120,7 @@ impl Draft {
                 loss.is_acknowledged = topic.mirrored().is_some();
             }
             LossCause::DamagedSegment => {
-                loss.copies = logs_of(partition.isr.iter().copied().filter(|id| *id != broker))
+                loss.copies.extend(logs_of(partition.isr.iter().copied().filter(|id| *id != broker)))
             }
             // Retention has removed the object.
             LossCause::LostObject if partition.remote.as_ref().is_none_or(|head| Some(head.start) >= loss.to) => return,
@@ -199,7 +199,9 @@ impl Draft {
             let alike = alike.filter(|known| known.cause == loss.cause && known.reader == loss.reader);
             for known in Vec::from_iter(alike.cloned()) {
                 if known.from <= loss.from && loss.to <= known.to {
-                    return;
+                    // A broker names the damaged file once it has replaced it.
+                    loss.copies.retain(|copy| !copy.path.is_empty());
+                    return self.write_loss(completed(known, &Loss { from: None, to: None, ..loss }));
                 }
                 // A group that has not moved since the acknowledgement needs nobody again.
                 if !known.is_acknowledged || loss.cause == LossCause::Unread && known.from == loss.from {

@@ -19,6 +19,7 @@ const HAS: PeerAnswer = PeerAnswer {
     high_watermark: Offset(100),
     lacks_to: Offset(10),
     is_damaged: false,
+    is_unreadable: false,
     is_contiguous: false,
 };
 const ABSENT: PeerAnswer = PeerAnswer { lacks_to: Offset(20), ..HAS };
@@ -55,6 +56,7 @@ fn step(partition: &PartitionRegistration, replies: &[PeerReply], change: fn(&mu
         min_insync_replicas: 2,
         offsets: Offset(10)..Offset(20),
         cause: DamageCause::Corrupt,
+        is_loss_permitted: false,
         was_compacted: false,
         high_watermark: Offset(100),
         uploaded_end: None,
@@ -118,6 +120,10 @@ fn a_plain_log_fetches_from_the_isr_and_gives_up_only_what_all_deny() {
     }
     assert_eq!(step(&all, &[], |_| ()), GiveUp(Offset(20)), "the only replica");
     assert_eq!(step(&all, &[], |facts| facts.cause = DamageCause::Inaccessible), Wait(AwaitsOperator));
+    let unreadable = [Answer(LACKS), Answer(PeerAnswer { is_unreadable: true, ..LACKS })];
+    assert_eq!(step(&all, &unreadable, |_| ()), Wait(AwaitsOperator), "another disk may work again");
+    assert_eq!(step(&all, &unreadable, |facts| facts.is_loss_permitted = true), GiveUp(Offset(20)));
+    assert_eq!(step(&all, &[Answer(LACKS), Silent], |facts| facts.is_loss_permitted = true), Wait(AwaitsPeer));
     let evicted = Answer(PeerAnswer { log_start: Offset(50), ..ABSENT });
     assert_eq!(step(&all, &[evicted, Silent], |facts| facts.uploaded_end = Some(Offset(50))), Evict);
     assert_eq!(step(&all, &[evicted, Answer(HAS)], |facts| facts.uploaded_end = Some(Offset(50))), Fetch(BrokerId(3)));

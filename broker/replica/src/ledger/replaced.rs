@@ -51,7 +51,9 @@ impl LedgerReporter {
         let Some(facts) = stray.replaced else { return false };
         let id = TopicIdPartition { topic_id: facts.topic_id, partition: stray.place.id.partition };
         let reach = LogReach { last_epoch: facts.last_epoch, high_watermark: facts.high_watermark, end: facts.end };
-        let in_sync_to = self.registry.get(id).and_then(|partition| partition.in_sync_to(self.registry.local()));
+        // It may have what a marked replica lacks.
+        let partition = self.registry.get(id).filter(|partition| !partition.is_marked());
+        let in_sync_to = partition.and_then(|partition| partition.in_sync_to(self.registry.local()));
         log_fate::erases_replaced(id, reach, in_sync_to, &self.registry.image())
     }
 

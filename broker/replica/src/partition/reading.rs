@@ -238,6 +238,9 @@ impl PartitionState {
         }
         let is_far = self.cold_readers.is_some() || (slice.len > 0 && cold_readers::is_far(log, &slice));
         let stream = params.peer.filter(|_| is_far).and_then(|peer| self.cold_stream(peer, &slice, context));
+        if let (Some(stream), Some(log)) = (&stream, &self.log) {
+            stream.plan_check_ahead(log, &slice);
+        }
         if let Some(file) = slice.file
             && slice.len > 0
         {
@@ -249,8 +252,8 @@ impl PartitionState {
     /// The check of batches loads them. For a reader far behind, its stream has to know what came from the disk.
     fn with_stream(&mut self, range: ColdRange, params: &FetchParams, context: PartitionContext<'_>) -> ColdRange {
         let (Some(slice), Some(peer)) = (ReadSlice::awaiting(&range), params.peer) else { return range };
-        let (Some(stream), Some(file)) = (self.cold_stream(peer, &slice, context), slice.file) else { return range };
-        range.loaded_by(move || stream.load_missing(&file, slice.position..slice.position + slice.len as u64))
+        let Some(stream) = self.cold_stream(peer, &slice, context) else { return range };
+        stream.adopt(range)
     }
 
     /// The stream of a reader far behind the log's end, or of one that was until now.

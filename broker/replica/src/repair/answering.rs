@@ -47,7 +47,8 @@ impl Repairs {
         let registry = &self.context.registry;
         let partition = registry.required(query.partition).map_err(|error| error.code)?;
         let replica = partition.replica_view(query.leader_epoch).map_err(|error| error.code)?;
-        if !replica.registration.replicas.contains(&query.from_broker) {
+        // A broker with a stray log asks only for the facts.
+        if query.bytes_max > 0 && !replica.registration.replicas.contains(&query.from_broker) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         if query.is_refusal {
@@ -77,6 +78,7 @@ impl Repairs {
             high_watermark: replica.high_watermark,
             lacks_to: found.lacks_to,
             is_damaged: found.is_damaged,
+            is_unreadable: found.is_unreadable,
             is_contiguous,
         };
         Ok(RepairResponse { answer, batches: found.records.into(), neighbours })

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_storage::{CheckScope, Log, LogError, SegmentCheck};
+use odradek_broker_storage::{CheckScope, DamageKind, DamageMark, Log, LogError, SegmentCheck};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::world::DiskWork;
 
@@ -64,8 +64,13 @@ impl Repairs {
     }
 
     async fn look_at(self: &Arc<Self>, partition: &Arc<Partition>, replica: &ReplicaView, offset: Offset) {
-        // The job checks the segment of each new mark by itself.
-        if replica.marks.iter().any(|mark| mark.offsets.contains(&offset)) {
+        // The job checks the segment of each new mark by itself. Readers near an unreadable block fail again and again, because the
+        // kernel reads whole folios.
+        let segment = replica.log.segment_offsets(offset);
+        let explains = |mark: &DamageMark| {
+            mark.offsets.contains(&offset) || (mark.kind == DamageKind::Inaccessible && mark.overlaps(&segment))
+        };
+        if replica.marks.iter().any(explains) {
             return self.note_marks(partition.id, replica.dir.id, &replica.marks);
         }
         let _ = self.check(partition, offset, CheckScope::Near, DiskWork::Request, |_| Duration::ZERO).await;

@@ -37,6 +37,8 @@ struct RepairJob {
     denied_since: Option<Instant>,
     /// Offsets inside marks at which a rewrite had to stop. They are asked about before a segment is copied again.
     obstacles: BTreeSet<Offset>,
+    /// The page cache may have what the last check has found damaged on the disk. Each look may wait for a failing disk.
+    may_be_cached: bool,
     /// The log is being copied again.
     is_copying: bool,
     /// What the last unsuccessful attempt has waited for.
@@ -54,6 +56,7 @@ pub(super) struct RepairAttempt<'a> {
     pub obstacles: BTreeSet<Offset>,
     /// Offsets that all replicas lack, and the ledger too.
     denied: Vec<Range<Offset>>,
+    may_be_cached: bool,
 }
 
 /// How an attempt has ended.
@@ -77,6 +80,7 @@ impl RepairJob {
             recheck_backoff: RECHECK_BACKOFF,
             denied_since: None,
             obstacles: BTreeSet::new(),
+            may_be_cached: true,
             is_copying: false,
             waits: None,
         }
@@ -145,13 +149,21 @@ impl Repairs {
             self.unmark(id);
             return true;
         }
-        let obstacles = std::mem::take(&mut job.obstacles);
-        let links = PeerLinks::default();
-        let mut attempt =
-            RepairAttempt { repairs: self, dir, controller, partition, replica, links, obstacles, denied: Vec::new() };
+        let mut attempt = RepairAttempt {
+            repairs: self,
+            dir,
+            controller,
+            partition,
+            replica,
+            links: PeerLinks::default(),
+            obstacles: std::mem::take(&mut job.obstacles),
+            denied: Vec::new(),
+            may_be_cached: job.may_be_cached,
+        };
         let end = attempt.run().await;
         self.publish_marks_of(partition);
         job.obstacles = attempt.obstacles;
+        job.may_be_cached &= matches!(end, AttemptEnd::Progress | AttemptEnd::Wait(RepairState::Repairing));
         self.report_denied(id, attempt.denied, job);
         job.due = world.instant();
         match end {
@@ -193,6 +205,7 @@ impl Repairs {
             job.recheck_at = world.instant() + job.recheck_backoff.next_pause();
         }
         let began = world.instant();
+        job.may_be_cached |= !job.suspects.is_empty();
         while let Some(offset) = job.suspects.first().copied() {
             let checked =
                 self.check(partition, offset, CheckScope::Disk, DiskWork::Scan, |_| Duration::ZERO).await.ok()?;
@@ -250,6 +263,14 @@ impl RepairAttempt<'_> {
 
     /// A segment is written again only if all its marks have a remedy.
     async fn repair_segment(&mut self, marks: &[DamageMark]) -> AttemptEnd {
+        // A start has to read the active segment, so the log could not be opened again while the repair waits.
+        let unreadable = marks.iter().find(|mark| mark.kind == DamageKind::Inaccessible).map(|mark| mark.offsets.start);
+        if let Some(offset) = unreadable.filter(|offset| self.replica.log.is_in_active_segment(*offset))
+            && self.close_active_segment(offset).await
+        {
+            return AttemptEnd::Progress;
+        }
+
         let mut waits = None;
         for mark in marks {
             let end = mark.offsets.end;
@@ -260,7 +281,13 @@ impl RepairAttempt<'_> {
                 if offsets.is_empty() {
                     continue;
                 }
-                match self.decide(offsets.clone(), mark.kind).await {
+                let step = self.decide(offsets.clone(), mark.kind).await;
+                let lacks_source = matches!(step, RepairStep::GiveUp(_))
+                    || (self.may_be_cached && matches!(step, RepairStep::Wait(_)));
+                if lacks_source && mark.kind != DamageKind::Hole && self.is_cached(offsets.clone()).await {
+                    continue;
+                }
+                match step {
                     RepairStep::Fetch(_) => {}
                     RepairStep::GiveUp(to) => {
                         starts.insert(to);
@@ -281,6 +308,13 @@ impl RepairAttempt<'_> {
             (None, Some(first)) => self.splice(first.offsets.start, marks).await,
             (waits, _) => AttemptEnd::Wait(waits.unwrap_or(RepairState::Repairing)),
         }
+    }
+
+    /// Whether the page cache has the first of these batches intact. A rewrite reads from there.
+    async fn is_cached(&self, offsets: Range<Offset>) -> bool {
+        let (view, start) = (self.replica.log.clone(), offsets.start);
+        let found = self.on_disk(move |_| view.intact_batches(offsets, start, 0)).await;
+        found.is_ok_and(|found| found.lacks_to == start)
     }
 
     pub fn query(&self, offsets: Range<Offset>, bytes_max: usize) -> RepairQuery {
@@ -324,6 +358,7 @@ impl RepairAttempt<'_> {
             local,
             partition: &replica.registration,
             min_insync_replicas: replica.min_insync_replicas,
+            is_loss_permitted: self.repairs.is_loss_permitted(self.partition.id, &offsets),
             offsets,
             cause: match kind {
                 DamageKind::Corrupt => DamageCause::Corrupt,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_broker_core::fetch_session::EPOCH_FINAL;
-use odradek_broker_core::repair::{LogCheck, PeerAnswer, PeerReply};
+use odradek_broker_core::repair::{LogCheck, PeerAnswer, PeerReply, peers};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_node::Connection;
 use odradek_records::{BatchHeader, HEADER_BYTES};
@@ -41,6 +41,7 @@ const IS_MARKED: i64 = 4;
 const IS_WHOLE: i64 = 8;
 const IS_DAMAGED: i64 = 16;
 const IS_CONTIGUOUS: i64 = 32;
+const IS_UNREADABLE: i64 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RepairQuery {
@@ -115,6 +116,7 @@ impl RepairResponse {
                     (answer.check == LogCheck::Whole, IS_WHOLE),
                     (answer.is_damaged, IS_DAMAGED),
                     (answer.is_contiguous, IS_CONTIGUOUS),
+                    (answer.is_unreadable, IS_UNREADABLE),
                 ]);
                 let numbers = [0, flags, answer.log_start.0, answer.high_watermark.0, answer.lacks_to.0];
                 let headers = neighbours.iter().flat_map(BatchHeader::encode).collect();
@@ -149,6 +151,7 @@ impl RepairResponse {
             high_watermark: Offset(high_watermark),
             lacks_to: Offset(lacks_to),
             is_damaged: flags & IS_DAMAGED != 0,
+            is_unreadable: flags & IS_UNREADABLE != 0,
             is_contiguous: flags & IS_CONTIGUOUS != 0,
         };
         let headers = field(own::REPAIR_NEIGHBOURS).into_iter().flat_map(|headers| headers.chunks(HEADER_BYTES));
@@ -209,6 +212,34 @@ async fn call(
 }
 
 impl Repairs {
+    /// Whether every replica of a partition that this broker no longer holds answers that it has no marks.
+    pub async fn is_unmarked_elsewhere(&self, id: TopicIdPartition) -> bool {
+        let context = &self.context;
+        let image = context.registry.image();
+        let Some(partition) = image.partition(id.topic_id, id.partition) else { return false };
+        let query = RepairQuery {
+            from_broker: context.registry.local(),
+            partition: id,
+            leader_epoch: partition.leader_epoch,
+            // No log has these offsets, so none is read.
+            offsets: Offset(i64::MAX - 1)..Offset(i64::MAX),
+            bytes_max: 0,
+            wants_whole_check: false,
+            is_refusal: false,
+        };
+
+        let mut links = PeerLinks::default();
+        for peer in peers(&image, partition, query.from_broker) {
+            match links.ask(context, peer, &query).await {
+                Ok(response) if response.answer.check != LogCheck::Marked => {}
+                // Its release has no marks.
+                Err(PeerReply::Outdated) => {}
+                Ok(_) | Err(_) => return false,
+            }
+        }
+        true
+    }
+
     /// Tells leaders which of their batches this broker has refused. Runs for as long as the broker.
     pub(super) async fn report_refusals(self: Arc<Self>) {
         let context = &self.context;
@@ -260,6 +291,7 @@ mod tests {
             high_watermark: Offset(30),
             lacks_to: Offset(12),
             is_damaged: true,
+            is_unreadable: true,
             is_contiguous: true,
         };
         let response = RepairResponse { answer, batches: Bytes::from_static(b"batches"), neighbours: Vec::new() };

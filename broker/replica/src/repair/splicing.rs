@@ -1,6 +1,7 @@
 //! Writes a damaged segment again, with the batches that other replicas supply. One response is in memory at a time.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use odradek_broker_core::repair::{self, PeerReply, RepairState, RepairStep, SpliceSite};
@@ -9,10 +10,12 @@ use odradek_broker_storage::{
 };
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, Offset};
+use odradek_metadata::losses::{Loss, LossCause, LossCopy};
 use odradek_node::world::DiskWork;
 
 use super::answering::BATCHES_BYTES_MAX;
 use super::job::{AttemptEnd, RepairAttempt};
+use crate::ledger::absolute;
 use crate::partition::Partition;
 
 /// A rewrite leaves the disk to others for as long as each step has taken, up to this.
@@ -34,6 +37,8 @@ impl From<CleanError> for RewriteStop {
 struct RewriteTally {
     fetched_bytes: u64,
     lost: Vec<Range<Offset>>,
+    /// The new path of the damaged file.
+    kept: Option<PathBuf>,
 }
 
 impl RepairAttempt<'_> {
@@ -47,12 +52,7 @@ impl RepairAttempt<'_> {
             return AttemptEnd::Wait(RepairState::AwaitsRoom);
         }
         if self.replica.log.is_in_active_segment(offset) {
-            let now = context.world.timestamp();
-            let view = self
-                .on_disk(move |partition| partition.with_log(|log| Ok(log.roll(None, now).map(|()| log.view())?)))
-                .await;
-            context.flusher.flush_later(self.partition);
-            let is_closed = view.is_some_and(|view| !view.is_in_active_segment(offset));
+            let is_closed = self.close_active_segment(offset).await;
             return if is_closed { AttemptEnd::Progress } else { AttemptEnd::Wait(RepairState::Repairing) };
         }
         let Some(_claim) = context.cleaner.claim(self.partition) else {
@@ -65,6 +65,7 @@ impl RepairAttempt<'_> {
         let stop = match self.rewrite(offset, marks, &mut tally).await {
             Ok(()) => {
                 self.count_repair().await;
+                self.report_kept_file(&tally);
                 self.log_repair(offset, &tally);
                 return AttemptEnd::Progress;
             }
@@ -82,6 +83,17 @@ impl RepairAttempt<'_> {
             }
             RewriteStop::Failed(_) => RepairState::Repairing,
         })
+    }
+
+    /// Returns whether the segment with `offset` is closed afterwards.
+    pub async fn close_active_segment(&self, offset: Offset) -> bool {
+        let context = &self.repairs.context;
+        let now = context.world.timestamp();
+        let roll =
+            move |partition: &Partition| partition.with_log(|log| Ok(log.roll(None, now).map(|()| log.view())?));
+        let view = self.on_disk(roll).await;
+        context.flusher.flush_later(self.partition);
+        view.is_some_and(|view| !view.is_in_active_segment(offset))
     }
 
     /// Whether producers keep their room. Nothing is ever deleted to make some.
@@ -118,11 +130,14 @@ impl RepairAttempt<'_> {
         let partition = self.partition.clone();
         let view = self.replica.log.clone();
         let finish = move || {
-            let replaced = partition.put_repaired(rewrite.finish()?)?;
-            Ok::<_, CleanError>(replaced.run().and_then(|()| view.store_marks())?)
+            let repaired = rewrite.finish()?;
+            let kept = repaired.kept_path();
+            partition.put_repaired(repaired)?.run().and_then(|()| view.store_marks())?;
+            Ok::<_, CleanError>(kept)
         };
         // The sync and the check of a whole segment take longer than other upkeep may wait.
-        Ok(world.on_lane(DiskWork::Cleaning, finish).await?)
+        tally.kept = world.on_lane(DiskWork::Cleaning, finish).await?;
+        Ok(())
     }
 
     async fn obtain(
@@ -138,7 +153,8 @@ impl RepairAttempt<'_> {
             self.partition.suspect(from);
             return Err(RewriteStop::Wait(RepairState::Repairing));
         };
-        let state = match self.decide(missing.offsets.clone(), mark.kind).await {
+        let kind = if missing.is_unreadable { DamageKind::Inaccessible } else { mark.kind };
+        let state = match self.decide(missing.offsets.clone(), kind).await {
             RepairStep::Fetch(peer) => return self.fetch(rewrite, missing, peer, tally).await,
             RepairStep::GiveUp(to) if self.may_give_up(from..to) => {
                 rewrite.give_up(to);
@@ -162,7 +178,7 @@ impl RepairAttempt<'_> {
         peer: BrokerId,
         tally: &mut RewriteTally,
     ) -> Result<Box<SegmentRewrite>, RewriteStop> {
-        let MissingBatches { offsets, earliest, damaged } = missing;
+        let MissingBatches { offsets, earliest, damaged, .. } = missing;
         let upper = if active(Bug::StaleReplicaRepairs) { offsets.end } else { self.replica.high_watermark };
         let offsets = offsets.start..offsets.end.min(upper);
         let query = self.query(offsets.clone(), BATCHES_BYTES_MAX);
@@ -189,12 +205,23 @@ impl RepairAttempt<'_> {
         Ok(rewrite)
     }
 
+    /// Adds the damaged file to the ledger's entries of the lost offsets.
+    fn report_kept_file(&self, tally: &RewriteTally) {
+        let registry = &self.repairs.context.registry;
+        let Some(path) = tally.kept.as_deref().map(absolute) else { return };
+        for offsets in &tally.lost {
+            let copies = vec![LossCopy { broker_id: registry.local().0, path: path.clone() }];
+            let loss = Loss::of_range(LossCause::DamagedSegment, self.partition.id, offsets.clone());
+            registry.losses.add(Loss { copies, ..loss });
+        }
+    }
+
     fn log_repair(&self, offset: Offset, tally: &RewriteTally) {
         let partition = &self.partition.name;
         for Range { start, end } in &tally.lost {
             tracing::error!(
                 event = "log.records_skipped", %partition, from = %start, to = %end,
-                remedy = "`odradek loss list` shows them; the damaged file is kept in the partition's directory",
+                remedy = "`odradek loss list` shows them, and `odradek loss show ID` names the damaged file, which is kept",
                 "no replica has these records, and consumers skip them"
             );
         }

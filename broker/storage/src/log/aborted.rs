@@ -10,7 +10,7 @@
 //! The file is written when a segment or the log is closed, and never synced. An entry that is missing, outdated or damaged only
 //! causes a comparison.
 
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +19,7 @@ use bytes::BufMut;
 use odradek_common::Offset;
 use odradek_common::fs::{OpenMode, is_full, read_file};
 
+use crate::checkpoints::overwrite;
 use crate::error::{LogError, READING, StorageError};
 use crate::log::{Log, LogView, retention};
 use crate::partition_dir::PartitionDir;
@@ -130,10 +131,7 @@ impl Log {
     pub(super) fn store_txn_checksums(&self) -> Result<(), StorageError> {
         let Some(bytes) = self.txn_checksums() else { return Ok(()) };
         let path = self.dir.path.join(CHECKSUMS_FILE);
-        let written = self.dir.fs.open(&path, OpenMode::Create).and_then(|file| {
-            file.write_all_at(&[IoSlice::new(&bytes)], 0)?;
-            file.set_len(bytes.len() as u64)
-        });
+        let written = self.dir.fs.open(&path, OpenMode::Create).and_then(|file| overwrite(&*file, &bytes));
         match written {
             Err(error) if is_full(&error) => Ok(()),
             result => self.dir.guard("writing", || path, result),

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use odradek_common::Offset;
-use odradek_common::fs::{Advice, is_full};
+use odradek_common::fs::is_full;
 
 use crate::error::{Corruption, LogError};
 use crate::leader_epochs::EpochEntry;
@@ -22,17 +22,13 @@ use crate::producer_snapshot;
 use crate::segment::LOG_SUFFIX;
 use crate::walk::{BatchWalk, STEP_BYTES, SegmentPiece};
 
-/// The end of the active segment stays in the page cache, because its readers are waiting.
-const HOT_BYTES: u64 = 16 << 20;
-/// Pages are dropped this far ahead, so that those which the kernel reads ahead are not read twice.
-const DROPPED_AHEAD_BYTES: u64 = 8 << 20;
 /// A suspicion is first looked for in this many bytes: those of a follower's fetch, and the batch before them.
 const NEAR_BYTES: u64 = 4 * STEP_BYTES;
 
 /// Where a check reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckScope {
-    /// The whole segment, past the page cache.
+    /// The whole segment, from the device. Use it for every check that decides a deletion.
     Disk,
     /// The whole segment, as readers would get it.
     Cache,
@@ -48,7 +44,6 @@ pub struct SegmentCheck {
     /// `None`: the file cannot be opened.
     walk: Option<BatchWalk>,
     until: u64,
-    dropped_to: u64,
     indexes: Option<IndexAudit>,
     transactions: TransactionAudit,
     /// The epochs of the batches, and whether they contradict the log's.
@@ -88,7 +83,6 @@ impl LogView {
             scope,
             walk: None,
             until: segment.size,
-            dropped_to: 0,
             indexes: None,
             transactions: TransactionAudit::default(),
             epochs: Vec::new(),
@@ -112,6 +106,9 @@ impl LogView {
                 return Ok(check);
             }
         };
+        if scope == CheckScope::Disk {
+            walk.bypass_cache();
+        }
         if scope == CheckScope::Near {
             seek_before(dir, segment, &mut walk, offset)?;
             walk.search_bytes_max = SEARCH_BYTES_MAX;
@@ -164,20 +161,9 @@ impl SegmentCheck {
     pub fn step(&mut self) -> Result<u64, LogError> {
         let Some(mut walk) = self.walk.take() else { return Ok(0) };
         let start = walk.position;
-        let cold_end = match self.scope {
-            CheckScope::Disk if walk.bounds.is_closed => walk.bounds.size,
-            CheckScope::Disk => walk.bounds.size.saturating_sub(HOT_BYTES),
-            CheckScope::Cache | CheckScope::Near => 0,
-        };
-        if self.dropped_to < start + DROPPED_AHEAD_BYTES {
-            let end = cold_end.min(start + 2 * DROPPED_AHEAD_BYTES);
-            drop_pages(&walk, std::mem::replace(&mut self.dropped_to, end)..end);
-        }
         for piece in walk.pieces(STEP_BYTES)? {
             self.on_piece(&walk, piece)?;
         }
-        // The kernel drops no folio that is only partly in a range.
-        drop_pages(&walk, start.saturating_sub(4 * STEP_BYTES)..walk.position.min(cold_end));
         let bytes = walk.position - start;
         if walk.position < self.until {
             self.walk = Some(walk);
@@ -199,8 +185,8 @@ impl SegmentCheck {
                     EpochEntry::note(&mut self.epochs, &header);
                 }
             }
-            SegmentPiece::Damage { position, offsets, reason, .. } => {
-                self.note(DamageMark { offsets, kind: DamageKind::Corrupt }, position, reason);
+            SegmentPiece::Damage { position, offsets, kind, reason, .. } => {
+                self.note(DamageMark { offsets, kind }, position, reason);
             }
             SegmentPiece::Hole(offsets) => self.note_hole(offsets, walk.position),
         }
@@ -251,13 +237,6 @@ impl SegmentCheck {
         let segment = &self.view.segments[self.index];
         self.has_damaged_indexes = !indexes.is_sound(walk.bounds.end, walk.bounds.is_closed);
         self.has_damaged_txn_index = !self.transactions.is_sound(&self.view.dir, segment, walk.bounds.end);
-    }
-}
-
-fn drop_pages(walk: &BatchWalk, bytes: Range<u64>) {
-    if !bytes.is_empty() {
-        // A failure only lets the check read the page cache.
-        let _ = walk.file().advise(bytes.start, bytes.end - bytes.start, Advice::DontNeed);
     }
 }
 

@@ -28,6 +28,8 @@ pub struct IntactBatches {
     pub lacks_to: Offset,
     /// Some of those offsets are damaged, and not just absent.
     pub is_damaged: bool,
+    /// The disk cannot read some of them at present. They may be intact.
+    pub is_unreadable: bool,
     /// The consecutive batches from the first offset on.
     pub records: Vec<u8>,
 }
@@ -168,7 +170,8 @@ impl LogView {
         upper: Offset,
         bytes_max: usize,
     ) -> Result<IntactBatches, LogError> {
-        let mut found = IntactBatches { lacks_to: offsets.end, is_damaged: false, records: Vec::new() };
+        let mut found =
+            IntactBatches { lacks_to: offsets.end, is_damaged: false, is_unreadable: false, records: Vec::new() };
         let from = offsets.start.max(self.log_start);
         for (index, segment) in self.segments.iter().enumerate().skip(self.segment_index(from)) {
             if segment.base >= offsets.end.0 || from >= offsets.end.min(self.log_end) {
@@ -184,8 +187,7 @@ impl LogView {
                 Err(error) => return Err(self.dir.log_dir.fail(OPENING, segment.path(&self.dir), &error).into()),
             };
             seek_before(&self.dir, segment, &mut walk, from)?;
-            let Some((position, first)) = self.first_records(&mut walk, from..offsets.end, &mut found.is_damaged)?
-            else {
+            let Some((position, first)) = self.first_records(&mut walk, from..offsets.end, &mut found)? else {
                 continue;
             };
             found.lacks_to = first.base_offset.max(from);
@@ -204,7 +206,7 @@ impl LogView {
         &self,
         walk: &mut BatchWalk,
         offsets: Range<Offset>,
-        is_damaged: &mut bool,
+        found: &mut IntactBatches,
     ) -> Result<Option<(u64, BatchHeader)>, LogError> {
         while !walk.is_done() && walk.next_offset < offsets.end {
             for piece in walk.pieces(1)? {
@@ -216,8 +218,9 @@ impl LogView {
                     {
                         return Ok(Some((position, header)));
                     }
-                    SegmentPiece::Damage { offsets: damaged, .. } => {
-                        *is_damaged |= damaged.end > offsets.start;
+                    SegmentPiece::Damage { offsets: damaged, kind, .. } => {
+                        found.is_damaged |= damaged.end > offsets.start;
+                        found.is_unreadable |= damaged.end > offsets.start && kind == DamageKind::Inaccessible;
                         self.dir.suspect(damaged.start);
                     }
                     SegmentPiece::Batch { .. } | SegmentPiece::Hole(_) => {}

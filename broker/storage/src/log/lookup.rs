@@ -187,9 +187,9 @@ impl Log {
                 continue;
             };
             let file = segment.log_file(&self.dir)?;
-            let stored = if index + 1 < self.segments.len() { segment.stored_bytes(&self.dir)? } else { segment.size };
-            if stored < segment.size {
-                file.checked.on_found_short(stored);
+            if index + 1 < self.segments.len() {
+                let (len, modified) = (segment.stored_bytes(&self.dir)?, file.modified());
+                file.checked.lock().on_stat(len, modified);
             }
             if let Some(marked) = marked.filter(|marked| located.base_offset >= marked.0) {
                 return Err(marked_error(&self.dir, marked));

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use odradek_common::fs::{Fs, read_file, write_file_atomically};
 use odradek_common::{Offset, Uuid, time::Timestamp};
 
-use crate::checkpoints::{self, write_file_unsynced};
+use crate::checkpoints::{self, read_derived_file, write_file_unsynced};
 use crate::error::{LogError, SYNCING, StorageError};
 use crate::log::check::{CheckScope, SegmentCheck};
 use crate::log::{DeferredDelete, DeleteFailure, Log, LogLocation, LogView, departure};
@@ -74,7 +74,7 @@ impl CopyMark {
 
     /// Whether this copy has the same records as the log.
     pub fn names(&self, copy: &Log) -> Result<bool, StorageError> {
-        let bytes = match read_file(&*self.dir.fs, &self.path(), MARK_BYTES_MAX) {
+        let bytes = match read_derived_file(&*self.dir.fs, &self.path(), MARK_BYTES_MAX) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => return Ok(false),
             result => self.dir.guard("reading", || self.path(), result)?,
         };

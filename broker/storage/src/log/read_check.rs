@@ -1,8 +1,8 @@
-//! Checks batches before their first reader gets them, unless this process has just written or checked them
+//! Checks batches before a reader gets them, unless this process has just written or checked them
 //! ([`CheckedBytes`](crate::checked_bytes::CheckedBytes)). The check runs where the reader waits for the disk, without the
-//! partition's lock. It marks the damage that it finds at once, so that another replica can take over.
+//! partition's lock, and leaves the batches in the page cache for `sendfile`. It marks the damage that it finds at once, so that
+//! another replica can take over.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use odradek_common::Offset;
@@ -10,10 +10,10 @@ use odradek_common::seeded_bugs::{Bug, active};
 
 use crate::checked_bytes::CheckedRun;
 use crate::error::{Corruption, LogError};
-use crate::log::Log;
 use crate::log::damage::{bounds_of, seek_before};
+use crate::log::{Log, ReadSlice};
 use crate::log_file::LogFile;
-use crate::marks::{DamageKind, DamageMark};
+use crate::marks::DamageMark;
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::{ColdRange, ReadMode, UncheckedBytes};
 use crate::segment::{BatchPosition, Segment};
@@ -47,27 +47,19 @@ impl Log {
         // A batch that begins after the requested offset follows a gap, or has a damaged offset or neighbour.
         let is_after_gap = first.base_offset > from.0;
         let is_suspect = is_after_gap && !self.may_be_compacted();
-        let written_from = if is_suspect { u64::MAX } else { file.checked.written_from() };
+        let now = file.now();
+        let written_from = if is_suspect { u64::MAX } else { file.checked.lock().written_from(now) };
         if first.position >= written_from || len == 0 || active(Bug::UncheckedBytesServed) {
             return Ok(len);
         }
         let until = first.position + len as u64;
-        let start = match file.checked.run_at(first.position) {
+        let verified = file.checked.lock().run_from(first.position, now);
+        let start = match verified {
             Some(run) if run.bytes.end >= until.min(written_from) => return Ok(len),
             Some(run) => Some((run.bytes.end, Offset(run.next_offset))),
             None => (!is_after_gap).then_some((first.position, Offset(first.base_offset))),
         };
-        let segment = &self.segments[index];
-        let check = ReadCheck {
-            dir: self.dir.clone(),
-            segment: segment.clone(),
-            file: file.clone(),
-            bounds: bounds_of(&self.segments, self.epochs.entries(), self.log_end, index),
-            truncations: self.dir.truncations(),
-            start,
-            from,
-            until: until.min(written_from),
-        };
+        let check = self.read_check((index, file), start, from, until.min(written_from));
         if let ReadMode::Blocking = mode {
             return match check.run() {
                 Err(LogError::Corrupt(damage)) if damage.position > first.position => {
@@ -76,22 +68,65 @@ impl Log {
                 result => result.map(|()| len),
             };
         }
-        let bytes =
-            UncheckedBytes { file: file.clone(), segment_base: Offset(segment.base), position: first.position, len };
         // The next lookup finds the result, or fails again.
-        Err(mode.wait_for(&self.dir, ColdRange::of_check(bytes, move || drop(check.run()))).into())
+        Err(mode.wait_for(&self.dir, check.into_range(first.position, len)).into())
+    }
+
+    /// The check of the `len` bytes after a slice, for a reader that is about to ask for them. `None` if they need none.
+    pub fn check_after(&self, slice: &ReadSlice, len: usize) -> Option<ColdRange> {
+        let index = self.segment_index(slice.segment_base);
+        let segment = self.segments.get(index).filter(|_| !self.dir.has_marks())?;
+        let file = segment.log_file(&self.dir).ok()?;
+        let now = file.now();
+        let checked = file.checked.lock();
+        let until = (slice.position + (slice.len + len) as u64).min(segment.size).min(checked.written_from(now));
+        let run = checked.run_from(slice.position, now).filter(|run| run.bytes.end < until)?;
+        drop(checked);
+
+        let (position, offset) = (run.bytes.end, Offset(run.next_offset));
+        let check = self.read_check((index, &file), Some((position, offset)), offset, until);
+        Some(check.into_range(position, (until - position) as usize))
+    }
+
+    fn read_check(
+        &self,
+        (index, file): (usize, &Arc<LogFile>),
+        start: Option<(u64, Offset)>,
+        from: Offset,
+        until: u64,
+    ) -> ReadCheck {
+        ReadCheck {
+            dir: self.dir.clone(),
+            segment: self.segments[index].clone(),
+            file: file.clone(),
+            bounds: bounds_of(&self.segments, self.epochs.entries(), self.log_end, index),
+            truncations: self.dir.truncations(),
+            start,
+            from,
+            until,
+        }
     }
 }
 
 impl ReadCheck {
+    fn into_range(self, position: u64, len: usize) -> ColdRange {
+        let bytes = UncheckedBytes { file: self.file.clone(), segment_base: Offset(self.segment.base), position, len };
+        ColdRange::of_check(bytes, move || drop(self.run()))
+    }
+
     fn run(&self) -> Result<(), LogError> {
         let mut walk = BatchWalk::new(&self.dir, self.file.clone(), self.bounds.clone());
         walk.search_bytes_max = SEARCH_BYTES_MAX;
-        walk.reads_twice = false;
         match self.start {
             Some((position, offset)) => walk.seek(position, offset),
             None => seek_before(&self.dir, &self.segment, &mut walk, self.from)?,
         }
+        // Another check may have run while this one has waited for its thread.
+        let verified = self.file.checked.lock().run_from(walk.position, self.file.now());
+        if let Some(run) = verified.filter(|run| !run.bytes.is_empty()) {
+            walk.seek(run.bytes.end, Offset(run.next_offset));
+        }
+
         let mut run = CheckedRun { bytes: walk.position..walk.position, next_offset: walk.next_offset.0 };
         let mut damage = None;
         'walk: while walk.position < self.until {
@@ -101,8 +136,8 @@ impl ReadCheck {
                         run.bytes.end = position + header.size as u64;
                         run.next_offset = header.next_offset().0;
                     }
-                    SegmentPiece::Damage { position, offsets, reason, .. } => {
-                        damage = Some((position, offsets, reason));
+                    SegmentPiece::Damage { position, offsets, kind, reason, .. } => {
+                        damage = Some((position, DamageMark { offsets, kind }, reason));
                         break 'walk;
                     }
                     SegmentPiece::Hole(_) => {}
@@ -112,19 +147,23 @@ impl ReadCheck {
         if self.dir.truncations() != self.truncations {
             return Ok(());
         }
-        if damage.is_none() {
+
+        let mut checked = self.file.checked.lock();
+        match damage {
+            // The rest of the file may be as wrong.
+            Some((position, ..)) => checked.forget(position..u64::MAX),
             // Bytes after the last batch of a closed segment, which hold no offsets.
-            run.bytes.end = walk.position;
+            None => run.bytes.end = walk.position,
         }
         if !run.bytes.is_empty() {
-            self.file.checked.add(run);
+            checked.add(run, self.file.now());
         }
-        damage.map_or(Ok(()), |(position, offsets, reason)| Err(self.mark(position, offsets, reason)))
+        drop(checked);
+        damage.map_or(Ok(()), |(position, mark, reason)| Err(self.mark(position, mark, reason)))
     }
 
-    fn mark(&self, position: u64, offsets: Range<Offset>, reason: String) -> LogError {
-        let damage = Corruption { file: self.segment.path(&self.dir), position, offset: offsets.start, reason };
-        let mark = DamageMark { offsets, kind: DamageKind::Corrupt };
+    fn mark(&self, position: u64, mark: DamageMark, reason: String) -> LogError {
+        let damage = Corruption { file: self.segment.path(&self.dir), position, offset: mark.offsets.start, reason };
         self.dir.change_marks(|marks| {
             if !marks.damaged().any(|known| known.overlaps(&mark.offsets)) {
                 tracing::error!(event = "log.damaged", "{damage}");

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use crate::log::lost_markers::{SubstituteMarker, TransactionEvidence, aborted_in
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
 use crate::log::swap::PendingSwap;
 use crate::log::{Log, LogView};
+use crate::marks::DamageKind;
 use crate::names::{CLEANED_SUFFIX, ReplacedFile};
 use crate::partition_dir::{PartitionDir, SegmentSwap, Unsynced};
 use crate::producer_state::ProducerStates;
@@ -43,6 +45,8 @@ pub struct MissingBatches {
     pub earliest: Offset,
     /// What the first damaged batch says about itself.
     pub damaged: Option<BatchHeader>,
+    /// This reading could not get some of them from the disk. They may be intact.
+    pub is_unreadable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,19 +209,23 @@ impl SegmentRewrite {
             return Ok(RewriteProgress::Copied(batches.len() as u64));
         }
         match self.pieces.pop_front() {
-            Some(SegmentPiece::Damage { offsets, header, .. }) => self.need(offsets, header),
-            Some(SegmentPiece::Hole(offsets)) if self.view.dir.is_unexplained(&offsets) => self.need(offsets, None),
+            Some(SegmentPiece::Damage { offsets, kind, header, .. }) => {
+                self.need(offsets, header, kind == DamageKind::Inaccessible);
+            }
+            Some(SegmentPiece::Hole(offsets)) if self.view.dir.is_unexplained(&offsets) => {
+                self.need(offsets, None, false)
+            }
             _ => {}
         }
         Ok(RewriteProgress::Copied(0))
     }
 
     /// Offsets below the log's start are deleted, and are left out.
-    fn need(&mut self, offsets: Range<Offset>, damaged: Option<BatchHeader>) {
+    fn need(&mut self, offsets: Range<Offset>, damaged: Option<BatchHeader>, is_unreadable: bool) {
         let start = offsets.start.max(self.view.log_start);
         let is_front = offsets.start.0 < self.view.segments[0].base;
         let earliest = if is_front { Offset::ZERO } else { offsets.start };
-        self.missing = Some(MissingBatches { offsets: start..offsets.end, earliest, damaged });
+        self.missing = Some(MissingBatches { offsets: start..offsets.end, earliest, damaged, is_unreadable });
     }
 
     /// Whether the new segment ends here, and leaves the last of its offsets to another repair.
@@ -247,7 +255,7 @@ impl SegmentRewrite {
     fn advance(&mut self, to: Offset) {
         if let Some(missing) = &mut self.missing {
             assert!(to <= missing.offsets.end, "a repair overwrites no intact batch");
-            *missing = MissingBatches { offsets: to..missing.offsets.end, earliest: to, damaged: None };
+            *missing = MissingBatches { offsets: to..missing.offsets.end, earliest: to, damaged: None, ..*missing };
         }
     }
 
@@ -420,11 +428,11 @@ impl SegmentRewrite {
         let dir = &self.cleaned_dir;
         let failed = |error: io::Error| dir.log_dir.error(OPENING, segment.path(dir), &error);
         let (file, _) = dir.open(segment.base, LOG_SUFFIX, OpenMode::Read).map_err(failed)?;
-        let _ = file.advise(0, segment.size, Advice::DontNeed);
         let epochs = self.epochs.clone();
         let bounds =
             SegmentBounds { base: segment.base, size: segment.size, end: self.written_to, is_closed: true, epochs };
         let mut walk = BatchWalk::new(dir, file.clone(), bounds).for_repair();
+        walk.bypass_cache();
         while !walk.is_done() {
             let is_intact = |piece: &SegmentPiece| matches!(piece, SegmentPiece::Batch { .. });
             if !walk.pieces(STEP_BYTES)?.iter().all(is_intact) {
@@ -433,6 +441,13 @@ impl SegmentRewrite {
         }
         let _ = file.advise(0, segment.size, Advice::DontNeed);
         Ok(())
+    }
+}
+
+impl RepairedSegment {
+    /// The name under which the damaged file is kept, if one is replaced.
+    pub fn kept_path(&self) -> Option<PathBuf> {
+        self.replaces.then(|| self.view.dir.path.join(self.kept.name()))
     }
 }
 

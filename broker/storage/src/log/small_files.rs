@@ -68,7 +68,8 @@ impl LogView {
     pub fn remove_replaced_files(&self, now: Timestamp) -> Result<(), LogError> {
         let dir = &self.dir;
         let _step = dir.hold_cleaning();
-        if dir.is_gone() {
+        // They may have what the log lacks now.
+        if dir.is_gone() || dir.read_marks(|marks| marks.damaged().next().is_some()) == Some(true) {
             return Ok(());
         }
         let first = self.segments[self.segment_index(self.log_start)].base;

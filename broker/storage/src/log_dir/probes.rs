@@ -45,12 +45,16 @@ impl LogDir {
     }
 
     /// If a file has failed, checks that the directory can still be written and read. Otherwise takes it offline.
+    ///
+    /// Only the periodic check of the directory calls this, because concurrent probes would remove each other's file.
     pub fn probe(&self, fs: &dyn Fs) -> Result<(), StorageError> {
         if !self.probes.is_wanted.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
         let path = self.path.join(PROBE);
         let probe = || {
+            // A crash may have left one, on a block that cannot be read.
+            let _ = fs.remove_file(&path);
             let file = fs.open(&path, OpenMode::Create)?;
             file.write_all_at(&[IoSlice::new(PROBE_CONTENT)], 0)?;
             file.sync_data()?;

@@ -1,13 +1,14 @@
 //! The evidence by which the controllers tell a restarted broker from a copy of it, and a killed process from lost writes
 //! (`docs/decisions/0036-losses.md`). Read it before the registration.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
 
 use super::LogDirs;
+use crate::checkpoints::overwrite;
 use crate::log_dir::LogDir;
 
 /// It has a mark in the kernel's memory while the page cache holds all writes since the last registration. Its line has the
@@ -129,8 +130,7 @@ impl LogDirs {
         let marked = file.set_cache_mark(true);
         if let Some((boot, modified)) = self.origin(dir) {
             let line = format!("{boot} {modified}\n");
-            file.write_all_at(&[IoSlice::new(line.as_bytes())], 0)?;
-            file.set_len(line.len() as u64)?;
+            overwrite(&**file, line.as_bytes())?;
             file.sync_data()?;
         }
         marked

@@ -18,11 +18,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use odradek_common::fs::{Fs, OpenMode, read_file, write_temporary};
+use odradek_common::fs::{Fs, OpenMode, write_temporary};
 use odradek_common::{Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition, Uuid};
 
 use super::LogDirs;
-use crate::checkpoints::{self, PartitionCheckpoint, parse_lines};
+use crate::checkpoints::{self, PartitionCheckpoint, parse_lines, read_derived_file};
 use crate::error::{SYNCING, StorageError};
 use crate::log::{LoadRequest, LogLocation, departure};
 use crate::log_dir::LogDir;
@@ -139,7 +139,7 @@ impl LogDirs {
     pub fn request_of_kept(&self, log: &KeptLog, partition: TopicPartition) -> Result<LoadRequest, StorageError> {
         log.dir.check()?;
         let path = log.path.join(OFFSETS);
-        let bytes = match read_file(&*self.fs, &path, OFFSETS_BYTES_MAX) {
+        let bytes = match read_derived_file(&*self.fs, &path, OFFSETS_BYTES_MAX) {
             Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) => Vec::new(),
             result => log.dir.guard("reading", || path, result)?,
         };

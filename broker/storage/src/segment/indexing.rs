@@ -6,6 +6,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use odradek_common::Offset;
+use odradek_common::fs::is_unreadable;
 
 use super::{Segment, SegmentLengths};
 use crate::error::{Corruption, LogError, StorageError};
@@ -135,8 +136,11 @@ impl Segment {
     /// Whether the last entries of the indexes match the log file.
     pub fn indexes_look_sound(&self, dir: &PartitionDir) -> Result<bool, StorageError> {
         let reading = || self.offset_index.file.path(dir);
-        let offsets = dir.guard("reading", reading, self.offset_index.last(dir))?;
-        let times = dir.guard("reading", reading, self.time_index.last(dir))?;
+        let (offsets, times) = match self.offset_index.last(dir).and_then(|last| Ok((last, self.time_index.last(dir)?)))
+        {
+            Err(error) if is_unreadable(&error) => return Ok(false),
+            result => dir.guard("reading", reading, result)?,
+        };
         let whole = dir.guard("reading", reading, self.offset_index.file.is_whole(dir))?
             && dir.guard("reading", reading, self.time_index.file.is_whole(dir))?;
         Ok(whole

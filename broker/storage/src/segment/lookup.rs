@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use odradek_common::fs::is_unreadable;
 use odradek_records::BatchHeader;
 
 use super::{BatchPosition, Segment};
@@ -269,6 +270,10 @@ impl Segment {
         let path = || self.offset_index.file.path(dir);
         let last = match self.offset_index.last(dir) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
+            Err(error) if is_unreadable(&error) => {
+                self.distrust_index(dir);
+                None
+            }
             result => dir.guard("reading", path, result)?,
         };
         let (start, target) = match last {

@@ -76,12 +76,12 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("producer_entry", &["error"]),
             ("validate", &["config", "error", "origin"]),
             ("marks", &["checkpoints"]),
-            ("partition_dir", &["descriptors", "error", "log_dir", "marks", "names"]),
+            ("partition_dir", &["checkpoints", "descriptors", "error", "log_dir", "marks", "names"]),
             ("read_mode", &["error", "partition_dir"]),
             ("leader_epochs", &["checkpoints", "error", "partition_dir"]),
             ("checked_bytes", &[]),
             ("log_file", &["checked_bytes", "log_dir", "open_files", "partition_dir"]),
-            ("producer_snapshot", &["partition_dir", "producer_entry"]),
+            ("producer_snapshot", &["checkpoints", "partition_dir", "producer_entry"]),
             ("txn_index", &["partition_dir", "read_mode"]),
             ("index_file", &["log_file", "partition_dir", "read_mode"]),
             ("producer_state", &["config", "error", "origin", "producer_entry", "txn_index"]),
@@ -138,7 +138,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "txn_index",
                 ],
             ),
-            ("walk", &["error", "leader_epochs", "partition_dir", "scan"]),
+            ("walk", &["error", "leader_epochs", "marks", "partition_dir", "scan"]),
             (
                 "log",
                 &[

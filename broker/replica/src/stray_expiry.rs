@@ -1,6 +1,7 @@
 //! Erases the logs of moved replicas that were set aside, once the core's `stray_fate` finds their partitions whole elsewhere.
 //!
 //! The verdict must hold for `file.delete.delay.ms`, as long as the files of any other moved replica stay. A restart begins that time anew.
+//! The metadata does not show corrupt replicas, so they are asked at the end: a stray may be the last intact copy.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,8 +18,11 @@ use odradek_node::world::DiskWork;
 use crate::config::ReplicaConfigs;
 use crate::logs::LogDeletion;
 use crate::registry::PartitionRegistry;
+use crate::repair::Repairs;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a replica was marked, or has not answered.
+const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after the store has not shown a stray's records, or the stray could not be removed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -29,6 +33,7 @@ pub(crate) struct StrayExpiry {
     pub registry: Arc<PartitionRegistry>,
     pub configs: Arc<ReplicaConfigs>,
     pub deletion: Arc<LogDeletion>,
+    pub repairs: Arc<Repairs>,
 }
 
 impl StrayExpiry {
@@ -45,6 +50,8 @@ impl StrayExpiry {
                 let time = before.get(&path).copied().unwrap_or_else(|| self.world.instant() + self.delay_of(&stray));
                 if self.world.instant() < time {
                     due.insert(path, time);
+                } else if !self.repairs.is_unmarked_elsewhere(stray.place.id).await {
+                    due.insert(path, self.world.instant() + ASK_INTERVAL);
                 } else if !(self.is_in_store(&stray).await && self.remove(stray).await) {
                     due.insert(path, self.world.instant() + RETRY_INTERVAL);
                 }

@@ -1,0 +1,64 @@
+//! Logs that cannot be opened, because their recovery needs a block that the disk cannot read.
+//!
+//! Such a replica is reported as corrupt, and leaves the ISR like any that cannot be opened. Once another broker leads, the segment is
+//! salvaged: the log is truncated at the block, and fetches the rest. The last complete replica is only tried again, until the disk
+//! works or an operator gives the records up.
+
+use std::ops::Range;
+
+use odradek_broker_core::log_source::Suspicion;
+use odradek_broker_core::repair::RepairState;
+use odradek_broker_storage::{LoadRequest, Log, LogError};
+use odradek_common::Offset;
+
+use super::LogOpener;
+use crate::logs::OpenError;
+use crate::partition::Partition;
+
+impl LogOpener {
+    /// Opens the log after all if `error` is an unreadable block whose records may be given up.
+    pub(super) fn open_salvaged(&self, partition: &Partition, error: OpenError) -> Result<Log, OpenError> {
+        let Some((request, offsets)) = self.unreadable_log(partition, &error) else { return Err(error) };
+        let id = partition.id;
+        let has_source = self.registry.is_led_elsewhere(id) && !self.registry.is_relied_on(id, &self.registry.image());
+        let state = match has_source {
+            true => RepairState::Repairing,
+            false if self.awaits_operator(partition, &error) => RepairState::AwaitsOperator,
+            false => RepairState::AwaitsPeer,
+        };
+        self.repairs.note_unreadable_log(id, request.location.log_dir.id, offsets.clone(), state);
+
+        // The controller has to know of the loss first.
+        let is_given_up =
+            self.repairs.is_loss_permitted(id, &offsets) && self.store.found.suspicion(id) == Some(Suspicion::Settled);
+        if !has_source && !is_given_up {
+            return Err(error);
+        }
+        let kept = request.salvage(offsets.start, !has_source, self.world.timestamp()).map_err(LogError::from)?;
+        tracing::warn!(
+            event = "log.damaged", partition = %partition.name, %error,
+            "a segment is replaced by a copy without its unreadable blocks, and is kept as {}", kept.display()
+        );
+        self.store.open(partition, None)
+    }
+
+    /// Whether `error` is an unreadable block of the last complete replica, and no operator has given its records up.
+    pub(super) fn awaits_operator(&self, partition: &Partition, error: &OpenError) -> bool {
+        let Some((_, offsets)) = self.unreadable_log(partition, error) else { return false };
+        let image = self.registry.image();
+        let is_last = image
+            .partition(partition.id.topic_id, partition.id.partition)
+            .is_some_and(|found| found.isr.iter().chain(&found.elr).all(|replica| *replica == self.registry.local()));
+        is_last && !self.repairs.is_loss_permitted(partition.id, &offsets)
+    }
+
+    /// The log that has failed with `error`, and the offsets that its salvage would give up at most.
+    fn unreadable_log(&self, partition: &Partition, error: &OpenError) -> Option<(LoadRequest, Range<Offset>)> {
+        let OpenError::Log(LogError::Storage(error)) = error else { return None };
+        let base = error.unreadable_segment()?;
+        let request =
+            self.store.found.closed(partition).into_iter().find(|it| it.location.log_dir.path == error.dir)?;
+        let end = request.high_watermark.max(request.log_end).max(base.plus(1));
+        Some((request, base..end))
+    }
+}

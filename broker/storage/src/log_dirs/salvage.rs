@@ -1,0 +1,70 @@
+//! Makes a log openable whose recovery needs a block that the disk cannot read.
+//!
+//! The segment is replaced by a copy in which the unreadable blocks are corrupt. Recovery then treats them as it treats any
+//! corruption: it truncates the log there, and keeps the committed records behind them as a tail.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
+
+use odradek_common::Offset;
+use odradek_common::fs::{File, OpenMode, is_unreadable};
+use odradek_common::time::Timestamp;
+
+use crate::error::{OPENING, READING, SYNCING, StorageError};
+use crate::log::LoadRequest;
+use crate::names::{CLEANED_SUFFIX, ReplacedFile, SWAP_SUFFIX};
+use crate::partition_dir::PartitionDir;
+use crate::segment::LOG_SUFFIX;
+
+const STEP_BYTES: usize = 1 << 20;
+/// Recovery would take zeros for unused space.
+const FILLER: u8 = 0xFF;
+
+impl LoadRequest {
+    /// Replaces the segment at `base` by a readable copy, and returns the new path of the original. This gives records up, so another
+    /// replica must have them, or else `has_lost_records` must be an operator's decision.
+    pub fn salvage(&self, base: Offset, has_lost_records: bool, now: Timestamp) -> Result<PathBuf, StorageError> {
+        let dir = PartitionDir::new(self.location.fs.clone(), self.location.dir(), self.location.log_dir.clone());
+        let path = dir.file(base.0, LOG_SUFFIX);
+        let [cleaned, swap] = [CLEANED_SUFFIX, SWAP_SUFFIX].map(|tail| dir.with_tail(tail).file(base.0, LOG_SUFFIX));
+        let kept = dir.path.join(ReplacedFile { base: base.0, at: now, has_lost_records }.name());
+        let guard = |operation, path: &PathBuf, result| dir.log_dir.guard(operation, || path.clone(), result);
+
+        let source = dir.log_dir.guard(OPENING, || path.clone(), dir.fs.open(&path, OpenMode::Read))?;
+        dir.remove(&cleaned)?;
+        let copy = dir.log_dir.guard("creating", || cleaned.clone(), dir.fs.open(&cleaned, OpenMode::Create))?;
+        let mut buffer = vec![0; STEP_BYTES];
+        let len = dir.log_dir.guard(READING, || path.clone(), source.len())?;
+        for position in (0..len).step_by(STEP_BYTES) {
+            buffer.truncate((len - position) as usize);
+            guard(READING, &path, read_or_fill(&*source, &mut buffer, position))?;
+            let written = guard("writing", &cleaned, copy.write_all_at(&[IoSlice::new(&buffer)], position));
+            written.inspect_err(|_| drop(dir.remove(&cleaned)))?;
+        }
+        guard(SYNCING, &cleaned, copy.sync_data())?;
+
+        // After a crash, recovery completes the swap.
+        for (from, to) in [(&cleaned, &swap), (&path, &kept), (&swap, &path)] {
+            guard("renaming", from, dir.fs.rename(from, to))?;
+            dir.sync_dir()?;
+        }
+        Ok(kept)
+    }
+}
+
+fn read_or_fill(file: &dyn File, buffer: &mut [u8], position: u64) -> io::Result<()> {
+    match file.read_exact_at(buffer, position) {
+        Err(error) if is_unreadable(&error) => file.bypass_cache(),
+        result => return result,
+    }
+    let page_bytes = file.page_bytes() as usize;
+    for (page, at) in buffer.chunks_mut(page_bytes).zip((position..).step_by(page_bytes)) {
+        match file.read_exact_at(page, at) {
+            Err(error) if is_unreadable(&error) => page.fill(FILLER),
+            result => result?,
+        }
+    }
+    Ok(())
+}
