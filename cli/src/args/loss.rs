@@ -2,6 +2,9 @@
 
 use clap::Subcommand;
 
+use super::partitions::target;
+use super::{LossFlags, TopicOrPartition};
+
 #[derive(Debug, Subcommand)]
 pub enum LossCommand {
     /// List unacknowledged data loss events, newest first.
@@ -33,5 +36,20 @@ Records that a broker has kept stay on its disk until `odradek broker strays rem
         /// Acknowledge all events that `odradek loss list` shows.
         #[arg(long)]
         all: bool,
+    },
+    /// Give up records that no replica's disk can read, so that consumers can pass them.
+    #[command(after_help = "\
+Examples:
+  odradek loss give-up orders:3 --dry-run
+  odradek loss give-up orders:3
+
+A broker never gives up unreadable records by itself, because the disk may work again. It keeps the
+segment's file, and `odradek loss show` names it.")]
+    GiveUp {
+        /// A partition, or all such partitions of a topic.
+        #[arg(value_name = "TOPIC[:PARTITION]", value_parser = target)]
+        target: TopicOrPartition,
+        #[command(flatten)]
+        flags: LossFlags,
     },
 }

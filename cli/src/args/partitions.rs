@@ -238,7 +238,7 @@ pub(super) fn throttle(text: &str) -> Result<ThrottleRate, ArgError> {
     }
 }
 
-fn target(text: &str) -> Result<TopicOrPartition, ArgError> {
+pub(super) fn target(text: &str) -> Result<TopicOrPartition, ArgError> {
     let wrong = || Expected("TOPIC, or TOPIC:PARTITION with a number from 0");
     match text.rsplit_once(':') {
         _ if text.is_empty() => Err(wrong()),

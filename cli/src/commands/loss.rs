@@ -1,13 +1,13 @@
 //! `odradek loss`.
 
 use odradek_client::error::ClientError;
-use odradek_operations::cluster::losses;
+use odradek_operations::cluster::losses::{self, UnreadableReplica};
 use odradek_proto::admin::Loss;
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
 
-use super::Context;
-use crate::args::LossCommand;
+use super::{Context, question};
+use crate::args::{LossCommand, LossFlags, TopicOrPartition};
 
 #[derive(Serialize)]
 struct LossEntry {
@@ -51,22 +51,31 @@ struct AcknowledgementReport {
     acknowledged: Vec<i64>,
 }
 
+#[derive(Serialize)]
+struct GiveUpReport {
+    executed: bool,
+    topic: String,
+    replicas: Vec<UnreadableReplica>,
+}
+
 pub async fn execute(context: &Context, command: LossCommand) -> Result<(), ClientError> {
-    let admin = &mut context.controllers("loss").await?;
+    let admin = async || context.controllers("loss").await;
     let clock = context.clock();
     let time = |at_ms| (clock.format)(at_ms, clock.now_ms);
     match command {
         LossCommand::List { all } => {
-            let losses = losses::list(admin, all).await?.into_iter().map(LossEntry::from).collect();
+            let losses = losses::list(&mut admin().await?, all).await?.into_iter().map(LossEntry::from).collect();
             output::print(context.output, &LossesReport { losses }, |report| {
                 let empty = if all { "no data loss has been recorded" } else { "there is no unacknowledged data loss" };
                 table(&report.losses, time).if_empty(empty)
             })
         }
         LossCommand::Show { id } => {
-            output::print(context.output, &LossEntry::from(losses::find(admin, id).await?), |loss| page(loss, time))
+            let loss = LossEntry::from(losses::find(&mut admin().await?, id).await?);
+            output::print(context.output, &loss, |loss| page(loss, time))
         }
         LossCommand::Ack { mut ids, all } => {
+            let admin = &mut admin().await?;
             if all {
                 ids = losses::list(admin, false).await?.iter().rev().map(|loss| loss.id).collect();
             }
@@ -77,7 +86,38 @@ pub async fn execute(context: &Context, command: LossCommand) -> Result<(), Clie
                 count => format!("acknowledged {count} losses"),
             })
         }
+        LossCommand::GiveUp { target, flags } => give_up(context, target, flags).await,
     }
+}
+
+async fn give_up(context: &Context, target: TopicOrPartition, flags: LossFlags) -> Result<(), ClientError> {
+    let TopicOrPartition { topic, partition } = target;
+    let brokers = &mut context.brokers().await?;
+    let replicas = losses::unreadable(brokers, &topic, partition).await?;
+    let report = GiveUpReport { executed: !flags.dry_run, topic, replicas };
+    let lines = |verb: &str| {
+        let line = |UnreadableReplica { broker_id, partition, from_offset, to_offset }: &UnreadableReplica| {
+            let (topic, last) = (&report.topic, to_offset - 1);
+            format!(
+                "Broker {broker_id} {verb} the unreadable records of {topic}:{partition} between offsets {from_offset} and {last}."
+            )
+        };
+        Page::default().lines(report.replicas.iter().map(line))
+    };
+    if flags.dry_run {
+        return output::print(context.output, &report, |_| lines("would give up").line(question::NOT_DONE));
+    }
+    if question::is_due(flags.yes) {
+        question::confirm(lines("would give up"), "Consumers will skip them. Give them up?")?;
+    }
+
+    let topic_id = brokers.recent_image().await?.topic_id(&report.topic);
+    let topic_id = topic_id.ok_or_else(|| ClientError::failed(format!("the topic {} was deleted", report.topic)))?;
+    for replica in &report.replicas {
+        losses::give_up(brokers, context.options.timeout, topic_id, replica).await?;
+    }
+    let next = "`odradek loss list` shows the loss within a few seconds, unless the disk works again by then.";
+    output::print(context.output, &report, |_| lines("gives up").line(next))
 }
 
 impl LossEntry {

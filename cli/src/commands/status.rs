@@ -10,12 +10,15 @@ use odradek_metadata::{Image, Topic};
 use odradek_operations::cluster::evidence;
 use odradek_operations::cluster::facts::{self, MIN_ISR};
 use odradek_operations::cluster::lag::LagSurvey;
+use odradek_operations::cluster::transactions::ProducerSurvey;
 use odradek_operations::cluster::usage::{DiskUsage, byte_rates};
-use odradek_operations::cluster::{BrokerClient, ClusterCall, configs, partitions};
+use odradek_operations::cluster::{BrokerClient, ClusterCall, configs, losses, partitions};
 use odradek_operations::insight::evidence::{
     BrokerState, ControllerReport, HealthVerdict, MetadataDoubt, NodeEvidence, NodeStates, ReadingTime, RollCall,
 };
-use odradek_operations::insight::health::{ClusterFacts, DataSafety, HealthFinding, HealthNote, TopicFacts};
+use odradek_operations::insight::health::{
+    ClusterFacts, DataSafety, HangingTransaction, HealthFinding, HealthNote, TopicFacts,
+};
 use odradek_operations::insight::node_troubles::NodeTrouble;
 use odradek_operations::insight::quorum::QuorumHealth;
 use odradek_operations::insight::{integrity, span};
@@ -101,6 +104,9 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     facts.refused_peers = controllers.as_ref().map(|reading| reading.refused_peers.clone()).unwrap_or_default();
     facts.open_losses = controllers.as_ref().ok().and_then(|reading| reading.open_losses.clone());
     facts.balance = controllers.as_ref().map(|reading| reading.balance.clone()).unwrap_or_default();
+    if facts.topics.is_some() && facts.nodes.quorum.as_ref().is_some_and(|it| it.active.is_some()) {
+        facts.hanging_transactions = hanging_transactions(context, &mut gaps).await;
+    }
     gaps.extend(controllers.as_ref().err().cloned());
     let is_partial = gaps.iter().any(ClientError::lacks_permission);
     facts.gaps.extend(gaps.into_iter().filter(|gap| !gap.lacks_permission()).map(|gap| gap.message));
@@ -210,6 +216,24 @@ async fn from_brokers(context: &Context) -> Result<(MetadataReading, ClusterFact
     // One silent coordinator fails all of its groups in the same way.
     gaps.extend(of_groups.into_iter().next());
     Ok((metadata?, ClusterFacts { directories, groups, ..Default::default() }, gaps))
+}
+
+/// The search asks every partition, so it runs only if the ledger has a loss of the coordinators' records, acknowledged or not.
+async fn hanging_transactions(context: &Context, gaps: &mut Vec<ClientError>) -> Vec<HangingTransaction> {
+    let ledger = async { losses::list(&mut context.admin()?, true).await };
+    if !ledger.await.is_ok_and(|all| all.iter().any(|loss| loss.topic == "__transaction_state")) {
+        return Vec::new();
+    }
+
+    let survey = async { ProducerSurvey::hanging(&mut context.brokers().await?, None, context.clock().now_ms).await };
+    let survey = survey.await;
+    let survey = survey.unwrap_or_else(|error| ProducerSurvey { producers: Vec::new(), gaps: vec![error] });
+    gaps.extend(survey.gaps.into_iter().next());
+    let hanging = survey.producers.into_iter().filter_map(|one| {
+        let start_offset = one.producer.transaction_start_offset?;
+        Some(HangingTransaction { topic: one.topic, partition: one.partition, start_offset })
+    });
+    hanging.collect()
 }
 
 impl MetadataReading {

@@ -107,6 +107,11 @@ impl FileDumper<'_> {
 
     fn object(&mut self, path: &Path, kind: ObjectKind) -> Result<(), ClientError> {
         self.printer.begin(&path.display().to_string())?;
+        // The former file of a repaired segment has the suffix of an object, and no footer.
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with("lost-") || name.starts_with("replaced-") {
+            return self.batches(path, false, u64::MAX);
+        }
         if kind == ObjectKind::Segment {
             return self.tiered_segment(path);
         }

@@ -1,14 +1,27 @@
-//! The ledger of losses: its entries in the admin API's form and in words, their list, and their acknowledgement.
+//! The ledger of losses: its entries in the admin API's form and in words, their list, and their acknowledgement. Also the
+//! decision to give up records that no disk can read.
+
+use std::time::Duration;
 
 use odradek_client::admin::{Admin, PAGE};
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::BrokerClient;
 use odradek_client::text::{counted, quote};
+use odradek_common::{ErrorCode, TopicId};
 use odradek_metadata::Image;
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_proto::admin::{self as proto, AcknowledgeLossesRequest, ListLossesRequest};
+use odradek_proto::broker::RecordsToGiveUp;
+use odradek_wire::{AlterReplicaLogDirsRequest, RawTaggedField, own};
+use prost::Message as _;
+use serde::Serialize;
+
+use super::usage;
 
 /// `odradek status` counts further ones.
 const NAMED_MAX: usize = 3;
+/// The state of a corrupt replica whose records no disk can read.
+const AWAITS_OPERATOR: &str = "awaits_operator";
 
 /// The newest first.
 pub async fn list(admin: &mut Admin, include_acknowledged: bool) -> Result<Vec<proto::Loss>, ClientError> {
@@ -46,7 +59,73 @@ pub async fn acknowledge(admin: &mut Admin, ids: Vec<i64>) -> Result<Vec<i64>, C
     Ok(admin.call("losses", AcknowledgeLossesRequest { ids, ..Default::default() }).await?.ids)
 }
 
-/// The command that prints the records of a kept tail, on its broker's machine.
+/// A replica with records that no replica can read. Its broker keeps trying until an operator gives them up.
+#[derive(Clone, Debug, Serialize)]
+pub struct UnreadableReplica {
+    pub broker_id: i32,
+    pub partition: i32,
+    pub from_offset: i64,
+    /// The offset after the last one. Records in between that can be read are not lost.
+    pub to_offset: i64,
+}
+
+/// The replicas of a topic that wait for [`give_up`]. Fails if there are none.
+pub async fn unreadable(
+    brokers: &mut BrokerClient,
+    topic: &str,
+    partition: Option<i32>,
+) -> Result<Vec<UnreadableReplica>, ClientError> {
+    let (dirs, mut gaps) = usage::log_dirs(brokers, Vec::new()).await?;
+    let mut found = Vec::new();
+    for dir in dirs {
+        for replica in dir.integrity.into_iter().flat_map(|integrity| integrity.marked) {
+            let is_named = replica.topic == topic && partition.is_none_or(|partition| partition == replica.partition);
+            if is_named && replica.state == AWAITS_OPERATOR {
+                let proto::CorruptReplica { partition, from_offset, to_offset, .. } = replica;
+                found.push(UnreadableReplica { broker_id: dir.broker_id, partition, from_offset, to_offset });
+            }
+        }
+    }
+
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let name = partition.map_or_else(|| topic.to_owned(), |partition| format!("{topic}:{partition}"));
+    let message =
+        format!("no replica of {name} waits for unreadable records to be given up; `odradek status` shows the repairs");
+    Err(gaps.pop().unwrap_or_else(|| ClientError::new(ErrorKind::NotFound, message)))
+}
+
+/// Permits the broker to give the records up. It does so unless a replica can read them again by then.
+pub async fn give_up(
+    brokers: &mut BrokerClient,
+    within: Duration,
+    topic_id: TopicId,
+    replica: &UnreadableReplica,
+) -> Result<(), ClientError> {
+    let UnreadableReplica { broker_id, partition, from_offset, to_offset } = *replica;
+    let records = RecordsToGiveUp { topic_id: topic_id.0.to_vec(), partition, from_offset, to_offset };
+    let field = RawTaggedField { tag: own::GIVE_UP_RECORDS, data: records.encode_to_vec().into() };
+    let request = AlterReplicaLogDirsRequest { dirs: Vec::new(), unknown_tagged_fields: vec![field] };
+    let response = async {
+        brokers.refresh().await?;
+        brokers.call_broker(broker_id, within, (2, 2), &request).await
+    };
+    let response = response.await;
+    let response = response.map_err(|failure| brokers.error_for("loss give-up", failure))?;
+
+    let result = response.results.first().and_then(|topic| topic.partitions.first());
+    let code = result.map_or(ErrorCode::UnsupportedVersion, |result| ErrorCode::from_code(result.error_code));
+    let reason = match code {
+        ErrorCode::None => return Ok(()),
+        ErrorCode::InvalidRequest => "the state of the replica has changed; run the command again",
+        ErrorCode::UnsupportedVersion => "upgrade this broker first",
+        code => code.name(),
+    };
+    Err(ClientError::refused(code, format!("broker {broker_id}: {reason}")))
+}
+
+/// The command that prints the records of a kept tail or segment, on its broker's machine.
 pub fn dump_command(copy: &proto::LossCopy) -> Option<String> {
     (!copy.path.is_empty()).then(|| format!("odradek log dump {} --records", quote(&copy.path)))
 }

@@ -32,9 +32,18 @@ pub struct ClusterFacts {
     pub node_troubles: Vec<NodeTrouble>,
     pub refused_peers: Vec<NodeTrouble>,
     pub open_losses: Option<OpenLosses>,
+    /// Looked for only after a loss of the transaction coordinators' records.
+    pub hanging_transactions: Vec<HangingTransaction>,
     pub balance: Vec<BalanceFinding>,
     /// The errors of checks that could not be made.
     pub gaps: Vec<String>,
+}
+
+/// A transaction that is open in a partition and unknown to its coordinator.
+pub struct HangingTransaction {
+    pub topic: String,
+    pub partition: i32,
+    pub start_offset: i64,
 }
 
 /// Numbers of partitions. A partition counts in the first field that applies.
@@ -86,7 +95,7 @@ impl DataSafety {
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
     /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `twin`, `broker`, `offline`, `writes`, `copies`, `disk`,
-    /// `corrupt`, `balance`, `lost`, `late` or `unknown`.
+    /// `corrupt`, `balance`, `lost`, `hanging`, `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
@@ -215,6 +224,7 @@ impl ClusterFacts {
             }),
         );
         findings.extend(self.open_losses.iter().flat_map(of_losses));
+        findings.extend(self.of_hanging_transactions());
         findings.extend(group_findings::findings(&self.groups, late_ms, clock));
         findings.extend(self.gaps.iter().map(|gap| HealthFinding::of_gap(gap)));
         findings
@@ -319,6 +329,26 @@ impl ClusterFacts {
         );
         let remedy = format!("start {brokers}; if that is impossible, give up those records with `{election}`");
         Some(HealthFinding { problem, remedy: Some(remedy), ..offline })
+    }
+
+    fn of_hanging_transactions(&self) -> Option<HealthFinding> {
+        let hanging = &self.hanging_transactions;
+        let first = hanging.first()?;
+        let places =
+            hanging.iter().map(|one| format!("{}:{} at offset {}", one.topic, one.partition, one.start_offset));
+        let problem = format!(
+            "read_committed consumers wait for {} that the coordinator has lost: {}",
+            counted(hanging.len(), "hanging transaction"),
+            some_of(places)
+        );
+        let next =
+            format!("odradek txn abort {} {} --start-offset {}", first.topic, first.partition, first.start_offset);
+        let remedy =
+            "abort each with `odradek txn abort`; `odradek txn find-hanging --longer-than 0s` lists all".to_owned();
+
+        let topics = BTreeSet::from_iter(hanging.iter().map(|one| one.topic.clone()));
+        let subject = FindingSubject::Partitions { count: hanging.len(), topics: Vec::from_iter(topics) };
+        Some(HealthFinding { remedy: Some(remedy), ..finding("hanging", subject, problem, next) })
     }
 
     fn of_partitions(&self, kind: &'static str, words: &str, count: fn(&TopicFacts) -> usize) -> Option<HealthFinding> {
