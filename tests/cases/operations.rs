@@ -20,7 +20,7 @@ mod registry;
 pub mod roll;
 mod share_state;
 mod starting;
-mod strays;
+pub mod strays;
 pub mod tiering;
 mod together;
 pub mod undelete;

@@ -1,20 +1,24 @@
 //! Corrupt and missing segments: they are not served, another replica leads, and the damaged one is repaired.
 
 mod damage;
+mod every_file;
+mod failing_disk;
 mod internal_topics;
 mod load;
 mod moves;
 mod reports;
+mod unreadable;
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use odradek_tests::client::{FetchOptions, NewTopic};
+use odradek_tests::client::{Connection, FetchOptions, NewTopic};
+use odradek_tests::install::tool;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::{StoredRecord, batches};
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
 
-use self::damage::{Damage, segments};
+use self::damage::{Damage, overwrite, segments};
 use crate::operations::tiering::files;
 use crate::values;
 
@@ -127,6 +131,60 @@ fn consume_prints_every_record_although_the_leaders_page_cache_is_corrupt() {
             ensure_eq!(Vec::from_iter(consumed.out.lines().map(|line| line.as_bytes().to_vec())), written(), "{topic}");
             wait_whole(cluster, topic, &[1, 2])?;
         }
+        check_no_loss(cluster)
+    });
+}
+
+/// The page cache has the altered byte, as it has after an eviction and a read by another program.
+#[test]
+fn an_altered_record_in_the_page_cache_is_not_served() {
+    /// Longer than a broker trusts the records that it has written.
+    const AGE: Duration = Duration::from_millis(3_100);
+    without_scrub(1).run(|cluster| {
+        for (topic, value_bytes, age) in [("small", 100, Duration::ZERO), ("large", 10_000, AGE)] {
+            let mut client = cluster.client();
+            client.create_topic(&NewTopic::assigned(topic, &[&[1]]))?;
+            let written = values("amount=1000", 20, value_bytes);
+            client.produce(topic, 0, &written)?;
+            ensure_eq!(client.read_all(topic, 0, 0)?.len(), written.len());
+
+            let segment = segments(cluster, 1, topic, 0)?.swap_remove(0);
+            let amount = std::fs::read(&segment)?.windows(4).position(|bytes| bytes == b"1000").context("an amount")?;
+            overwrite(&segment, amount, b"9")?;
+            std::thread::sleep(age);
+            for _ in 0..10 {
+                // The broker closes the connection if it finds the corruption while it sends.
+                let mut connection = Connection::open(&cluster.broker(1).address)?;
+                let fetched = connection.fetch(topic, 0, 0, FetchOptions::default());
+                let data = fetched.map(|fetched| fetched.data).unwrap_or_default();
+                ensure!(!data.windows(11).any(|bytes| bytes == b"amount=9000"), "{topic} has served it");
+            }
+            wait_for("status shows it", LIMIT, || cluster.cli().says("status", 1, topic).map(Some))?;
+        }
+        Ok(())
+    });
+}
+
+/// The recipe of `docs/guide/corruption.md`. kcat verifies no checksums.
+#[test]
+fn kcat_gets_every_record_right_after_a_segment_was_overwritten() {
+    let Some(kcat) = tool("kcat") else { return };
+    without_scrub(3).run(|cluster| {
+        cluster.cli().ok("topic create orders --assignment 1:2:3 --config segment.bytes=1048576")?;
+        let written = Vec::from_iter((1..=200_000).map(|number| number.to_string()));
+        for batch in written.chunks(10_000) {
+            cluster.client().produce(
+                "orders",
+                0,
+                &Vec::from_iter(batch.iter().map(|value| value.clone().into_bytes())),
+            )?;
+        }
+        overwrite(&segments(cluster, 1, "orders", 0)?[0], 5_000, b"CORRUPT!")?;
+
+        let mut consume = std::process::Command::new(kcat);
+        consume.args(["-C", "-b", cluster.bootstrap(), "-t", "orders", "-e", "-q"]);
+        let consumed = odradek_tests::cli::CliOutput::of(consume)?;
+        ensure!(consumed.out.lines().eq(&written), "kcat has printed other records: {}", consumed.err);
         check_no_loss(cluster)
     });
 }
