@@ -11,6 +11,8 @@ from compare_side import BYTES_MAX, GIB, Load, Phase, Side, Variant, growth
 
 REPLICATED = ["--rf", 3, "--min-isr", 2]
 REPLAY_TOPIC, REPLAY_BYTES = "replayed", GIB
+# For this long, a broker sends what it has verified without another check.
+VERIFIED_SECONDS = 3
 FETCHED_TOPIC = "fetched"
 SELECTOR = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector"
 # Slow enough that a follower's fetch waits between two records.
@@ -50,10 +52,13 @@ def replay(side: Side, _topic: str, seconds: float) -> Figures:
     before = side.disk_bytes_read()
     if before - evicted < REPLAY_BYTES / 2:
         raise Failed("the first replay did not come from a disk; --dir takes a directory on one")
+    time.sleep(VERIFIED_SECONDS)
     second = side.measured("fetch", *words, "--once", 1, seconds=120)
     share = (side.disk_bytes_read() - before) / REPLAY_BYTES
     found = side.measured("fetch", *words, seconds=seconds)
-    return found | {"first_mib_s": first["mib_s"], "second_mib_s": second["mib_s"], "disk_share": share}
+    replays = {"first": first, "second": second}
+    once = {f"{replay}_{name}": figures[name] for replay, figures in replays.items() for name in ("mib_s", "cpu_s_per_gib")}
+    return found | once | {"disk_share": share}
 
 
 # ---- a cluster beside its twin
