@@ -2,7 +2,8 @@
 //! (`docs/decisions/0042-replica-repair.md`).
 //!
 //! **Invariant:** no step removes or overwrites an intact record that nobody has deleted, except a new copy of a compacted log, which
-//! keeps the old one. Offsets are given up only if every replica has answered that it lacks them.
+//! keeps the old one. Offsets are given up only if every replica has answered that it lacks them. If a disk merely
+//! cannot read them, that takes an operator's permission as well.
 
 #[cfg(test)]
 mod tests;
@@ -73,7 +74,10 @@ impl RepairState {
             Self::PeersDisagree => {
                 "compare the replicas with `odradek topic verify`, and reassign the partition away from the wrong one"
             }
-            Self::AwaitsOperator => "make the segment's file accessible",
+            Self::AwaitsOperator => {
+                "no replica can read these records, and the broker keeps trying: repair the disk or make the segment's file \
+                 accessible, or give the records up with `odradek loss give-up TOPIC:PARTITION`"
+            }
             Self::AllCorrupt => {
                 "all replicas of this compacted partition are corrupt: reassign it to the least damaged one alone, which \
                  loses that replica's damaged offsets even if another replica has them intact"
@@ -104,6 +108,8 @@ pub struct PeerAnswer {
     pub lacks_to: Offset,
     /// Some of those offsets are damaged there, and not just absent.
     pub is_damaged: bool,
+    /// Its disk cannot read some of them at present.
+    pub is_unreadable: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +126,7 @@ pub enum PeerReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DamageCause {
     Corrupt,
-    /// Their file cannot be opened, and may be intact.
+    /// Their file cannot be opened or read, and may be intact.
     Inaccessible,
 }
 
@@ -134,6 +140,8 @@ pub struct DamageFacts<'a> {
     pub cause: DamageCause,
     /// The gaps among these offsets that the log had when Kafka last used it, ascending.
     pub inherited_gaps: &'a [Range<Offset>],
+    /// An operator has permitted to give up the offsets that cannot be read.
+    pub is_loss_permitted: bool,
     pub was_compacted: bool,
     pub high_watermark: Offset,
     /// The end of the records in the object store, for a tiered partition.
@@ -216,6 +224,13 @@ impl DamageFacts<'_> {
         }
     }
 
+    /// Whether the records may still exist on a disk that cannot read them now, and no operator has given them up.
+    fn awaits_operator(&self) -> bool {
+        let is_unreadable =
+            self.cause == DamageCause::Inaccessible || self.answers().any(|(_, answer)| answer.is_unreadable);
+        is_unreadable && !self.is_loss_permitted
+    }
+
     /// Whether an in-sync replica shows that the offsets up to `end` are a gap: its log spans them, and is intact there. A mirror's
     /// source or a former compaction may have left such a gap.
     fn is_gap_to(&self, end: Offset) -> bool {
@@ -257,7 +272,7 @@ impl DamageFacts<'_> {
             && !removing.contains(&self.local)
             && self.replies.iter().all(|(id, reply)| removing.contains(id) && matches!(reply, PeerReply::Answer(_)))
             && self.answers().all(|answer| is_no_source(&answer));
-        if is_chosen && self.cause == DamageCause::Corrupt {
+        if is_chosen && (self.cause == DamageCause::Corrupt || self.is_loss_permitted) {
             return RepairStep::GiveUp(self.offsets.end);
         }
         if self.partition.has_leader() && self.answers().filter(is_no_source).count() == self.replies.len() {
@@ -304,9 +319,7 @@ impl DamageFacts<'_> {
             PeerReply::Outdated | PeerReply::Disagrees | PeerReply::Silent => from,
         });
         match lacks_to.fold(self.offsets.end, Offset::min) {
-            end if end > from && self.cause == DamageCause::Inaccessible => {
-                RepairStep::Wait(RepairState::AwaitsOperator)
-            }
+            end if end > from && self.awaits_operator() => RepairStep::Wait(RepairState::AwaitsOperator),
             end if end > from => RepairStep::GiveUp(end),
             _ if self.replies.iter().any(|(_, reply)| *reply == PeerReply::Disagrees) => {
                 RepairStep::Wait(RepairState::PeersDisagree)

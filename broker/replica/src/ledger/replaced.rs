@@ -63,7 +63,9 @@ impl LedgerReporter {
     fn is_erasable(&self, stray: &StrayLog) -> bool {
         let image = self.registry.image();
         let id_of = |topic_id| TopicIdPartition { topic_id, partition: stray.place.id.partition };
-        let in_sync_to = |id| self.registry.get(id).and_then(|partition| partition.in_sync_to(self.registry.local()));
+        // The stray may have what a marked replica lacks.
+        let intact = |id| self.registry.get(id).filter(|partition| !partition.is_marked());
+        let in_sync_to = |id| intact(id)?.in_sync_to(self.registry.local());
         match (stray.replaced, &stray.tail) {
             (Some(facts), _) => {
                 let id = id_of(facts.topic_id);
