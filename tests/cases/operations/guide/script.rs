@@ -1,6 +1,6 @@
 //! What the test of a page needs, and its reader does not: setup, waits, expected failures and further checks.
 //!
-//! `scripts/NAME.txt` belongs to `docs/guide/NAME.md`. A page that needs none of this has no script.
+//! `scripts/NAME.txt` belongs to the guide's page of the same name. A page that needs none of this has no script.
 //!
 //! ```text
 //! # A comment.
