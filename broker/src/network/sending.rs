@@ -5,14 +5,21 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
 
 use odradek_broker_replica::ColdStream;
 use odradek_broker_storage::check_batches;
 use odradek_common::bulk;
+use odradek_common::fs::File;
 use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::{DiskWork, Lane, SocketWriter, send_file, send_slices};
+use odradek_node::world::{DiskWork, Lane, SocketWriter, send_slices};
 use odradek_records::{BatchError, slices};
 use smallvec::SmallVec;
 
@@ -22,6 +29,12 @@ use crate::api::{FilePart, Part};
 /// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
 /// waits for a disk, and other tasks of the thread run between two pieces.
 const PIECE_BYTES: usize = 1024 * 1024;
+
+/// How long a connection relies on its own check of a piece.
+const CHECK_LASTS: Duration = Duration::from_secs(2);
+
+/// A connection that has waited this long for its reader asks again whether its piece is verified and in memory.
+const VERDICT_LASTS: Duration = Duration::from_millis(100);
 
 /// A file range up to this size is copied beside its neighbours. `sendfile` takes three more system calls for each range.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
@@ -149,39 +162,75 @@ async fn send_range(
     let piece_max = piece_bytes_max(range, has_live_traffic);
     let end = range.offset + range.len as u64;
     let mut offset = range.offset;
-    // The bytes that this task has had checked, and a batch from which the next check can start.
-    let mut checked_to = range.offset;
+    // The end and the expiry of the last check that this task has asked for, and a batch from which the next one can start.
+    let mut checked = (range.offset, Instant(0));
     let mut batch_at = range.offset;
     while offset < end {
         let piece = piece_max.min((end - offset) as usize);
-        let is_checked = offset + piece as u64 <= checked_to;
+        let piece_end = offset + piece as u64;
+        let is_checked = piece_end <= checked.0 && world.instant() < checked.1;
         // A small range comes here only if it was not in memory, and the attempt to copy it has begun to load it.
         let is_trusted = || range.len > COPIED_BYTES_MAX && file.is_verified(offset, piece);
         if !(is_checked || is_trusted()) || !file.is_cached(offset, piece) {
-            checked_to = end.min(offset + PIECE_BYTES as u64);
-            // A piece that has left the page cache after its check lies before that batch.
+            // A piece whose check has expired lies before that batch.
             let start = if batch_at <= offset { batch_at } else { range.offset };
-            let (file, wanted) = (file.clone(), offset..checked_to);
-            batch_at = world.on_lane(lane(range), move || check_batches(&*file, start..end, wanted)).await?;
+            let (file, checked_to) = (file.clone(), end.min(offset + PIECE_BYTES as u64));
+            batch_at =
+                world.on_lane(lane(range), move || check_batches(&*file, start..end, offset..checked_to)).await?;
+            checked = (checked_to, world.instant() + CHECK_LASTS);
         }
 
-        if file.descriptor().is_some() {
-            if let Err(error) = send_file(writer, &**file, offset, piece).await {
+        match send_piece(world, writer, &**file, offset..piece_end).await {
+            Ok(sent_to) => offset = sent_to,
+            Err(error) => {
                 read_again(world, range, error.kind()).await;
                 return Err(error);
             }
-        } else {
-            // A simulated file has no descriptor.
-            let mut buffer = vec![0; piece];
-            file.read_exact_at(&mut buffer, offset)?;
-            send_slices(writer, &mut [IoSlice::new(&buffer)]).await?;
         }
-        offset += piece as u64;
         if offset < end {
             tokio::task::yield_now().await;
         }
     }
     Ok(())
+}
+
+/// Returns the position up to which the piece was sent. It stops early after a long wait for the reader, because the pages may have
+/// been evicted meanwhile.
+async fn send_piece(
+    world: &World,
+    writer: &mut dyn SocketWriter,
+    file: &dyn File,
+    piece: Range<u64>,
+) -> io::Result<u64> {
+    let Range { start: mut offset, end } = piece;
+    if file.descriptor().is_none() {
+        // A simulated file.
+        let mut buffer = vec![0; (end - offset) as usize];
+        file.read_exact_at(&mut buffer, offset)?;
+        return send_slices(writer, &mut [IoSlice::new(&buffer)]).await.map(|()| end);
+    }
+
+    let mut deadline = None;
+    while offset < end {
+        let send = poll_fn(|cx| {
+            if deadline.is_some_and(|deadline| world.instant() >= deadline) {
+                return Poll::Ready(Ok(None));
+            }
+            let sent = Pin::new(&mut *writer).poll_send_file(cx, file, offset, (end - offset) as usize);
+            if sent.is_pending() {
+                deadline.get_or_insert_with(|| world.instant() + VERDICT_LASTS);
+            }
+            sent.map_ok(Some)
+        });
+        match send.await? {
+            None => break,
+            Some(0) => {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file ends inside the range to send"));
+            }
+            Some(sent) => offset += sent as u64,
+        }
+    }
+    Ok(offset)
 }
 
 /// `sendfile` uses the descriptor alone, so the log does not see its short or failed reads. It sees this one, and then checks the
@@ -203,7 +252,6 @@ fn lane(range: &FilePart) -> Lane {
 mod tests {
     use std::sync::Arc;
 
-    use odradek_common::fs::File;
     use odradek_common::time::Timestamp;
     use odradek_records::RecordBatchBuilder;
 

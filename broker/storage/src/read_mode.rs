@@ -32,8 +32,8 @@ enum ColdPart {
     Unchecked(Arc<PartitionDir>),
     /// Batches, and their check. It keeps the file open, which has the result.
     Batches(Box<UncheckedBytes>, Arc<dyn Fn() + Send + Sync>),
-    /// The comparison of transaction indexes with their batches, in the log directory with this id.
-    Comparison(Uuid, Arc<dyn Fn() + Send + Sync>),
+    /// The loading of a transaction index, or its comparison with the batches, in the log directory with this id.
+    Transactions(Uuid, Arc<dyn Fn() + Send + Sync>),
 }
 
 impl std::fmt::Debug for ColdPart {
@@ -42,7 +42,7 @@ impl std::fmt::Debug for ColdPart {
             Self::Bytes { file, offset, len } => write!(f, "{len} bytes at {offset} of {file:?}"),
             Self::Unchecked(dir) => write!(f, "the files of {}", dir.path.display()),
             Self::Batches(bytes, _) => bytes.fmt(f),
-            Self::Comparison(..) => f.write_str("the aborted transactions"),
+            Self::Transactions(..) => f.write_str("the aborted transactions"),
         }
     }
 }
@@ -65,14 +65,14 @@ impl ColdRange {
         Self(ColdPart::Batches(Box::new(bytes), Arc::new(check)))
     }
 
-    pub(crate) fn of_comparison(disk: Uuid, compare: impl Fn() + Send + Sync + 'static) -> Self {
-        Self(ColdPart::Comparison(disk, Arc::new(compare)))
+    pub(crate) fn of_transactions(disk: Uuid, work: impl Fn() + Send + Sync + 'static) -> Self {
+        Self(ColdPart::Transactions(disk, Arc::new(work)))
     }
 
     pub(crate) fn unchecked(&self) -> Option<&UncheckedBytes> {
         match &self.0 {
             ColdPart::Batches(bytes, _) => Some(bytes),
-            ColdPart::Bytes { .. } | ColdPart::Unchecked(_) | ColdPart::Comparison(..) => None,
+            ColdPart::Bytes { .. } | ColdPart::Unchecked(_) | ColdPart::Transactions(..) => None,
         }
     }
 
@@ -93,7 +93,7 @@ impl ColdRange {
             ColdPart::Bytes { file, .. } => file.disk(),
             ColdPart::Unchecked(dir) => Some(dir.log_dir.id),
             ColdPart::Batches(bytes, _) => bytes.file.disk(),
-            ColdPart::Comparison(disk, _) => Some(*disk),
+            ColdPart::Transactions(disk, _) => Some(*disk),
         }
     }
 
@@ -102,7 +102,7 @@ impl ColdRange {
         let (file, mut at, len) = match &self.0 {
             ColdPart::Bytes { file, offset, len } => (file, *offset, *len),
             ColdPart::Unchecked(dir) => return drop(dir.check()),
-            ColdPart::Batches(_, check) | ColdPart::Comparison(_, check) => return check(),
+            ColdPart::Batches(_, check) | ColdPart::Transactions(_, check) => return check(),
         };
         let mut buffer = vec![0; READ_BYTES.min(usize::try_from(len).unwrap_or(READ_BYTES))];
         // A read at the end of a segment's file would count as a sign that it was cut.

@@ -3,6 +3,7 @@
 //! 1. The remains of interrupted deletions and cleanings are removed or completed ([`leftovers`]).
 //! 2. After a crash, all batches from the segment of the recovery point on are read and their CRCs checked ([`scanning`]). At the
 //!    first damaged one the log is cut, and later segments are removed, as in Kafka. The report has the position.
+//!    Batches that the disk cannot read are marked and passed over. If they are the last ones, the log's end is unknown, and it fails.
 //! 3. Missing, empty and incomplete indexes ([`indexes`]), the leader epochs and the producer state are rebuilt from the batches.
 //!
 //! After a clean shutdown the files are trusted, and only missing parts are rebuilt. Kafka's `LogLoader` and
@@ -16,7 +17,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use odradek_common::fs::read_file;
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
@@ -194,6 +195,11 @@ impl Loader {
                 scan_from = Some(loader.segments.len().saturating_sub(1));
                 recovery.log_start.0
             }
+            // The block may only share a folio with the last batches.
+            Err(LogError::Storage(error)) if error.unreadable_segment().is_some() => {
+                scan_from = Some(loader.segments.len().saturating_sub(1));
+                recovery.log_start.0
+            }
             Err(error) => return Err(error),
         };
         loader.rebuild_missing_indexes(scan_from)?;
@@ -203,7 +209,7 @@ impl Loader {
         loader.replay(from, replay_to, !has_epochs)?;
         if let Some(first) = scan_from {
             loader.epochs.truncate_end(Offset(replay_to));
-            log_end = loader.scan_segments(first)?;
+            log_end = loader.scan_segments(first, stored.as_deref().unwrap_or_default())?;
         }
         let log_end = loader.ensure_segment(log_end, recovery.log_start.0, is_new)?;
         loader.remove_stray_snapshots(log_end)?;
@@ -466,10 +472,20 @@ pub(crate) fn marker_at(
     position: u64,
     header: &BatchHeader,
 ) -> Result<Option<(EndTxnMarker, Timestamp)>, LogError> {
+    marker_read_by(dir, segment, position, header, || segment.read_batch(dir, position, header))
+}
+
+fn marker_read_by(
+    dir: &PartitionDir,
+    segment: &Segment,
+    position: u64,
+    header: &BatchHeader,
+    read: impl FnOnce() -> Result<Bytes, StorageError>,
+) -> Result<Option<(EndTxnMarker, Timestamp)>, LogError> {
     if !header.attributes.is_control() || !header.has_producer() || header.size > CONTROL_BATCH_BYTES_MAX {
         return Ok(None);
     }
-    let batch = Batch { header: *header, bytes: segment.read_batch(dir, position, header)? };
+    let batch = Batch { header: *header, bytes: read()? };
     EndTxnMarker::of_batch(&batch)
         .map_err(|error| segment.corruption(dir, position, header.base_offset.0, error.to_string()))
 }

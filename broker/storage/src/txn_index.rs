@@ -16,7 +16,7 @@ use odradek_common::{Offset, ProducerId};
 use parking_lot::Mutex;
 
 use crate::partition_dir::{PartitionDir, Unsynced};
-use crate::read_mode::{FileRole, ReadMode};
+use crate::read_mode::{ColdRange, FileRole, ReadMode};
 
 pub(crate) const SUFFIX: &str = ".txnindex";
 /// The checksums of a log's indexes; see `log::aborted`.
@@ -295,8 +295,16 @@ impl TxnIndex {
         }
         let mut bytes = vec![0; self.bytes as usize];
         if !bytes.is_empty() {
-            let (file, _) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
-            mode.reader(&file, FileRole::Index).read_exact_at(&mut bytes, 0)?;
+            let (file, path) = dir.open(self.base, SUFFIX, OpenMode::Read)?;
+            let read = mode.reader(&file, FileRole::Index).read_exact_at(&mut bytes, 0);
+            if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+                // If the disk cannot read the file, every attempt of the reader would find it missing from memory.
+                let (log_dir, len) = (dir.log_dir.clone(), bytes.len());
+                let load =
+                    move || file.read_exact_at(&mut vec![0; len], 0).unwrap_or_else(|_| log_dir.suspect_file(&path));
+                mode.wait_for(dir, ColdRange::of_transactions(dir.log_dir.id, load));
+            }
+            read?;
         }
         bytes.chunks(ENTRY_BYTES).map(|entry| AbortedTxn::decode(entry).ok_or_else(invalid)).collect()
     }

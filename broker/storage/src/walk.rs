@@ -104,6 +104,16 @@ impl BatchWalk {
         self.file.bypass_cache();
     }
 
+    /// The segment's file, in which unreadable pages read as zeros.
+    pub fn file(&self) -> Arc<dyn File> {
+        self.file.clone()
+    }
+
+    /// The error of the first page among these bytes that could not be read.
+    pub fn failure_in(&self, bytes: Range<u64>) -> Option<io::Error> {
+        self.file.failure_in(bytes)
+    }
+
     /// Continues at a batch that is expected to begin at `next_offset`.
     pub fn seek(&mut self, position: u64, next_offset: Offset) {
         self.position = position;

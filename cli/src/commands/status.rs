@@ -220,7 +220,7 @@ async fn from_brokers(context: &Context) -> Result<(MetadataReading, ClusterFact
 
 /// The search asks every partition, so it runs only if the ledger has a loss of the coordinators' records, acknowledged or not.
 async fn hanging_transactions(context: &Context, gaps: &mut Vec<ClientError>) -> Vec<HangingTransaction> {
-    let ledger = async { losses::list(&mut context.admin()?, true).await };
+    let ledger = async { losses::list(&mut context.controllers("status").await?, true).await };
     if !ledger.await.is_ok_and(|all| all.iter().any(|loss| loss.topic == "__transaction_state")) {
         return Vec::new();
     }

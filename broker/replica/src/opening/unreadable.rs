@@ -1,4 +1,4 @@
-//! Logs that cannot be opened, because their recovery needs a block that the disk cannot read.
+//! Logs that cannot be opened, because the disk cannot read their last batches.
 //!
 //! Such a replica is reported as corrupt, and leaves the ISR like any that cannot be opened. Once another broker leads, the segment is
 //! salvaged: the log is truncated at the block, and fetches the rest. The last complete replica is only tried again, until the disk
@@ -46,9 +46,11 @@ impl LogOpener {
     pub(super) fn awaits_operator(&self, partition: &Partition, error: &OpenError) -> bool {
         let Some((_, offsets)) = self.unreadable_log(partition, error) else { return false };
         let image = self.registry.image();
-        let is_last = image
-            .partition(partition.id.topic_id, partition.id.partition)
-            .is_some_and(|found| found.isr.iter().chain(&found.elr).all(|replica| *replica == self.registry.local()));
+        let is_last = image.partition(partition.id.topic_id, partition.id.partition).is_some_and(|found| {
+            // While no replica is known to be complete, the controller compares their logs, and waits for this one's report.
+            let complete = Vec::from_iter(found.isr.iter().chain(&found.elr).copied());
+            complete == [self.registry.local()] || found.replicas.len() == 1
+        });
         is_last && !self.repairs.is_loss_permitted(partition.id, &offsets)
     }
 

@@ -107,7 +107,7 @@ impl Log {
         }
         // The next lookup finds the result.
         let compare = move || drop(view.aborted_between(first, offsets.clone()));
-        Err(mode.wait_for(&self.dir, ColdRange::of_comparison(self.dir.log_dir.id, compare)).into())
+        Err(mode.wait_for(&self.dir, ColdRange::of_transactions(self.dir.log_dir.id, compare)).into())
     }
 
     /// The content of the file with the checksums, if the log needs one.

@@ -262,6 +262,11 @@ impl Log {
             }
         }
         self.adopt_marks(check, &before);
+        let was_unreadable = before.iter().any(|mark| mark.kind == DamageKind::Inaccessible && mark.overlaps(&offsets));
+        if was_unreadable && !self.is_marked() {
+            // Recovery may have passed over these batches.
+            self.follow_repair(offsets.clone(), &[], self.last_flush)?;
+        }
         let segment = &self.segments[self.segment_index(Offset(base))];
         if check.has_damaged_indexes || check.has_damaged_txn_index {
             segment.index_is_damaged.store(true, Ordering::Relaxed);

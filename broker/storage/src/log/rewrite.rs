@@ -496,7 +496,12 @@ impl Log {
     }
 
     /// Corrects what the log has derived from the damaged batches.
-    fn follow_repair(&mut self, offsets: Range<Offset>, epochs: &[EpochEntry], now: Timestamp) -> Result<(), LogError> {
+    pub(super) fn follow_repair(
+        &mut self,
+        offsets: Range<Offset>,
+        epochs: &[EpochEntry],
+        now: Timestamp,
+    ) -> Result<(), LogError> {
         if !epochs.is_empty() {
             self.correct_epochs(offsets.clone(), epochs)?;
         }

@@ -36,9 +36,11 @@ impl LogDir {
         self.suspect_file(&failure.path);
     }
 
-    /// Requests a check if the file is a segment.
+    /// Requests a check if the file is a segment or one of its indexes. The check rebuilds an index that cannot be read.
     pub(crate) fn suspect_file(&self, path: &Path) {
-        let base = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse().ok());
+        let parts = path.file_name().and_then(|name| name.to_str()?.split_once('.'));
+        let parts = parts.filter(|(_, suffix)| ["log", "index", "timeindex", "txnindex"].contains(suffix));
+        let base = parts.and_then(|(base, _)| base.parse().ok());
         if let (Some(dir), Some(base)) = (path.parent(), base) {
             self.findings.suspect(dir, Offset(base));
         }

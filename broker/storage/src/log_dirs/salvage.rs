@@ -1,4 +1,4 @@
-//! Makes a log openable whose recovery needs a block that the disk cannot read.
+//! Makes a log openable whose last batches the disk cannot read, so that recovery cannot find its end.
 //!
 //! The segment is replaced by a copy in which the unreadable blocks are corrupt. Recovery then treats them as it treats any
 //! corruption: it truncates the log there, and keeps the committed records behind them as a tail.
@@ -29,7 +29,12 @@ impl LoadRequest {
         let dir = PartitionDir::new(self.location.fs.clone(), self.location.dir(), self.location.log_dir.clone());
         let path = dir.file(base.0, LOG_SUFFIX);
         let [cleaned, swap] = [CLEANED_SUFFIX, SWAP_SUFFIX].map(|tail| dir.with_tail(tail).file(base.0, LOG_SUFFIX));
-        let kept = dir.path.join(ReplacedFile { base: base.0, at: now, has_lost_records }.name());
+        let kept = dir.path.join(if has_lost_records {
+            // Not the name of a file that may be copied back: the log will give its last offsets to other records.
+            format!("truncated-{:020}-{}.segment", base.0, now.0)
+        } else {
+            ReplacedFile { base: base.0, at: now, has_lost_records }.name()
+        });
         let guard = |operation, path: &PathBuf, result| dir.log_dir.guard(operation, || path.clone(), result);
 
         let source = dir.log_dir.guard(OPENING, || path.clone(), dir.fs.open(&path, OpenMode::Read))?;

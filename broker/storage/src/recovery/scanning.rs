@@ -3,32 +3,37 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use odradek_common::fs::Advice;
+use odradek_common::fs::{Advice, OpenMode, is_unreadable};
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::BatchHeader;
 
-use super::{Damage, Loader, marker_at, read_failed, remove_segment};
+use super::{Damage, Loader, marker_read_by, read_failed, remove_segment};
 use crate::checkpoints::read_topic_id;
-use crate::error::LogError;
-use crate::leader_epochs::LeaderEpochs;
+use crate::error::{LogError, OPENING};
+use crate::leader_epochs::{EpochEntry, LeaderEpochs};
+use crate::marks::{DamageKind, DamageMark};
 use crate::names::parse_partition;
 use crate::partition_dir::PartitionDir;
 use crate::producer_snapshot;
 use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError, is_unwritten};
+use crate::segment::{LOG_SUFFIX, Segment};
 use crate::tail::{KeptTail, TailFacts};
+use crate::walk::{BatchWalk, SegmentBounds, SegmentPiece};
 
 /// Number of bytes after which the progress is updated.
 const PROGRESS_BYTES: u64 = 8 << 20;
 
 impl Loader {
     /// Checks all batches from segment number `first` on, and cuts the log at the first damaged one. Returns the log end.
-    pub(super) fn scan_segments(&mut self, first: usize) -> Result<i64, LogError> {
+    pub(super) fn scan_segments(&mut self, first: usize, stored_epochs: &[EpochEntry]) -> Result<i64, LogError> {
         let mut expected = self.segments.get(first).map_or(0, |segment| segment.base);
         let mut index = first;
         while index < self.segments.len() {
             let is_last = index + 1 == self.segments.len();
-            let damage = self.scan_segment(index, &mut expected)?.or_else(|| self.hole_behind(index, expected));
+            let damage =
+                self.scan_segment(index, &mut expected, stored_epochs)?.or_else(|| self.hole_behind(index, expected));
             self.report.segments_scanned += 1;
             if let Some(mut damage) = damage {
                 damage.segments_dropped = self.segments.len() - index - 1;
@@ -103,9 +108,15 @@ impl Loader {
         })
     }
 
-    fn scan_segment(&mut self, index: usize, expected: &mut i64) -> Result<Option<Damage>, LogError> {
+    fn scan_segment(
+        &mut self,
+        index: usize,
+        expected: &mut i64,
+        stored_epochs: &[EpochEntry],
+    ) -> Result<Option<Damage>, LogError> {
         let Self { dir, config, segments, producers, epochs, report, committed, .. } = self;
-        let is_last = index + 1 == segments.len();
+        let next_base = segments.get(index + 1).map(|next| Offset(next.base));
+        let is_last = next_base.is_none();
         let Some(segment) = segments.get_mut(index) else {
             return Ok(None);
         };
@@ -117,23 +128,38 @@ impl Loader {
             return segment.guard_txn_index(dir, result).map(|()| None);
         }
         let file = segment.file(dir)?;
-        if size > RECOVERY_BUFFER_BYTES as u64 {
-            // A failure affects only speed.
-            let _ = file.advise(0, size, Advice::Sequential);
-        }
+        let mut walk = walk_of(dir, segment, next_base)?;
         let mut counted = 0;
         segment.begin_rebuild(dir)?;
         let result = segment.txn_index.reset(dir);
         segment.guard_txn_index(dir, result)?;
-        let mut scan = Scan::new(&*file, 0, size, RECOVERY_BUFFER_BYTES);
+        let tolerant = walk.file();
+        let mut scan = Scan::new(&*tolerant, 0, size, RECOVERY_BUFFER_BYTES);
         let failure = loop {
-            let (position, header) = match scan.next() {
+            let found = scan.next().map(|next| next.map(|(at, header)| (at, header, scan.check_crc(at, &header))));
+            if !matches!(found, Ok(None | Some((_, _, Ok(())))))
+                && let Some(offsets) = pass_unreadable(dir, segment, &mut walk, Offset(*expected))?
+            {
+                // What the batches would have told is taken from the files, or found again after their repair.
+                for entry in stored_epochs.iter().filter(|entry| offsets.contains(&entry.start)) {
+                    epochs.assign(entry.epoch, entry.start);
+                }
+                let replayed = producers.replayed_unchecked();
+                let from = if replayed.is_empty() { segment.base } else { replayed.start };
+                producers.note_replayed_unchecked(from..offsets.end.0);
+                segment.txn_index.distrust();
+                *expected = offsets.end.0;
+                scan.seek(segment.size);
+                continue;
+            }
+
+            let (position, header, crc) = match found {
                 Ok(None) => break None,
                 Ok(Some(next)) => next,
                 Err(ScanError::Batch(position, error)) => break Some((position, error.to_string())),
                 Err(ScanError::Io(error)) => return Err(read_failed(dir, segment, &error)),
             };
-            match scan.check_crc(position, &header) {
+            match crc {
                 Ok(()) => {}
                 Err(ScanError::Batch(position, error)) => {
                     // The stored high watermark lags, so these batches may be committed.
@@ -167,7 +193,8 @@ impl Loader {
                     break Some((position, reason));
                 }
             }
-            let marker = match marker_at(dir, segment, position, &header) {
+            let read = || walk.read(position..position + header.size as u64).map(Into::into);
+            let marker = match marker_read_by(dir, segment, position, &header, read) {
                 Err(LogError::Corrupt(damage)) => break Some((position, damage.reason)),
                 result => result?,
             };
@@ -226,6 +253,53 @@ impl Loader {
             segment.close_indexes(dir)?;
         }
         Ok(damage)
+    }
+}
+
+/// A walk with a handle of its own, which can bypass the page cache at an unreadable block.
+fn walk_of(dir: &Arc<PartitionDir>, segment: &Segment, next_base: Option<Offset>) -> Result<BatchWalk, LogError> {
+    let (file, _) = dir.guard(OPENING, || segment.path(dir), dir.open(segment.base, LOG_SUFFIX, OpenMode::Read))?;
+    if segment.size > RECOVERY_BUFFER_BYTES as u64 {
+        // A failure affects only speed.
+        let _ = file.advise(0, segment.size, Advice::Sequential);
+    }
+    let end = next_base.unwrap_or(Offset(i64::MAX));
+    let bounds = SegmentBounds {
+        base: segment.base,
+        size: segment.size,
+        end,
+        is_closed: next_base.is_some(),
+        epochs: Vec::new(),
+    };
+    Ok(BatchWalk::new(dir, file, bounds))
+}
+
+/// If the disk cannot read the segment's next batches, adds them to it with a mark, and returns their offsets.
+///
+/// # Errors
+/// If no batch follows them in the log, so that its end is unknown.
+fn pass_unreadable(
+    dir: &PartitionDir,
+    segment: &mut Segment,
+    walk: &mut BatchWalk,
+    expected: Offset,
+) -> Result<Option<Range<Offset>>, LogError> {
+    let Some(error) = walk.failure_in(segment.size..walk.bounds.size) else { return Ok(None) };
+    walk.seek(segment.size, expected);
+    match walk.pieces(1)?.into_iter().next() {
+        Some(SegmentPiece::Damage { kind: DamageKind::Corrupt, .. }) => Ok(None),
+        Some(SegmentPiece::Damage { offsets, kind, .. }) if is_unreadable(&error) && offsets.end.0 < i64::MAX => {
+            tracing::error!(
+                event = "log.damaged",
+                "the disk cannot read {} at byte {} (offset {expected}): {error}",
+                segment.path(dir).display(),
+                segment.size
+            );
+            segment.size = walk.position;
+            dir.change_marks(|marks| marks.set(DamageMark { offsets: offsets.clone(), kind }));
+            Ok(Some(offsets))
+        }
+        _ => Err(read_failed(dir, segment, &error)),
     }
 }
 

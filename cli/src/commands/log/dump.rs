@@ -109,7 +109,7 @@ impl FileDumper<'_> {
         self.printer.begin(&path.display().to_string())?;
         // The former file of a repaired segment has the suffix of an object, and no footer.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with("lost-") || name.starts_with("replaced-") {
+        if ["lost-", "replaced-", "truncated-"].iter().any(|prefix| name.starts_with(prefix)) {
             return self.batches(path, false, u64::MAX);
         }
         if kind == ObjectKind::Segment {

@@ -91,8 +91,8 @@ impl<'a> Workload<'a> {
     }
 }
 
-/// The newest file of each kind that has content. The names of one kind differ only in their numbers. A partition's active segment
-/// is a kind of its own.
+/// The newest file of each kind that has content. The names of one kind differ only in their numbers. The files of a closed segment
+/// are other kinds than those of the active one.
 fn kinds(data: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     let mut files = Vec::new();
     let mut dirs = vec![data.to_owned()];
@@ -119,7 +119,7 @@ fn kinds(data: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
             continue;
         }
         let kind = name.replace(|letter: char| letter.is_ascii_digit(), "");
-        if let Some(older) = kinds.insert(kind.clone(), path).filter(|_| kind.ends_with(".log")) {
+        if let Some(older) = kinds.insert(kind.clone(), path).filter(|_| kind.contains("/.")) {
             kinds.insert(format!("{kind}, closed"), older);
         }
     }

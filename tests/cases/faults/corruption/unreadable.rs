@@ -165,6 +165,68 @@ fn the_only_replica_stays_closed_until_its_disk_works_or_an_operator_decides() {
 }
 
 #[test]
+fn crash_recovery_keeps_the_batches_behind_an_unreadable_block() {
+    on_first_broker(1, |cluster, disk| {
+        for topic in ["recovers", "given-up"] {
+            let mut client = cluster.client();
+            client.create_topic(&NewTopic::assigned(topic, &[&[1]]))?;
+            written().chunks(40).try_for_each(|batch| client.produce(topic, 0, batch).map(drop))?;
+            cluster.broker(1).kill()?;
+            disk.spoil(&active_segment(cluster, 1, topic)?, BAD_BYTE)?;
+            cluster.broker(1).start()?;
+            wait_for_operator(cluster, topic)?;
+            ensure_eq!(cluster.client().read_all(topic, 0, 1_000)?.len(), RECORDS - 1_000);
+
+            if topic == "recovers" {
+                disk.recover();
+                wait_whole(cluster, topic, &[1])?;
+            }
+        }
+        give_up(cluster, "given-up")?;
+        ensure_eq!(cluster.client().read_all("given-up", 0, 0)?.len(), RECORDS - 80);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_reader_has_an_unreadable_index_rebuilt() {
+    on_first_broker(1, |cluster, disk| {
+        fill(cluster, "orders", &[1])?;
+        disk.spoil(&segments(cluster, 1, "orders", 0)?[3].with_extension("index"), 0)?;
+        check_records(&cluster.client().read_all("orders", 0, 0)?)?;
+        check_no_loss(cluster)
+    });
+}
+
+#[test]
+fn a_consumer_that_pauses_within_a_response_gets_no_record_that_has_changed_meanwhile() {
+    /// Far more than the buffers of a socket hold.
+    const RESPONSE_BYTES: i32 = 24 << 20;
+    on_first_broker(1, |cluster, disk| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("orders", &[&[1]]))?;
+        (0..250).try_for_each(|_| client.produce("orders", 0, &values("order", 1, 100_000)).map(drop))?;
+        let mut connection = Connection::open(&cluster.broker(1).address)?;
+        let mut fetch = connection.request(1, 4);
+        fetch.i32(-1).i32(0).i32(1).i32(RESPONSE_BYTES).i8(0).i32(1).string("orders").i32(1);
+        fetch.i32(0).i64(0).i32(RESPONSE_BYTES);
+        connection.send(fetch)?;
+        std::thread::sleep(Duration::from_secs(4));
+
+        // The socket's buffer keeps the pages that it has. One of these bytes follows them within the piece that is being sent.
+        let segment = active_segment(cluster, 1, "orders")?;
+        (1..240).try_for_each(|batch| disk.flip(&segment, batch * 100_000 + 50_000))?;
+        evict(&segment)?;
+        let received = connection.read_to_close(LIMIT)?;
+        // The records follow the size, the correlation id, and 50 bytes of the response.
+        let mut records = odradek_records::slices(&received[58..]).map_while(Result::ok).peekable();
+        ensure!(records.peek().is_some(), "no batch was sent");
+        records.try_for_each(|batch| batch.header.check_crc(batch.bytes))?;
+        Ok(())
+    });
+}
+
+#[test]
 fn an_append_to_an_unreadable_block_stops_neither_the_partition_nor_the_broker() {
     on_first_broker(3, |cluster, disk| {
         fill(cluster, "orders", &[1, 2, 3])?;

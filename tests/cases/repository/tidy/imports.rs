@@ -102,6 +102,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "txn_index",
                 ],
             ),
+            ("walk", &["error", "leader_epochs", "marks", "partition_dir", "scan"]),
             ("tail", &["checkpoints", "error", "names", "partition_dir", "segment"]),
             (
                 "recovery",
@@ -121,6 +122,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "tail",
                     "time_index",
                     "txn_index",
+                    "walk",
                 ],
             ),
             ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "segment", "txn_index"]),
@@ -138,7 +140,6 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "txn_index",
                 ],
             ),
-            ("walk", &["error", "leader_epochs", "marks", "partition_dir", "scan"]),
             (
                 "log",
                 &[
