@@ -12,6 +12,7 @@ use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_core::log_source::Suspicion;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition, TopicPartition};
+use odradek_metadata::losses::LossCopy;
 use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType, Topic};
 use odradek_node::World;
 use tokio::sync::watch;
@@ -204,7 +205,13 @@ impl Assignments {
         let partition = self.registry.take(id)?;
         self.fetchers.remove(id);
         self.opener.held.set_leaderless(id, false);
-        let (log, was_opening, wake) = partition.close(moved, delta.is_replayed);
+        // A leader that is moved away never truncates, so it reports here what its successor lacks. Its log is then set aside.
+        let lost = moved.and_then(|registration| partition.lost_in_handover(registration.leader));
+        let (log, was_opening, wake) = partition.close(moved, delta.is_replayed && lost.is_none());
+        if let Some(mut loss) = lost {
+            loss.copies.push(LossCopy { broker_id: self.registry.local().0, path: String::new() });
+            self.registry.losses.add(loss);
+        }
         wake.fire();
         self.moves.cancel_move(&partition);
         self.deletion.take_name(&partition);

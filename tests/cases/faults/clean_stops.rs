@@ -1,4 +1,4 @@
-//! A whole cluster is stopped cleanly under a producer with `acks=1`, so that the last brokers have no controller to hand over to.
+//! Records with `acks=1` at clean stops and planned leader changes without a complete handover.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use odradek_tests::cluster::{Permit, free_port, program};
 use odradek_tests::process::Process;
 use odradek_tests::real::unfenced_brokers;
 use odradek_tests::wire::Batch;
-use odradek_tests::{Cli, Client, ensure_eq, wait_for};
+use odradek_tests::{Cli, Client, Spec, ensure_eq, wait_for};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -221,4 +221,29 @@ fn three_combined_nodes_stop_and_start_in_every_order() -> anyhow::Result<()> {
         let runs = ORDERS.map(|stop| scope.spawn(move || check_orders(ORDERS.map(|start| (stop, start)))));
         runs.into_iter().try_for_each(|run| run.join().expect("no thread panics"))
     })
+}
+
+#[test]
+fn a_leader_that_is_moved_away_before_its_follower_has_caught_up_keeps_and_reports_its_records() {
+    Spec::new(1, 2).set("odradek.fence.silent.min.ms", 60_000).set("broker.session.timeout.ms", 60_000).proxied().run(
+        |cluster| {
+            cluster.client().create_topic(&NewTopic::assigned("orders", &[&[1, 2]]))?;
+            let [leader, follower] = [1, 2].map(|id| cluster.link_end(cluster.broker(id)));
+            cluster.network().block(follower, leader);
+            cluster.network().block(leader, follower);
+            let batch = Batch::of(&[b"<only at the leader>".to_vec()]).encode();
+            ensure_eq!(
+                cluster.client().connection(&cluster.broker(1).address)?.produce("orders", 0, &batch, 1)?.error,
+                0
+            );
+
+            cluster.cli().ok("reassign run orders:0=2")?;
+            wait_for("the stray log and its entry in the ledger", LIMIT, || {
+                ensure!(set_aside_bytes(&cluster.broker(1).data())?.contains("<only at the leader>"));
+                let loss = &cluster.cli().json("loss list")?["losses"][0];
+                ensure!(loss["topic"] == "orders" && loss["from_offset"] == 0 && loss["to_offset"] == 1, "{loss}");
+                Ok(Some(()))
+            })
+        },
+    );
 }

@@ -7,6 +7,9 @@
 //! If a handover times out, or a broker stops without one, the next leader may still lack records that were acknowledged with `acks=1`.
 //! The replica remembers where those end, so that a truncation sets them aside and reports the loss.
 
+use odradek_broker_core::reconcile::loss_of_tail;
+use odradek_metadata::losses::Loss;
+
 use super::*;
 
 /// Dropped when the metadata brings an epoch after `leader_epoch`. It has no effect from `until` on.
@@ -64,6 +67,15 @@ impl Partition {
         let inner = self.inner.lock();
         let Role::Leader(leader) = &inner.role else { return None };
         (leader.high_watermark() < inner.acknowledged.latest).then(|| leader.leader_epoch())
+    }
+
+    /// The acknowledged records that `successor` is not known to have, after a handover that has timed out.
+    pub fn lost_in_handover(&self, successor: BrokerId) -> Option<Loss> {
+        let inner = self.inner.lock();
+        let (Role::Leader(leader), Some(_)) = (&inner.role, &inner.pause) else { return None };
+        let replicated = leader.follower_log_end(successor).unwrap_or(Offset::ZERO).max(leader.high_watermark());
+        let offsets = replicated..inner.acknowledged.latest;
+        (!offsets.is_empty()).then(|| loss_of_tail(self.id, offsets, leader.leader_epoch()))
     }
 
     /// Reads what the broker's previous process has acknowledged. Call it on the disk pool, before a truncation.
