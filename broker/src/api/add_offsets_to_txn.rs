@@ -35,7 +35,7 @@ impl Api {
         let added: HandlerOutcome<_> = self
             .transactions
             .add_partitions(
-                Some(context.source()),
+                Some(context.source(version)),
                 &request.transactional_id,
                 producer,
                 vec![partition],

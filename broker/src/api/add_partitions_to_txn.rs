@@ -108,7 +108,7 @@ impl Api {
         let version_of_client = if is_client { TransactionVersion::V0 } else { TransactionVersion::V2 };
         let added: HandlerOutcome<_> = self
             .transactions
-            .add_partitions(is_client.then(|| context.source()), &id, producer, partitions, version_of_client)
+            .add_partitions(is_client.then(|| context.source(version)), &id, producer, partitions, version_of_client)
             .into();
         let respond = move |added| match added {
             Ok(()) => same_for_all(id, &topics, ErrorCode::None),

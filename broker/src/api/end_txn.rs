@@ -33,7 +33,7 @@ impl Api {
         let protocol = if version >= BUMPED_EPOCH { TransactionVersion::V2 } else { TransactionVersion::V0 };
         let ended: HandlerOutcome<_> = self
             .transactions
-            .end(context.source(), &request.transactional_id, producer, request.committed, protocol)
+            .end(context.source(version), &request.transactional_id, producer, request.committed, protocol)
             .into();
         let respond = move |ended: Result<Producer, ErrorCode>| match ended {
             Ok(producer) => EndTxnResponse {

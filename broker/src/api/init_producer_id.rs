@@ -45,8 +45,10 @@ impl Api {
         let Some(id) = request.transactional_id else { return self.next_producer_id() };
         let expected = has_id
             .then_some(Producer { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) });
-        let mut initialised: HandlerOutcome<_> =
-            self.transactions.init(context.source(), &id, request.transaction_timeout_ms, expected, two_phase).into();
+        let mut initialised: HandlerOutcome<_> = self
+            .transactions
+            .init(context.source(version), &id, request.transaction_timeout_ms, expected, two_phase)
+            .into();
         if two_phase.keep_prepared {
             let world = self.world.clone();
             initialised = HandlerOutcome::waiting(async move {

@@ -12,6 +12,10 @@ use odradek_wire::Message;
 use super::response::{self, Envelope};
 use super::{RequestContext, RequestOutcome};
 
+/// KafkaJS sends all requests of a transaction in this version, and does not name its software (KIP-511). It does not retry EndTxn, and
+/// its producer is unusable after the error.
+const KAFKAJS_VERSION: i16 = 1;
+
 /// The response to a request that the coordinator checks for lateness.
 pub struct GuardedResponse<M> {
     pub message: M,
@@ -41,8 +45,11 @@ impl<M> GuardedResponse<M> {
 }
 
 impl RequestContext {
-    pub(super) fn source(&self) -> RequestSource {
-        RequestSource::new(self.connected_at, &self.client_id)
+    /// `version` is that of the request.
+    pub(super) fn source(&self, version: i16) -> RequestSource {
+        let mut source = RequestSource::new(self.connected_at, &self.client_id);
+        source.is_known_to_retry = version != KAFKAJS_VERSION || self.software_name.is_some();
+        source
     }
 }
 

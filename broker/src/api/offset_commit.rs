@@ -58,7 +58,7 @@ impl Api {
             Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),
             None => GroupRequest::Commit(group_client(&context, version), request),
         };
-        let asked: HandlerOutcome<_> = self.groups.commit(context.source(), &group_id, request).into();
+        let asked: HandlerOutcome<_> = self.groups.commit(context.source(version), &group_id, request).into();
         drop((permit, group_id));
         let cache = self.cache.clone();
         asked.map(move |answer| {

@@ -62,7 +62,7 @@ impl Api {
         }
         let api = self.clone();
         HandlerOutcome::waiting(async move {
-            let committed = api.commit_in_transaction(context.source(), version, &request, topics).await;
+            let committed = api.commit_in_transaction(context.source(version), version, &request, topics).await;
             drop(permit);
             GuardedResponse::of(committed, |committed| response(version, draft.filled(&api.cache.image(), committed)))
         })

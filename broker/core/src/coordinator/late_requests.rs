@@ -34,11 +34,13 @@ const KEYS_PER_GENERATION_MAX: usize = 100_000;
 pub struct RequestSource {
     connected_at: Instant,
     client_id_hash: u64,
+    /// False for a client that may treat a refusal as fatal.
+    pub is_known_to_retry: bool,
 }
 
 impl RequestSource {
     pub fn new(connected_at: Instant, client_id: &str) -> Self {
-        Self { connected_at, client_id_hash: hash(client_id) }
+        Self { connected_at, client_id_hash: hash(client_id), is_known_to_retry: true }
     }
 }
 
@@ -92,10 +94,11 @@ impl NewestConnections {
         let newest = self.current.entry(key).or_insert_with(|| self.previous.remove(&key).unwrap_or_default());
         *newest = source.connected_at.max(*newest);
 
+        // Most connections that predate a return are alive, so this suspicion must not cost more than a retry.
         let predates_return = self.returned_at.is_some_and(|returned_at| {
             source.connected_at < returned_at && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
         });
-        source.connected_at < *newest || predates_return
+        source.connected_at < *newest || (predates_return && source.is_known_to_retry)
     }
 }
 
@@ -147,6 +150,16 @@ mod tests {
         let mut connections = NewestConnections::default();
         connections.on_returned(minute(10));
         check(connections, &[(10, "end", "a", 9, true), (11, "add", "a", 10, false), (26, "end", "a", 9, false)]);
+    }
+
+    #[test]
+    fn a_client_that_may_not_retry_is_refused_only_after_it_has_used_a_newer_connection() {
+        let mut connections = NewestConnections::default();
+        connections.on_returned(minute(10));
+        for (connected, expected) in [(8, false), (9, false), (8, true)] {
+            let source = RequestSource { is_known_to_retry: false, ..RequestSource::new(minute(connected), "a") };
+            assert_eq!(connections.may_be_abandoned(RetryKey::of("end"), source, minute(11)), expected);
+        }
     }
 
     #[test]
