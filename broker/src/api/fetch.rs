@@ -450,7 +450,7 @@ fn partition_data(
             EpochEndOffset { epoch: diverging.epoch.0, end_offset: diverging.end.0, ..EpochEndOffset::default() };
     }
     if let Some(forgotten_to) = result.forgotten_to {
-        data.unknown_tagged_fields.extend([own::numbers_field(own::FORGOTTEN_TO, [forgotten_to.0])]);
+        data.unknown_tagged_fields.extend([own::numbers_field(own::FORGOTTEN_TO, [forgotten_to.0, result.log_bytes])]);
     }
     if let Some(horizon) = result.compaction_horizon {
         data.unknown_tagged_fields.extend([own::numbers_field(own::COMPACTION_HORIZON, [horizon.0])]);

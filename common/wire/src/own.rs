@@ -111,8 +111,9 @@ pub const MIRROR_REPORTS: u32 = 10_050;
 pub const MIRROR_COMMIT: u32 = 10_051;
 /// In an offset's record of `__consumer_offsets`, without content: a mirror has committed it, and not a client.
 pub const OFFSET_MIRRORED: u32 = 10_052;
-/// In a partition of a Fetch response to a follower: one offset. Where the records skip offsets before it, the leader may have
-/// forgotten a tombstone, a transaction marker or the start of a leader epoch that the follower needs.
+/// In a partition of a Fetch response to a follower: an offset. Where the records skip offsets before it, the leader may have
+/// forgotten a tombstone, a transaction marker or the start of a leader epoch that the follower needs. From release 0.6.0 on, the size
+/// of the leader's log follows, which is the disk space that the follower needs if it copies the log again.
 pub const FORGOTTEN_TO: u32 = 10_082;
 /// In a partition of a Fetch response to a follower that lags: the leader's compaction horizon, as one offset. The follower adopts it
 /// for the gaps in the records. Unlike [`FORGOTTEN_TO`], it says nothing about the records that the follower has already.

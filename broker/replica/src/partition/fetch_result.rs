@@ -23,6 +23,8 @@ pub struct FetchResult {
     pub diverging_epoch: Option<EpochEnd>,
     /// For a follower that may lack deletions which this log has forgotten: they lie before this offset.
     pub forgotten_to: Option<Offset>,
+    /// With `forgotten_to`: the size of the local log.
+    pub log_bytes: i64,
     /// For a follower whose records may have gaps from compaction.
     pub compaction_horizon: Option<Offset>,
     /// With NOT_LEADER_OR_FOLLOWER and FENCED_LEADER_EPOCH (KIP-951).
@@ -84,6 +86,7 @@ impl FetchResult {
             log_start: Offset::NONE,
             diverging_epoch: None,
             forgotten_to: None,
+            log_bytes: 0,
             compaction_horizon: None,
             current_leader: None,
             aborted: None,

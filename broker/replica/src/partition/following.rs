@@ -28,6 +28,8 @@ pub(super) struct FollowerState {
     pub is_electable: bool,
     /// From the leader's last response.
     pub leader_high_watermark: Offset,
+    /// Known once the leader has said that it may have forgotten deletions.
+    pub leader_log_bytes: Option<u64>,
 }
 
 /// The position that a fetcher sends to the leader.

@@ -163,7 +163,12 @@ impl PartitionState {
                 _ => {
                     wake = self.drain(ErrorCode::NotLeaderOrFollower);
                     let leader_high_watermark = Offset::ZERO;
-                    self.role = Role::Follower(FollowerState { following, is_electable, leader_high_watermark });
+                    self.role = Role::Follower(FollowerState {
+                        following,
+                        is_electable,
+                        leader_high_watermark,
+                        leader_log_bytes: None,
+                    });
                 }
             }
             self.truncate_as_before_epochs(context.now.wall);

@@ -47,6 +47,9 @@ impl Partition {
                     let FetchEntry { fetch_offset, log_start, .. } = *entry;
                     let fetch = FollowerFetch { replica, broker_epoch, fetch_offset, log_start, leader_log_end };
                     result.forgotten_to = inner.screen_follower(&fetch);
+                    if let (Some(_), Some(log)) = (result.forgotten_to, &inner.log) {
+                        result.log_bytes = log.size_bytes().cast_signed();
+                    }
                     result.compaction_horizon = inner.horizon_for(&fetch);
                     if counts {
                         effects = inner.on_follower_fetch(&fetch, context);

@@ -59,6 +59,15 @@ impl Partition {
         !matches!(self.inner.lock().plan(self.id, following, reason, image), Ok(None))
     }
 
+    /// A leader that has compacted its log may have far less than this replica, so its size is the better estimate for a new copy.
+    pub fn note_leader_log_bytes(&self, following: Following, bytes: u64) {
+        if let Role::Follower(follower) = &mut self.inner.lock().role
+            && follower.following == following
+        {
+            follower.leader_log_bytes = Some(bytes);
+        }
+    }
+
     /// The size of a log that is being copied again. During the cut, the partition still has the old log.
     pub fn copied_bytes(&self) -> u64 {
         let inner = self.inner.lock();
@@ -86,7 +95,9 @@ impl Partition {
         if plan.as_ref().is_some_and(|plan| plan.is_full_resync() && plan.keeps_replaced())
             && !active(Bug::RepairWithoutRoom)
         {
-            log.log_dir().reserve_copy(self.id, log.size_bytes())?;
+            let leader_bytes =
+                if let Role::Follower(follower) = &guard.role { follower.leader_log_bytes } else { None };
+            log.log_dir().reserve_copy(self.id, leader_bytes.unwrap_or_else(|| log.size_bytes()))?;
         }
         guard.end = LogEnd::Cut { has_new_metadata: false };
         drop(guard);

@@ -219,11 +219,11 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
                 diverging_epoch: diverging.unwrap_or_default(),
                 records: Some(Records::Bytes(read(result).into())),
                 unknown_tagged_fields: [
-                    (own::FORGOTTEN_TO, result.forgotten_to),
-                    (own::COMPACTION_HORIZON, result.compaction_horizon),
+                    result.forgotten_to.map(|to| own::numbers_field(own::FORGOTTEN_TO, [to.0, result.log_bytes])),
+                    result.compaction_horizon.map(|horizon| own::numbers_field(own::COMPACTION_HORIZON, [horizon.0])),
                 ]
                 .into_iter()
-                .filter_map(|(tag, offset)| Some(own::numbers_field(tag, [offset?.0])))
+                .flatten()
                 .collect(),
                 ..PartitionData::default()
             }],

@@ -1,7 +1,7 @@
 //! Tells the gaps that Kafka has left between the segments of a log from missing segments.
 //!
 //! Kafka's cleaner and its followers leave such gaps, and each replica has different ones. Odradek leaves none. So the gaps of a log
-//! that Kafka has created are stored when it is opened for the first time (`crate::gaps`), and any other gap is damage.
+//! that Kafka has created and compacted are stored when it is opened for the first time (`crate::gaps`), and any other gap is damage.
 
 use std::ops::Range;
 
@@ -22,7 +22,11 @@ impl Log {
         let is_from_kafka = !is_new && is_created_by_kafka(&*dir.fs, &dir.path);
         let mut holes = self.shared_holes();
         if is_from_kafka {
-            holes.extend(self.view().holes_without_trace()?);
+            let view = self.view();
+            let found = view.holes_without_trace()?;
+            if !found.is_empty() && view.shows_compaction() {
+                holes.extend(found);
+            }
         }
         // Without the file, a restart before the first compaction would move the horizon of a new log to its end.
         if holes.is_empty() && !is_from_kafka && !(is_new && self.config.cleanup_compact) {
@@ -66,6 +70,21 @@ impl LogView {
     pub fn inherited_gaps(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
         let overlaps = |gap: &&Range<Offset>| gap.start < offsets.end && offsets.start < gap.end;
         self.dir.read_gaps(|gaps| gaps.inherited.iter().filter(overlaps).cloned().collect()).unwrap_or_default()
+    }
+
+    /// Whether records were removed by a cleaner. The topic's policy is no evidence, because it may have changed. A follower that has
+    /// copied a compacted log may have no cleaner checkpoint, but then its segments lack offsets too.
+    fn shows_compaction(&self) -> bool {
+        self.cleaned_to.is_some()
+            || self.segments.iter().any(|segment| {
+                let mut expected = Offset(segment.base);
+                let lacks_offsets = segment.visit_from(&self.dir, segment.base, |_, header| {
+                    let is_thinned = header.record_count > 0 && header.record_count <= header.last_offset_delta;
+                    let follows_gap = header.base_offset > std::mem::replace(&mut expected, header.next_offset());
+                    Ok((is_thinned || follows_gap).then_some(()))
+                });
+                matches!(lacks_offsets, Ok(Some(())))
+            })
     }
 
     /// The holes between the segments. One is damage, and is left out, if a mark or an index shows that the log once had its offsets.

@@ -2,13 +2,13 @@
 //!
 //! The old log stays on the disk until its new copy is in sync. If all logs of a broker began their copies at once, the disk could
 //! fill before any of them is complete, and none would free its old log. So a copy begins only if it fits beside those in progress.
-//! The old log's size serves as the estimate.
+//! The estimate is the size of the leader's log, or that of the old log if the leader has not sent its own.
 
 use odradek_common::TopicIdPartition;
 
 use super::LogDir;
 
-/// A leader's log may be larger than the old one, and other logs grow meanwhile. Several copies therefore run at once only if they
+/// The estimate may be too low, and logs grow meanwhile. Several copies therefore run at once only if they
 /// fit this many times.
 const CONCURRENT_COPIES_MARGIN: u64 = 2;
 

@@ -40,6 +40,10 @@ enum FollowUp {
     Superseded(Arc<Partition>, Following),
 }
 
+fn leader_log_bytes(data: &PartitionData) -> Option<u64> {
+    own::numbers(own::field(&data.unknown_tagged_fields, own::FORGOTTEN_TO)?).nth(1)?.try_into().ok()
+}
+
 fn tagged_offset(data: &PartitionData, tag: u32) -> Option<Offset> {
     own::numbers(own::field(&data.unknown_tagged_fields, tag)?).next().map(Offset)
 }
@@ -171,6 +175,9 @@ impl FetcherTask {
             }
             fetched
         };
+        if let Some(bytes) = leader_log_bytes(data) {
+            partition.note_leader_log_bytes(following, bytes);
+        }
         let error = ErrorCode::from_code(data.error_code);
         if error == ErrorCode::None
             && let Some(reason) = doubts(data, log_start..fetched_from.fetch_offset, forgotten_to)
@@ -305,13 +312,13 @@ impl FetcherTask {
                 FollowUp::Done
             }
             Err(FollowError::NoRoomForCopy(error)) => {
-                if !error.awaits_others {
-                    tracing::warn!(
-                        event = "log.copy_postponed", recurring = "", grace_ms = 10_000, partition = %partition.name, %error,
-                        remedy = "free space in the log directory, or reassign the partition to another broker",
-                        "a replica has to copy its log again, and stays out of sync until its disk has room for that"
-                    );
-                }
+                // Waiting for other copies is normal, unless one of them makes no progress.
+                let grace_ms: u64 = if error.awaits_others { 600_000 } else { 10_000 };
+                tracing::warn!(
+                    event = "log.copy_postponed", recurring = "", grace_ms, partition = %partition.name, %error,
+                    remedy = "free space in the log directory, or reassign the partition to another broker",
+                    "a replica has to copy its log again, and stays out of sync until its disk has room for that"
+                );
                 self.pause_partition(partition.id, following);
                 FollowUp::Done
             }
