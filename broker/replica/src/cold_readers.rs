@@ -3,8 +3,8 @@
 //!
 //! A partition keeps its readers far behind ([`ColdReaders`]); the file ranges that they receive carry their
 //! [`ColdStream`]. Their batches are checked on the disk pool, for a fast reader while the previous response is sent. The same job
-//! notes which bytes come from the disk, and releases those that the reader has passed. The core decides on the ranges ([`ColdReader`]). A released
-//! range is dropped only if memory is short ([`Advice::Passed`]).
+//! notes which bytes come from the disk, and releases those that the reader has passed. The core decides on the ranges ([`ColdReader`]).
+//! A released range is dropped only if memory is short ([`Advice::Passed`]).
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};

@@ -343,8 +343,7 @@ impl ClusterFacts {
         );
         let next =
             format!("odradek txn abort {} {} --start-offset {}", first.topic, first.partition, first.start_offset);
-        let remedy =
-            "abort each with `odradek txn abort`; `odradek txn find-hanging --longer-than 0s` lists all".to_owned();
+        let remedy = format!("abort each, as in `{next}`; `odradek txn find-hanging --longer-than 0s` lists all");
 
         let topics = BTreeSet::from_iter(hanging.iter().map(|one| one.topic.clone()));
         let subject = FindingSubject::Partitions { count: hanging.len(), topics: Vec::from_iter(topics) };

@@ -189,7 +189,8 @@ fn spoil_each_kind(name: &str, expected: &[&str]) {
         .set("odradek.repair.partitions.per.day", 1_000)
         .set("transaction.state.log.num.partitions", 1)
         .set("log.cleaner.backoff.ms", 200)
-        .set("metadata.log.max.record.bytes.between.snapshots", 4_096);
+        .set("metadata.log.max.record.bytes.between.snapshots", 1_024)
+        .set("metadata.log.max.snapshot.interval.ms", 1_000);
     run_on_disk(spec, &[name], |cluster, disk| {
         let node = cluster.node(name);
         let mut workload = Workload::begin(cluster)?;
