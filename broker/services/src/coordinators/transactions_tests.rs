@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::coordinator::RequestSource;
 use odradek_broker_core::group::{GroupQuery, GroupRequest, GroupResponse, OFFSETS_TOPIC};
 use odradek_broker_core::transaction::{
     Producer, TRANSACTIONS_TOPIC, TransactionResponse, TransactionVersion, TwoPhase,
