@@ -14,7 +14,7 @@ use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;
 
 use super::Context;
-use super::storage::{is_controller, read_properties, resolved_properties};
+use super::storage::{is_controller, read_properties, read_roles};
 use crate::args::doctor::{DoctorArgs, DoctorCommand};
 
 const CONFIG_DIR: &str = "/etc/odradek";
@@ -102,20 +102,11 @@ fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, 
 
 /// A combined node's file yields its controller and then its broker, as `odradek container` divides it.
 fn read_file(fs: &dyn Fs, path: PathBuf, sets: &[String]) -> Vec<NodeFile> {
-    let read = || -> Result<Vec<Properties>, ClientError> {
-        let properties = read_properties(fs, &path, sets)?;
-        let roles = properties.get("process.roles").map(|entry| entry.value.as_str()).unwrap_or_default();
-        if !["broker", "controller"].iter().all(|role| roles.split(',').any(|other| other.trim() == *role)) {
-            return Ok(vec![properties]);
-        }
-        let texts = odradek_launch::container::combined_texts(&path, sets)?;
-        texts.iter().map(|text| resolved_properties(fs, text, &path.display().to_string(), &[])).collect()
-    };
     let file = |properties: Properties| {
         let kind = if is_controller(&properties) { NodeKind::Controller } else { NodeKind::Broker };
         NodeFile { path: path.clone(), content: Ok((kind, properties)) }
     };
-    match read() {
+    match read_roles(fs, &path, sets) {
         Ok(parts) => parts.into_iter().map(file).collect(),
         Err(error) => vec![NodeFile { path: path.clone(), content: Err(error.into()) }],
     }

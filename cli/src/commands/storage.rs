@@ -70,7 +70,7 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), ClientEr
     }
     // All files are read before anything is written.
     let nodes: Vec<NodeLocation> =
-        command.config.iter().map(|file| directories(context, file, &command.set)).collect::<Result<_, _>>()?;
+        command.config.iter().map(|file| directories(context, file, command)).collect::<Result<_, _>>()?;
     let fs = &*context.world.fs;
     let mut formatted =
         FormatReport { cluster_id: spelling(fs, &command.cluster_id, cluster_id, &nodes), directories: Vec::new() };
@@ -153,6 +153,17 @@ pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Resu
     resolved_properties(fs, &read_text(fs, file, CONFIG_BYTES_MAX)?, &file.display().to_string(), sets)
 }
 
+/// As [`read_properties`]. A combined node's file yields its controller and then its broker, as `odradek container` divides it.
+pub(super) fn read_roles(fs: &dyn Fs, file: &Path, sets: &[String]) -> Result<Vec<Properties>, ClientError> {
+    let properties = read_properties(fs, file, sets)?;
+    let roles = properties.get("process.roles").map(|entry| entry.value.as_str()).unwrap_or_default();
+    if !["broker", "controller"].iter().all(|role| roles.split(',').any(|other| other.trim() == *role)) {
+        return Ok(vec![properties]);
+    }
+    let texts = odradek_launch::container::combined_texts(file, sets)?;
+    texts.iter().map(|text| resolved_properties(fs, text, &file.display().to_string(), &[])).collect()
+}
+
 pub(super) fn resolved_properties(
     fs: &dyn Fs,
     text: &str,
@@ -163,8 +174,15 @@ pub(super) fn resolved_properties(
     properties.resolve(&config_sources(fs)).map_err(|errors| ClientError::failed(errors.to_string()))
 }
 
-fn directories(context: &Context, file: &Path, sets: &[String]) -> Result<NodeLocation, ClientError> {
-    let properties = read_properties(&*context.world.fs, file, sets)?.without_need_of_secrets();
+fn directories(context: &Context, file: &Path, command: &StorageFormatArgs) -> Result<NodeLocation, ClientError> {
+    let fs = &*context.world.fs;
+    // A combined node formats itself, except for a controller's directory that replaces a lost one.
+    let properties = if command.quorum.no_initial_controllers {
+        read_roles(fs, file, &command.set)?.remove(0)
+    } else {
+        read_properties(fs, file, &command.set)?
+    };
+    let properties = properties.without_need_of_secrets();
     let fail = |errors: ConfigErrors| ClientError::failed(errors.to_string());
     let (location, warnings) = if is_controller(&properties) {
         let (config, warnings) = ControllerConfig::from_properties(&properties).map_err(fail)?;

@@ -30,7 +30,7 @@ use super::Context;
 use crate::args::GlobalArgs;
 use crate::args::quorum::QuorumRecoverArgs;
 use crate::commands::storage::first_quorum::FirstQuorum;
-use crate::commands::storage::{is_controller, read_properties};
+use crate::commands::storage::{is_controller, read_roles};
 
 /// A node that does not answer within this time counts as stopped.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ pub async fn context(mut global: GlobalArgs, command: &QuorumRecoverArgs) -> Res
 }
 
 fn read_config(fs: &dyn Fs, command: &QuorumRecoverArgs) -> Result<ControllerConfig, ClientError> {
-    let properties = read_properties(fs, &command.config, &command.set)?.without_need_of_secrets();
+    let properties = read_roles(fs, &command.config, &command.set)?.remove(0).without_need_of_secrets();
     if !is_controller(&properties) {
         return Err(ClientError::usage(format!("{} is not the file of a controller", command.config.display())));
     }
@@ -57,7 +57,7 @@ fn read_config(fs: &dyn Fs, command: &QuorumRecoverArgs) -> Result<ControllerCon
     read.map(|(config, _)| config).map_err(|errors| ClientError::failed(errors.to_string()))
 }
 
-/// Even a preview writes into the directory, and the controller could not open root's files.
+/// Even a preview creates the directory's lock file, and the controller could not open root's files.
 fn check_user(dir: &Path) -> Result<(), ClientError> {
     let nearest = dir.join(meta_properties::FILE_NAME).ancestors().find_map(|path| std::fs::metadata(path).ok());
     let owner = nearest.map_or(0, |file| file.uid());

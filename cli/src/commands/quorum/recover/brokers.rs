@@ -18,7 +18,7 @@ use odradek_operations::cluster::discovery::{self, NodeAddress, NodeClient};
 
 use super::{ANSWER_MAX, Context, failed};
 use crate::args::quorum::QuorumRecoverArgs;
-use crate::commands::storage::read_properties;
+use crate::commands::storage::read_roles;
 
 /// Each answer is a whole copy of the metadata.
 const BROKERS_AT_ONCE: usize = 4;
@@ -120,7 +120,7 @@ impl RecoveryEvidence {
 
     /// Reads the log directories of a broker that has not answered. Its process may wait for its registration meanwhile.
     fn read_disks(&mut self, fs: &dyn Fs, file: &Path) -> Result<(), ClientError> {
-        let properties = read_properties(fs, file, &[])?.without_need_of_secrets();
+        let properties = read_roles(fs, file, &[])?.pop().expect("a file has a role").without_need_of_secrets();
         let (config, _) = BrokerConfig::from_properties(&properties).map_err(failed)?;
         if self.metadata.has(MetadataSource::RunningBroker(config.node_id)) {
             return Ok(());
