@@ -86,7 +86,10 @@ fn read_bootstrap(fs: &dyn Fs, dir: &Path) -> anyhow::Result<Option<Image>> {
     bootstrap::read(fs, dir).map_err(|error| {
         let error =
             if error.kind() == io::ErrorKind::InvalidData { error } else { with_path(&dir.join(bootstrap::FILE_NAME), &error) };
-        anyhow!("{error}. Once the quorum has formed, the file is no longer needed: remove it. Before that, copy it from another controller")
+        anyhow!(
+            "{error}. Once the quorum has formed, the file is no longer needed: remove it. Before that, copy it from another \
+             controller"
+        )
     })
 }
 

@@ -25,7 +25,7 @@ use super::log_store::{LogChange, LogStore, Recovered, damaged};
 use super::types::{Entry, LogId, Vote};
 use super::with_path;
 
-const FILE_NAME: &str = "durable-end";
+pub(super) const FILE_NAME: &str = "durable-end";
 /// The magic number and the only version so far.
 const HEAD: &[u8; 12] = b"ODRKDEND\0\0\0\x01";
 const BYTES_MAX: u64 = 512;
@@ -83,9 +83,10 @@ impl DurableEnd {
     /// Returns true if a log in the state `found` has lost nothing.
     ///
     /// An earlier release may have continued the log without updating the file, and a new leader may then have truncated it. A
-    /// later vote is the evidence of that.
+    /// later vote is the evidence of that, and so is a last entry of a later term.
     fn is_reached_by(self, found: Self) -> bool {
-        found.vote > self.vote || self.lower_bound(found) == self
+        let has_later_entry = found.vote == self.vote && self.last_term > 0 && found.last_term > self.last_term;
+        found.vote > self.vote || has_later_entry || self.lower_bound(found) == self
     }
 
     fn encode(self) -> Vec<u8> {
@@ -114,8 +115,7 @@ impl DurableEnd {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => error,
         };
-        let hint = "If only this file is affected, remove it, and the controller writes it again";
-        Err(io::Error::new(error.kind(), format!("{}: {error}. {hint}", path.display())))
+        Err(with_path(path, &error))
     }
 }
 
@@ -230,11 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn a_log_may_be_shorter_than_its_bound_only_after_a_later_vote() {
+    fn a_log_may_be_shorter_than_its_bound_only_after_a_later_vote_or_entry() {
         for (found, is_complete) in [
             (BOUND, true),
             (DurableEnd { end: 10, last_term: 5, ..BOUND }, true),
             (DurableEnd { vote: (6, false), end: 8, ..BOUND }, true),
+            (DurableEnd { end: 8, last_term: 5, ..BOUND }, true),
             (DurableEnd { end: 8, ..BOUND }, false),
             (DurableEnd { end: 10, last_term: 3, ..BOUND }, false),
             (DurableEnd { vote: (5, false), ..BOUND }, false),

@@ -106,7 +106,7 @@ impl Network {
         (network, requested)
     }
 
-    /// Has a snapshot replaced from the metadata in memory if its file is corrupt or unreadable. No follower could catch up otherwise.
+    /// Requests a new snapshot if this one is corrupt or unreadable, because no follower could catch up from it.
     async fn replace_if_corrupt(&self, file: SnapshotFile) {
         let Err(error) = self.world.on_disk(move || snapshot::read(&file).map(drop)).await else { return };
         tracing::warn!(

@@ -20,7 +20,6 @@ use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
 use super::directory::{ControllerOptions, open_directory};
-use super::durable_end::TrackedStore;
 use super::log_store::{LogChange, LogStore};
 use super::seat::QuorumSeat;
 use super::starts_file::StartsFile;
@@ -31,8 +30,6 @@ use crate::history::MetadataHistory;
 
 /// More than the elections that a surviving controller can have missed. Brokers use the term as the controller epoch.
 const TERM_GAP: u64 = 10_000;
-/// Entries in one read of the log.
-const READ_ENTRIES: u64 = 64;
 /// A former voter that does not answer within this time counts as lost.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,7 +49,8 @@ pub struct SurvivingLog {
     /// `controller.quorum.voters`.
     configured: Vec<Voter>,
     seat: QuorumSeat,
-    store: Arc<TrackedStore>,
+    /// The log is opened only when the quorum is replaced, so that a preview changes nothing.
+    directory: CheckedDirectory,
     history: MetadataHistory,
     /// The highest term that the controller has seen.
     term: u64,
@@ -64,17 +62,13 @@ impl SurvivingLog {
     /// When the directory is in use, damaged or not formatted.
     pub async fn open(world: &World, config: &ControllerConfig, options: &ControllerOptions) -> anyhow::Result<Self> {
         let (options, _, lock) = open_directory(world, config, options).await?;
-        let (store, stored, mut machine) = CheckedDirectory::check(world, &options).await?.open().await?;
-        let store = Arc::new(store);
-        let mut next = machine.applied_state().await?.0.map_or(0, |id| id.index + 1);
-        let end = stored.last.map_or(0, |id| id.index + 1);
-        while next < end {
-            let store = store.clone();
-            let piece = next..end.min(next + READ_ENTRIES);
-            next = piece.end;
-            for entry in world.on_disk(move || store.read(piece)).await? {
-                machine.apply_payload(entry.log_id, entry.payload, false).await?;
-            }
+        let mut directory = CheckedDirectory::check(world, &options).await?;
+        let next = directory.machine.applied_state().await?.0.map_or(0, |id| id.index + 1);
+        let entries = directory.entries_from(next).await?;
+        let voted_term = directory.log.recovered.vote.map_or(0, |vote| vote.leader_id.term);
+        let machine = &mut directory.machine;
+        for entry in entries {
+            machine.apply_payload(entry.log_id, entry.payload, false).await?;
         }
         let view = machine.view();
         let (_, membership) = machine.applied_state().await?;
@@ -88,9 +82,9 @@ impl SurvivingLog {
             seat: QuorumSeat::open(world, &options, false).await?,
             options,
             configured: config.voters.clone(),
-            store,
+            directory,
             history: view.history(),
-            term: view.progress().term.max(stored.vote.map_or(0, |vote| vote.leader_id.term)),
+            term: view.progress().term.max(voted_term),
             _lock: lock,
         })
     }
@@ -175,7 +169,8 @@ impl SurvivingLog {
             self.history = MetadataHistory::restore(Default::default(), image.offset(), now);
         }
         self.history.lineage = lineage;
-        let Self { world, options, store, history, _lock, .. } = self;
+        let Self { world, options, directory, history, _lock, .. } = self;
+        let (store, ..) = directory.open().await?;
         let fs = world.fs.clone();
         let written = world.on_disk(move || {
             properties.write(&*fs, &options.dir)?;

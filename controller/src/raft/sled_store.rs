@@ -114,17 +114,15 @@ impl SledStore {
         let files = files_to_open(&**fs, dir).map_err(located)?;
         let copy = with_suffix(dir, CHECK_SUFFIX);
         sled_copy::with_copy(&**fs, &files, &copy, || {
-            let read = sled_panics::catch(|| Database::start(fs, &copy, cache_bytes)).and_then(|database| {
-                // The database is dropped separately, because a second panic while unwinding would abort the process.
-                let read = sled_panics::catch(|| database.read_all(visit));
-                let closed = sled_panics::catch(|| database.close(&copy));
-                read.and_then(|recovered| closed.map(|()| recovered))
-            });
-            // sled reports corruption with several kinds of errors, none of which comes from the system.
-            read.map_err(|error| {
-                let is_from_sled = error.raw_os_error().is_none() && error.kind() != io::ErrorKind::InvalidData;
-                located(if is_from_sled { damaged(error) } else { error })
-            })
+            let read = sled_panics::catch(|| Database::start(fs, &copy, cache_bytes).map_err(not_recovered)).and_then(
+                |database| {
+                    // The database is dropped separately, because a second panic while unwinding would abort the process.
+                    let read = sled_panics::catch(|| database.read_all(visit));
+                    let closed = sled_panics::catch(|| database.close(&copy));
+                    read.and_then(|recovered| closed.map(|()| recovered))
+                },
+            );
+            read.map_err(located)
         })
     }
 
@@ -271,6 +269,14 @@ fn files_to_open(fs: &dyn Fs, dir: &Path) -> io::Result<Vec<(PathBuf, String)>> 
     }
     files.extend(is_rewritten.then(|| (rewritten, "db".to_owned())));
     Ok(files)
+}
+
+/// sled reports corruption with several kinds of errors, none of which comes from the system or names a file.
+fn not_recovered(error: io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(_) => error,
+        None => damaged(format!("sled cannot open its files db, conf and snap.* ({error})")),
+    }
 }
 
 fn config(dir: &Path, cache_bytes: u64) -> sled::Config {

@@ -7,19 +7,20 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use odradek_common::fs::{Fs, is_full};
+use odradek_common::fs::{Fs, is_full, read_file};
 use odradek_common::meta_properties::{self, MetaProperties};
-use odradek_common::quorum_properties::QuorumProperties;
+use odradek_common::quorum_properties::{self, QuorumProperties};
 use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
-use super::durable_end::TrackedStore;
+use super::durable_end::{self, TrackedStore};
 use super::log_store::Recovered;
 use super::sled_store::COMPLETE;
 use super::starts_file::StartsFile;
 use super::state_machine::StateMachine;
 use super::store_choice::{self, LogSummary};
-use super::{LogStoreKind, RaftOptions, snapshot};
+use super::types::Entry;
+use super::{LogStoreKind, RaftOptions, snapshot, with_path};
 
 /// A directory whose files are intact, and whose log is complete.
 pub(super) struct CheckedDirectory {
@@ -28,9 +29,9 @@ pub(super) struct CheckedDirectory {
     properties: QuorumProperties,
     starts: StartsFile,
     store: LogStoreKind,
-    log: LogSummary,
+    pub log: LogSummary,
     /// Has loaded the snapshot.
-    machine: StateMachine,
+    pub machine: StateMachine,
 }
 
 impl CheckedDirectory {
@@ -42,7 +43,15 @@ impl CheckedDirectory {
 
         let fs = world.fs.clone();
         let at = options.clone();
-        let (store, log) = world.on_disk(move || store_choice::find(&fs, &at)).await.map_err(refuse)?;
+        let has_log = properties.has_log;
+        let finding = world.on_disk(move || {
+            let (store, log) = store_choice::find(&fs, &at)?;
+            if has_log && !log.recovered.is_empty() {
+                check_durable_end_exists(&*fs, &at.dir, store)?;
+            }
+            io::Result::Ok((store, log))
+        });
+        let (store, log) = finding.await.map_err(refuse)?;
 
         let snapshots = options.dir.join("snapshots");
         let mut machine = StateMachine::open(world.clone(), snapshots.clone()).await.map_err(refuse)?;
@@ -52,10 +61,21 @@ impl CheckedDirectory {
                 format!("{} lacks the snapshot of the entries up to offset {}", snapshots.display(), purged.index);
             return Err(with_remedy(&options.dir, cause));
         }
+
+        // `meta.properties` has Kafka's format, without a checksum, so its IDs are compared with those in the log.
+        let image = machine.view().image();
+        let cluster_id = log.cluster_id.as_deref().unwrap_or(image.cluster_id());
+        ensure!(
+            cluster_id.is_empty() || cluster_id == &*options.cluster_id,
+            "{} has cluster.id={}, but the Raft log belongs to cluster {cluster_id}. If the file is corrupt or was edited, \
+             correct that line",
+            options.dir.join(meta_properties::FILE_NAME).display(),
+            options.cluster_id
+        );
         Ok(Self { world: world.clone(), options: options.clone(), properties, starts, store, log, machine })
     }
 
-    /// Refuses a controller that could not serve its cluster from this directory.
+    /// Refuses a controller that could never lead or rejoin its quorum. `odradek quorum recover` accepts such a directory.
     pub async fn check_identity(&mut self) -> anyhow::Result<()> {
         // The directory keeps its ID, so that the log can be put back.
         if self.log.recovered.is_empty() {
@@ -67,18 +87,6 @@ impl CheckedDirectory {
             );
             return Ok(());
         }
-
-        // `meta.properties` has Kafka's format, without a checksum, so its IDs are compared with those in the log.
-        let path = self.options.dir.join(meta_properties::FILE_NAME);
-        let image = self.machine.view().image();
-        let cluster_id = self.log.cluster_id.as_deref().unwrap_or(image.cluster_id());
-        ensure!(
-            cluster_id.is_empty() || cluster_id == &*self.options.cluster_id,
-            "{} has cluster.id={}, but the Raft log belongs to cluster {cluster_id}. If the file is corrupt or was edited, \
-             correct that line",
-            path.display(),
-            self.options.cluster_id
-        );
 
         // Other voters accept a directory with a new ID as a new disk. The only voter would wait for them for ever.
         let (_, of_snapshot) = self.machine.applied_state().await?;
@@ -96,7 +104,7 @@ impl CheckedDirectory {
                 meta.and_then(|meta| meta.directory_id) == Some(expected),
                 "{} lacks the ID by which the Raft log knows its only voter. If the file is corrupt or was edited, set \
                  directory.id={expected} in it",
-                path.display()
+                self.options.dir.join(meta_properties::FILE_NAME).display()
             );
         }
         Ok(())
@@ -109,6 +117,20 @@ impl CheckedDirectory {
             || !self.starts.known.is_empty()
     }
 
+    /// The entries from the index `first` on. No file is changed.
+    pub async fn entries_from(&self, first: u64) -> anyhow::Result<Vec<Entry>> {
+        let fs = self.world.fs.clone();
+        let store = self.store;
+        let dir = store.dir(&self.options.dir);
+        let cache_bytes = self.options.cache_bytes;
+        let reading = self.world.on_disk(move || {
+            let mut entries = Vec::new();
+            let mut keep = |entry: Entry| entries.extend((entry.log_id.index >= first).then_some(entry));
+            store.inspect(&fs, &dir, cache_bytes, &mut keep).map(|_| entries)
+        });
+        reading.await.map_err(|error| refusal(&self.options.dir, &error))
+    }
+
     /// Removes what a crash has left behind, and opens the log for writing.
     pub async fn open(self) -> anyhow::Result<(TrackedStore, Recovered, StateMachine)> {
         let Self { world, options, store, machine, .. } = self;
@@ -116,13 +138,29 @@ impl CheckedDirectory {
         let dir = options.dir.clone();
         let opening = world.on_disk(move || {
             snapshot::remove_unfinished(&*fs, &dir.join("snapshots"))?;
-            QuorumProperties::add_checksum(&*fs, &dir)?;
-            store.open(&fs, &store.dir(&dir), options.cache_bytes)
+            let opened = store.open(&fs, &store.dir(&dir), options.cache_bytes)?;
+            // This comes last, because the checksum promises that `durable-end` exists.
+            QuorumProperties::add_checksum(&*fs, &dir).map(|()| opened)
         });
         let (store, recovered) =
             opening.await.with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
         Ok((store, recovered, machine))
     }
+}
+
+/// Only an earlier release leaves a log without `durable-end`, and it writes no checksum into `quorum.properties`. In any other
+/// directory the file was lost, as by an interrupted copy, and the end of the log may be lost with it.
+fn check_durable_end_exists(fs: &dyn Fs, dir: &Path, store: LogStoreKind) -> io::Result<()> {
+    let path = store.dir(dir).join(durable_end::FILE_NAME);
+    if fs.exists(&path).map_err(|error| with_path(&path, &error))? {
+        return Ok(());
+    }
+    let properties = dir.join(quorum_properties::FILE_NAME);
+    let text = read_file(fs, &properties, u64::MAX).map_err(|error| with_path(&properties, &error))?;
+    if text.starts_with(b"checksum=") {
+        return Err(io::Error::other(format!("{} is missing, so the Raft log may be incomplete", path.display())));
+    }
+    Ok(())
 }
 
 fn read_small_files(fs: &dyn Fs, dir: &Path) -> anyhow::Result<(QuorumProperties, StartsFile)> {
@@ -132,7 +170,7 @@ fn read_small_files(fs: &dyn Fs, dir: &Path) -> anyhow::Result<(QuorumProperties
 
     // sled's store erases a database whose creation did not finish. One that has held a log has only lost the file that says so.
     let sled = LogStoreKind::Sled.dir(dir);
-    let exists = |name| fs.exists(&sled.join(name)).map_err(|error| refuse(super::with_path(&sled, &error)));
+    let exists = |name| fs.exists(&sled.join(name)).map_err(|error| refuse(with_path(&sled, &error)));
     if properties.has_log && exists("db")? && !exists(COMPLETE)? {
         bail!(
             "{} lacks the empty file `{COMPLETE}`. Create that file if the others are intact, or else move the directory away",
@@ -151,8 +189,9 @@ pub(super) fn refusal(dir: &Path, error: &io::Error) -> anyhow::Error {
 pub(super) fn with_remedy(dir: &Path, cause: impl std::fmt::Display) -> anyhow::Error {
     anyhow!(
         "{cause}. No file was changed. If the fault remains, move {} away and keep it. If the other controllers have a majority, \
-         then run `odradek storage format --no-initial-controllers` and start this controller, which rejoins them. Otherwise run \
-         `odradek quorum recover` on a controller that is intact, or here with `-b BROKER` if there is none",
+         then run `odradek storage format --no-initial-controllers` with the cluster's ID and this config file, and start this \
+         controller, which rejoins them. Otherwise run `odradek quorum recover` on a controller that is intact. If there is none, \
+         run it here with `-b BROKER`, or with `--broker-config FILE` if the brokers are stopped",
         dir.display()
     )
 }

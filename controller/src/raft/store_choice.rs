@@ -50,10 +50,6 @@ impl LogStoreKind {
     /// If a file is corrupt or unreadable, or if the log lacks an entry or a vote that it once had.
     pub fn check(self, fs: &Arc<dyn Fs>, dir: &Path, cache_bytes: u64) -> io::Result<LogSummary> {
         let mut summary = LogSummary::default();
-        if !fs.exists(dir).map_err(|error| with_path(dir, &error))? {
-            return Ok(summary);
-        }
-
         let mut is_first_batch = true;
         let mut visit = |entry: Entry| match entry.payload {
             Payload::Membership(membership) => summary.membership = Some(membership),
@@ -62,10 +58,7 @@ impl LogStoreKind {
             }
             Payload::Normal(_) | Payload::Blank => {}
         };
-        let recovered = match self {
-            Self::Sled => SledStore::inspect(fs, dir, cache_bytes, &mut visit)?,
-            Self::Segments => SegmentStore::inspect(fs, dir, &mut visit)?,
-        };
+        let recovered = self.inspect(fs, dir, cache_bytes, &mut visit)?;
 
         durable_end::check(&**fs, dir, &recovered)?;
         let start = recovered.purged.map_or(0, |purged| purged.index + 1);
@@ -73,6 +66,23 @@ impl LogStoreKind {
             return Err(with_path(dir, &damaged(format!("its first entry is {first} instead of {start}"))));
         }
         Ok(LogSummary { recovered, ..summary })
+    }
+
+    /// Passes each entry in `dir` to `visit`, without changing a file.
+    pub(super) fn inspect(
+        self,
+        fs: &Arc<dyn Fs>,
+        dir: &Path,
+        cache_bytes: u64,
+        visit: &mut dyn FnMut(Entry),
+    ) -> io::Result<Recovered> {
+        if !fs.exists(dir).map_err(|error| with_path(dir, &error))? {
+            return Ok(Recovered::default());
+        }
+        match self {
+            Self::Sled => SledStore::inspect(fs, dir, cache_bytes, visit),
+            Self::Segments => SegmentStore::inspect(fs, dir, visit),
+        }
     }
 
     /// Opens the log in `dir`, or creates an empty one. This discards a corrupt tail, so [`Self::check`] has to come first.

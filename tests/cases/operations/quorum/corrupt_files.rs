@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use odradek_common::rng::{Rng, SplitMix64};
-use odradek_tests::cluster::Node;
+use odradek_tests::cluster::{Node, random_uuid};
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, is_long, wait_for};
 
 use super::recovery::{count, recover};
@@ -130,6 +130,52 @@ fn a_flipped_bit_or_a_truncation_of_any_file_is_harmless_or_refused() {
             }
             println!("{store}: {refusals} of {trials} refused, the others harmless");
             ensure!(refusals > trials / 4, "only {refusals} faults were noticed");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_wrong_id_in_meta_properties_is_refused_with_the_right_one() {
+    Spec::new(1, 1).run(|cluster| {
+        let controller = cluster.node("controller-1");
+        fill(cluster, "before")?;
+        ensure!(controller.stop()?.success());
+        let path = controller.data().join("meta.properties");
+        let intact = fs::read_to_string(&path)?;
+        for key in ["directory.id=", "cluster.id="] {
+            let id = intact.lines().find_map(|line| line.strip_prefix(key)).context("an ID")?;
+            fs::write(&path, intact.replace(id, &random_uuid()?))?;
+            let message = refusal(controller)?.context("the controller has started")?;
+            ensure!(message.contains(&*path.to_string_lossy()) && message.contains(id), "{message}");
+        }
+        recover(cluster, controller, " --execute", false, "but the Raft log belongs to cluster")?;
+
+        fs::write(&path, intact)?;
+        controller.start()?;
+        fill(cluster, "after")
+    });
+}
+
+#[test]
+fn a_half_copied_directory_is_refused_and_a_preview_changes_nothing() {
+    for (store, name) in [("sled", "raft-log"), ("segments", "raft-segments")] {
+        Spec::new(1, 1).set("odradek.quorum.log.store", store).run(|cluster| {
+            let controller = cluster.node("controller-1");
+            fill(cluster, "before")?;
+            ensure!(controller.stop()?.success());
+            let intact = read_files(&controller.data())?;
+            recover(cluster, controller, "", true, "Nothing is changed yet")?;
+            ensure!(read_files(&controller.data())? == intact, "the preview has changed the files");
+
+            fs::remove_file(controller.data().join(name).join("durable-end"))?;
+            let message = refusal(controller)?.context("the controller has started")?;
+            ensure!(message.contains("durable-end is missing"), "{message}");
+
+            // The log could not be moved back into a directory that the preview has created.
+            fs::remove_dir_all(controller.data().join(name))?;
+            recover(cluster, controller, "", true, "Nothing is changed yet")?;
+            ensure!(!controller.data().join(name).exists(), "the preview has created a log");
             Ok(())
         });
     }
