@@ -23,11 +23,11 @@ use odradek_node::world::{DiskWork, Lane};
 
 use self::held_logs::HeldLogs;
 use self::opening_attempts::OpeningAttempts;
+pub(super) use self::unreadable::UnreadableLogs;
 use super::following::Fetchers;
 use super::logs::{FreedPartitions, LogDeletion, LogStore, OpenError, ReplicaDirectories};
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
-use super::repair::Repairs;
 
 /// Jobs into which the opening of many logs of one disk is split.
 const OPENING_JOBS: usize = 4;
@@ -39,7 +39,7 @@ pub(super) struct LogOpener {
     fetchers: Arc<Fetchers>,
     directories: Arc<ReplicaDirectories>,
     deletion: Arc<LogDeletion>,
-    repairs: Arc<Repairs>,
+    repairs: Arc<dyn UnreadableLogs>,
     pub(super) held: HeldLogs,
     pub(super) attempts: OpeningAttempts,
 }
@@ -58,7 +58,7 @@ impl LogOpener {
         fetchers: Arc<Fetchers>,
         directories: Arc<ReplicaDirectories>,
         deletion: Arc<LogDeletion>,
-        repairs: Arc<Repairs>,
+        repairs: Arc<dyn UnreadableLogs>,
     ) -> Self {
         let held = HeldLogs::default();
         let attempts = OpeningAttempts::default();

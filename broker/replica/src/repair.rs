@@ -38,6 +38,7 @@ use crate::config::ReplicaConfigs;
 use crate::controller::ControllerChannel;
 use crate::following::Fetchers;
 use crate::logs::{DirectoryCheckpoints, LogFlusher};
+use crate::opening::UnreadableLogs;
 use crate::partition::Partition;
 use crate::registry::PartitionRegistry;
 use crate::remote::RemoteTier;
@@ -176,19 +177,6 @@ impl Repairs {
         }
     }
 
-    /// Reports a replica whose log cannot be opened, because the disk cannot read a block among these offsets. Its job ends the report
-    /// once the log is open.
-    pub fn note_unreadable_log(
-        &self,
-        id: TopicIdPartition,
-        directory: Uuid,
-        offsets: Range<Offset>,
-        state: RepairState,
-    ) {
-        self.note_marks(id, directory, &[DamageMark { offsets, kind: DamageKind::Inaccessible }]);
-        self.set_state(id, state);
-    }
-
     /// Takes an operator's permission to give up those of these offsets that no replica can read.
     ///
     /// # Errors
@@ -203,11 +191,6 @@ impl Repairs {
         }
         self.permitted_losses.lock().insert(id, offsets);
         Ok(())
-    }
-
-    pub fn is_loss_permitted(&self, id: TopicIdPartition, offsets: &Range<Offset>) -> bool {
-        let covers = |permitted: &Range<Offset>| permitted.start <= offsets.start && offsets.end <= permitted.end;
-        self.permitted_losses.lock().get(&id).is_some_and(covers)
     }
 
     /// Call after each check outside of a job. Readers raise no suspicion at a mark, so nothing else would start its job.
@@ -263,5 +246,17 @@ impl Repairs {
             dir.requests.lock().entry(id).or_default().extend(offset);
             dir.has_requests.notify_one();
         }
+    }
+}
+
+impl UnreadableLogs for Repairs {
+    fn note_unreadable_log(&self, id: TopicIdPartition, directory: Uuid, offsets: Range<Offset>, state: RepairState) {
+        self.note_marks(id, directory, &[DamageMark { offsets, kind: DamageKind::Inaccessible }]);
+        self.set_state(id, state);
+    }
+
+    fn is_loss_permitted(&self, id: TopicIdPartition, offsets: &Range<Offset>) -> bool {
+        let covers = |permitted: &Range<Offset>| permitted.start <= offsets.start && offsets.end <= permitted.end;
+        self.permitted_losses.lock().get(&id).is_some_and(covers)
     }
 }

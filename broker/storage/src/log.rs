@@ -10,7 +10,7 @@
 //! `UnifiedLog` and `LocalLog`.
 
 mod aborted;
-pub(crate) mod acknowledged;
+mod acknowledged;
 mod append;
 mod audit;
 mod batches;

@@ -7,6 +7,8 @@ use odradek_common::{TopicPartition, Uuid, time::Timestamp};
 /// log directory is adopted.
 pub const KAFKAS_METADATA_DIR: &str = "__cluster_metadata-0";
 
+pub(crate) const ACKNOWLEDGED_FILE: &str = "acknowledged-offset";
+
 pub(crate) const DELETE_SUFFIX: &str = "-delete";
 pub(crate) const KEPT_SUFFIX: &str = "-kept";
 pub(crate) const STRAY_SUFFIX: &str = "-stray";

@@ -37,6 +37,9 @@ use odradek_common::{ErrorCode, LeaderEpoch, Offset, ProducerId, TransactionDeci
 use odradek_models::Model;
 use odradek_records::{BatchAttributes, BatchHeader, Compression, EndTxnMarker};
 
+use self::guards::with_numbered_guards;
+
+mod guards;
 mod orders;
 
 const PARTITIONS: usize = 2;
@@ -988,22 +991,4 @@ impl Model for TransactionWorld {
         write!(text, "{:?}{:?}", self.given, self.coordinator.connections())?;
         out.write_str(&with_numbered_guards(&text))
     }
-}
-
-/// Guards are distinct within the process; what counts is which are the same.
-fn with_numbered_guards(text: &str) -> String {
-    const NAME: &str = "VerificationGuard(";
-    let mut known: Vec<&str> = Vec::new();
-    let mut out = String::with_capacity(text.len());
-    let mut parts = text.split(NAME);
-    out.push_str(parts.next().unwrap_or_default());
-    for part in parts {
-        let (guard, rest) = part.split_once(')').unwrap_or((part, ""));
-        let number = known.iter().position(|other| *other == guard).unwrap_or_else(|| {
-            known.push(guard);
-            known.len() - 1
-        });
-        let _ = write!(out, "{NAME}{number}){rest}");
-    }
-    out
 }

@@ -110,10 +110,10 @@ fn a_plain_log_fetches_from_the_isr_and_gives_up_only_what_all_deny() {
             Fetch(BrokerId(2)),
         ),
         (
-            "a compacted peer",
+            "a compacted peer, while the leader checks its log",
             &all,
             [Answer(HAS), Answer(PeerAnswer { was_compacted: true, ..HAS })],
-            Wait(AwaitsLeader),
+            Wait(Repairing),
         ),
     ] {
         assert_eq!(step(partition, &replies, |_| ()), expected, "{what}");

@@ -9,11 +9,20 @@ use std::ops::Range;
 use odradek_broker_core::log_source::Suspicion;
 use odradek_broker_core::repair::RepairState;
 use odradek_broker_storage::{LoadRequest, Log, LogError};
-use odradek_common::Offset;
+use odradek_common::{Offset, TopicIdPartition, Uuid};
 
 use super::LogOpener;
 use crate::logs::OpenError;
 use crate::partition::Partition;
+
+/// Reports logs that cannot be opened, and knows which of their records an operator has given up.
+pub(crate) trait UnreadableLogs: Send + Sync {
+    /// Reports a replica whose log cannot be opened, because the disk cannot read a block among these offsets. The report ends once
+    /// the log is open.
+    fn note_unreadable_log(&self, id: TopicIdPartition, directory: Uuid, offsets: Range<Offset>, state: RepairState);
+
+    fn is_loss_permitted(&self, id: TopicIdPartition, offsets: &Range<Offset>) -> bool;
+}
 
 impl LogOpener {
     /// Opens the log after all if `error` is an unreadable block whose records may be given up.

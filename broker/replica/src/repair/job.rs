@@ -18,6 +18,7 @@ use odradek_node::world::DiskWork;
 use super::query::{PeerLinks, RepairQuery};
 use super::{DirRepairs, Repairs};
 use crate::controller::ControllerChannel;
+use crate::opening::UnreadableLogs;
 use crate::partition::{Partition, ReplicaView};
 
 const ATTEMPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));

@@ -19,8 +19,8 @@ use odradek_common::{LeaderEpoch, Offset};
 use crate::checkpoints::{parse_lines, write_file_unsynced};
 use crate::error::LogError;
 use crate::log::{Log, LogView};
+use crate::names::ACKNOWLEDGED_FILE;
 
-pub(crate) const FILE: &str = "acknowledged-offset";
 const FILE_BYTES_MAX: u64 = 1024;
 
 impl Log {
@@ -28,14 +28,18 @@ impl Log {
     /// no record depends on it.
     pub fn store_acknowledged_end(&self, end: Offset) -> io::Result<()> {
         let Some(epoch) = self.epoch_at(end.plus(-1)) else { return Ok(()) };
-        write_file_unsynced(&*self.dir.fs, &self.dir.path.join(FILE), format!("0\n1\n{epoch} {end}\n").as_bytes())
+        write_file_unsynced(
+            &*self.dir.fs,
+            &self.dir.path.join(ACKNOWLEDGED_FILE),
+            format!("0\n1\n{epoch} {end}\n").as_bytes(),
+        )
     }
 }
 
 impl LogView {
     /// The offset of [`Log::store_acknowledged_end`], if the log still has the records that it refers to.
     pub fn stored_acknowledged_end(&self) -> Result<Option<Offset>, LogError> {
-        let path = self.dir.path.join(FILE);
+        let path = self.dir.path.join(ACKNOWLEDGED_FILE);
         let bytes = match read_file(&*self.dir.fs, &path, FILE_BYTES_MAX) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
                 return Ok(None);

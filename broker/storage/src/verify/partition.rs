@@ -122,7 +122,7 @@ impl Verifier<'_> {
             } else if let Some(kind) = FileKind::of(&path) {
                 logs.extend(log_base(&kind));
                 out.push((path, kind));
-            } else if ![txn_index::CHECKSUMS_FILE, gaps::FILE, crate::log::acknowledged::FILE]
+            } else if ![txn_index::CHECKSUMS_FILE, gaps::FILE, crate::names::ACKNOWLEDGED_FILE]
                 .contains(&entry.name.as_str())
             {
                 self.note(&path, "is not a file of a log".to_owned());

@@ -76,7 +76,8 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("producer_entry", &["error"]),
             ("validate", &["config", "error", "origin"]),
             ("marks", &["checkpoints"]),
-            ("partition_dir", &["checkpoints", "descriptors", "error", "log_dir", "marks", "names"]),
+            ("gaps", &["checkpoints"]),
+            ("partition_dir", &["checkpoints", "descriptors", "error", "gaps", "log_dir", "marks", "names"]),
             ("read_mode", &["error", "partition_dir"]),
             ("leader_epochs", &["checkpoints", "error", "partition_dir"]),
             ("checked_bytes", &[]),
@@ -110,6 +111,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "checkpoints",
                     "config",
                     "error",
+                    "gaps",
                     "leader_epochs",
                     "marks",
                     "names",
@@ -125,7 +127,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "walk",
                 ],
             ),
-            ("cleaner", &["config", "error", "log_file", "names", "partition_dir", "segment", "txn_index"]),
+            ("cleaner", &["config", "error", "gaps", "log_file", "names", "partition_dir", "segment", "txn_index"]),
             (
                 "files",
                 &[
@@ -149,6 +151,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "cleaner",
                     "config",
                     "error",
+                    "gaps",
                     "leader_epochs",
                     "log_dir",
                     "log_file",
@@ -194,6 +197,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                 &[
                     "checkpoints",
                     "files",
+                    "gaps",
                     "leader_epochs",
                     "log_dirs",
                     "marks",
