@@ -15,9 +15,10 @@
 //! - `following` copies records from leaders.
 //! - `remote` uploads segments to tiered storage, and reads them there.
 //! - `serving` appends and reads for producers, consumers, coordinators and followers.
-//! - `repair` finds damaged replicas, and repairs them from the others. It shares the cleaner with `upkeep`.
 //! - `opening` brings partitions into service.
-//! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks. `stray_expiry` erases the logs of moved replicas.
+//! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks.
+//! - `repair` finds damaged replicas, and repairs them from the others.
+//! - `stray_expiry` erases the logs of moved replicas, once their partitions are whole elsewhere.
 //! - `assignments` brings all of that in line with new metadata.
 //! - `inspection` describes it to operators.
 //!

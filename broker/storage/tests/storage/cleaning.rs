@@ -136,9 +136,11 @@ fn clients_get_the_next_records_where_a_segment_has_none_left() {
     }
     clean(&mut log, None, NOW);
     assert_eq!(log.segment_count(), 5, "each segment stays, and the first ones have no record");
-    let read = |from: i64, upper: i64| match log.read_records_now(Offset(from), 1000, Offset(upper), true) {
-        Ok(ReadOutcome::Slice(slice)) => (slice.base_offset.0, slice.has_records),
-        other => panic!("{other:?}"),
+    let read = |from: i64, upper: i64| loop {
+        match log.read_records_now(Offset(from), 1000, Offset(upper), true).expect("readable") {
+            ReadOutcome::Slice(slice) => return (slice.base_offset.0, slice.has_records),
+            ReadOutcome::Cold(range) => range.warm(),
+        }
     };
     for from in 0..4 {
         assert_eq!(read(from, 4), (3, true), "from {from}");

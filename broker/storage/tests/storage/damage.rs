@@ -685,7 +685,7 @@ fn an_unreadable_page_costs_only_its_batches() {
 }
 
 #[test]
-fn a_read_that_fails_once_marks_nothing_and_a_disk_that_returns_nothing_is_offline() {
+fn a_mark_ends_when_its_block_is_readable_again_and_a_disk_that_returns_nothing_is_offline() {
     let replica = Replica::new();
     let mut log = replica.open();
     let mut failures = 2;
@@ -694,17 +694,20 @@ fn a_read_that_fails_once_marks_nothing_and_a_disk_that_returns_nothing_is_offli
         failures -= i32::from(fails);
         fails.then(|| io::Error::other("a loose cable"))
     })));
+    scrub(&mut log);
+    assert_eq!(Vec::from_iter(log.marks().iter().map(|mark| mark.kind)), [DamageKind::Inaccessible]);
     assert_eq!(scrub(&mut log), []);
     replica
         .fs
         .set_fault(Some(Box::new(|operation, _| (operation == Operation::Read).then(|| io::Error::other("dead")))));
     let mut check = log.view().begin_check(Offset(0), CheckScope::Disk).expect("begun");
-    check.step().expect_err("dead");
+    check.step().expect("it passes over the blocks");
+    log.log_dir().probe(&replica.fs).expect_err("dead");
     assert!(log.log_dir().failure().is_some() && !log.is_marked());
 }
 
 #[test]
-fn a_short_or_failed_read_of_bytes_just_written_starts_one_check() {
+fn a_short_or_failed_read_of_bytes_just_written_starts_a_check() {
     for is_cut in [true, false] {
         let fs = MemFs::new();
         let home = Home::memory(&fs);
@@ -722,7 +725,8 @@ fn a_short_or_failed_read_of_bytes_just_written_starts_one_check() {
                 (operation == Operation::Read).then(|| io::Error::other("bad"))
             })));
         }
-        for expected in [&[Offset(0)][..], &[]] {
+        // A disk may fail again after it has recovered, whereas a file stays short.
+        for expected in [&[Offset(0)][..], if is_cut { &[] } else { &[Offset(0)] }] {
             file.read_exact_at(&mut vec![0; slice.len], 0).expect_err("a response cannot be sent");
             let suspicions = log.log_dir().findings.take_suspicions();
             assert_eq!(Vec::from_iter(suspicions.into_iter().map(|(_, offset)| offset)), expected, "cut: {is_cut}");

@@ -63,7 +63,7 @@ impl<'a> Workload<'a> {
         }
 
         let mut client = self.cluster.client();
-        let request = commit("billing", TOPIC, [0], self.committed.len() as i64);
+        let request = commit("billing", TOPIC, [0], client.end_offset(TOPIC, 0)?);
         for _ in 0..5 {
             let answer = client.at_leader("__consumer_offsets", 0, |connection| {
                 Ok((call(connection, 5, &request)?.topics[0].partitions[0].error_code, ()))
