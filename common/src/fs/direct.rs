@@ -74,7 +74,12 @@ mod tests {
         let bytes = Vec::from_iter((0..3 * ALIGNMENT + 7).map(|at| (at % 251) as u8));
         let file = tempfile::tempfile().expect("a file");
         file.write_all_at(&bytes, 0).expect("written");
-        for reads in [DirectReads { is_supported: AtomicBool::new(false) }, DirectReads::enable(&file)] {
+        for is_direct in [false, true] {
+            let reads = if is_direct {
+                DirectReads::enable(&file)
+            } else {
+                DirectReads { is_supported: AtomicBool::new(false) }
+            };
             for (offset, len) in [(0, 1), (5, ALIGNMENT), (ALIGNMENT, 9 * ALIGNMENT), (bytes.len(), 9), (1 << 20, 9)] {
                 let mut buffer = vec![0; len];
                 let read = reads.read(&file, &mut buffer, offset as u64).expect("read");
