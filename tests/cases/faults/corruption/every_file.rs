@@ -126,14 +126,18 @@ fn kinds(data: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     Ok(kinds)
 }
 
-/// Waits until the node serves, or has stopped. A node that stops must name the file, and is then rebuilt as its message says.
-fn heal_or_rebuild(cluster: &Cluster, node: &Node, file: &Path, logged_before: usize) -> anyhow::Result<()> {
+fn wait_serving_or_stopped(cluster: &Cluster, node: &Node) -> anyhow::Result<()> {
     wait_for(&format!("{} serves or stops", node.name), LIMIT, || {
         if node.is_running() {
             cluster.cli().says("status", 0, "3 brokers, 3 controllers")?;
         }
         Ok(Some(()))
-    })?;
+    })
+}
+
+/// A node that stops must name the file, and is then rebuilt as its message says.
+fn heal_or_rebuild(cluster: &Cluster, node: &Node, file: &Path, logged_before: usize) -> anyhow::Result<()> {
+    wait_serving_or_stopped(cluster, node)?;
     if node.is_running() {
         return Ok(());
     }
@@ -174,6 +178,11 @@ fn spoil(
     let file_name = file.clone().unwrap_or_default();
     if moment == Moment::WhileRunning {
         workload.write()?;
+        wait_serving_or_stopped(workload.cluster, node)?;
+        // A controller stops when a write to its log fails. Its next start finds the file and the remedy.
+        if node.role == Role::Controller {
+            node.start()?;
+        }
     }
     heal_or_rebuild(workload.cluster, node, &file_name, logged_before)?;
     workload.write()?;
