@@ -203,17 +203,28 @@ fn spoil_each_kind(name: &str, expected: &[&str]) {
     run_on_disk(spec, &[name], |cluster, disk| {
         let node = cluster.node(name);
         let mut workload = Workload::begin(cluster)?;
-        node.stop()?;
-        let all = kinds(&node.data())?;
-        node.start()?;
-        for ending in expected {
-            ensure!(all.keys().any(|kind| kind.ends_with(ending)), "no file ends with {ending}: {:?}", all.keys());
-        }
+        // Snapshots and compactions run by the clock.
+        let all = wait_for(&format!("{name} has written each kind of file"), LIMIT, || {
+            workload.write()?;
+            workload.check()?;
+            node.stop()?;
+            let all = kinds(&node.data());
+            node.start()?;
+            let all = all?;
+            for ending in expected {
+                ensure!(all.keys().any(|kind| kind.ends_with(ending)), "no file ends with {ending}: {:?}", all.keys());
+            }
+            Ok(Some(all))
+        })?;
 
         for kind in all.keys() {
             let mut was_spoiled = false;
             for moment in [Moment::AfterStop, Moment::AfterKill, Moment::WhileRunning] {
                 workload.check()?;
+                // A rebuilt controller has none until its next one is due.
+                if kind.starts_with("snapshots/") {
+                    wait_for("a snapshot", LIMIT, || Ok(kinds(&node.data())?.remove(kind)))?;
+                }
                 eprintln!("{kind} {moment:?}");
                 was_spoiled |=
                     spoil(&mut workload, disk, node, kind, moment).with_context(|| format!("{kind} {moment:?}"))?;

@@ -38,13 +38,16 @@ fn settle(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
     offer_leadership(cluster, topic, "1,2,3")
 }
 
-/// Returns when broker 2 has met its damage: it has led, and was then replaced.
+/// Returns when broker 2 has met its damage: it has led, and was then replaced, or was repaired before the controller heard of it.
 fn let_damaged_replica_lead(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
-    let before = cluster.controllers_logged("election.corrupt_replica");
+    let reactions = || {
+        let log = cluster.broker(2).log_text();
+        let repairs = log.lines().filter(|line| line.contains("repair.completed") && line.contains(topic)).count();
+        repairs + cluster.controllers_logged("election.corrupt_replica")
+    };
+    let before = reactions();
     offer_leadership(cluster, topic, "2,1,3")?;
-    wait_for(&format!("the corrupt leader of {topic} gives way"), LIMIT, || {
-        Ok((cluster.controllers_logged("election.corrupt_replica") > before).then_some(()))
-    })
+    wait_for(&format!("the corrupt leader of {topic} gives way"), LIMIT, || Ok((reactions() > before).then_some(())))
 }
 
 fn committed(cluster: &Cluster, group: &str) -> anyhow::Result<i64> {
