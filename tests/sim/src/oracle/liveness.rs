@@ -195,10 +195,14 @@ impl Probes {
         for ((id, index), probe) in self.partitions.iter().filter(|(_, probe)| !is_internal(&probe.topic)) {
             topics.entry(&probe.topic).or_default().push((*id, *index));
         }
-        join_all(topics.into_iter().map(|(name, partitions)| async move {
+        // One client for a large topic could take all of the time limit, and no later round would notice deleted topics.
+        let parts = topics
+            .iter()
+            .flat_map(|(name, partitions)| partitions.chunks(PROBES_IN_TURN_MAX).map(move |some| (*name, some)));
+        join_all(parts.map(|(name, partitions)| async move {
             let mut client = context.client();
             let _ = client.refresh(name).await;
-            for (id, index) in partitions {
+            for &(id, index) in partitions {
                 let _ = write((name, id, index), &mut client).await;
             }
         }))
