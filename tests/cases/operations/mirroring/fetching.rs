@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::free_port;
+use odradek_tests::cluster::{format_storage_by, free_port, released_bin_dir};
 use odradek_tests::{Cluster, Spec, ensure_eq, http, wait_for};
 
 use super::{LIMIT, ServedLog, await_equal, await_status, create, small, with_clusters};
@@ -64,7 +64,16 @@ fn leaders_follow_elections_and_outages_of_the_source_without_a_controller() {
 
 #[test]
 fn a_damaged_batch_holds_only_its_partition_until_it_is_repaired() {
-    with_clusters(small(1), small(1), |source, target| {
+    // Like Kafka, release 0.5.0 serves batches that have changed on its disk. Later ones detect that before the mirror can.
+    let Some(released) = released_bin_dir() else { return };
+    let prepare = |source: &Cluster| {
+        for node in source.nodes() {
+            node.set_bin(&released);
+            format_storage_by(Some(&released), &source.cluster_id, &node.config())?;
+        }
+        Ok(())
+    };
+    let check = |source: &Cluster, target: &Cluster| {
         // In each partition but the last, one byte of the second batch: of its records, its leader epoch, and its offset.
         let damaged = [100, 13, 3];
         source.client().create_topic(&NewTopic::new(TOPIC, 4, 1))?;
@@ -91,7 +100,8 @@ fn a_damaged_batch_holds_only_its_partition_until_it_is_repaired() {
         })?;
         flip()?;
         await_copy(source, target).map(drop)
-    });
+    };
+    small(1).run_prepared(prepare, |source| small(1).run_beside(source, |target| check(source, target)));
 }
 
 #[test]
