@@ -57,7 +57,9 @@ def replay(side: Side, _topic: str, seconds: float) -> Figures:
     share = (side.disk_bytes_read() - before) / REPLAY_BYTES
     found = side.measured("fetch", *words, seconds=seconds)
     replays = {"first": first, "second": second}
-    once = {f"{replay}_{name}": figures[name] for replay, figures in replays.items() for name in ("mib_s", "cpu_s_per_gib")}
+    once = {
+        f"{replay}_{name}": figures[name] for replay, figures in replays.items() for name in ("mib_s", "cpu_s_per_gib")
+    }
     return found | once | {"disk_share": share}
 
 
