@@ -21,10 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use odradek_common::time::{Instant, Now};
 use odradek_node::World;
 use odradek_node::world::{BoxFuture, Clock, Spawn, TaskHandle};
+use tokio::sync::watch;
 use workload::Cluster;
 
 #[global_allocator]
@@ -35,6 +37,8 @@ const WARM_UP: usize = 3;
 const ROUNDS: usize = 4;
 /// The tracer misses a write while another thread has its page open.
 const SHARED_ROUNDS_MIN: usize = 3;
+/// Timers of this length do not fire while the clock stands still. On a slow machine, periodic work would otherwise run in most rounds.
+const PERIODIC_SLEEP_MIN: Duration = Duration::from_millis(600);
 
 /// Gives each task that serves requests a marked thread.
 struct OwnThreads {
@@ -76,6 +80,8 @@ impl Spawn for OwnThreads {
 
 /// A monotonic clock that can be held. Timers still wait for the time that they have left.
 struct HeldClock {
+    /// Leaked, because a reference count would be a shared line itself.
+    is_held: &'static watch::Sender<bool>,
     real: Arc<dyn Clock>,
     /// 0: it runs.
     held_at: AtomicU64,
@@ -85,10 +91,12 @@ struct HeldClock {
 
 impl HeldClock {
     fn hold(&self) {
+        self.is_held.send_replace(true);
         self.held_at.store(self.instant().0, SeqCst);
     }
 
     fn release(&self) {
+        self.is_held.send_replace(false);
         self.lag.store(self.real.instant().0 - self.held_at.load(SeqCst), SeqCst);
         self.held_at.store(0, SeqCst);
     }
@@ -103,7 +111,15 @@ impl Clock for HeldClock {
     }
 
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<()> {
-        self.real.sleep_until(self.real.instant() + deadline.saturating_since(self.instant()))
+        let duration = deadline.saturating_since(self.instant());
+        let sleep = self.real.sleep_until(self.real.instant() + duration);
+        let is_held = self.is_held;
+        Box::pin(async move {
+            sleep.await;
+            if duration >= PERIODIC_SLEEP_MIN {
+                let _ = is_held.subscribe().wait_for(|is_held| !is_held).await;
+            }
+        })
     }
 }
 
@@ -128,7 +144,12 @@ fn shared_lines(turns: &[Vec<(usize, usize)>]) -> BTreeSet<usize> {
 /// Returns the number of shared lines, and prints the writer of each.
 async fn sharing(is_secured: bool) -> usize {
     let real = World::real();
-    let clock = Arc::new(HeldClock { real: real.clock.clone(), held_at: 0.into(), lag: 0.into() });
+    let clock = Arc::new(HeldClock {
+        real: real.clock.clone(),
+        held_at: 0.into(),
+        lag: 0.into(),
+        is_held: Box::leak(Box::new(watch::Sender::new(false))),
+    });
     let polls = Arc::new(AtomicU64::new(0));
     let tasks = Arc::new(OwnThreads { real: real.tasks.clone(), polls: polls.clone() });
     let mut cluster = Cluster::start(&World { clock: clock.clone(), tasks, ..real }, is_secured).await;
