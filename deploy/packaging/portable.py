@@ -60,6 +60,8 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], choice: Traini
         command += [f"--config=profile.release.package.{setting}" for setting in crate_settings(root)]
         variables = environment(root, directory, tools, sysroot)
         if profile == "trained":
+            # The broker's link-time optimisation needs the bitcode of every library.
+            variables["CARGO_ENCODED_RUSTFLAGS"] += "\x1f-Cembed-bitcode=yes"
             variables = train(root, programs, command, variables, merger, choice.profile)
         run(command, cwd=root, env=variables, stdout=sys.stderr, stderr=None)
     for name in crates:
