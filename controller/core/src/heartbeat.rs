@@ -92,7 +92,7 @@ impl Decider {
         draft.take_log_dirs_offline(&broker, &message.offline_log_dirs, &self.settings);
         let mut reply = HeartbeatReply { is_caught_up: caught_up, ..HeartbeatReply::default() };
         if broker.fenced {
-            let log_dir_online = message.offline_log_dirs.is_empty() || !broker.log_dirs.is_empty();
+            let log_dir_online = draft.image.broker(id).is_some_and(|broker| !broker.log_dirs.is_empty());
             if message.want_shutdown {
                 reply.should_shut_down = true;
             } else if !message.want_fence && !broker.fenced_by_operator && caught_up && log_dir_online {

@@ -218,6 +218,19 @@ fn an_offline_directory_takes_its_partitions_along() {
 }
 
 #[test]
+fn a_fenced_broker_that_loses_its_last_directory_stays_fenced() {
+    let (mut cluster, _) = three();
+    let request = cluster.registration(4);
+    let epoch = cluster.register(&request).expect("registered");
+    let four = Broker { id: BrokerId(4), epoch, incarnation: request.incarnation, stream: 99 };
+    for offline_log_dirs in [request.log_dirs, Vec::new()] {
+        let message = Heartbeat { metadata_offset: cluster.image.offset(), offline_log_dirs, ..Heartbeat::default() };
+        let reply = cluster.heartbeat(&four, message).expect("registered");
+        assert!(reply.is_caught_up && reply.is_fenced, "{reply:?}");
+    }
+}
+
+#[test]
 fn a_disk_that_fails_at_the_start_does_not_lose_what_it_holds_to_the_one_that_is_left() {
     let (mut cluster, _) = three();
     let [bad, good] = [[40; 16], [41; 16]].map(odradek_common::Uuid);
