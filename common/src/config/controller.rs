@@ -240,12 +240,15 @@ fn stated_address(reader: &ConfigReader<'_>, own: &Listener) -> Option<HostPort>
 fn controller_listener(reader: &mut ConfigReader<'_>, own: Option<&Voter>) -> Option<Listener> {
     let protocol_of = protocols(reader);
     let names = controller_listener_names(reader);
+    let Some(name) = names.first().cloned() else {
+        reader.refuse("controller.listener.names", "must not be empty: name this controller's listener, as CONTROLLER");
+        return None;
+    };
 
     let Some(entry) = reader.get("listeners") else {
         if own.is_none() && reader.errors.is_empty() {
             reader.refuse("listeners", "is missing: give this controller's address, as CONTROLLER://HOST:9093");
         }
-        let name = names.into_iter().next()?;
         let own = own?;
         return match protocol_of(&name) {
             Ok(protocol) => Some(Listener { name, address: own.address.clone(), protocol }),
@@ -335,6 +338,8 @@ mod tests {
             ("node.id=3", "does not name this controller, node.id 3"),
             ("controller.quorum.voters=2@b", "`b` is not HOST:PORT"),
             ("listeners=PLAINTEXT://:9092", "a controller listens nowhere else"),
+            ("controller.listener.names=", "controller.listener.names: must not be empty"),
+            ("controller.listener.names=\nlisteners=CONTROLLER://:1", "controller.listener.names: must not be empty"),
             ("listeners=CONTROLLER://:1\nlistener.security.protocol.map=CONTROLLER:SSL", "TLS needs a key"),
             (
                 "controller.quorum.election.timeout.ms=200\nodradek.quorum.heartbeat.interval.ms=100",
