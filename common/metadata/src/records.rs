@@ -144,6 +144,7 @@ pub fn register_broker_record(broker: &BrokerRegistration) -> proto::RegisterBro
         twins: broker.past.twins.clone(),
         stored_offset: broker.past.stored_offset,
         fenced_offset: broker.past.fenced_offset,
+        flush_changed_offset: broker.past.flush_changed_offset,
     }
 }
 

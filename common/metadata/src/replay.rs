@@ -257,6 +257,7 @@ impl Image {
                 twins: record.twins.clone(),
                 stored_offset: record.stored_offset,
                 fenced_offset: record.fenced_offset,
+                flush_changed_offset: record.flush_changed_offset,
             },
         };
         self.brokers.insert(registration.id, Arc::new(registration));
@@ -288,6 +289,9 @@ impl Image {
         let broker = Arc::make_mut(broker);
         if record.fenced == Some(true) {
             broker.past.fenced_offset = offset;
+        }
+        if record.flush_changed {
+            broker.past.flush_changed_offset = offset;
         }
         broker.past.twins.extend(record.twin);
         broker.fenced = record.fenced.unwrap_or(broker.fenced);

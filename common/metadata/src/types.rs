@@ -254,6 +254,9 @@ pub struct BrokerPast {
     pub stored_offset: Option<i64>,
     /// The metadata offset at which the broker was last fenced, or 0 if it has not been fenced since it registered.
     pub fenced_offset: i64,
+    /// The metadata offset at which a flush policy last changed, or 0 if no change is known. Directories with older
+    /// metadata may have been written under the previous policy.
+    pub flush_changed_offset: i64,
 }
 
 impl BrokerRegistration {

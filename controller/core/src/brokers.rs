@@ -128,9 +128,9 @@ impl Decider {
                 draft.guard_schema_ids_on_registration(&wanted, request.stored_offset, context.now.wall);
 
                 // Flushed records can only be trusted if no flush policy has changed since the metadata that the broker
-                // has stored. Only the changes of this term are known.
+                // has stored.
                 let has_synced_files = matches!(departure, IsrDeparture::Unclean(_))
-                    && request.stored_offset >= self.flush_changed_offset
+                    && request.stored_offset >= wanted.past.flush_changed_offset
                     && existing.as_ref().is_some_and(|existing| request.has_disks_of(existing));
                 if is_clean {
                     draft.remove_unheard_followers(id, &self.liveness, &self.settings);

@@ -17,6 +17,7 @@ use odradek_proto::admin::ExpectedConfigs;
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::{BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
+use crate::heartbeat::change_of;
 use crate::schema_registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
 use crate::tiering::LOG_CLEANUP_POLICY;
@@ -283,6 +284,16 @@ impl Draft {
             Some(Kind::Config(config)) => config.name == BROKER_FLUSH_MESSAGES,
             _ => false,
         })
+    }
+
+    /// Records this draft's offset as the last change of a flush policy in each broker's registration. A broker that
+    /// stopped before this offset has not applied the change, and may return under another active controller.
+    pub(crate) fn record_flush_change(&mut self) {
+        let changes = Vec::from_iter(self.image.brokers().map(|broker| change_of(broker)));
+        for mut change in changes {
+            change.flush_changed = true;
+            self.push(Kind::BrokerRegistrationChange(change));
+        }
     }
 
     /// Updates ELRs and runs elections if this draft changes `min.insync.replicas` or `unclean.leader.election.enable`.

@@ -285,9 +285,6 @@ pub struct Decider {
     pub(crate) balancer: BalanceState,
     /// The offset of the first entry whose proposal is delayed by a leader handover.
     pub(crate) first_held: Option<i64>,
-    /// The offset of this term's last change of a flush policy. A broker that stopped before that offset never applied
-    /// the change.
-    pub(crate) flush_changed_offset: i64,
 }
 
 impl Decider {
@@ -313,7 +310,6 @@ impl Decider {
             liveness,
             balance_due,
             balance_from: None,
-            flush_changed_offset: 0,
             unclean_due,
             log_ends: LogEnds::default(),
             intact: IntactReplicas::new(),
@@ -422,7 +418,7 @@ impl Decider {
             self.balancer.departures.clear();
         }
         if draft.changes_flush_policy(&self.overlay) {
-            self.flush_changed_offset = draft.offset;
+            draft.record_flush_change();
         }
         self.intact = draft.intact;
         if !draft.records.is_empty() {

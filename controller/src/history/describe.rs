@@ -153,6 +153,8 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
         // Omit the registration attempts of a second process with the same broker ID. Each is logged, and shown by
         // `odradek status`.
         Kind::BrokerRegistrationChange(record) if record.twin.is_some() => return None,
+        // The config record in the same batch describes the change.
+        Kind::BrokerRegistrationChange(record) if record.flush_changed => return None,
         Kind::BrokerRegistrationChange(record) => {
             let (broker_events, words): (_, Vec<_>) =
                 broker_events(record).map(|(event, words)| (i32::from(event), words)).unzip();

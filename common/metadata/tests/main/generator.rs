@@ -183,6 +183,7 @@ fn broker_record(image: &Image, number: i32, arbitrary: i64) -> Record {
             in_controlled_shutdown: Some(arbitrary % 2 == 0),
             decommissioning: (arbitrary % 3 == 0).then_some(arbitrary % 2 == 0),
             fenced_by_operator: (arbitrary % 5 == 0).then_some(arbitrary % 2 == 0),
+            flush_changed: arbitrary % 7 == 0,
             ..Default::default()
         })),
     }

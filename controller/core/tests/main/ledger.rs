@@ -129,6 +129,8 @@ fn a_reboot_costs_a_durable_topic_nothing_unless_there_is_evidence_of_a_snapshot
         ("a copy", "1 7--1 x1!"),
         ("an earlier life", "1 7--1 x1!"),
         ("a late config", "1 7--1 x1!"),
+        ("a failover", "1 7-7 x1"),
+        ("a failover after a late config", "1 7--1 x1!"),
         ("no config", "1 7--1 x1!"),
     ] {
         let (mut cluster, broker) = with_topic();
@@ -153,8 +155,12 @@ fn a_reboot_costs_a_durable_topic_nothing_unless_there_is_evidence_of_a_snapshot
         request.has_synced_writes = story != "a copy";
         cluster.kill(&broker);
         cluster.pass(std::time::Duration::from_secs(30), &mut []);
-        if story == "a late config" {
+        if story.ends_with("a late config") {
             make_durable(&mut cluster);
+        }
+        if story.starts_with("a failover") {
+            cluster.change_leader(cluster.decider.settings().clone());
+            cluster.pass(std::time::Duration::from_secs(30), &mut []);
         }
         let epoch = cluster.register(&request).expect("registered");
         rejoin_at_7(&mut cluster, broker.id, epoch);
