@@ -13,6 +13,10 @@
 //!     version: 0
 //!     topic_id: MkU3OEVBNTcwNTJENDM2Qg
 //! ```
+//!
+//! The log start offsets cannot be rebuilt from the logs, so `log-start-offset-checkpoint.tmp` keeps a copy of them.
+//! Kafka and every release replace the checkpoint by writing and renaming a file of that name. The copy is therefore
+//! never older than the checkpoint, even after a downgrade. An older one could delete records of a recreated topic.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -20,7 +24,7 @@ mod lines;
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use odradek_common::crc32c;
 use odradek_common::fs::{File, Fs, is_unreadable, read_file, write_file_atomically, write_temporary};
@@ -140,11 +144,15 @@ pub(crate) fn has_unreadable_end(file: &dyn File) -> bool {
 
 /// Replaces a file by renaming a temporary file over it, without an fsync.
 pub(crate) fn write_file_unsynced(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = temporary_of(path);
+    write_temporary(fs, &temporary, bytes, false)?;
+    fs.rename(&temporary, path)
+}
+
+fn temporary_of(path: &Path) -> PathBuf {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    let temporary = Path::new(&temporary);
-    write_temporary(fs, temporary, bytes, false)?;
-    fs.rename(temporary, path)
+    temporary.into()
 }
 
 /// Reads an offset checkpoint file. Returns an empty map if the file is missing, and `InvalidData` if it is corrupt.
@@ -154,6 +162,20 @@ pub fn read_offsets(fs: &dyn Fs, path: &Path) -> io::Result<BTreeMap<TopicPartit
         result => result?,
     };
     parse_offsets(&bytes).map_err(|error| invalid(format!("{} is corrupt: {error}", path.display())))
+}
+
+/// Returns the offsets to use in place of the corrupt checkpoint at `path`: those of its intact copy, or none.
+///
+/// A missing checkpoint is not replaced, because an operator may have removed it to keep its offsets from applying to
+/// logs that were copied from elsewhere.
+pub(crate) fn read_copy(fs: &dyn Fs, path: &Path) -> io::Result<BTreeMap<TopicPartition, Offset>> {
+    if !path.ends_with(LOG_STARTS) {
+        return Ok(BTreeMap::new());
+    }
+    match read_offsets(fs, &temporary_of(path)) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(BTreeMap::new()),
+        result => result,
+    }
 }
 
 fn parse_offsets(bytes: &[u8]) -> io::Result<BTreeMap<TopicPartition, Offset>> {
@@ -193,7 +215,15 @@ pub fn write_offsets<'a>(
 
 pub(crate) fn write_lines(fs: &dyn Fs, path: &Path, lines: &OffsetLines) -> io::Result<()> {
     // Only the log start offsets get a checksum, because a corrupt one would delete records, on the other replicas too.
-    write_file_atomically(fs, path, lines.encode(path.ends_with(LOG_STARTS)).as_bytes())
+    let has_starts = path.ends_with(LOG_STARTS);
+    let text = lines.encode(has_starts);
+    write_file_atomically(fs, path, text.as_bytes())?;
+
+    // The copy is needed only after another fault, so it is not synced, and a full disk may leave it out.
+    if has_starts {
+        let _ = write_temporary(fs, &temporary_of(path), text.as_bytes(), false);
+    }
+    Ok(())
 }
 
 /// Reads the topic id in a partition's directory. Returns `None` if the file is missing or damaged.

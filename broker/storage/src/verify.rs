@@ -231,8 +231,10 @@ impl Verifier<'_> {
                 let what = error.to_string();
                 let prefix = format!("{} is corrupt: ", path.display());
                 let what = what.strip_prefix(&prefix).unwrap_or(&what).to_owned();
-                self.file_problem(path, what, &format!("it is ignored: {without}"));
-                Ok(BTreeMap::new())
+                let copy = checkpoints::read_copy(self.fs, path)?;
+                let outcome = if copy.is_empty() { without } else { "its copy is used" };
+                self.file_problem(path, what, &format!("it is ignored: {outcome}"));
+                Ok(copy)
             }
             result => result,
         }

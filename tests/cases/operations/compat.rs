@@ -394,7 +394,7 @@ fn is_skipped_by_release(format: &str) -> bool {
     ["copied-to", "metadata.image", "quorum.properties", "quorum.starts", ".kafka_cleanshutdown", "snap"]
         .contains(&kind)
         || ["page-cache-mark", "scrub-checkpoint", "damaged-offsets", "txnindex-checksums"].contains(&kind)
-        || ["durable-end", "remote-claim-proposals"].contains(&kind)
+        || ["durable-end", "remote-claim-proposals", "log-start-offset-checkpoint.tmp"].contains(&kind)
         || kind.ends_with(".deleted")
 }
 

@@ -183,10 +183,10 @@ impl LogDirs {
         Ok(lines.contains_key(partition))
     }
 
-    /// Reads a checkpoint file. A corrupt one counts as empty, as it does at startup.
+    /// Reads a checkpoint file. A corrupt one is replaced by its copy or counts as empty, as at startup.
     fn read_lines(&self, dir: &LogDir, path: &Path) -> Result<BTreeMap<TopicPartition, Offset>, StorageError> {
         let lines = match checkpoints::read_offsets(&*self.fs, path) {
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Ok(Default::default()),
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => checkpoints::read_copy(&*self.fs, path),
             result => result,
         };
         dir.guard("reading", || path.to_owned(), lines)

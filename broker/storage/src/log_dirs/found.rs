@@ -32,8 +32,10 @@ impl DirCheckpoints {
     fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Self> {
         let read = |name: &str| match checkpoints::read_offsets(fs, &dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::error!(event = "disk.checkpoint_damaged", "{error}; continuing without it");
-                Ok(BTreeMap::new())
+                let copy = checkpoints::read_copy(fs, &dir.join(name))?;
+                let outcome = if copy.is_empty() { "continuing without it" } else { "using its copy" };
+                tracing::error!(event = "disk.checkpoint_damaged", "{error}; {outcome}");
+                Ok(copy)
             }
             result => result,
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use odradek_broker_storage::{Log, LogConfig, LogDirs, LogDirsConfig, LogError, ProducerStateConfig};
+use odradek_common::fs::{Fs, write_file_atomically};
 use odradek_common::meta_properties::format_all;
 use odradek_common::rng::SplitMix64;
 use odradek_common::{BrokerId, Offset, TopicId, TopicPartition, Uuid};
@@ -92,6 +93,51 @@ fn a_new_log_never_inherits_offsets_of_an_older_one() {
             }
         }
         steps += 1;
+    }
+}
+
+const STARTS: &str = "/a/log-start-offset-checkpoint";
+
+fn corrupt_starts(fs: &MemFs) {
+    fs.corrupt(Path::new(STARTS), |bytes| bytes[0] ^= 1).expect("it exists");
+}
+
+fn stored_start(fs: &MemFs) -> Offset {
+    open(fs).partitions()[0].recovery.log_start
+}
+
+#[test]
+fn deleted_records_stay_deleted_if_the_log_starts_are_corrupt() {
+    let fs = formatted();
+    drop(with_old_log(&fs));
+    corrupt_starts(&fs);
+    assert_eq!(stored_start(&fs), Offset(7));
+
+    // A rewrite keeps the line of a log that is not open yet.
+    let dirs = open(&fs);
+    dirs.write_log_starts(dirs.dirs().next().expect("one"), &[]).expect("written");
+    drop(dirs);
+    assert_eq!(stored_start(&fs), Offset(7));
+}
+
+#[test]
+fn an_outdated_copy_of_the_log_starts_is_never_used() {
+    for story in ["recreated", "recreated while corrupt", "rewritten by an earlier release", "removed"] {
+        let fs = formatted();
+        drop(with_old_log(&fs));
+        match story {
+            "recreated" => drop(create(&open(&fs), 0, NEW).expect("made")),
+            "recreated while corrupt" => {
+                corrupt_starts(&fs);
+                drop(create(&open(&fs), 0, NEW).expect("made"));
+            }
+            "removed" => fs.remove_file(Path::new(STARTS)).expect("removed"),
+            _ => write_file_atomically(&fs, Path::new(STARTS), b"0\n1\norders 0 0\n").expect("written"),
+        }
+        if story != "removed" {
+            corrupt_starts(&fs);
+        }
+        assert_eq!(stored_start(&fs), Offset(0), "{story}");
     }
 }
 
