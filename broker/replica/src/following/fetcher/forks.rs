@@ -15,7 +15,7 @@ use odradek_common::{ErrorCode, Offset};
 use odradek_node::world::DiskWork;
 use odradek_records::BatchHeader;
 
-use super::requests::{LeaderHeaders, PollError, connect, headers_at};
+use super::requests::{LeaderHeaders, PollError, headers_at};
 use super::task::{FetcherTask, log_refusal};
 use crate::following::followed::FetchTarget;
 use crate::partition::{FetchPosition, Partition, Truncation};
@@ -67,15 +67,8 @@ impl FetcherTask {
         if asked.is_empty() {
             return Ok(LeaderHeaders::new());
         }
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            none => {
-                let connection = none.insert(connect(&self.fetcher.id, &self.context).await?);
-                // The leader may have restarted, so the next poll must track its current broker epoch.
-                self.contact = None;
-                connection
-            }
-        };
+        self.connect_to_leader(None).await?;
+        let connection = self.connection.as_mut().expect("the fetcher has connected");
         let answers = headers_at(&self.context, connection, asked, offset).await.inspect_err(|_| {
             asked.iter().for_each(|(partition, target)| self.pause_partition(partition.id, target.following));
         })?;

@@ -81,7 +81,7 @@ pub(super) struct FetcherTask {
     window: FetchWindow,
     /// Tracks whether the leader responds. It is tied to the broker epoch that the leader had when the connection was
     /// opened.
-    pub(super) contact: Option<PeerContact>,
+    contact: Option<PeerContact>,
     /// True if the last connection attempt was refused. `contact` then keeps counting the silence, so that a new active
     /// controller learns of the leader's death.
     is_refused: bool,
@@ -140,7 +140,6 @@ impl FetcherTask {
             return;
         }
 
-        self.expect_response(now);
         let polled = self.poll(next, now).await;
         self.is_refused = polled.as_ref().is_err_and(PollError::is_connection_refused);
         if !self.is_refused {
@@ -202,19 +201,37 @@ impl FetcherTask {
         self.fetcher.followed.lock().on_disconnect();
     }
 
-    /// Records the start of a poll, so that the controller can be notified if the leader does not respond.
-    fn expect_response(&mut self, now: Instant) {
-        if self.connection.is_none() || (self.contact.is_none() && self.fetcher.source.is_none()) {
-            let image = self.context.partition_map.image();
-            let leader = image.broker(self.fetcher.id.leader).map(|leader| (leader.id, leader.epoch));
-            if self.is_refused && self.contact.as_ref().zip(leader).is_some_and(|(contact, peer)| contact.is_with(peer))
-            {
-                return;
-            }
-            self.contact = leader.map(|peer| self.context.contacts.open(peer));
+    /// Opens a connection to the leader, unless one is open. A poll passes its start, from which on the controller is
+    /// notified if the leader does not respond.
+    pub(super) async fn connect_to_leader(&mut self, poll_start: Option<Instant>) -> Result<(), PollError> {
+        if self.connection.is_none() {
+            self.renew_contact();
         }
-        if let Some(contact) = &self.contact {
+        if !self.is_refused
+            && let (Some(contact), Some(now)) = (&self.contact, poll_start)
+        {
             contact.on_fetch(self.context.config.replication.fetch_wait_max, now);
+        }
+
+        if self.connection.is_none() {
+            self.connection = Some(connect(&self.fetcher.id, &self.context).await?);
+            // Without a poll, no response would end the silence that began with a refused connection.
+            if poll_start.is_none() {
+                self.is_refused = false;
+                self.contact.iter().for_each(PeerContact::on_response);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ties `contact` to the leader's current broker epoch, because the leader may have restarted. It is kept if the
+    /// same process has refused the last connection.
+    fn renew_contact(&mut self) {
+        let image = self.context.partition_map.image();
+        let leader = image.broker(self.fetcher.id.leader).map(|leader| (leader.id, leader.epoch));
+        self.is_refused &= self.contact.as_ref().zip(leader).is_some_and(|(contact, peer)| contact.is_with(peer));
+        if !self.is_refused {
+            self.contact = leader.map(|peer| self.context.contacts.open(peer));
         }
     }
 
@@ -283,11 +300,12 @@ impl FetcherTask {
     /// except at a mirror's source or without a fetch session.
     async fn poll(&mut self, next: Option<Instant>, now: Instant) -> Result<FetchResponse, PollError> {
         let window_bytes = self.window_bytes();
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            // Only the comparison of the logs may open a connection to a mirror's source.
-            None if self.fetcher.source.is_some() => return Err(PollError::Io(io::ErrorKind::NotConnected.into())),
-            none => none.insert(connect(&self.fetcher.id, &self.context).await?),
+        // Only the comparison of the logs may open a connection to a mirror's source.
+        if self.fetcher.source.is_none() {
+            self.connect_to_leader(Some(now)).await?;
+        }
+        let Some(connection) = &mut self.connection else {
+            return Err(PollError::Io(io::ErrorKind::NotConnected.into()));
         };
 
         // Build the request.
