@@ -68,6 +68,14 @@ fn the_source_grants_nothing_on_this_cluster_or_its_own_topics() {
 }
 
 #[test]
+fn an_internal_topic_does_not_keep_a_wildcard_grant_from_being_copied() {
+    let mut site = MirroringCluster::new();
+    site.cluster.create_on("__consumer_offsets", &[1]);
+    assert_eq!(follow(&mut site, &[topic("__consumer_offsets")]), (0, 0));
+    assert_eq!(follow(&mut site, &[topic("*")]), (1, 0));
+}
+
+#[test]
 fn an_acl_stays_if_it_is_local_or_the_mirror_is_paused_or_its_topic_is_promoted() {
     let mut site = MirroringCluster::new();
     let local = Record { kind: Some(acl_record(odradek_common::Uuid([1; 16]), &topic("other"))) };
