@@ -28,7 +28,7 @@ pub fn author(user: &str, client_id: &str, address: &str, tool: &str) -> Author 
 
 /// Returns a config's value, or `[hidden]` if it is a secret.
 pub fn shown_value<'a>(kind: ResourceType, name: &str, value: &'a str) -> &'a str {
-    if is_secret(kind, name) { "[hidden]" } else { value }
+    if is_secret(kind, name, value) { "[hidden]" } else { value }
 }
 
 pub(super) fn author_of(batch: &Batch) -> Option<ChangeAuthor> {

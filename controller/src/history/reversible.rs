@@ -59,7 +59,7 @@ fn changed_configs(batch: &Batch, before: &Image, after: &Image) -> Vec<ChangedC
     let changed = named.into_iter().filter_map(|(resource, name)| {
         let old = before.config(&resource, name);
         let new = after.config(&resource, name);
-        let sensitive = is_secret(resource.kind, name);
+        let sensitive = old.into_iter().chain(new).any(|value| is_secret(resource.kind, name, value));
         let kept = |value: Option<&str>| value.filter(|_| !sensitive).map(str::to_owned);
         let topic_id = after.topic_id(&resource.name).filter(|_| resource.kind == ResourceType::Topic);
         (old != new).then(|| ChangedConfig {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use odradek_common::config::{ConfigType, dynamic_definition};
+use odradek_common::config::is_secret_value;
 use odradek_common::remote::keys::{ObjectKey, ObjectKind};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::security::ScramMechanism;
@@ -15,11 +15,9 @@ use odradek_proto::admin as proto;
 
 use crate::access::messages;
 
-/// Returns true if a config must be treated as secret: a broker config of type password, or an unknown one, which might
-/// be.
-pub fn is_secret(kind: ResourceType, name: &str) -> bool {
-    let name = name.rsplit_once("listener.name.").map_or(name, |(_, rest)| rest);
-    kind == ResourceType::Broker && dynamic_definition(name).is_none_or(|known| known.kind == ConfigType::Password)
+/// Returns true if a config's value must be treated as secret. Only broker configs have secrets.
+pub fn is_secret(kind: ResourceType, name: &str, value: &str) -> bool {
+    kind == ResourceType::Broker && is_secret_value(name, value)
 }
 
 pub fn topic(image: &Image, topic: &Topic) -> proto::ExportedTopic {
@@ -45,7 +43,7 @@ pub fn configs(image: &Image, has_secrets: bool) -> Vec<proto::ExportedConfig> {
     let owners = image.configs().filter(|(owner, _)| owner.kind != ResourceType::Topic);
     let configs = owners.flat_map(|(owner, configs)| {
         configs.iter().map(move |(name, value)| {
-            let sensitive = is_secret(owner.kind, name);
+            let sensitive = is_secret(owner.kind, name, value);
             let resource =
                 proto::ConfigResource { r#type: owner.kind.code().into(), name: Some(owner.name.to_string()) };
             let value = (has_secrets || !sensitive).then(|| value.to_string());
@@ -127,4 +125,23 @@ fn restored_head(at: TopicIdPartition, records: &proto::RemoteRecords) -> Option
         manifest,
     };
     head_from_proto(&head_to_proto(&head)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_prefix_does_not_make_a_config_secret() {
+        for (name, value, expected) in [
+            ("listener.name.a.max.connections", "500", false),
+            ("listener.name.a.ssl.keystore.location", "/keys/a.p12", false),
+            ("listener.name.a.ssl.keystore.password", "x", true),
+            ("listener.name.a.plain.sasl.jaas.config", "x", true),
+            ("listener.name.a.sasl.oauthbearer.jwks.endpoint.url", "https://user:x@host/keys", true),
+            ("listener.name.a.some.plugin", "x", true),
+        ] {
+            assert_eq!(is_secret(ResourceType::Broker, name, value), expected, "{name}");
+        }
+    }
 }

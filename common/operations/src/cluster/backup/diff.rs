@@ -31,10 +31,18 @@ type ItemKey = (ItemKind, String);
 /// The values of an item, keyed by field name and, for per-partition fields, partition index.
 type ItemFields = BTreeMap<(String, Option<i32>), FieldValue>;
 
-#[derive(PartialEq)]
 struct FieldValue {
     text: String,
     is_secret: bool,
+}
+
+impl FieldValue {
+    /// Returns true unless the values are known to differ. Releases disagree on which configs are secret, so one side
+    /// may have omitted a value that the other side has.
+    fn matches(&self, other: &Self) -> bool {
+        let is_omitted = |value: &Self| value.is_secret && value.text.is_empty();
+        self.text == other.text || self.is_secret != other.is_secret && (is_omitted(self) || is_omitted(other))
+    }
 }
 
 #[derive(Serialize)]
@@ -176,9 +184,10 @@ fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, 
         for field @ (word, number) in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let old = old.get(field);
             let new = new.get(field);
+            let is_same = old.zip(new).is_some_and(|(old, new)| old.matches(new));
             // Skip the replicas of a partition that exists on only one side. The partition count already shows that
             // difference.
-            if old == new || kind == ItemKind::Topic && number.is_some() && old.is_some() != new.is_some() {
+            if is_same || kind == ItemKind::Topic && number.is_some() && old.is_some() != new.is_some() {
                 continue;
             }
 
@@ -197,4 +206,23 @@ fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, 
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_config_that_an_older_backup_took_for_a_secret_is_no_difference() {
+        let value = |(text, is_secret): (&str, bool)| FieldValue { text: text.to_owned(), is_secret };
+        for (saved, running, expected) in [
+            (("500", true), ("500", false), true),
+            (("", true), ("500", false), true),
+            (("400", true), ("500", false), false),
+            (("", true), ("password", true), false),
+            (("", false), ("500", false), false),
+        ] {
+            assert_eq!(value(saved).matches(&value(running)), expected, "{saved:?} {running:?}");
+        }
+    }
 }

@@ -12,6 +12,7 @@ use odradek_client::backup::contents::{
 };
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::text::{counted, ids, some_of};
+use odradek_common::config::is_security_config;
 use odradek_metadata::schema_registry::{SCHEMA_REGISTRY_GENERATION, parse_generation};
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 
@@ -74,6 +75,12 @@ fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32
         entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one))
     });
     offsets.collect()
+}
+
+/// Returns the broker and the listener that a TLS or SASL config belongs to, or `None` for any other config.
+fn secured_listener(config: &ConfigEntry) -> Option<(&str, &str)> {
+    let (listener, _) = config.name.strip_prefix("listener.name.")?.split_once('.')?;
+    is_security_config(&config.name).then_some((config.owner_name.as_str(), listener))
 }
 
 impl RestorePlan {
@@ -201,6 +208,10 @@ impl RestorePlan {
         let key = |config: &ConfigEntry| (config.owner, config.owner_name.clone(), config.name.clone());
         let values: BTreeMap<_, _> = present.configs.iter().map(|config| (key(config), &config.value)).collect();
 
+        // A keystore without its password, or a SASL mechanism without its JAAS config, would break the listener.
+        let omitted = saved.configs.iter().filter(|config| config.value.is_none());
+        let incomplete = BTreeSet::from_iter(omitted.filter_map(secured_listener));
+
         let mut ownerless = BTreeSet::new();
         let mut unknown = Vec::new();
         let mut destroying = Vec::new();
@@ -213,7 +224,7 @@ impl RestorePlan {
             } else if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name)
             {
                 ownerless.insert(&config.owner_name);
-            } else if config.value.is_none() {
+            } else if config.value.is_none() || secured_listener(config).is_some_and(|one| incomplete.contains(&one)) {
                 unknown.push(format!("{} of {}", config.name, config.owner_text()));
             } else if options.merge && config.owner == ConfigEntryOwner::Broker && defaults::may_destroy(&config.name) {
                 destroying.push(format!(
@@ -242,7 +253,8 @@ impl RestorePlan {
         }
         if !unknown.is_empty() {
             self.notes.push(format!(
-                "Secret configs without a value are left out: {}. `odradek config set` sets them.",
+                "Secret configs without a value are left out, with the other security configs of their listeners: {}. \
+                 `odradek config set` sets them.",
                 some_of(unknown)
             ));
         }
@@ -452,6 +464,30 @@ mod tests {
             assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), restored);
             assert_eq!(plan.notes.len(), notes);
         }
+    }
+
+    #[test]
+    fn a_listener_whose_secret_is_missing_gets_none_of_its_security_configs() {
+        let names = [
+            "listener.name.a.ssl.keystore.password",
+            "listener.name.a.ssl.keystore.location",
+            "listener.name.a.max.connections",
+            "listener.name.b.ssl.keystore.location",
+        ];
+        let configs = names.map(|name| ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: "1".to_owned(),
+            name: name.to_owned(),
+            value: (name != names[0]).then(|| "1".to_owned()),
+            secret: name == names[0],
+        });
+        let saved = ClusterContents { configs: configs.into(), ..Default::default() };
+        let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+        let options = RestoreOptions::default();
+        let plan = RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
+            .expect("a plan");
+        assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), &names[2..]);
+        assert_eq!(plan.notes.len(), 1);
     }
 
     #[test]
