@@ -68,21 +68,23 @@ fn open_dir(fs: &dyn Fs, dir: &Path, node_id: i32) -> anyhow::Result<(String, Op
     })?;
     let cluster_id = properties.into_iter().next().map(|meta| meta.cluster_id).context("no directory is configured")?;
 
-    // Older versions made the directory world-readable. Failing to fix that is not fatal, because the volume may belong
-    // to another user.
-    if let Err(error) = fs.exclude_others(dir) {
-        tracing::warn!(
-            event = "storage.readable_by_others", dir = %dir.display(), %error,
-            "other users may read the credentials in this directory: run chmod o-rwx on it"
-        );
-    }
-
     match fs.lock(&dir.join(LOCK_FILE)) {
         Ok(lock) => Ok((cluster_id, read_bootstrap(fs, dir)?, lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             bail!("{} is in use by another process; stop that one first", dir.display())
         }
         Err(error) => Err(error).with_context(|| format!("{} cannot be locked", dir.display())),
+    }
+}
+
+/// Revokes other users' access to `dir`, which older versions made world-readable. A failure is not fatal, because the
+/// volume may belong to another user.
+pub(super) fn exclude_others(fs: &dyn Fs, dir: &Path) {
+    if let Err(error) = fs.exclude_others(dir) {
+        tracing::warn!(
+            event = "storage.readable_by_others", dir = %dir.display(), %error,
+            "other users may read the credentials in this directory: run chmod o-rwx on it"
+        );
     }
 }
 

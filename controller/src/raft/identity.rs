@@ -52,21 +52,16 @@ pub struct QuorumIdentity {
 }
 
 impl QuorumIdentity {
-    /// Reads the identity from the directory's files. `is_empty` is true if the directory holds neither a vote nor a
-    /// log.
+    /// Reads the identity from the directory's files, and writes a directory ID if a new one is needed. `is_empty` is
+    /// true if the directory holds neither a vote nor a log.
     pub(super) async fn open(world: &World, options: &RaftOptions, is_empty: bool) -> anyhow::Result<Self> {
         let inner = world.clone();
         let dir = options.dir.clone();
         let (directory, properties) = world.spawn_blocking(move || read_identity(&inner, &dir, is_empty)).await?;
-        let address =
-            match (properties.clone().follow_listener(&options.address, &options.listener), &options.stated_address) {
-                (moved, Some(stated)) if moved != options.address => stated.clone(),
-                (address, _) => address,
-            };
         Ok(Self {
             id: options.node_id,
             directory: Mutex::new(directory),
-            address,
+            address: announced_address(options, &properties),
             configured: (options.address.clone(), options.listener.clone()),
             world: world.clone(),
             dir: options.dir.clone(),
@@ -221,6 +216,14 @@ impl QuorumIdentity {
         // The wait cannot fail, because `self` owns the sender.
         drop(self.is_replaced.subscribe().wait_for(|is_replaced| *is_replaced).await);
         QuorumReplaced { id: self.id, dir: self.dir.clone() }
+    }
+}
+
+/// Returns the address that this controller announces to its quorum.
+pub(super) fn announced_address(options: &RaftOptions, properties: &QuorumProperties) -> HostPort {
+    match (properties.clone().follow_listener(&options.address, &options.listener), &options.stated_address) {
+        (moved, Some(stated)) if moved != options.address => stated.clone(),
+        (address, _) => address,
     }
 }
 

@@ -22,7 +22,7 @@ use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
 use super::directory::{ControllerOptions, open_directory};
-use super::identity::QuorumIdentity;
+use super::identity::{QuorumIdentity, announced_address};
 use super::log_store::{LogChange, LogStore};
 use super::starts_file::StartsFile;
 use super::startup_check::CheckedDirectory;
@@ -51,7 +51,6 @@ pub struct SurvivingLog {
     options: RaftOptions,
     /// The voters in `controller.quorum.voters`.
     configured: Vec<Voter>,
-    identity: QuorumIdentity,
     /// The checked directory. Its log is opened only when the quorum is replaced, so a preview leaves it unchanged.
     directory: CheckedDirectory,
     history: MetadataHistory,
@@ -86,7 +85,6 @@ impl SurvivingLog {
             last_timestamp_ms: machine.timestamp_ms(),
             membership: convert::membership_to_core(membership.membership()),
             world: world.clone(),
-            identity: QuorumIdentity::open(world, &options, false).await?,
             options,
             configured: config.voters.clone(),
             directory,
@@ -98,8 +96,10 @@ impl SurvivingLog {
 
     /// Returns this controller's registration in the recovered quorum.
     pub fn registration(&self) -> ControllerRegistration {
-        let QuorumMember { address, has_moved, .. } = self.member();
-        let id = ControllerId(self.identity.id.try_into().unwrap_or(i32::MAX));
+        let address = announced_address(&self.options, &self.directory.properties);
+        let former = self.membership.members.get(&self.options.node_id);
+        let has_moved = former.is_some_and(|former| former.has_moved || former.address != address);
+        let id = ControllerId(self.options.node_id.try_into().unwrap_or(i32::MAX));
         ControllerRegistration { id, host: address.host, port: address.port, has_moved }
     }
 
@@ -126,7 +126,7 @@ impl SurvivingLog {
                 .collect();
         }
         // If an earlier recovery has not taken effect yet, keep the voters that it was to replace.
-        let pending = self.identity.properties().replaced_voters;
+        let pending = self.directory.properties.replaced_voters.clone();
         let voters = self.members().filter_map(|(member, is_voter)| is_voter.then_some(member));
         if pending.is_empty() { voters.collect() } else { pending }
     }
@@ -137,17 +137,11 @@ impl SurvivingLog {
     /// more than such a log, the log was restored from a backup or reformatted, and only the brokers' metadata can
     /// repair it.
     pub fn gives_up_silent_brokers(&self, plan: &RecoveryPlan) -> bool {
-        let has_lost_majority = self.membership.voters.iter().any(|id| *id != self.identity.id)
-            || !self.identity.properties().replaced_voters.is_empty() && self.copy.lineage.recovered_offset() > 0;
+        let has_lost_majority = self.membership.voters.iter().any(|id| *id != self.options.node_id)
+            || !self.directory.properties.replaced_voters.is_empty() && self.copy.lineage.recovered_offset() > 0;
         plan.has_metadata_of_brokers
             || !plan.stopped.is_empty()
             || has_lost_majority && self.copy.image.brokers().next().is_some()
-    }
-
-    fn member(&self) -> QuorumMember {
-        let former = self.membership.members.get(&self.identity.id);
-        let has_moved = former.is_some_and(|former| former.has_moved || former.address != self.identity.address);
-        QuorumMember { has_moved, ..QuorumMember::announced(self.identity.directory(), self.identity.address.clone()) }
     }
 
     /// Replaces the log with the plan's metadata, and makes this controller the only voter.
@@ -155,23 +149,28 @@ impl SurvivingLog {
     /// # Errors
     /// Fails if the directory cannot be written.
     pub async fn replace_quorum(mut self, plan: &RecoveryPlan) -> anyhow::Result<()> {
-        let id = self.identity.id;
+        // Opening the identity may write a directory ID, which a preview must not do.
+        let identity = QuorumIdentity::open(&self.world, &self.options, false).await?;
+        let announced = QuorumMember::announced(identity.directory(), identity.address.clone());
+        let member = QuorumMember { has_moved: self.registration().has_moved, ..announced };
+
+        let id = identity.id;
         let now = self.world.timestamp().0;
         let term = self.term.max(plan.term) + TERM_GAP;
         let MetadataCopy { image, mut lineage } = plan.recovered.clone();
         let last = log_id(term, image.offset().try_into()?);
-        let membership = QuorumMembership { voters: [id].into(), members: [(id, self.member())].into() };
+        let membership = QuorumMembership { voters: [id].into(), members: [(id, member)].into() };
         let last_membership = StoredMembership::new(Some(last), convert::membership_from_core(membership)?);
         let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
 
         // Derive the generation from the time, so that two independent recoveries of one quorum differ.
-        let generation = now.unsigned_abs().max(self.identity.generation().unwrap_or(0) + 1);
+        let generation = now.unsigned_abs().max(identity.generation().unwrap_or(0) + 1);
         let properties = QuorumProperties {
             initial_controllers: Some(Vec::new()),
             generation: Some(generation),
             has_log: true,
             replaced_voters: self.replaced_voters(plan),
-            ..self.identity.properties()
+            ..identity.properties()
         };
 
         lineage.recover(image.offset(), term, generation, self.gives_up_silent_brokers(plan));

@@ -13,6 +13,7 @@ use odradek_common::quorum_properties::{self, QuorumProperties};
 use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
+use super::directory::exclude_others;
 use super::durable_end::{self, TrackedStore};
 use super::log_store::Recovered;
 use super::sled_store::COMPLETE;
@@ -26,7 +27,7 @@ use super::{LogStoreKind, RaftOptions, snapshot, with_path};
 pub(super) struct CheckedDirectory {
     world: World,
     options: RaftOptions,
-    properties: QuorumProperties,
+    pub properties: QuorumProperties,
     starts: StartsFile,
     store: LogStoreKind,
     pub log: LogSummary,
@@ -138,6 +139,7 @@ impl CheckedDirectory {
         let fs = world.fs.clone();
         let dir = options.dir.clone();
         let opening = world.spawn_blocking(move || {
+            exclude_others(&*fs, &dir);
             snapshot::remove_unfinished(&*fs, &dir.join("snapshots"))?;
             let opened = store.open(&fs, &store.dir(&dir), options.cache_bytes)?;
             // This must come last, because the checksum in `quorum.properties` implies that `durable-end` exists.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -154,6 +155,30 @@ fn a_wrong_id_in_meta_properties_is_refused_with_the_right_one() {
         fs::write(&path, intact)?;
         controller.start()?;
         fill(cluster, "after")
+    });
+}
+
+#[test]
+fn only_an_executed_recovery_writes_a_missing_directory_id() {
+    Spec::new(1, 1).run(|cluster| {
+        let controller = cluster.node("controller-1");
+        fill(cluster, "before")?;
+        ensure!(controller.stop()?.success());
+        let data = controller.data();
+        let path = data.join("meta.properties");
+        fs::write(&path, fs::read_to_string(&path)?.replace("directory.id=", "#"))?;
+        fs::set_permissions(&data, fs::Permissions::from_mode(0o755))?;
+        let mode = || fs::metadata(&data).map(|metadata| metadata.permissions().mode() & 0o777);
+
+        let before = read_files(&data)?;
+        recover(cluster, controller, "", true, "Nothing is changed yet")?;
+        ensure!(read_files(&data)? == before, "the preview has changed the files");
+        ensure_eq!(mode()?, 0o755);
+
+        recover(cluster, controller, " --execute", true, "")?;
+        ensure_eq!(mode()?, 0o750);
+        assert_eq!(refusal(controller)?, None);
+        Ok(())
     });
 }
 
