@@ -233,7 +233,7 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
         emptied: &emptied,
     };
     if command.dry_run {
-        return preview(context, &reassignments, options).await;
+        return preview(context, &reassignments, &to_disks, options).await;
     }
 
     let lowered = LoweredFactors::find(context, &reassignments).await?;
@@ -260,16 +260,26 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
 struct PreviewReport {
     partitions: Vec<OutcomeEntry>,
     disks: Vec<DiskOutlookEntry>,
+    disk_moves: Vec<DiskMove>,
 }
 
-async fn preview(context: &Context, wanted: &[Reassignment], options: MoveOptions<'_>) -> Result<(), ClientError> {
+async fn preview(
+    context: &Context,
+    wanted: &[Reassignment],
+    to_disks: &[DiskMove],
+    options: MoveOptions<'_>,
+) -> Result<(), ClientError> {
     let response = moves::preview(context, wanted, options).await?;
     LoweredFactors::find(context, wanted).await?.warn(&response.partitions);
+    let disk_moves = disk_moves::due_after(to_disks, &response.partitions);
     let partitions = response.partitions.into_iter().map(OutcomeEntry::from).collect();
-    let preview = PreviewReport { partitions, disks: disk_outlook::entries(&response.disks) };
+    let preview = PreviewReport { partitions, disks: disk_outlook::entries(&response.disks), disk_moves };
     output::print(context.output, &preview, |preview| {
-        let outcomes = Page::from(outcome_table(&preview.partitions, "would begin").if_empty("no partition matches"));
-        disk_outlook::append(outcomes, &preview.disks, context.output).lines(emptied_lines(options.emptied))
+        let mut page = Page::from(outcome_table(&preview.partitions, "would begin").if_empty("no partition matches"));
+        if !preview.disk_moves.is_empty() {
+            page = page.line("").table(disks::preview_table(&preview.disk_moves));
+        }
+        disk_outlook::append(page, &preview.disks, context.output).lines(emptied_lines(options.emptied))
     })?;
     match preview.partitions.iter().filter(|one| one.is_refused()).count() {
         0 => Ok(()),

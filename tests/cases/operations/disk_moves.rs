@@ -52,6 +52,14 @@ fn replicas_reach_the_directories_that_were_named() {
             entry("new", 0, &[2, 1], json!(["any", to])),
             entry("new", 1, &[1], json!([to])),
         ]);
+        fs::write(&file, json!({"version": 1, "partitions": plan}).to_string())?;
+        let dry_run = format!("reassign run --plan {} --dry-run", file.display());
+        let moves = [("moved", 0), ("new", 0), ("new", 1)]
+            .map(|(topic, partition)| json!({"topic": topic, "partition": partition, "broker": 1, "directory": to}));
+        ensure_eq!(&cli.json(&dry_run)?["disk_moves"], &json!(moves), "the previewed moves");
+        cli.says(&dry_run, 0, "TO DIRECTORY")?;
+        ensure!(is_in(from, "moved-0"), "a preview moves nothing");
+
         run(plan, 0, "done")?;
         ensure_eq!(["moved-0", "new-0", "new-1"].map(|name| is_in(to, name)), [true; 3], "the plan's directories");
 

@@ -110,6 +110,12 @@ fn has_ended(DiskMove { topic, partition, broker, directory }: &DiskMove) -> Cli
     ))
 }
 
+pub fn preview_table(moves: &[DiskMove]) -> Table {
+    let row =
+        |one: &DiskMove| [one.topic.clone(), one.partition.to_string(), one.broker.to_string(), one.directory.clone()];
+    Table::new(&["TOPIC", "PARTITION", "BROKER", "TO DIRECTORY"], moves.iter().map(row))
+}
+
 pub fn table(moves: &[RunningDiskMove], format: OutputFormat) -> Table {
     let row = |one: &RunningDiskMove| {
         [

@@ -123,8 +123,14 @@ pub async fn start(client: &Client, moves: &[DiskMove]) -> Result<Vec<PartitionO
     alter(client, moves.iter(), false).await
 }
 
-/// Starts the disk moves of the partitions whose reassignment succeeded in `outcomes`, and merges their errors into
-/// `outcomes`.
+/// Returns the disk moves of the partitions whose reassignment succeeded in `outcomes`.
+pub fn due_after(moves: &[DiskMove], outcomes: &[PartitionOutcome]) -> Vec<DiskMove> {
+    let begun = outcomes.iter().filter(|one| one.error.is_empty());
+    let begun: BTreeSet<_> = begun.map(|one| (&one.topic, one.partition)).collect();
+    moves.iter().filter(|one| begun.contains(&(&one.topic, one.partition))).cloned().collect()
+}
+
+/// Starts the disk moves that [`due_after`] selects, and merges their errors into `outcomes`.
 ///
 /// Retries until the replicas that the reassignment adds exist, or the timeout expires.
 pub async fn start_after(
@@ -132,11 +138,9 @@ pub async fn start_after(
     moves: &[DiskMove],
     outcomes: &mut Vec<PartitionOutcome>,
 ) -> Result<(), ClientError> {
-    let begun = outcomes.iter().filter(|one| one.error.is_empty());
-    let begun: BTreeSet<_> = begun.map(|one| (&one.topic, one.partition)).collect();
-    let due = moves.iter().filter(|one| begun.contains(&(&one.topic, one.partition)));
+    let due = due_after(moves, outcomes);
     let remedy = "the moves between brokers have begun, and the same command starts those between disks";
-    let of_disks = alter(client, due, true).await.map_err(|error| error.with_remedy(remedy))?;
+    let of_disks = alter(client, due.iter(), true).await.map_err(|error| error.with_remedy(remedy))?;
     merge(outcomes, of_disks);
     Ok(())
 }
