@@ -5,7 +5,6 @@ mod alter;
 
 use std::collections::BTreeMap;
 
-use odradek_client::admin::PAGE;
 use odradek_client::error::ClientError;
 use odradek_client::text::units::config_text;
 use odradek_common::ErrorCode;
@@ -14,7 +13,7 @@ use odradek_operations::cluster::configs::effect::ineffective;
 use odradek_operations::cluster::configs::owner_of;
 use odradek_operations::cluster::selection;
 use odradek_operations::cluster::{ClusterAdmin, configs};
-use odradek_proto::admin::{ConfigChange, ConfigOperation, ConfigResourceType, ConfiguredResource, ListConfigsRequest};
+use odradek_proto::admin::{ConfigChange, ConfigOperation, ConfigResourceType};
 use odradek_terminal::output::{self, OutputFormat, Table, quote};
 use odradek_wire::describe_configs_response::{DescribeConfigsResourceResult, DescribeConfigsResult};
 use serde::Serialize;
@@ -89,17 +88,8 @@ struct OwnerEntry {
 }
 
 async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), ClientError> {
-    let wanted = kind.map_or(0, |kind| i32::from(kind.code()));
-    let mut admin = context.admin()?;
-    let mut found = Vec::<ConfiguredResource>::new();
-    let mut more = true;
-    while more {
-        let after = found.last().and_then(|last| last.resource.clone());
-        let ask = ListConfigsRequest { r#type: wanted, limit: PAGE as i32, after: after.clone(), ..Default::default() };
-        let page = admin.call("configs", ask).await?;
-        more = page.more;
-        found.extend(page.resources);
-    }
+    let wanted = ConfigResourceType::try_from(kind.map_or(0, |kind| i32::from(kind.code()))).unwrap_or_default();
+    let (found, gaps) = configs::list(&mut context.admin()?, wanted).await?;
 
     let kinds =
         [ConfigOwnerKind::Topic, ConfigOwnerKind::Broker, ConfigOwnerKind::ClientMetrics, ConfigOwnerKind::Group];
@@ -118,6 +108,11 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
     });
 
     let listing = ConfigsReport { resources: resources.collect() };
+    let if_empty = if gaps.is_empty() {
+        "nothing is set; `odradek config get WHAT --all` shows defaults"
+    } else {
+        "nothing is set in the configs that could be read"
+    };
     output::print(context.output, &listing, |listing| {
         let rows: Vec<Vec<String>> = (listing.resources.iter())
             .flat_map(|listed| {
@@ -127,9 +122,9 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
                 listed.configs.iter().map(row).collect::<Vec<_>>()
             })
             .collect();
-        Table::new(&["WHAT", "CONFIG", "VALUE"], &rows)
-            .if_empty("nothing is set; `odradek config get WHAT --all` shows defaults")
-    })
+        Table::new(&["WHAT", "CONFIG", "VALUE"], &rows).if_empty(if_empty)
+    })?;
+    output::fail_with_all(gaps)
 }
 
 #[derive(Serialize)]

@@ -9,6 +9,8 @@ pub mod risks;
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
+use odradek_client::admin::PAGE;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::{check, check_outcome, only, outcome};
 use odradek_client::relay::Relay;
@@ -25,7 +27,8 @@ use odradek_wire::{
 };
 use prost::Message;
 
-use super::{BrokerClient, ClusterCall};
+use super::identity::at_controllers;
+use super::{BrokerClient, ClusterAdmin, ClusterCall, DETOUR_MAX};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum ConfigOwnerKind {
@@ -157,38 +160,96 @@ pub async fn own(
     Ok(found)
 }
 
+/// Lists the dynamic configs of all resources of a type, or of all types if `kind` is `Unspecified`. Also returns an
+/// error for each broker whose configs are missing, which can happen only if no controller serves the call.
+pub async fn list(
+    admin: &mut ClusterAdmin,
+    kind: ConfigResourceType,
+) -> Result<(Vec<proto::ConfiguredResource>, Vec<ClientError>), ClientError> {
+    let mut found = Vec::<proto::ConfiguredResource>::new();
+    loop {
+        let after = found.last().and_then(|last| last.resource.clone());
+        let request =
+            proto::ListConfigsRequest { r#type: kind.into(), limit: PAGE as i32, after, ..Default::default() };
+        let page = if let ClusterAdmin::Brokers(brokers) = admin {
+            match at_controllers(brokers, "configs", &request, DETOUR_MAX).await? {
+                Some(page) => page,
+                None => return list_at_brokers(brokers, kind).await,
+            }
+        } else {
+            admin.call("configs", request).await?
+        };
+
+        found.extend(page.resources);
+        if !page.more {
+            return Ok((found, Vec::new()));
+        }
+    }
+}
+
+async fn list_at_brokers(
+    brokers: &mut BrokerClient,
+    wanted: ConfigResourceType,
+) -> Result<(Vec<proto::ConfiguredResource>, Vec<ClientError>), ClientError> {
+    use ConfigResourceType::{Broker, ClientMetrics, Group, Topic, Unspecified};
+    let is_wanted = |kind| [Unspecified, kind].contains(&wanted);
+
+    let metadata = brokers.metadata(None).await?;
+    let mut names = vec![(Broker, String::new())];
+    names.extend(metadata.topics.into_iter().filter_map(|topic| Some((Topic, topic.name?.into()))));
+    if brokers.serves(ApiKey::ListConfigResources, 1).await? {
+        for kind in [ClientMetrics, Group] {
+            let listed = brokers
+                .call((1, 1), &ListConfigResourcesRequest { resource_types: vec![kind as i8], ..Default::default() })
+                .await?;
+            check("configs", listed.error_code, None)?;
+            names.extend(listed.config_resources.into_iter().map(|one| (kind, one.resource_name.into())));
+        }
+    }
+    names.retain(|(kind, _)| is_wanted(*kind));
+
+    let mut resources = own(brokers, names).await?;
+    let mut gaps = Vec::new();
+    if is_wanted(Broker) {
+        // Ask all brokers at once, so that several dead ones take only one timeout.
+        let mut reads = Vec::new();
+        for broker in metadata.brokers {
+            let address = HostPort { host: broker.host.into(), port: broker.port as u16 };
+            let client = BrokerClient::new(&brokers.world, vec![address.clone()], brokers.timeout);
+            reads.push(own_of_broker(client, broker.node_id, address));
+        }
+        for read in join_all(reads).await {
+            match read {
+                Ok(found) => resources.extend(found),
+                Err(gap) if gap.kind == ErrorKind::Unreachable => gaps.push(gap),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    resources.sort_by_cached_key(|one| one.resource.clone().map(|resource| (resource.r#type, resource.name)));
+    Ok((resources, gaps))
+}
+
+async fn own_of_broker(
+    mut client: BrokerClient,
+    id: i32,
+    address: HostPort,
+) -> Result<Vec<proto::ConfiguredResource>, ClientError> {
+    match own(&mut client, vec![(ConfigResourceType::Broker, id.to_string())]).await {
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(ClientError::unreachable(format!(
+            "broker {id} at {address} does not answer, so its configs are missing"
+        ))),
+        result => result,
+    }
+}
+
 impl ClusterCall for proto::ListConfigsRequest {
     const PREFERS_CONTROLLERS: bool = true;
 
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        use ConfigResourceType::{Broker, ClientMetrics, Group, Topic, Unspecified};
-        let is_wanted = |(kind, _): &ResourceName| [Unspecified, *kind].contains(&self.r#type());
-
-        let metadata = brokers.metadata(None).await?;
-        let mut names = vec![(Broker, String::new())];
-        names.extend(metadata.topics.into_iter().filter_map(|topic| Some((Topic, topic.name?.into()))));
-        if brokers.serves(ApiKey::ListConfigResources, 1).await? {
-            for kind in [ClientMetrics, Group] {
-                let listed = brokers
-                    .call(
-                        (1, 1),
-                        &ListConfigResourcesRequest { resource_types: vec![kind as i8], ..Default::default() },
-                    )
-                    .await?;
-                check("configs", listed.error_code, None)?;
-                names.extend(listed.config_resources.into_iter().map(|one| (kind, one.resource_name.into())));
-            }
-        }
-        names.retain(is_wanted);
-
-        let mut resources = own(brokers, names).await?;
-        for name in metadata.brokers.iter().map(|broker| (Broker, broker.node_id.to_string())).filter(is_wanted) {
-            let mut owner = owner_of(brokers, &name).await?;
-            resources.extend(own(owner.as_mut().unwrap_or(brokers), vec![name]).await?);
-        }
-
-        resources.sort_by_cached_key(|one| one.resource.clone().map(|resource| (resource.r#type, resource.name)));
-        Ok(proto::ListConfigsResponse { resources, ..Default::default() })
+        let (resources, mut gaps) = list_at_brokers(brokers, self.r#type()).await?;
+        gaps.pop().map_or(Ok(proto::ListConfigsResponse { resources, ..Default::default() }), Err)
     }
 }
 

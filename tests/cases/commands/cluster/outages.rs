@@ -235,6 +235,13 @@ fn reads_continue_without_a_controller_quorum() {
             ("txn list", 3, "no transactions at the coordinators that respond"),
         ])?;
         console.get("/messages?topic=lone")?.expect("lone:1-b")?.expect("leader cannot be read are left out: 2")?;
-        Ok(())
+
+        // Without any controller, only a broker itself can report its configs.
+        cluster.controllers().filter(|node| node.is_running()).try_for_each(|node| node.kill())?;
+        operator.sees_soon(&[
+            ("config list", 3, "broker 3 at"),
+            ("config list 2>/dev/null", 3, "topic/pair"),
+            ("config list --type topic", 0, "topic/pair"),
+        ])
     });
 }
