@@ -8,10 +8,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use odradek_client::error::ClientError;
 use odradek_common::config::HostPort;
+use odradek_terminal::output;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
 
@@ -30,6 +33,8 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A running console. Dropping it stops the process.
 pub struct DevConsole {
     child: Child,
+    /// True once this process stops the console, whose exit is then expected.
+    is_stopping: Arc<AtomicBool>,
     /// The directory is removed only after `drop` has stopped the process.
     _temporary: Option<TemporaryDir>,
 }
@@ -58,8 +63,11 @@ impl DevConsole {
         if args.host.parse::<IpAddr>().is_err() {
             command.args(["--allow-host", &args.host]);
         }
+        let mut exit_note = "the console has exited, but the cluster keeps running".to_owned();
         if !args.verbose {
-            command.arg("--log-file").arg(dir.join("log"));
+            let log = dir.join("log");
+            command.arg("--log-file").arg(&log);
+            exit_note = format!("{exit_note}; the console's log is {}", log.display());
         }
         for name in OTHER_CLUSTER.into_iter().chain(["SCHEMA_REGISTRY", "ODRADEK_SCHEMA_REGISTRY"]) {
             command.env_remove(name);
@@ -70,26 +78,38 @@ impl DevConsole {
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let child = child.map_err(|error| console_program::start_failure(&program, &error))?;
 
-        let mut console = Self { child, _temporary: temporary };
-        let url = console.read_url().await?;
+        let mut console = Self { child, is_stopping: Arc::default(), _temporary: temporary };
+        let url = console.read_url(exit_note).await?;
         Ok((console, url))
     }
 
-    /// Waits for the console's only line of output, which ends with its URL.
-    async fn read_url(&mut self) -> Result<String, ClientError> {
-        let output = self.child.stdout.take().expect("standard output is a pipe");
-        let (sender, line) = oneshot::channel();
-        std::thread::Builder::new()
-            .name("console".to_owned())
-            .spawn(move || sender.send(BufReader::new(output).lines().next()))?;
-        let line = line.await.ok().flatten().and_then(Result::ok);
-        let url = line.and_then(|line| Some(line.rsplit_once(' ')?.1.to_owned()));
+    /// Waits for the console's only line of output, which ends with its URL. Prints `exit_note` if the console later
+    /// exits by itself.
+    async fn read_url(&mut self, exit_note: String) -> Result<String, ClientError> {
+        let pipe = self.child.stdout.take().expect("standard output is a pipe");
+        let is_stopping = self.is_stopping.clone();
+        let (sender, first_line) = oneshot::channel();
+        std::thread::Builder::new().name("console".to_owned()).spawn(move || {
+            let mut lines = BufReader::new(pipe).lines().map_while(Result::ok);
+            let Some(line) = lines.next() else { return };
+            let _ = sender.send(line);
+
+            // Wait for the end of the pipe, not for the process, which may be reaped along with a command's orphans.
+            lines.for_each(drop);
+            if !is_stopping.load(Ordering::SeqCst) {
+                output::note(&exit_note);
+            }
+        })?;
+
+        let url = first_line.await.ok().and_then(|line| Some(line.rsplit_once(' ')?.1.to_owned()));
         url.ok_or_else(|| ClientError::failed("the console did not start; leave out --console to run without it"))
     }
 }
 
 impl Drop for DevConsole {
     fn drop(&mut self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+
         // An error means that the console has exited and was reaped together with a command's orphans. Its PID may then
         // belong to another process.
         let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));

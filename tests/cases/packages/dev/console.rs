@@ -8,9 +8,9 @@ use anyhow::{Context, ensure};
 use odradek_tests::cli::CliOutput;
 use odradek_tests::cluster::{Permit, bin_dir};
 use odradek_tests::{http, wait_for};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use super::{DevProcess, LIMIT, dev};
+use super::{DevProcess, LIMIT, dev, odradek};
 
 fn address_of(url: &str) -> anyhow::Result<&str> {
     Ok(url.strip_prefix("http://").context("a URL")?.trim_end_matches('/'))
@@ -58,6 +58,29 @@ fn a_command_receives_the_consoles_url_and_may_survive_ctrl_c_with_it() -> anyho
     drop(process.child.stdin.take());
     assert_eq!(process.end()?.code(), Some(7));
     ensure!(TcpStream::connect(address_of(&url)?).is_err(), "the console outlives the cluster");
+    Ok(())
+}
+
+#[test]
+fn only_an_unexpected_exit_of_the_console_is_reported() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let scratch = tempfile::tempdir()?;
+    let errors = scratch.path().join("errors");
+    let is_reported = || fs::read_to_string(&errors).map(|text| text.contains("the console has exited"));
+    for is_killed in [false, true] {
+        let mut command = dev("--console");
+        command.env("TMPDIR", scratch.path()).stderr(fs::File::create(&errors)?);
+        let (mut process, ready) = DevProcess::ready(command)?;
+        if is_killed {
+            let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", process.child.id()))?;
+            kill_process(Pid::from_raw(children.trim().parse()?).context("the console's PID")?, Signal::KILL)?;
+            wait_for("the report", LIMIT, || Ok(is_reported()?.then_some(())))?;
+            odradek(&ready, "topic list")?;
+        }
+
+        process.signal(Signal::TERM)?;
+        assert_eq!((process.end()?.success(), is_reported()?), (true, is_killed));
+    }
     Ok(())
 }
 
