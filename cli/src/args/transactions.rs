@@ -42,8 +42,9 @@ Examples:
   odradek txn find-hanging                                  in all topics
   odradek txn find-hanging --topic orders --longer-than 1h
 
-Only producers that have been silent for longer than a transaction may last are checked. A hanging transaction stops read-committed
-consumers and compaction at its first record; `odradek txn abort` ends it.")]
+Only producers whose last record is older than --longer-than are checked. A running transaction is listed too if you may not describe
+its transactional id. A hanging transaction stops read-committed consumers and compaction at its first record; `odradek txn abort`
+ends it.")]
     FindHanging(TxnFindHangingArgs),
     /// Abort the open transactions of transactional ids in all partitions, and fence their producers.
     #[command(after_help = "\
