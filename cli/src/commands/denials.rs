@@ -59,7 +59,7 @@ pub fn needed_grant(command: &Command) -> String {
             format!("--operation read {} --transactional-id '*' --operation describe", topics(&find.topic))
         }
         Command::Txn(TxnCommand::Abort(abort)) => {
-            format!("--operation alter,read --cluster {}", topics([&abort.topic]))
+            format!("--operation alter,read,describe --cluster {} --transactional-id '*'", topics([&abort.topic]))
         }
         Command::Undo(undo) if undo.execute => {
             "--operation describe,alter-configs,read --cluster --topic TOPIC --group GROUP".to_owned()

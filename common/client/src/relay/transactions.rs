@@ -282,8 +282,11 @@ pub async fn write_abort_marker(
 }
 
 /// Returns the producer's transaction if it includes this partition and its coordinator is still running it. Writing a
-/// marker to one partition would break such a transaction's atomicity. A transactional ID that the caller may not
-/// describe is not found.
+/// marker to one partition would break such a transaction's atomicity.
+///
+/// # Errors
+///
+/// Fails if a coordinator does not respond, or if the producer is not listed and the caller lacks DESCRIBE on `*`.
 pub async fn running_transaction(
     relay: &Relay,
     at: &TopicPartition,
@@ -294,6 +297,13 @@ pub async fn running_transaction(
     if let Some(failure) = listed.failures.pop() {
         return Err(ApiError::new(ErrorCode::CoordinatorNotAvailable, failure.message));
     }
+    if listed.transactions.is_empty() && !may_describe_all(relay).await? {
+        let message = format!(
+            "the transactional ID of producer {producer_id} may be hidden, because the caller lacks DESCRIBE on all of them"
+        );
+        return Err(ApiError::new(ErrorCode::TransactionalIdAuthorizationFailed, message));
+    }
+
     for proto::TransactionListing { transactional_id, .. } in listed.transactions {
         let described = describe(relay, &transactional_id).await?;
         if described.topics.iter().any(|one| one.topic == at.topic && one.partitions.contains(&at.partition.0)) {
@@ -301,4 +311,14 @@ pub async fn running_transaction(
         }
     }
     Ok(None)
+}
+
+/// Returns true if the caller may describe the transactional ID `*`, which no ACL for another name or prefix allows. An
+/// ACL for particular IDs can still hide those. Any broker can tell, because it authorizes a request before it checks
+/// whether it is the coordinator.
+async fn may_describe_all(relay: &Relay) -> Result<bool, ApiError> {
+    let request = DescribeTransactionsRequest { transactional_ids: vec!["*".into()], ..Default::default() };
+    let state = relay.ask_any(DESCRIBE_TRANSACTIONS, &request).await?.transaction_states.pop();
+    let state = state.ok_or_else(|| omitted(CoordinatorKey::Transaction("*")))?;
+    Ok(ErrorCode::from_code(state.error_code) != ErrorCode::TransactionalIdAuthorizationFailed)
 }

@@ -144,8 +144,8 @@ pub async fn list_available(
 /// If the coordinator is still running the transaction, it is aborted in all partitions by fencing the producer, and
 /// its transactional ID is returned too. That fails if it is already being committed, or has another producer epoch. A
 /// hanging transaction gets an abort marker in this partition only. `force` writes the marker without consulting a
-/// coordinator. A transaction whose ID the caller may not describe counts as hanging. A dry run returns the same
-/// result, but aborts nothing.
+/// coordinator, and is required if [`transactions::running_transaction`] fails. A dry run returns the same result, but
+/// aborts nothing.
 pub async fn abort(
     brokers: &mut BrokerClient,
     at: &TopicPartition,

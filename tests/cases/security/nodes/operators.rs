@@ -199,6 +199,29 @@ fn operators_have_the_rights_of_their_acls() {
     });
 }
 
+#[test]
+fn an_abort_needs_force_if_the_transactional_id_may_be_hidden() {
+    Spec::new(1, 1).secured(Security::closed()).small_internal_topics().run(|cluster| {
+        prepare(cluster, &TestCaller::certified(cluster, cluster.active_controller()?, "admin"))?;
+        let admin = cluster.secured().cli(&Login::certificate("admin"))?;
+        let operator = cluster.secured().cli(&Login::certificate("operator"))?;
+        let abort =
+            |producer: &str| format!("txn abort orders 0 --producer-id {producer} --producer-epoch 0 --dry-run");
+        let known = abort(&admin.json("txn describe payments")?["producer_id"].to_string());
+        let unknown = abort("888888");
+        let allowed_by = |grant: &str, command: &str| {
+            admin.ok(&format!("acl grant operator {grant}"))?;
+            wait_for("the grant applies", LIMIT, || operator.ok(command).map(Some))
+        };
+
+        allowed_by("--operation alter,read --cluster --topic orders", &format!("{known} --force"))?;
+        operator.says(&known, 1, "--force aborts it in orders-0 alone")?;
+        allowed_by("--operation describe --transactional-id pay*", &known)?;
+        operator.says(&unknown, 1, "may be hidden")?;
+        allowed_by("--operation describe --transactional-id *", &unknown).map(drop)
+    });
+}
+
 fn prepare(cluster: &Cluster, admin: &TestCaller) -> anyhow::Result<()> {
     admin.ask(message!(CreateTopicRequest { name: "orders" }))?;
     admin.ask(set_retention("orders", "1000000"))?;
