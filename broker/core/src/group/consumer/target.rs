@@ -107,11 +107,14 @@ impl ConsumerGroup {
             let known = last.as_ref().filter(|(before, _)| before.topics == info.topics && before.regex == info.regex);
             let subscribed = match known {
                 Some((_, subscribed)) => subscribed.clone(),
-                None => Arc::new(self.subscribed(info, topics)),
+                None => {
+                    let subscribed = self.subscribed(info, topics);
+                    for topic in &subscribed {
+                        input.partitions.entry(*topic).or_insert_with(|| topics.partition_count(*topic));
+                    }
+                    Arc::new(subscribed)
+                }
             };
-            for topic in subscribed.iter().filter(|_| known.is_none()) {
-                input.partitions.entry(*topic).or_insert_with(|| topics.partition_count(*topic));
-            }
 
             let before = || self.target.get(self.static_members.get(info.instance_id.as_ref()?)?);
             input.members.push(AssignorMember {
