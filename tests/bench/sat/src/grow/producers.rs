@@ -143,6 +143,10 @@ fn fetch(client: &mut Client, topic: &str, fetch_offset: i64) -> Res<PartitionDa
     Ok(response.responses.remove(0).partitions.remove(0))
 }
 
+/// The number of transactions, evenly spread, at which `replay` fetches. A broker verifies batches unless it has just
+/// done so. If the load visited all transactions, it would repeat less often at the larger size, and verify more.
+const REPLAYED_ABORTS: usize = 100;
+
 /// Aborted transactions in one segment. `fetch` reads the committed record after them, and `replay` the aborted ones.
 pub struct Aborts {
     producers: Vec<Producer>,
@@ -170,7 +174,8 @@ impl State for Aborts {
         let is_expected = match load {
             "fetch" => fetch(client, TOPIC, self.committed_offset)?.records.is_some_and(|records| !records.is_empty()),
             "replay" => {
-                let offset = *self.aborted_offsets.get(turn % size).ok_or("grow first")?;
+                let number = turn % REPLAYED_ABORTS * size / REPLAYED_ABORTS;
+                let offset = *self.aborted_offsets.get(number).ok_or("grow first")?;
                 fetch(client, TOPIC, offset)?
                     .aborted_transactions
                     .iter()
