@@ -264,6 +264,43 @@ fn the_images_tools_print_what_kafkas_tools_print() {
 }
 
 #[test]
+fn calls_of_an_earlier_release_keep_working() {
+    let spec = Spec::new(1, 1)
+        .small_internal_topics()
+        .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+        .set("super.users", "User:ANONYMOUS");
+    spec.run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("jobs", &[&[1]]))?;
+        client.produce("jobs", 0, &values("job", 3, 10))?;
+        cluster.broker_cli().ok("group reset-offsets workers --share --topic jobs --to-latest --execute")?;
+
+        let dir = tempfile::tempdir()?;
+        for (tool, _) in CLASSES {
+            std::os::unix::fs::symlink(script(), dir.path().join(tool))?;
+        }
+        let configs = "group.id=new\nenable.auto.commit=false\nisolation.level=READ_COMMITTED\n";
+        fs::write(dir.path().join("file"), configs)?;
+        let path = format!("{}:{}", std::path::absolute(bin_dir())?.display(), std::env::var("PATH")?);
+
+        for (tool, arguments, words) in [
+            ("console-consumer", "--topic jobs --from-beginning --max-messages 3 --command-config file", "3 messages"),
+            ("consumer-groups", "--describe --group new", "not found"),
+            ("consumer-groups", "--describe --group workers", "jobs"),
+            ("consumer-groups", "--reset-offsets --group workers --topic jobs --to-earliest --execute", "jobs"),
+            ("acls", "--add --deny-principal eve --producer --topic jobs", "User:eve"),
+            ("acls", "--list --resource-pattern-type any", "User:eve"),
+        ] {
+            let mut command = Command::new(dir.path().join(format!("kafka-{tool}")));
+            command.args(["--bootstrap-server", cluster.bootstrap()]).args(arguments.split(' '));
+            command.env_clear().env("PATH", &path).current_dir(dir.path());
+            CliOutput::of(command)?.expect(0, words)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn every_option_of_the_script_is_compared() -> anyhow::Result<()> {
     // Kafka 4.4 no longer has the first three. The others belong to the tools that format and start a node.
     let others =

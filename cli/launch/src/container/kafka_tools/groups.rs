@@ -18,7 +18,7 @@ use odradek_terminal::output::{dash, number};
 
 use super::{join, table};
 
-/// The group types that Kafka's tool handles. Share groups and streams groups have tools of their own.
+/// The group types that Kafka's tool lists. Share groups and streams groups have tools of their own.
 const TYPES: [&str; 2] = ["classic", "consumer"];
 const FAILED: &str = "\nError: Executing consumer group command failed due to";
 const ERRORS_PACKAGE: &str = "org.apache.kafka.common.errors";
@@ -89,11 +89,10 @@ async fn names(admin: &mut ClusterAdmin, named: Option<&String>) -> Result<Vec<S
     Ok(consumers.map(|group| group.group).collect())
 }
 
-/// Describes a consumer group, or returns `None` if no group has this name.
+/// Describes a group of any type, or returns `None` if no group has this name.
 async fn find(admin: &mut ClusterAdmin, name: &str) -> Result<Option<DescribeGroupResponse>, ClientError> {
     match admin.call(name, DescribeGroupRequest { group: Some(name.to_owned()), ..Default::default() }).await {
-        Ok(group) if TYPES.contains(&group.r#type.as_str()) => Ok(Some(group)),
-        Ok(group) => Err(ClientError::failed(format!("{name} is a {} group; use `odradek group`", group.r#type))),
+        Ok(group) => Ok(Some(group)),
         Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
