@@ -371,11 +371,11 @@ fn a_kubernetes_folder_applies_what_strimzi_would() {
         ];
         admin.write("base/topics.yaml", &resources.concat())?;
         admin.write("base/kustomization.yaml", "resources: [topics.yaml]")?;
-        admin.write("other.yaml", &resource("foreign", "labels: {strimzi.io/cluster: b}"))?;
-        admin.says("cluster apply base other.yaml", 1, "the Strimzi clusters a, b")?;
         admin.write("overlay/Kustomization", "kind: Kustomization\npatches: [{path: keep.patch}]")?;
         admin.says("cluster apply base overlay", 1, "lacks the patches of the kustomization at overlay/")?;
         admin.says("cluster apply base", 0, "applied 1 change")?;
+        admin.write("other.yaml", &resource("foreign", "labels: {strimzi.io/cluster: b}"))?;
+        admin.says("cluster apply base other.yaml", 0, "the Strimzi clusters a, b")?;
 
         admin.write("fewer.yaml", &topic("live", ""))?;
         let drift = admin.json("cluster apply fewer.yaml --check", 1)?;

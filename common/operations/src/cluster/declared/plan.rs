@@ -65,7 +65,7 @@ impl ApplyPlan {
         plan.refuse_collisions(declared);
         if declared.strimzi_clusters.len() > 1 {
             let names = some_of(&declared.strimzi_clusters);
-            plan.add_risks(ItemKind::Topic, |_| Some(format!("mixes the topics of the Strimzi clusters {names}")));
+            plan.warnings.push(format!("the files mix the topics of the Strimzi clusters {names}"));
         }
 
         if let Some(at) = &declared.patches {
