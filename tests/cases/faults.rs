@@ -1,7 +1,7 @@
 //! Nodes, disks and networks that fail.
 
 mod clean_stops;
-mod corruption;
+pub mod corruption;
 mod directories;
 mod disasters;
 pub mod disks;

@@ -9,7 +9,7 @@ mod console;
 mod grants;
 mod kerberos;
 mod listeners;
-mod nodes;
+pub mod nodes;
 mod quotas;
 pub mod sasl;
 mod sign_in;

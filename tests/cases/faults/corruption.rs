@@ -1,6 +1,6 @@
 //! Corrupt and missing segments: they are not served, another replica leads, and the damaged one is repaired.
 
-mod damage;
+pub mod damage;
 mod every_file;
 mod failing_disk;
 mod internal_topics;
@@ -44,7 +44,7 @@ fn written() -> Vec<Vec<u8>> {
 }
 
 /// Creates a topic of one partition with ten segments, which the first of these brokers leads.
-fn fill(cluster: &Cluster, topic: &str, replicas: &[i32]) -> anyhow::Result<()> {
+pub fn fill(cluster: &Cluster, topic: &str, replicas: &[i32]) -> anyhow::Result<()> {
     let mut client = cluster.client();
     client.create_topic(&NewTopic::assigned(topic, &[replicas]).config("internal.segment.bytes", SEGMENT_BYTES))?;
     client.wait_isr(topic, 0, replicas)?;
@@ -78,7 +78,7 @@ fn read_replica(cluster: &Cluster, broker: i32, topic: &str, partition: i32) -> 
 }
 
 /// Waits until these replicas have all records of [`fill`], and nothing is marked.
-fn wait_whole(cluster: &Cluster, topic: &str, replicas: &[i32]) -> anyhow::Result<()> {
+pub fn wait_whole(cluster: &Cluster, topic: &str, replicas: &[i32]) -> anyhow::Result<()> {
     wait_for(&format!("{topic} is whole"), LIMIT, || {
         replicas.iter().try_for_each(|broker| check_records(&read_replica(cluster, *broker, topic, 0)?))?;
         cluster.cli().ok(&format!("topic verify {topic}")).map(Some)

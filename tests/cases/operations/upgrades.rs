@@ -2,6 +2,7 @@
 
 mod features;
 mod load;
+mod mixed;
 mod replicas;
 
 use std::fs;

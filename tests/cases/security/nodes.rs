@@ -4,7 +4,7 @@ mod access;
 mod audit;
 mod certificates;
 mod followers;
-mod groups;
+pub mod groups;
 mod logins;
 mod operators;
 mod sessions;

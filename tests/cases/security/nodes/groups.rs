@@ -30,7 +30,7 @@ const SEARCH: &str = "search.index";
 const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
 
 /// All nodes trust the keys in a file of `dir`.
-fn with_groups(spec: Spec, dir: &Path) -> anyhow::Result<Spec> {
+pub fn with_groups(spec: Spec, dir: &Path) -> anyhow::Result<Spec> {
     let keys = dir.join("jwks.json");
     fs::write(&keys, key_set(1).to_string())?;
     Ok(spec
@@ -41,12 +41,12 @@ fn with_groups(spec: Spec, dir: &Path) -> anyhow::Result<Spec> {
 }
 
 /// A token of `alice`.
-fn token(groups: &[&str]) -> String {
+pub fn token(groups: &[&str]) -> String {
     token_with(1, &json!({"groups": groups}))
 }
 
 /// The command line of `alice` with these groups.
-fn cli_of(cluster: &Cluster, groups: &[&str]) -> anyhow::Result<Cli> {
+pub fn cli_of(cluster: &Cluster, groups: &[&str]) -> anyhow::Result<Cli> {
     let login = Login::sasl_ssl(SaslMechanism::OAuthBearer, "alice");
     let secured = cluster.secured();
     let dir = cluster.scratch(&format!("member-of-{}", groups.join("-")))?;
