@@ -202,6 +202,19 @@ pub fn peers(image: &Image, partition: &PartitionRegistration, local: BrokerId) 
     partition.replicas.iter().copied().filter(|id| *id != local && image.broker(*id).is_some()).collect()
 }
 
+/// Returns true if no other replica can be presumed to have the committed records of this one, so that only an operator
+/// may give up the unreadable end of its log.
+///
+/// With an empty ISR and ELR, that holds only for a partition's single replica. Replicas that a reassignment is adding
+/// do not count, because their copies may be incomplete. One of them is still elected if its log is the longest.
+pub fn is_last_complete_replica(partition: &PartitionRegistration, local: BrokerId) -> bool {
+    let PartitionRegistration { replicas, adding, isr, elr, .. } = partition;
+    match Vec::from_iter(isr.iter().chain(elr).copied()).as_slice() {
+        [] => replicas.iter().copied().filter(|id| !adding.contains(id)).eq([local]),
+        complete => complete == [local],
+    }
+}
+
 /// Returns true if a reassignment relies on this replica's existing log: it keeps this replica, removes others, and
 /// either adds no replica or leaves only one.
 ///

@@ -169,6 +169,26 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
 }
 
 #[test]
+fn a_new_replica_counts_as_a_copy_only_in_the_isr_or_elr() {
+    let check = |adding: &[i32], isr: &[i32], elr: &[i32]| {
+        let mut partition = partition(-1, isr, &[]);
+        partition.adding = adding.iter().copied().map(BrokerId).collect();
+        partition.elr = elr.iter().copied().map(BrokerId).collect();
+        is_last_complete_replica(&partition, BrokerId(1))
+    };
+    assert!(check(&[], &[1], &[]));
+    assert!(check(&[], &[], &[1]));
+    assert!(!check(&[], &[1], &[2]));
+    assert!(!check(&[], &[], &[]));
+
+    assert!(check(&[2, 3], &[], &[]));
+    assert!(!check(&[2, 3], &[2], &[]));
+    assert!(!check(&[2, 3], &[], &[2]));
+    assert!(!check(&[3], &[], &[]));
+    assert!(!check(&[1, 3], &[], &[]));
+}
+
+#[test]
 fn a_gap_within_damaged_offsets_is_no_data_loss() {
     use PeerReply::*;
     let all = partition(1, &[1, 2, 3], &[]);

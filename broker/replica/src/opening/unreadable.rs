@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use odradek_broker_core::log_source::Suspicion;
-use odradek_broker_core::repair::RepairState;
+use odradek_broker_core::repair::{RepairState, is_last_complete_replica};
 use odradek_broker_storage::{LoadRequest, Log, LogError};
 use odradek_common::{Offset, TopicIdPartition, Uuid};
 
@@ -60,12 +60,8 @@ impl LogOpener {
     pub(super) fn awaits_operator(&self, partition: &Partition, error: &OpenError) -> bool {
         let Some((_, offsets)) = self.unreadable_log(partition, error) else { return false };
         let image = self.partition_map.image();
-        let is_last = image.partition(partition.id.topic_id, partition.id.partition).is_some_and(|found| {
-            // With an empty ISR and ELR, this replica must not wait: the controller needs its report to compare the
-            // replicas' logs.
-            let complete = Vec::from_iter(found.isr.iter().chain(&found.elr).copied());
-            complete == [self.partition_map.local()] || found.replicas.len() == 1
-        });
+        let registration = image.partition(partition.id.topic_id, partition.id.partition);
+        let is_last = registration.is_some_and(|found| is_last_complete_replica(found, self.partition_map.local()));
         is_last && !self.repairs.is_loss_permitted(partition.id, &offsets)
     }
 

@@ -1,8 +1,11 @@
 //! Logs that lack records: who leads then.
 
-use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition, TopicPartition,
+};
 use odradek_controller_core::Event;
 use odradek_controller_core::brokers::RegisterBroker;
+use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
 
 use crate::cluster::{Broker, Cluster, settings};
@@ -100,6 +103,29 @@ fn the_only_replica_leads_again_with_what_it_has() {
     let one = cluster.start(1);
     report(&mut cluster, &one, true, (-1, 0)).expect("taken down");
     assert_eq!(cluster.state("t"), "leader 1 isr [1] recovering");
+}
+
+#[test]
+fn the_longest_log_leads_after_the_only_replica_of_a_move_gives_up_its_end() {
+    for (target, copied, leader) in [(&[2][..], 40, 1), (&[2], 100, 2), (&[1, 2, 3], 40, 1), (&[1, 2, 3], 100, 2)] {
+        let (mut cluster, brokers) = Cluster::with_brokers(3);
+        cluster.has_losses = true;
+        cluster.create_on("t", &[1]);
+        let replicas = Some(target.iter().copied().map(BrokerId).collect());
+        let wanted = [Reassignment { partition: TopicPartition::new("t", 0), replicas }];
+        cluster.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, true));
+        cluster.kill(&brokers[0]);
+        let one = cluster.start(1);
+
+        for new in brokers[1..].iter().filter(|broker| target.contains(&broker.id.0)) {
+            report(&mut cluster, new, false, (0, copied)).expect("a replica");
+        }
+        // Broker 1 reports its log as unreadable, and then as truncated.
+        report(&mut cluster, &one, true, (-1, -1)).expect("a replica");
+        assert_eq!(cluster.state("t"), "leader -1 isr []", "{target:?}");
+        report(&mut cluster, &one, true, (0, 90)).expect("a replica");
+        assert_eq!(cluster.partition("t").leader, BrokerId(leader), "{target:?} {copied}");
+    }
 }
 
 #[test]

@@ -165,6 +165,25 @@ fn the_only_replica_stays_closed_until_its_disk_works_or_an_operator_decides() {
 }
 
 #[test]
+fn an_operator_gives_up_the_end_of_the_only_replica_during_its_reassignment() {
+    on_first_broker(2, |cluster, disk| {
+        fill(cluster, "orders", &[1])?;
+        cluster.cli().ok("reassign run orders:0=1,2 --throttle 1000")?;
+        // The stop stores the high watermark, and the start then counts as one after a crash.
+        cluster.broker(1).stop()?;
+        fs::remove_file(cluster.broker(1).data().join(".kafka_cleanshutdown"))?;
+        disk.spoil_last_data(&active_segment(cluster, 1, "orders")?)?;
+        cluster.broker(1).start()?;
+
+        give_up(cluster, "orders")?;
+        cluster.cli().ok("reassign throttle off")?;
+        cluster.client().wait_isr("orders", 0, &[1, 2])?;
+        ensure_eq!(cluster.client().read_all("orders", 0, 0)?.len(), RECORDS - 40);
+        Ok(())
+    });
+}
+
+#[test]
 fn crash_recovery_keeps_the_batches_behind_an_unreadable_block() {
     on_first_broker(1, |cluster, disk| {
         for topic in ["recovers", "given-up"] {
