@@ -372,7 +372,8 @@ impl DamageFacts<'_> {
                     || (answer.check == LogCheck::Unchecked && active(Bug::CopyFromUncheckedLeader))
             };
             let has_source = self.in_sync_answers().any(|(id, answer)| id == *leader && is_whole(answer));
-            let may_leave = !isr.contains(&self.local) || isr.len() > self.min_insync_replicas;
+            let min_isr = self.min_insync_replicas.min(self.partition.replication_factor());
+            let may_leave = !isr.contains(&self.local) || isr.len() > min_isr;
             // The controller enforces the minimum ISR size too, but the replica stops fetching while it waits for the
             // response.
             let may_leave = may_leave || active(Bug::RepairLeavesSmallIsr);

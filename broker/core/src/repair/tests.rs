@@ -144,12 +144,15 @@ fn a_compacted_log_is_copied_from_a_whole_leader_and_never_spliced() {
         partition.adding = [BrokerId(3)].into_iter().collect();
         partition
     });
+    let mut copies_single = partition(2, &[1, 2], &[2]);
+    copies_single.adding = [1, 3].map(BrokerId).into_iter().collect();
     let new = Answer(PeerAnswer { is_in_sync: false, ..ABSENT });
     for (what, partition, replies, expected) in [
         ("a whole leader", &follows, [Answer(WHOLE), NoResponse], FullResync),
         ("an unchecked leader", &follows, [Answer(HAS), Answer(WHOLE)], Wait(Repairing)),
         ("a marked leader", &follows, [marked, Answer(HAS)], Wait(AwaitsLeader)),
         ("at min.insync.replicas", &small_isr, [Answer(WHOLE), NoResponse], Wait(AwaitsLeader)),
+        ("a new copy of a single replica", &copies_single, [Answer(WHOLE), new], FullResync),
         ("outside the ISR", &outside, [Answer(WHOLE), NoResponse], FullResync),
         ("as the leader", &leads, [marked, Answer(HAS)], Wait(AwaitsLeader)),
         ("all in different places", &leads, [marked, marked], Wait(AllCorrupt)),
