@@ -165,8 +165,9 @@ impl RollRun<'_> {
         }
         if !warnings.is_empty() {
             output::note(
-                "Do not downgrade to 0.4.0 or older until `odradek status` reports no corrupt replica. Those versions repair \
-                 nothing, and can delete the intact copies of the records.",
+                "Do not downgrade to 0.5.0 or older until `odradek status` reports no corrupt replica. Version 0.5.0 \
+                 gives up unreadable records without asking. Older versions repair nothing, and can delete the intact \
+                 copies of the records.",
             );
         }
     }

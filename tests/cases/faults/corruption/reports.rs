@@ -110,7 +110,7 @@ fn a_roll_warns_of_corrupt_replicas_until_they_are_repaired() {
         let warning = format!("broker 2 has 1 corrupt replica in {} (orders-0)", cluster.broker(2).data().display());
         for cli in [cluster.broker_cli(), Cli::admin(&cluster.admin())] {
             let output = wait_for("a warning", LIMIT, || roll(&cli)?.expect(0, &warning).map(Some))?;
-            ensure!(output.contains("Do not downgrade"), "{output}");
+            ensure!(output.contains("Do not downgrade to 0.5.0 or older"), "{output}");
         }
 
         cluster.cli().ok("config set brokers odradek.repair.partitions.per.day=10")?;
