@@ -187,7 +187,7 @@ fn summary(loss: &Loss) -> String {
         LossCause::Cut => "they were truncated because the leader did not have them".to_owned(),
         LossCause::UncleanElection => "an unclean leader election".to_owned(),
         LossCause::LostReplicas => {
-            "every in-sync replica may have lost power or restarted on a replaced or restored disk".to_owned()
+            "every in-sync replica may have lost power, had unreadable records, or restarted on a replaced or restored disk".to_owned()
         }
         LossCause::DamagedSegment => "a segment cannot be read".to_owned(),
         LossCause::LostObject => "an object in the store is missing or corrupt".to_owned(),

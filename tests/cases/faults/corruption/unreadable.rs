@@ -158,7 +158,8 @@ fn the_only_replica_stays_closed_until_its_disk_works_or_an_operator_decides() {
                 check_no_loss(cluster)?;
             }
         }
-        give_up(cluster, "given-up")?;
+        let loss = give_up(cluster, "given-up")?;
+        cluster.cli().says(&format!("loss show {}", loss["id"]), 0, "had unreadable records")?;
         ensure_eq!(cluster.client().read_all("given-up", 0, 0)?.len(), RECORDS - 40);
         Ok(())
     });

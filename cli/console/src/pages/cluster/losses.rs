@@ -94,8 +94,8 @@ fn cause(v: &Reader, loss: &Loss) -> Markup {
             v.t("An out-of-sync replica became the leader (unclean leader election).", "未同步的副本成为了 Leader。")
         }
         "lost_replicas" => v.t(
-            "Every in-sync replica may have lost power or restarted on a replaced or restored disk.",
-            "所有同步副本都可能遭遇了断电或文件被替换。",
+            "Every in-sync replica may have lost power, had unreadable records, or restarted on a replaced or restored disk.",
+            "所有同步副本都可能遭遇了断电、记录无法读取或文件被替换。",
         ),
         "damaged_segment" => v.t("A segment cannot be read.", "有日志段无法读取。"),
         "lost_object" => v.t("An object in the store is missing or corrupt.", "对象存储中有对象缺失或损坏。"),
