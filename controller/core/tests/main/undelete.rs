@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::time::{Now, Timestamp};
-use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_common::{
+    BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition,
+};
+use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration, lost_partitions};
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
 use odradek_controller_core::{ApiError, Settings};
 use odradek_metadata::features::{RECORDS, UNDELETE_RECORD_LEVEL};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
+use crate::alter_partition::set_isr;
 use crate::cluster::{Broker, Cluster, code, settings};
 
 const DAY_MS: i64 = 86_400_000;
@@ -94,6 +98,22 @@ fn a_name_that_is_taken_needs_another_one_and_an_id_selects_an_earlier_deletion(
     delete(&mut cluster, "old");
     assert_eq!(restore(&mut cluster, named("t")), Ok(second));
     assert_eq!(restore(&mut cluster, named("old")), Ok(first));
+}
+
+#[test]
+fn a_restored_reassignment_does_not_raise_the_minimum_isr() {
+    let (mut cluster, brokers, _) = deleted();
+    let id = cluster.create_on("u", &[1]).id;
+    let replicas = Some([1, 2, 3].map(BrokerId).to_vec());
+    let wanted = [Reassignment { partition: TopicPartition::new("u", 0), replicas }];
+    cluster.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, true));
+    set_isr(&mut cluster, &brokers[0], "u", &[1, 2]).expect("in sync");
+    delete(&mut cluster, "u");
+    stop(&mut cluster, &brokers[1]);
+
+    // The leader commits records alone, so broker 2 must not be eligible.
+    assert_eq!(restore(&mut cluster, named("u")), Ok(id));
+    assert_eq!(cluster.state("u"), "leader 1 isr [1]");
 }
 
 #[test]
