@@ -63,7 +63,9 @@ impl StrayExpiry {
 
     fn has_expired(&self, stray: &StrayLog) -> bool {
         let moved = MovedStray { id: stray.place.id, last_epoch: stray.last_epoch, is_superseded: stray.is_superseded };
-        stray.has_moved && stray_fate::has_expired(moved, self.partition_map.local(), &self.partition_map.image())
+        stray.has_moved
+            && !stray.may_have_lost_files
+            && stray_fate::has_expired(moved, self.partition_map.local(), &self.partition_map.image())
     }
 
     fn delay_of(&self, stray: &StrayLog) -> Duration {

@@ -86,6 +86,11 @@ impl ReplacedFile {
     }
 }
 
+/// Returns true for the name of a kept segment file that may be the only copy of records that were given up.
+pub(crate) fn is_lost_file(name: &str) -> bool {
+    name.ends_with(".segment") && ["lost-", "truncated-"].iter().any(|prefix| name.starts_with(prefix))
+}
+
 pub(crate) fn hex(unique: Uuid) -> String {
     unique.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }

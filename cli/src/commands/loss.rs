@@ -191,6 +191,10 @@ fn page(loss: &LossEntry, time: impl Fn(i64) -> String) -> Page {
         Some(command) => ("kept", format!("by broker {broker_id}; on its machine: {command}")),
         None => ("may be", format!("in the log of broker {broker_id}")),
     }));
+    if loss.copies.iter().filter_map(|copy| copy.path.as_deref()).any(|path| path.ends_with(".segment")) {
+        let place = "the file is in a stray log; `odradek broker strays --output json` shows its directory";
+        fields.push(("if moved", place.to_owned()));
+    }
     let end = if loss.acknowledged {
         format!("It is {}.", loss.state())
     } else {

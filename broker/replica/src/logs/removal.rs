@@ -488,7 +488,9 @@ impl LogRemover {
 
     /// Renames a log for deletion if this broker has seen its topic's deletion or its reassignment, and otherwise sets
     /// it aside. Returns it as the error if it must be retried.
-    fn rename_one(&self, departed: DepartedLog, unique: Uuid) -> Result<Vec<DeferredDelete>, DepartedLog> {
+    fn rename_one(&self, mut departed: DepartedLog, unique: Uuid) -> Result<Vec<DeferredDelete>, DepartedLog> {
+        // The new replicas have not copied the files with records that were given up.
+        departed.has_seen_move = departed.has_seen_move && !self.dirs.may_have_lost_files(&departed.name);
         if matches!(self.fate(&departed, &self.partition_map.image()), LogFate::Return | LogFate::SetAside) {
             return self.set_departed_aside(departed);
         }

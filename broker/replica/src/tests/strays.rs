@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use odradek_broker_storage::KeptLog;
-use odradek_common::fs::Fs;
+use odradek_common::fs::{Fs, write_file_atomically};
 use odradek_common::{ErrorCode, Offset, TopicIdPartition};
 use odradek_metadata::proto::{Record, record::Kind};
 use odradek_metadata::{Delta, Image};
@@ -148,4 +148,22 @@ async fn a_replica_that_moves_back_copies_its_leader_and_leaves_its_stray_alone(
     // This time the broker replays the move.
     cluster.assign(partition, &[2], &[2]);
     cluster.until("only the replica is erased", || suffixes(&fs) == ["stray"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reassignment_keeps_the_file_with_records_that_were_given_up() {
+    const LOST: &str = "truncated-00000000000000000000-1.segment";
+    let fs = MemFs::new();
+    let (cluster, partition) = filled(&fs, 2).await;
+    let log = fs.files().into_iter().find(|file| file.ends_with("t-1/partition.metadata")).expect("a log");
+    write_file_atomically(&fs, &log.with_file_name(LOST), b"records").expect("written");
+    cluster.assign(partition, &[1, 2], &[1]);
+    cluster.until_equal(&[1, 2], partition, 3).await;
+    cluster.move_to(partition, Some(2), &[2], &[2]);
+
+    let dirs = cluster.manager(1).opener.store.dirs.clone();
+    cluster.until("the log is set aside", || dirs.longest_stray(partition).is_some()).await;
+    let stray = dirs.longest_stray(partition).expect("a stray");
+    assert!(stray.may_have_lost_files, "it would expire");
+    assert_eq!(fs.content(&stray.place.path.join(LOST)).expect("kept"), b"records");
 }

@@ -15,7 +15,9 @@ use crate::checkpoints;
 use crate::error::{LogError, SYNCING, StorageError};
 use crate::log::{DeferredDelete, Log};
 use crate::log_dir::LogDir;
-use crate::names::{DELETE_SUFFIX, NAME_BYTES_ENCRYPTED, NAME_BYTES_MAX, STRAY_SUFFIX, hex, suffixed_dir_name};
+use crate::names::{
+    DELETE_SUFFIX, NAME_BYTES_ENCRYPTED, NAME_BYTES_MAX, STRAY_SUFFIX, hex, is_lost_file, suffixed_dir_name,
+};
 use crate::partition_dir::PartitionDir;
 
 /// The failure to delete a log: the log, whose directory could not be renamed, and the error.
@@ -39,6 +41,15 @@ pub(crate) fn rename(
     match renamed(NAME_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::InvalidFilename => renamed(NAME_BYTES_ENCRYPTED),
         result => result,
+    }
+}
+
+/// Returns true if a log's directory has a file with records that were given up, or cannot be listed. No copy of the
+/// log includes such a file, so a move sets the directory aside instead of deleting it.
+pub(crate) fn may_have_lost_files(fs: &dyn Fs, dir: &Path) -> bool {
+    match fs.read_dir(dir) {
+        Ok(entries) => entries.iter().any(|entry| is_lost_file(&entry.name)),
+        Err(error) => !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
     }
 }
 
@@ -79,10 +90,15 @@ pub(crate) fn set_aside(
     dir.guard(SYNCING, || dir.path.clone(), fs.sync_dir(&dir.path))?;
 
     let dir = dir.path.display();
+    let reason = if may_have_lost_files(fs, &to) {
+        "is no longer used, but may have records that were given up"
+    } else {
+        "belongs to no topic of this broker"
+    };
     tracing::warn!(
         event = "log.stray",
         remedy = "`odradek broker strays` lists such logs, and adopts or removes them",
-        "the log {partition} in {dir} belongs to no topic of this broker: it is kept as {}",
+        "the log {partition} in {dir} {reason}: it is kept as {}",
         to.display()
     );
     Ok(to)
@@ -129,6 +145,25 @@ impl Log {
             }
             Err(error) => Err((Box::new(self), error.into())),
         }
+    }
+
+    /// Like [`Log::delete_unsynced`], for a log that its copy has replaced. If the log may have files with records
+    /// that were given up, it is set aside instead, and the returned job is empty.
+    pub(super) fn delete_moved(self, unique: Uuid) -> Result<DeferredDelete, DeleteFailure> {
+        let dir = self.dir.clone();
+        // A repair must not add such a file after the listing.
+        drop(dir.end_cleaning());
+        if !may_have_lost_files(&*dir.fs, &dir.path) {
+            return self.delete_unsynced(unique);
+        }
+
+        let rename = |()| set_aside(&*dir.fs, &dir.log_dir, dir.path.clone(), &self.partition, self.topic_id);
+        if let Err(error) = dir.log_dir.check().and_then(rename) {
+            return Err((Box::new(self), error.into()));
+        }
+        // This makes the broker list its strays again.
+        dir.log_dir.findings.report_new_tail();
+        Ok(DeferredDelete { dir, files: Vec::new(), renamed: None, delay_ms: 0 })
     }
 
     /// Renames the log's directory to `-delete`, and returns the new path. Returns `None` if the directory is missing

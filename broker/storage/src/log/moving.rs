@@ -8,7 +8,7 @@
 //! 1. The copy is made durable, with a `moved-from` file that names the old log directory
 //!    ([`Log::prepare_to_replace`]).
 //! 2. The copy is renamed to the partition's name.
-//! 3. The old log is renamed to `-delete`.
+//! 3. The old log is renamed to `-delete`, or to `-stray` if it has a file with records that were given up.
 //! 4. The `moved-from` file is removed.
 //!
 //! If a start after a crash finds the partition in both directories, `moved-from` shows which log is the new one.
@@ -193,7 +193,7 @@ impl Log {
 
         let left = current.dir.log_dir.clone();
         let fs = dir.fs.clone();
-        let deleted = current.delete_unsynced(unique);
+        let deleted = current.delete_moved(unique);
         let synced = deleted.is_ok().then(|| left.guard(SYNCING, || left.path.clone(), fs.sync_dir(&left.path)));
         // The `moved-from` file must stay until the deletion is durable. Before that, a crash may bring the old log
         // back.

@@ -150,8 +150,8 @@ impl LogDirs {
     }
 
     /// Completes moves between log directories that a crash has interrupted, leaving the partition in both. The new log
-    /// has a `moved-from` file, and the old one is deleted. Without that file both are kept, and the cluster metadata
-    /// decides.
+    /// has a `moved-from` file, and the old one is deleted or set aside. Without that file both are kept, and the
+    /// cluster metadata decides.
     fn finish_moves(&self, requests: Vec<LoadRequest>) -> Vec<LoadRequest> {
         let mut kept: Vec<LoadRequest> = Vec::with_capacity(requests.len());
         let mut places: BTreeMap<TopicPartition, usize> = BTreeMap::new();
@@ -181,14 +181,18 @@ impl LogDirs {
             let old = if is_newer { std::mem::replace(other, request) } else { request };
             let path = old.location.dir();
             let dir = &old.location.log_dir;
-            tracing::info!(
-                event = "log.leftover_removed",
-                "{} was moved to another log directory, and is removed",
-                path.display()
-            );
             // If this fails, the old copy stays. Once `moved-from` is removed, the next start keeps both copies, and
             // the cluster metadata decides.
-            let _ = departure::retire(&*self.fs, dir, &old.location.partition);
+            if departure::may_have_lost_files(&*self.fs, &path) {
+                let _ = self.set_aside(dir, &old.location.partition, old.topic_id.unwrap_or_default());
+            } else {
+                tracing::info!(
+                    event = "log.leftover_removed",
+                    "{} was moved to another log directory, and is removed",
+                    path.display()
+                );
+                let _ = departure::retire(&*self.fs, dir, &old.location.partition);
+            }
             self.count(dir, -1);
         }
 

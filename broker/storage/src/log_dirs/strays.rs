@@ -44,6 +44,8 @@ pub struct StrayLog {
     pub is_superseded: bool,
     /// True if the log was this broker's replica until a reassignment removed it.
     pub has_moved: bool,
+    /// True if the stray may have a file with records that were given up, which no replica has.
+    pub may_have_lost_files: bool,
     /// Set if the stray is not a whole log, but the records that a truncation has removed from one.
     pub tail: Option<TailInfo>,
     /// Set if the stray is the old log of a replica that has begun to copy the partition again.
@@ -67,6 +69,11 @@ fn partition_of(name: &str, suffix: &str) -> Option<TopicPartition> {
 
 impl LogDirs {
     // ---- setting aside ----
+
+    /// Returns true if a log of this partition may have a file with records that were given up.
+    pub fn may_have_lost_files(&self, partition: &TopicPartition) -> bool {
+        self.online().any(|dir| departure::may_have_lost_files(&*self.fs, &dir.path.join(partition.to_string())))
+    }
 
     /// Durably renames a log to `-stray`. The log must not be open.
     pub fn set_aside(&self, dir: &LogDir, partition: &TopicPartition, topic_id: TopicId) -> Result<(), StorageError> {
@@ -148,6 +155,7 @@ impl LogDirs {
         let stray = StrayLog {
             tail: TailInfo::read(&*self.fs, &path),
             replaced: ReplacedLogInfo::read(&*self.fs, &path),
+            may_have_lost_files: departure::may_have_lost_files(&*self.fs, &path),
             place: KeptLog { id: TopicIdPartition { topic_id, partition: name.partition }, dir, path },
             topic: name.topic,
             bytes: files.iter().map(|(_, bytes)| bytes).sum(),

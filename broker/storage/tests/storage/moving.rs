@@ -7,7 +7,7 @@ use odradek_broker_storage::{
     AppendOrigin, CleanerConfig, Log, LogConfig, LogDirs, LogDirsConfig, LogLocation, ProducerStateConfig,
     future_dir_name,
 };
-use odradek_common::fs::Fs;
+use odradek_common::fs::{Fs, write_file_atomically};
 use odradek_common::meta_properties::format_all;
 use odradek_common::rng::SplitMix64;
 use odradek_common::{
@@ -159,5 +159,39 @@ fn a_power_failure_at_any_step_leaves_one_complete_log() {
             }
         }
         steps += 1;
+    }
+}
+
+#[test]
+fn a_move_keeps_the_files_with_records_that_were_given_up_wherever_it_is_interrupted() {
+    for (kind, is_kept) in [("lost", true), ("truncated", true), ("replaced", false)] {
+        let name = format!("{kind}-{:020}-{}.segment", 0, NOW.0);
+        for crash in [Crash::Process, Crash::PowerLosesAll] {
+            for steps in 0.. {
+                let fs = MemFs::new();
+                let (dirs, log, mut copy) = copied(&fs);
+                write_file_atomically(&fs, &log.dir().join(&name), b"records").expect("written");
+                fs.sync_dir(log.dir()).expect("synced");
+                fs.power_off_after(steps);
+                let is_done = swap(&dirs, log, &mut copy).is_some();
+                drop((copy, dirs));
+                fs.crash(crash, &mut SplitMix64::new(0));
+
+                let dirs = open(&fs);
+                let report = dirs.load_all(|_, _| config(), ProducerStateConfig::default(), NOW);
+                dirs.find_strays();
+                let why = format!("{kind}, {crash:?} after {steps} steps");
+                let [log] = report.logs.as_slice() else { panic!("{why}: {} logs", report.logs.len()) };
+                let has_moved = log.dir().starts_with("/b");
+                let strays = dirs.strays();
+                assert_eq!(strays.len(), usize::from(is_kept && has_moved), "{why}");
+                let home = strays.first().map_or(log.dir(), |stray| stray.place.path.as_path());
+                assert_eq!(fs.content(&home.join(&name)).is_ok(), is_kept || !has_moved, "{why}");
+                if is_done {
+                    assert!(has_moved, "{why}");
+                    break;
+                }
+            }
+        }
     }
 }
