@@ -304,6 +304,22 @@ fn the_check_of_a_copy_between_disks_reads_the_device_below_cached_pages() {
     });
 }
 
+#[test]
+fn a_move_between_disks_that_finds_an_unreadable_block_waits_for_the_repair() {
+    on_first_broker(2, |cluster, disk| {
+        fill(cluster, "orders", &[2, 1])?;
+        let second = cluster.scratch("second")?;
+        restart_on(cluster, 1, &[&cluster.broker(1).data(), &second])?;
+        cluster.client().wait_isr("orders", 0, &[1, 2])?;
+
+        disk.spoil(&segments(cluster, 1, "orders", 0)?[3], BAD_BYTE)?;
+        cluster.cli().ok(&format!("reassign disk orders --broker 1 --to {}", second.display()))?;
+        wait_for("the log has moved", LIMIT, || Ok(second.join("orders-0").exists().then_some(())))?;
+        wait_whole(cluster, "orders", &[1, 2])?;
+        check_no_loss(cluster)
+    });
+}
+
 /// Keeps the first pages of a file in the page cache, as a socket's buffer does after `sendfile`.
 struct PinnedPages {
     _pipe: (std::io::PipeReader, std::io::PipeWriter),

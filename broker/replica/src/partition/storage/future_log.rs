@@ -50,17 +50,25 @@ pub(crate) enum CopyError {
     /// The current log is not online, is being truncated, or has no records at or after the offset to copy next.
     #[error("the log is not open")]
     NotOpen,
+    /// The current log is corrupt or unreadable. The read that has found this has requested a check, which marks it.
     #[error("the log is corrupt, and awaits its repair")]
     AwaitsRepair,
     #[error("the copy's end cannot be written: {0}")]
     Append(#[from] AppendError),
     #[error(transparent)]
     Log(#[from] LogError),
-    #[error("the log cannot be read: {0}")]
-    Read(#[from] std::io::Error),
 }
 
 impl CopyError {
+    /// Converts an error from reading the current log's records. Errors of the copy never wait for a repair.
+    fn of_original(error: LogError) -> Self {
+        match error {
+            LogError::Corrupt(_) => Self::AwaitsRepair,
+            LogError::Storage(error) if error.affects_only_partition() => Self::AwaitsRepair,
+            error => Self::Log(error),
+        }
+    }
+
     pub fn is_full(&self) -> bool {
         match self {
             Self::Append(AppendError::Log(error)) | Self::Log(error) => error.is_full(),
@@ -407,11 +415,9 @@ impl PartitionState {
                 } else {
                     log.read_nonblocking(copy.log_end, PIECE_BYTES, log.log_end(), true)
                 };
-                let slice = match found {
-                    Ok(ReadOutcome::Slice(slice)) => slice,
-                    Ok(ReadOutcome::Cold(range)) => return Ok((CopyStep::Warm(range), bounds)),
-                    Err(LogError::Corrupt(_)) => return Err(CopyError::AwaitsRepair),
-                    Err(error) => return Err(error.into()),
+                let slice = match found.map_err(CopyError::of_original)? {
+                    ReadOutcome::Slice(slice) => slice,
+                    ReadOutcome::Cold(range) => return Ok((CopyStep::Warm(range), bounds)),
                 };
 
                 let file = slice.file.filter(|_| slice.len > 0);
@@ -433,9 +439,16 @@ fn advance(
     now: Timestamp,
 ) -> Result<bool, CopyError> {
     match next {
-        CopyStep::Append(_) => {
+        CopyStep::Append(range) => {
             let original = UpstreamLog { horizon: Some(bounds.compaction_horizon), ..UpstreamLog::default() };
-            let batches = ReplicatedBatches::check(records)?.with_upstream(original);
+            let batches = match ReplicatedBatches::check(records) {
+                // The lookup does not verify bytes that were written or verified a moment ago.
+                Err(AppendError::Corrupt(_)) => {
+                    range.file.report_corruption();
+                    return Err(CopyError::AwaitsRepair);
+                }
+                batches => batches?.with_upstream(original),
+            };
             Ok(copy.append_replicated(&batches, None, LeaderEpoch(i32::MAX), now)?.is_some_and(|info| info.rolled))
         }
         CopyStep::Truncate(end) => {
@@ -451,9 +464,10 @@ fn advance(
 }
 
 impl FileRange {
-    fn load(&self) -> std::io::Result<Vec<u8>> {
+    fn load(&self) -> Result<Vec<u8>, CopyError> {
         let mut bytes = vec![0; self.len];
-        self.file.read_exact_at(&mut bytes, self.position)?;
+        // The file logs a failed read itself, and requests a check of its segment.
+        self.file.read_exact_at(&mut bytes, self.position).map_err(|_| CopyError::AwaitsRepair)?;
         Ok(bytes)
     }
 }
