@@ -158,8 +158,7 @@ fn the_only_replica_stays_closed_until_its_disk_works_or_an_operator_decides() {
                 check_no_loss(cluster)?;
             }
         }
-        let loss = give_up(cluster, "given-up")?;
-        cluster.cli().says(&format!("loss show {}", loss["id"]), 0, "had unreadable records")?;
+        give_up(cluster, "given-up")?;
         ensure_eq!(cluster.client().read_all("given-up", 0, 0)?.len(), RECORDS - 40);
         Ok(())
     });
@@ -179,6 +178,7 @@ fn an_operator_gives_up_the_end_of_the_only_replica_during_its_reassignment() {
         give_up(cluster, "orders")?;
         cluster.cli().ok("reassign throttle off")?;
         cluster.client().wait_isr("orders", 0, &[1, 2])?;
+        cluster.cli().says("loss show 1", 0, "had unreadable records")?;
         ensure_eq!(cluster.client().read_all("orders", 0, 0)?.len(), RECORDS - 40);
         Ok(())
     });
