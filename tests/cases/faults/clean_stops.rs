@@ -284,6 +284,8 @@ fn a_replica_that_is_moved_while_its_broker_is_stopped_keeps_and_reports_its_rec
         cluster.broker(2).start()?;
         cluster.client().wait_isr("orders", 0, &[2])?;
         cluster.cli().ok("reassign run orders:0=2")?;
+        // Until broker 2 has checked its log, broker 1 is still a replica, and would truncate instead.
+        cluster.cli().ok("reassign watch")?;
 
         cluster.broker(1).start()?;
         wait_for("the stray log and its entry in the ledger", LIMIT, || {
