@@ -167,9 +167,9 @@ fn repairs_handovers_schemas_acls_and_queries_work_between_the_versions() -> Res
         .set("share.coordinator.state.topic.replication.factor", 2)
         .set("share.coordinator.state.topic.num.partitions", 3)
         .set("odradek.scrub.interval.ms", 0)
-        // A frozen leader must not be fenced.
-        .set("odradek.fence.silent.min.ms", 60_000)
-        .set("broker.session.timeout.ms", 60_000);
+        // A frozen leader must not be fenced. A restarted broker may have to wait this long for its ID.
+        .set("odradek.fence.silent.min.ms", 15_000)
+        .set("broker.session.timeout.ms", 15_000);
     run_released(spec, &released, |cluster| {
         let present = bin_dir();
         create_topics_groups_and_acls(cluster)?;
