@@ -29,7 +29,7 @@ EPILOG = """kinds:
 Without --programs, the programs are built for Linux with glibc 2.28 or newer.
 The first build takes many minutes, and installs cargo-zigbuild and Zig from PyPI below
 target/portable. All kinds share that build. If Rust has its component llvm-tools, the
-programs are trained: optimised as a whole, by a profile of usual loads.
+broker is trained: optimised by a profile of usual loads.
 
 The files in a package carry the time of the commit, or SOURCE_DATE_EPOCH."""
 
