@@ -93,6 +93,8 @@ pub(crate) struct BrokerLiveness {
     pub(crate) stream: Option<StreamId>,
     /// When the broker's last stream closed, and that stream's ID. `None` once it has reconnected.
     lost: Option<(Instant, StreamId)>,
+    /// The stream that has closed most recently, even if no heartbeat has arrived on it yet.
+    last_closed: Option<StreamId>,
     /// The time that the broker reports it needs to open a new connection.
     pub(crate) reconnect_time: Duration,
     /// True if the broker's port has refused a connection since its last stream closed.
@@ -127,6 +129,7 @@ impl BrokerLiveness {
             epoch,
             stream: None,
             lost: None,
+            last_closed: None,
             reconnect_time: Duration::ZERO,
             refused: false,
             last_heard: now,
@@ -160,8 +163,10 @@ impl BrokerLiveness {
 
         // A late message on an older stream does not replace the current one.
         self.stream = self.stream.max(Some(stream));
-        self.lost = None;
-        self.refused = false;
+        // The report that a stream has closed can overtake a queued heartbeat, which must not reopen the stream.
+        self.lost = self.stream.take_if(|current| self.last_closed == Some(*current)).map(|closed| (now, closed));
+        self.refused &= self.lost.is_some();
+
         self.reported_by = None;
         self.last_heard = self.last_heard.max(now);
         self.last_message = now;
@@ -285,9 +290,9 @@ impl Liveness {
     /// Records that a stream has closed. Older streams are ignored, because after a reconnect the new stream may open
     /// before the old one closes.
     pub(crate) fn closed(&mut self, id: BrokerId, stream: StreamId, now: Instant) {
-        if let Some(broker) = self.brokers.get_mut(&id)
-            && broker.stream == Some(stream)
-        {
+        let Some(broker) = self.brokers.get_mut(&id) else { return };
+        broker.last_closed = Some(stream);
+        if broker.stream == Some(stream) {
             broker.stream = None;
             broker.lost = Some((now, stream));
             self.tick_due = self.tick_due.min(now + TICK_INTERVAL);

@@ -26,6 +26,23 @@ fn a_broken_connection_that_is_back_in_time_is_forgiven() {
 }
 
 #[test]
+fn a_heartbeat_that_was_queued_when_its_stream_closed_does_not_reopen_the_stream() {
+    for is_first_heartbeat in [false, true] {
+        let (mut cluster, mut brokers) = Cluster::with_brokers(2);
+        let [one, two] = &mut brokers[..] else { panic!("two") };
+        cluster.pass(5 * SECOND, &mut [one, two]);
+        cluster.kill(one);
+        if is_first_heartbeat {
+            one.stream += 10;
+            cluster.kill(one);
+        }
+        cluster.beat(one).expect("registered");
+        cluster.pass(SECOND, &mut [two]);
+        assert_eq!(cluster.fenced(), [1], "first heartbeat: {is_first_heartbeat}");
+    }
+}
+
+#[test]
 fn a_port_that_refuses_connections_ends_the_grace() {
     let (mut cluster, mut brokers) = Cluster::with_brokers(3);
     let [one, two, three] = &mut brokers[..] else { panic!("three") };
