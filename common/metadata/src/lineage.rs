@@ -187,6 +187,13 @@ impl Lineage {
         }
     }
 
+    /// If the last entry is a quorum recovery or the first batch of a term, returns the last offset of the previous
+    /// term that changed the metadata.
+    pub fn end_of_previous_term(&self) -> Option<i64> {
+        let begins_term = self.position.span.is_some_and(|span| span.first_offset == self.position.offset);
+        self.former.last().filter(|_| begins_term).map(|span| span.last_offset)
+    }
+
     /// Returns the offset of the last quorum recovery that discarded the metadata of unreachable brokers, or 0 if there
     /// was none.
     pub fn recovered_offset(&self) -> i64 {

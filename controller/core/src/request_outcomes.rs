@@ -13,7 +13,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use odradek_common::Uuid;
+use odradek_metadata::Lineage;
 use odradek_metadata::proto::ForwardedOutcome;
+
+use crate::recovery::OFFSET_GAP;
 
 /// The maximum number of request outcomes that are remembered. Retries arrive within 30 seconds.
 const OUTCOMES_MAX: usize = 1_000;
@@ -63,6 +66,15 @@ impl RequestOutcomes {
     /// Creates an empty cache that knows nothing about requests executed up to `offset`.
     pub fn starting_after(offset: i64) -> Self {
         Self { by_id: BTreeMap::new(), ids: VecDeque::new(), response_bytes: 0, complete_above: offset }
+    }
+
+    /// Creates the cache of a controller that starts from the snapshot at `offset`.
+    ///
+    /// No request was executed at the offsets that a quorum recovery skips. A request that has been waiting for the
+    /// recovered controller can therefore still be executed.
+    pub fn of_snapshot(offset: i64, lineage: &Lineage) -> Self {
+        let before_recovery = lineage.end_of_previous_term().filter(|end| offset - end >= OFFSET_GAP);
+        Self::starting_after(before_recovery.unwrap_or(offset))
     }
 
     /// Records the outcome stored in the applied batch at `offset`. A batch without one comes from a controller that

@@ -88,7 +88,7 @@ struct ViewState {
 
 impl ViewState {
     fn starting_at(image: Image, history: MetadataHistory, bytes_applied: u64) -> Self {
-        let request_outcomes = RequestOutcomes::starting_after(image.offset());
+        let request_outcomes = RequestOutcomes::of_snapshot(image.offset(), &history.lineage);
         Self { image, request_outcomes, history, recent: VecDeque::new(), bytes: 0, bytes_applied }
     }
 

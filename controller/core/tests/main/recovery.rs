@@ -9,6 +9,7 @@ use odradek_controller_core::heartbeat::Heartbeat;
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::recovery::MetadataSource::{Log, RunningBroker, StoppedBroker};
 use odradek_controller_core::recovery::{DiskFindings, FoundLog, RecoveryPlan, SurvivingMetadata};
+use odradek_controller_core::request_outcomes::{Attempt, Recollection, RequestOutcomes};
 use odradek_metadata::proto::{KeepTopicRecord, Record, RemoveTopicRecord, record::Kind};
 use odradek_metadata::{ControllerRegistration, Image, Lineage, MetadataCopy};
 
@@ -87,6 +88,27 @@ fn only_partitions_with_enough_running_replicas_keep_their_leader_and_all_counte
     let epoch = |id| cluster.image.broker(BrokerId(id)).expect("registered").epoch;
     assert_eq!((epoch(1), epoch(2).0), (brokers[0].epoch, cluster.image.offset()), "a silent process is replaced");
     assert_eq!(cluster.image.topic_id("unseen"), before.topic_id("unseen"));
+}
+
+#[test]
+fn a_request_that_waits_for_the_recovery_is_executed_unless_the_metadata_may_contain_it() {
+    let recall = |lineage: &Lineage, sent_after| {
+        let attempt = Attempt { request_id: Uuid([1; 16]), first_sent_after: Some(sent_after) };
+        RequestOutcomes::of_snapshot(lineage.position().offset, lineage).recall(&attempt)
+    };
+    let (cluster, _) = with_orders();
+    let mut metadata = SurvivingMetadata::default();
+    metadata.add_copy(Log, copy(&cluster.image, 50, 1));
+    let MetadataCopy { image, mut lineage } = plan(&metadata).recovered;
+
+    lineage.recover(image.offset(), 101, 7, true);
+    assert_eq!(recall(&lineage, 50), Recollection::Undecided);
+    assert_eq!(recall(&lineage, 49), Recollection::Unknown);
+
+    // The first batch of an ordinary term may have executed the request.
+    lineage.advance(image.offset() + 2, 102, Some((2, &[])));
+    assert_eq!(recall(&lineage, 50), Recollection::Unknown);
+    assert_eq!(recall(&lineage, image.offset() + 1), Recollection::Unknown);
 }
 
 #[test]
