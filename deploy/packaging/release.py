@@ -69,11 +69,14 @@ class Release:
     def _directory(self) -> Path:
         return self._given or portable.build(self.root, self._target / "portable", CRATES, self._training, self.arch)
 
+    def has_program(self, name: str) -> bool:
+        return (self._directory / name).is_file()
+
     def program(self, name: str) -> Path:
         """Returns a copy of a program without debug sections. `odradek report` needs the symbol table for stacks."""
         if name not in self._stripped:
             source, copy = self._directory / name, self.scratch / "programs" / name
-            if not source.is_file():
+            if not self.has_program(name):
                 raise PackageError(
                     f"{source} does not exist; build it with `cargo build --release --bin {name}`, "
                     "or omit --programs and ODRADEK_BIN_DIR"

@@ -21,7 +21,7 @@ from .portable import GLIBC
 from .release import PackageError, Release, note
 
 SOURCES = Path(__file__).parent / "python"
-PROGRAMS = ("odradek", "odradek-console")
+CONSOLE = "odradek-console"
 # Every manylinux system provides these.
 SYSTEM_LIBRARIES = {
     *LOADERS,
@@ -59,8 +59,9 @@ Description-Content-Type: text/markdown
 
 
 def build(release: Release, out: Path) -> Path:
-    glibc, version = release.glibc(PROGRAMS), python_version(release.version)
-    tag = f"py3-none-{platform_tag(glibc, release.libraries(PROGRAMS), release.arch.machine)}"
+    programs = program_names(release)
+    glibc, version = release.glibc(programs), python_version(release.version)
+    tag = f"py3-none-{platform_tag(glibc, release.libraries(programs), release.arch.machine)}"
     if glibc > GLIBC:
         note("the given programs need glibc {}.{} or newer".format(*glibc))
     info = f"odradek-{version}.dist-info"
@@ -68,7 +69,7 @@ def build(release: Release, out: Path) -> Path:
     wheel = f"Wheel-Version: 1.0\nGenerator: deploy/package\nRoot-Is-Purelib: false\nTag: {tag}\n"
     files = [
         *tree(SOURCES / "odradek", "odradek"),
-        *(File(f"odradek-{version}.data/scripts/{name}", release.program(name), 0o755) for name in PROGRAMS),
+        *(File(f"odradek-{version}.data/scripts/{name}", release.program(name), 0o755) for name in programs),
         File(f"{info}/licenses/LICENSE", release.licence()),
         File(f"{info}/licenses/THIRD-PARTY-NOTICES", release.notices()),
         File(f"{info}/METADATA", METADATA.format(version=version).encode() + description),
@@ -81,6 +82,14 @@ def build(release: Release, out: Path) -> Path:
         csv.writer(record, lineterminator="\n").writerows([*rows, (f"{info}/RECORD", "", "")])
         add(archive, File(f"{info}/RECORD", record.getvalue().encode()), release)
     return path
+
+
+def program_names(release: Release) -> list[str]:
+    """The fixtures need only `odradek`, so the directory of `--programs` may lack the console."""
+    if release.has_program(CONSOLE):
+        return ["odradek", CONSOLE]
+    note(f"the given programs lack {CONSOLE}, so the wheel has no web console")
+    return ["odradek"]
 
 
 def add(archive: zipfile.ZipFile, file: File, release: Release) -> tuple[str, str, int]:

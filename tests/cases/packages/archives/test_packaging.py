@@ -65,6 +65,15 @@ class PackagingTest(unittest.TestCase):
         self.assertEqual(wheel.platform_tag((2, 34), ["ld-linux-aarch64.so.1"], "aarch64"), "manylinux_2_34_aarch64")
         self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libzstd.so.1"], "x86_64"), "linux_x86_64")
 
+    @mock.patch.dict(os.environ, SOURCE_DATE_EPOCH="1")
+    def test_a_wheel_has_the_console_only_if_it_is_given(self) -> None:
+        root, choice = Path(release.__file__).parents[2], TrainingChoice(False, False, None)
+        given = release.Release(root, self.directory, self.directory, self.directory, True, choice, BY_NAME["x86_64"])
+        (self.directory / "odradek").touch()
+        self.assertEqual(wheel.program_names(given), ["odradek"])
+        (self.directory / "odradek-console").touch()
+        self.assertEqual(wheel.program_names(given), ["odradek", "odradek-console"])
+
     @mock.patch.dict(os.environ, LLVM_PROFDATA="")
     def test_programs_are_trained_where_that_is_possible_and_not_refused(self) -> None:
         native = BY_NAME[platform.machine()]
