@@ -23,8 +23,10 @@ use odradek_node::world::BoxFuture;
 use odradek_records::RecordBatchBuilder;
 use proto::record::Kind;
 
-/// A broker with 100,000 idle partitions keeps less than 200 MiB for them.
 const BYTES_MAX: isize = 2048;
+/// For 10 s after a start, a broker also holds the summaries of its logs. Even then, and with the cached lines of all
+/// checkpoints, 100,000 idle partitions take less than 200 MiB.
+const STARTING_BYTES_MAX: isize = (200 << 20) / 100_000;
 const PARTITIONS: i32 = 2_000;
 const OPEN_FILES_MAX: usize = 50;
 const LIMIT: Duration = Duration::from_secs(60);
@@ -135,17 +137,16 @@ fn open_files(dir: &std::path::Path) -> usize {
 }
 
 /// A partition leads before the job that opened it has ended, so the jobs' own memory may take a moment to be freed.
-async fn check(world: &World, what: &str, before: isize) {
+async fn check(world: &World, what: &str, before: isize, bytes_max: isize, patience: Duration) {
     let bytes_of_each = || (LIVE_BYTES.load(Ordering::Relaxed) - before) / PARTITIONS as isize;
     let freed = async {
-        while bytes_of_each() > BYTES_MAX {
+        while bytes_of_each() > bytes_max {
             world.sleep(Duration::from_millis(2)).await;
         }
     };
-    // After 10 s, the check of the files frees the summaries, which would hide their cost.
-    let _ = world.timeout(Duration::from_secs(5), freed).await;
+    let _ = world.timeout(patience, freed).await;
     let each = bytes_of_each();
-    assert!((200..=BYTES_MAX).contains(&each), "{what}: {each} bytes for each partition");
+    assert!((200..=bytes_max).contains(&each), "{what}: {each} bytes for each partition");
     eprintln!("{what}: {each} bytes for each partition");
 }
 
@@ -163,7 +164,7 @@ async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
     let empty = Arc::new(Image::new());
     manager.publish(&empty, &Delta::between(&empty, &empty));
     publish(&world, &manager, &image).await;
-    check(&world, "made", before).await;
+    check(&world, "made", before, BYTES_MAX, LIMIT).await;
     assert_eq!(open_files(&dir), 0);
 
     let mut batch = RecordBatchBuilder::new();
@@ -183,7 +184,9 @@ async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
     let before = LIVE_BYTES.load(Ordering::Relaxed);
     let manager = start(&world, &dir).await;
     publish(&world, &manager, &image).await;
-    check(&world, "opened", before).await;
+    // A longer wait would last until the summaries are freed, which would hide their cost.
+    check(&world, "opened", before, STARTING_BYTES_MAX, Duration::from_secs(5)).await;
+    check(&world, "settled", before, BYTES_MAX, LIMIT).await;
     assert_eq!(open_files(&dir), 0);
     manager.shut_down(None).await;
 }
