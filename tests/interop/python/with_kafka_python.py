@@ -25,6 +25,9 @@ from promises import COUNT, START, Ledger, check, deadline
 
 PARTITIONS = 4
 EACH = 25
+# Longer than it takes to join: a poll that ends meanwhile can leave this client without its partitions
+# (3.0.12, with Apache Kafka 4.3.1 as well).
+POLL_MS = 1000
 
 
 def raises(error, what, call):
@@ -54,7 +57,7 @@ def read(reader, count):
     tick = deadline(lambda: f"{len(out)} of {count} records came")
     while len(out) < count:
         tick()
-        for records in reader.poll(100).values():
+        for records in reader.poll(POLL_MS).values():
             out.extend(records)
     return out
 
@@ -202,9 +205,7 @@ class Member(ConsumerRebalanceListener):
     def run(self):
         try:
             while not self.done.is_set():
-                # Longer than it takes to join: a poll that ends meanwhile can leave this client without its partitions
-                # (3.0.12, with Apache Kafka 4.3.1 as well).
-                for partition, records in self.consumer.poll(1000).items():
+                for partition, records in self.consumer.poll(POLL_MS).items():
                     self.read |= {(partition.topic, record.value) for record in records}
                 self.after_poll()
         except BaseException as error:
@@ -321,6 +322,7 @@ def commits(admin, bootstrap, topic):
 
     # Committed on close, without a word.
     automatic = consumer(bootstrap, group_id="kafka-python-automatic", enable_auto_commit=True)
+    automatic.partitions_for_topic(topic)
     automatic.subscribe([topic])
     read(automatic, PARTITIONS * EACH)
     automatic.close()
