@@ -27,8 +27,10 @@ use disk::{Crash, Recorder};
 use libc_fs::LibcFs;
 use workload::{Model, Step};
 
-/// Prefixes that are tried, spread evenly when there are more.
-const PREFIXES_MAX: usize = 120;
+/// Returns the number of prefixes that are tried, spread evenly when there are more.
+fn sampled_prefixes() -> usize {
+    if std::env::var_os("ODRADEK_LONG").is_some() { 120 } else { 40 }
+}
 
 /// Another workload with another life, for those who want to try more than one: `ODRADEK_SEED=7 cargo test ...`.
 fn seed() -> u64 {
@@ -175,9 +177,9 @@ fn sled_keeps_what_was_acknowledged() {
     check_that_a_failed_sync_fails_its_group(open_segments);
     for open in [open_sled as Open, open_shrinking_sled] {
         check_sled(open_sled, open, &workload::start_after_purge(), usize::MAX);
-        check_sled(open, open, &workload::steps(seed()), PREFIXES_MAX);
+        check_sled(open, open, &workload::steps(seed()), sampled_prefixes());
     }
-    check_sled(open_sled, open_sled, &workload::large_groups(), PREFIXES_MAX);
+    check_sled(open_sled, open_sled, &workload::large_groups(), sampled_prefixes());
 }
 
 #[test]
@@ -193,5 +195,5 @@ fn check_segments(steps: &[Step]) {
     let fs = recording_fs::RecordingFs::new(recorder.clone());
     let open = || check_and_open(LogStoreKind::Segments, Arc::new(fs.clone()), dir.path()).expect("opened").0;
     let acknowledged = record(&recorder, open, steps);
-    check(&recorder, &acknowledged, steps, open_segments, PREFIXES_MAX);
+    check(&recorder, &acknowledged, steps, open_segments, sampled_prefixes());
 }

@@ -13,7 +13,6 @@ use serde_json::json;
 
 use super::guards::Repository;
 
-const ROUNDS: usize = 200;
 /// Each topic with its assignment, and its number of replicas in sync while broker 3 is down.
 const TOPICS: [(&str, &str, usize); 3] = [("a", "1:2:3", 2), ("ab", "1:2", 2), ("b", "1", 1)];
 const CONFIGS: [(&str, &[&str]); 4] = [
@@ -190,7 +189,7 @@ fn check_generated_files(seed: u64, is_open: bool) {
 
         let rng = &mut SplitMix64::new(seed);
         let mut seen = BTreeSet::new();
-        for round in 0..ROUNDS {
+        for round in 0..if odradek_tests::is_long() { 200 } else { 80 } {
             let mut next = present.changed(rng);
             admin.write("next", &next.file())?;
             let prunes = rng.below(5) > 0;

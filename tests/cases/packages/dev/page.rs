@@ -100,7 +100,8 @@ fn the_examples_in_node_go_and_java_pass() -> anyhow::Result<()> {
             "--topic orders -- go test ./...",
             |dir, command| {
                 command.envs([("GOTOOLCHAIN", "local"), ("GOWORK", "off"), ("CGO_ENABLED", "0")]);
-                command.env("GOMODCACHE", target.join("go/mod")).env("GOCACHE", target.join("go/cache"));
+                let downloads = std::env::var_os("ODRADEK_DOWNLOADS").map_or_else(|| target.clone(), Into::into);
+                command.env("GOMODCACHE", downloads.join("go/mod")).env("GOCACHE", downloads.join("go/cache"));
                 command.env("GOFLAGS", fs::read_to_string(target.join("go/flags"))?.trim());
                 Ok(["go.mod", "go.sum"]
                     .iter()

@@ -237,6 +237,7 @@ fn join_without_commits(cluster: &Cluster) -> anyhow::Result<BaseConsumer> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn the_images_tools_print_what_kafkas_tools_print() {
     // Kafka's scripts send the log to standard error, whereas Log4j's default is standard output.
     let Some(tools) = KafkaTools::new().map(|tools| tools.with_option("-Dlog4j2.level=OFF")) else { return };
