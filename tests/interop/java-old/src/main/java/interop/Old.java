@@ -116,19 +116,22 @@ public final class Old {
 
     private void create(String topic, int partitions, Map<String, String> configs) throws Exception {
         admin.createTopics(Collections.singletonList(new NewTopic(topic, partitions, (short) 3).configs(configs))).all().get();
-        // The broker that is asked next may hear of it a moment later.
-        until(topic + ": all replicas are in sync", Collections.emptyList(), () -> {
-            try {
-                return describe(topic).stream().allMatch(partition -> partition.leader() != null && partition.isr().size() == 3);
-            } catch (ExecutionException e) {
-                check(e.getCause() instanceof UnknownTopicOrPartitionException, topic + ": " + e.getCause());
-                return false;
-            }
-        });
+        until(topic + ": all replicas are in sync", Collections.emptyList(),
+            () -> describe(topic).stream().allMatch(partition -> partition.leader() != null && partition.isr().size() == 3));
     }
 
+    /** Retries while the topic is unknown: each request may go to another broker, and brokers learn of a new topic at different times. */
     private List<TopicPartitionInfo> describe(String topic) throws Exception {
-        return admin.describeTopics(Collections.singletonList(topic)).all().get().get(topic).partitions();
+        long deadline = System.currentTimeMillis() + LIMIT_MS;
+        while (true) {
+            try {
+                return admin.describeTopics(Collections.singletonList(topic)).all().get().get(topic).partitions();
+            } catch (ExecutionException e) {
+                if (!(e.getCause() instanceof UnknownTopicOrPartitionException) || System.currentTimeMillis() >= deadline) {
+                    throw e;
+                }
+            }
+        }
     }
 
     // ---------------------------------------------------------------- producers

@@ -10,6 +10,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.ExecutionException;
 import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.CreatePartitionsOptions;
@@ -77,8 +78,18 @@ final class Admins {
         }
     }
 
+    /** Retries while the topic is unknown: each request may go to another broker, and brokers learn of a new topic at different times. */
     static TopicDescription describe(Admin admin, String topic) throws Exception {
-        return admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
+        long deadline = System.currentTimeMillis() + LIMIT_MS;
+        while (true) {
+            try {
+                return admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
+            } catch (ExecutionException e) {
+                if (!(e.getCause() instanceof UnknownTopicOrPartitionException) || System.currentTimeMillis() >= deadline) {
+                    throw e;
+                }
+            }
+        }
     }
 
     static List<Integer> ids(Collection<Node> nodes) {
