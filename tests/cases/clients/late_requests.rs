@@ -6,13 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{free_port, repository};
+use odradek_tests::client::{Client, NewTopic};
+use odradek_tests::cluster::{Permit, free_port, repository};
 use odradek_tests::holding_proxy::{HoldingProxy, RequestFate};
 use odradek_tests::install::install;
+use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::scripts::{node, python};
-use odradek_tests::{Cluster, Spec, ensure_eq, go, java, real, wait_for};
+use odradek_tests::{Cli, Cluster, Spec, ensure_eq, go, java, real, wait_for};
 use odradek_wire::ApiKey;
 use rdkafka::producer::{BaseProducer, Producer};
 
@@ -119,6 +120,50 @@ fn a_retry_to_which_saramas_interceptor_has_added_a_header_is_a_duplicate() {
         ensure_eq!(read(cluster, "traced", 0, "read_committed")?, ["first", "second", "third"]);
         Ok(())
     });
+}
+
+/// If a second copy succeeded at the same coordinator, the first could undo the group's progress after the command.
+#[test]
+#[ignore = "long: Apache Kafka"]
+fn a_command_repeats_a_change_on_apache_kafka_only_if_the_coordinator_has_moved() -> anyhow::Result<()> {
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+    let _permit = Permit::take();
+    let address = format!("127.0.0.1:{}", free_port());
+    let advertised = format!("PLAINTEXT://{address}");
+    let kafka =
+        KafkaNode::start(&tools, &[("advertised.listeners", &advertised), ("offsets.topic.num.partitions", "1")])?;
+    let proxy = HoldingProxy::start(&address, &kafka.bootstrap)?;
+    let hold_all =
+        |held| proxy.decide_by(move |api, _| if api == held { RequestFate::Hold } else { RequestFate::Forward });
+
+    let cli = |timeout| Cli::bootstrap(&kafka.bootstrap).flag("--timeout", timeout);
+    let reset = |group, offset| format!("group reset-offsets {group} --topic jobs --to-offset {offset} --execute");
+    Client::new(&kafka.bootstrap).create_topic(&NewTopic::new("jobs", 1, 1))?;
+    cli("60").ok("perf produce jobs --records 5 --record-bytes 1")?;
+    cli("60").ok(&reset("readers", 1))?;
+
+    for (group, api) in [("readers", ApiKey::OffsetCommit), ("workers --share", ApiKey::AlterShareGroupOffsets)] {
+        hold_all(api);
+        let failed = cli("8").run(&reset(group, 2))?;
+        ensure!(failed.code != Some(0) && failed.text().contains("does not answer"), "{failed}");
+        ensure_eq!(proxy.fates(), [RequestFate::Hold], "{group}");
+    }
+
+    // The second broker is not behind the proxy.
+    let _second = kafka.join(&tools, 2)?;
+    wait_for("the second broker", RUN_LIMIT, || {
+        Ok((Client::new(&kafka.bootstrap).metadata(None)?.brokers.len() == 2).then_some(()))
+    })?;
+    hold_all(ApiKey::OffsetCommit);
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| cli("120").ok(&reset("readers", 3)));
+        wait_for("the held commit", LIMIT, || Ok(proxy.fates().first().copied()))?;
+        cli("60").ok("reassign run __consumer_offsets:0=2")?;
+        command.join().expect("the command does not panic")
+    })?;
+    ensure_eq!(proxy.fates(), [RequestFate::Hold]);
+    ensure_eq!(cli("60").json("group describe readers")?["partitions"][0]["committed"], 3);
+    Ok(())
 }
 
 // ---- healthy clients ----

@@ -128,6 +128,10 @@ impl Relay {
         !self.retries.is_over() && !self.client.is_refused()
     }
 
+    pub(super) fn time_left(&self) -> Duration {
+        self.retries.left()
+    }
+
     pub async fn pause(&self) {
         self.retries.pause().await;
     }

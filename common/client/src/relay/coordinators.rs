@@ -2,7 +2,7 @@
 
 use odradek_common::{ApiError, BrokerId, ErrorCode};
 use odradek_proto::admin::BrokerFailure;
-use odradek_wire::Request;
+use odradek_wire::{ApiKey, Request};
 
 pub use crate::kafka::coordinators::CoordinatorKey;
 use crate::kafka::coordinators::CoordinatorLookup;
@@ -39,7 +39,7 @@ impl Relay {
             let trouble = match self.coordinator(key).await {
                 Err(error) if !is_passing(error.code) => return Err(error),
                 Err(error) => error,
-                Ok(coordinator) => match self.ask(&coordinator, version, request).await {
+                Ok(coordinator) => match self.ask_once(key, &coordinator, version, request).await {
                     Ok(response) => match code(&response) {
                         code if is_passing(code) => ApiError::new(
                             code,
@@ -51,9 +51,8 @@ impl Relay {
                         ),
                         _ => return Ok(CoordinatorResponse { coordinator, response }),
                     },
-                    Err(unanswered) => {
-                        let message = format!("the coordinator of {key}: {}", unanswered.message);
-                        ApiError::new(ErrorCode::CoordinatorNotAvailable, message)
+                    Err(reason) => {
+                        ApiError::new(ErrorCode::CoordinatorNotAvailable, format!("the coordinator of {key}: {reason}"))
                     }
                 },
             };
@@ -62,6 +61,42 @@ impl Relay {
                 return Err(trouble);
             }
             self.pause().await;
+        }
+    }
+
+    /// Sends one copy of a request to `coordinator`, and returns the response or the reason why there is none.
+    ///
+    /// A slow coordinator may execute a change after its retry has succeeded, and so undo what clients have done in
+    /// between. The response to a change is therefore awaited until the coordinator moves or the retry timeout expires.
+    async fn ask_once<R: Request>(
+        &self,
+        key: CoordinatorKey<'_>,
+        coordinator: &Peer,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response, String> {
+        if is_query(R::API_KEY) {
+            return self.ask(coordinator, version, request).await.map_err(|silent| silent.message);
+        }
+
+        let timeout = self.time_left().max(self.client.timeout);
+        let moved = async {
+            self.client.world.sleep(self.client.timeout).await;
+            while self.has_time() {
+                if self.coordinator(key).await.is_ok_and(|current| current != *coordinator) {
+                    return format!("broker {} has not answered, and is no longer the coordinator", coordinator.id);
+                }
+                self.pause().await;
+            }
+            std::future::pending().await
+        };
+
+        tokio::select! {
+            biased;
+            response = self.client.call_peer(coordinator, timeout, (0, version), request) => {
+                response.map_err(|silent| silent.message)
+            }
+            reason = moved => Err(reason),
         }
     }
 
@@ -106,6 +141,14 @@ impl Relay {
             format!("{topic} has no leader for {}, so some IDs have no coordinator", counted(offline, "partition"));
         (offline > 0).then_some(BrokerFailure { broker_id: -1, message })
     }
+}
+
+/// Returns true for a request to a coordinator that changes nothing, so that a late copy is harmless.
+fn is_query(key: ApiKey) -> bool {
+    matches!(
+        key,
+        ApiKey::DescribeGroups | ApiKey::DescribeShareGroupOffsets | ApiKey::DescribeTransactions | ApiKey::OffsetFetch
+    )
 }
 
 /// Returns the first error among a response's `codes`, in whichever position it is.
