@@ -141,7 +141,7 @@ impl RequestMemory {
         let shard = budget.shard();
         let unparked = |parked: usize| parked.checked_sub(units as usize);
 
-        if shard.parked_units.fetch_update(Ordering::SeqCst, Ordering::SeqCst, unparked).is_err() {
+        if shard.parked_units.try_update(Ordering::SeqCst, Ordering::SeqCst, unparked).is_err() {
             let permits = &budget.pool.permits;
             let taken = permits.try_acquire_many(units).or_else(|_| {
                 budget.shards.iter().for_each(|shard| shard.unpark());

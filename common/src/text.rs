@@ -13,7 +13,7 @@ pub struct NoText;
 /// Fails if the file is binary.
 pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(unit).collect();
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16(&units).map_err(|_| NoText)
     };
     let text = match bytes {

@@ -241,7 +241,7 @@ fn an_entry_that_changes_on_disk_while_the_log_is_open_is_never_returned() {
 
         for (name, mut bytes) in read_files(dir.path()) {
             // The payload of entry 7 consists of sevens.
-            for sevens in bytes.chunks_exact_mut(64).filter(|chunk| chunk.iter().all(|byte| *byte == 7)) {
+            for sevens in bytes.as_chunks_mut::<64>().0.iter_mut().filter(|chunk| chunk.iter().all(|byte| *byte == 7)) {
                 sevens[0] ^= 1;
             }
             let file = RealFs.open(&dir.path().join("log").join(name), OpenMode::ReadWrite).expect("opened");

@@ -11,7 +11,7 @@ use odradek_tests::wire::error;
 use odradek_tests::{Client, Cluster, wait_for};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::history::History;
 use crate::{ALL, ALL_PARTITIONS, LIVE_LIMIT, requests};

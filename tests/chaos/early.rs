@@ -8,7 +8,7 @@ use odradek_tests::client::{NewTopic, Produced};
 use odradek_tests::history::{Ledger, value};
 use odradek_tests::wire::{Batch, error};
 use odradek_tests::{Client, Cluster};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::LIVE_LIMIT;
 use crate::admin::{KEPT, asked};

@@ -11,7 +11,7 @@ use odradek_records::{Batches, RecordBatchBuilder};
 use odradek_tests::client::{FetchOptions, NewTopic};
 use odradek_tests::wire::{error, now_ms};
 use odradek_tests::{Client, Cluster};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::history::{History, Registers};
 use crate::{KEYED, KEYED_PARTITIONS, LIVE_LIMIT};

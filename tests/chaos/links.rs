@@ -6,7 +6,7 @@ use odradek_tests::Cluster;
 use odradek_tests::faults::{LinkEnd, LinkShape};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::history::History;
 

@@ -14,7 +14,7 @@ use odradek_tests::seaweed::SeaweedServer;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::{Cluster, wait_for};
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::admin::wait_well;
 use crate::consumers::check_committed;
@@ -314,7 +314,7 @@ impl<'a> Nemesis<'a> {
     /// Picks one or two nodes, without those that an earlier fault has killed.
     fn some_nodes(&mut self) -> Vec<&'a Node> {
         let count = if self.random.random_bool(0.3) { 2 } else { 1 };
-        let mut some: Vec<&Node> = self.cluster.nodes().choose_multiple(&mut self.random, count).collect();
+        let mut some: Vec<&Node> = self.cluster.nodes().sample(&mut self.random, count).collect();
         some.retain(|node| node.is_running());
         some
     }
@@ -334,7 +334,7 @@ impl<'a> Nemesis<'a> {
             }
             Fault::Part | Fault::PartOneWay => {
                 let places: Vec<usize> = (0..cluster.nodes().len()).collect();
-                let pair: Vec<usize> = places.choose_multiple(&mut self.random, 2).copied().collect();
+                let pair: Vec<usize> = places.sample(&mut self.random, 2).copied().collect();
                 let [one, other] = pair[..] else { return Ok(()) };
                 cluster.network().block(LinkEnd::Node(one), LinkEnd::Node(other));
                 if fault == Fault::Part {
@@ -402,7 +402,7 @@ impl<'a> Nemesis<'a> {
             }
             Fault::Majority => {
                 let all: Vec<&Node> = cluster.controllers().collect();
-                let victims: Vec<&Node> = all.choose_multiple(&mut self.random, all.len() / 2 + 1).copied().collect();
+                let victims: Vec<&Node> = all.sample(&mut self.random, all.len() / 2 + 1).copied().collect();
                 victims.iter().try_for_each(|node| node.kill())?;
                 names(&victims)
             }

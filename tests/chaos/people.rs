@@ -9,7 +9,7 @@ use odradek_tests::client::Connection;
 use odradek_tests::wire::error;
 use odradek_tests::{Client, Cluster};
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::history::History;
 use crate::requests::{self, ConfigTarget};
@@ -106,7 +106,7 @@ fn act(
         }
         OperatorAction::SetConfig | OperatorAction::UnsetConfig => {
             let (level, name, value) = a_config(cluster, random)?;
-            let value = Some(value).filter(|_| action == OperatorAction::SetConfig);
+            let value = (action == OperatorAction::SetConfig).then_some(value);
             let alter = |one: &mut Connection| requests::alter_config(one, &level, name, value);
             let (code, _) = match level {
                 // A broker's own configs must be sent to that broker.

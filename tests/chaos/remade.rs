@@ -15,7 +15,7 @@ use odradek_tests::wire::{Batch, batches, error};
 use odradek_tests::{Client, Cluster, wait_for};
 use odradek_wire::Uuid;
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::admin::{KEPT, asked};
 use crate::consumers::coordinator;

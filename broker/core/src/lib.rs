@@ -66,4 +66,4 @@ pub use repeats::has_repeats;
 
 /// A list with one entry per partition of a request. Most requests from a lightly loaded client have a single
 /// partition, which needs no allocation.
-pub type PartitionList<T> = smallvec::SmallVec<[T; 1]>;
+pub type PartitionList<T> = smallvec::SmallVec<T, 1>;

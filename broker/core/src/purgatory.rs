@@ -68,7 +68,7 @@ impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
     }
 
     /// Removes and returns the waiters that require at most `offset`, ordered by their offset and then by registration.
-    pub fn reached(&mut self, offset: Offset) -> SmallVec<[W; 4]> {
+    pub fn reached(&mut self, offset: Offset) -> SmallVec<W, 4> {
         let mut done = SmallVec::new();
         while let Some(entry) = self.queue.as_mut().and_then(|queue| queue.waiters.first_entry()) {
             if entry.key().required > offset {
@@ -96,7 +96,7 @@ impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
 #[derive(Debug)]
 pub struct RequestParts<T> {
     parts: Vec<T>,
-    settled: SmallVec<[bool; 16]>,
+    settled: SmallVec<bool, 16>,
     open: usize,
     is_handed_out: bool,
 }
@@ -104,7 +104,7 @@ pub struct RequestParts<T> {
 impl<T> RequestParts<T> {
     /// Creates the request with an initial value for each part, which is updated when that part completes.
     pub fn new(parts: Vec<T>) -> Self {
-        Self { settled: SmallVec::from_elem(false, parts.len()), open: parts.len(), parts, is_handed_out: false }
+        Self { settled: smallvec::from_elem(false, parts.len()), open: parts.len(), parts, is_handed_out: false }
     }
 
     /// Replaces a part's value without completing it. Does nothing if the part is already complete.

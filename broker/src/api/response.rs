@@ -10,7 +10,7 @@ use odradek_broker_core::PartitionList;
 use odradek_common::fs::File;
 use odradek_wire::frame::{LENGTH_BYTES, response_parts, response_parts_with_errors};
 use odradek_wire::{ApiKey, EncodeError, Encoder, Message, MessagePart, MessageParts, ResponseHeader};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::counters::ErrorTally;
 use odradek_broker_replica::ColdStream;
@@ -55,7 +55,7 @@ pub struct Response {
 }
 
 /// The parts of a response. One without records usually has a single part, which is stored inline.
-pub type ResponseParts = SmallVec<[Part; 1]>;
+pub type ResponseParts = SmallVec<Part, 1>;
 
 /// A consecutive part of a response.
 pub enum Part {
@@ -199,7 +199,7 @@ pub fn encode_around(
 ) -> Option<RequestOutcome> {
     let header = ResponseHeader { correlation_id: envelope.correlation_id, ..ResponseHeader::default() };
     let header = encode_body(&header, envelope.api_key.response_header_version(envelope.version))?;
-    let mut parts: ResponseParts = smallvec![Part::Bytes(Bytes::new())];
+    let mut parts = ResponseParts::from([Part::Bytes(Bytes::new())]);
     parts.extend(body);
     let body_bytes: usize = parts.iter().filter_map(Part::as_bytes).map(Bytes::len).sum();
     let mut start = BytesMut::with_capacity(LENGTH_BYTES + header.len());

@@ -56,7 +56,7 @@ pub(super) async fn send_parts(
     let writer = &mut WatchedWriter { writer, has_progress: &timeout.has_progress };
     if !parts.iter().any(|part| matches!(part, Part::File(_))) {
         let slices = parts.iter().filter_map(Part::as_bytes).map(|bytes| IoSlice::new(bytes));
-        let mut slices: SmallVec<[_; 8]> = slices.collect();
+        let mut slices: SmallVec<_, 8> = slices.collect();
         return timeout.with(send_slices(writer, &mut slices)).await;
     }
 

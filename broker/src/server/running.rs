@@ -167,7 +167,7 @@ impl RunningBroker {
             let offline = self.dirs.dirs().filter(|dir| dir.failure().is_some()).map(|dir| dir.id).collect();
             self.liveness.set_offline_log_dirs(offline);
             if failures.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
         }
     }
@@ -178,7 +178,7 @@ impl RunningBroker {
         loop {
             super::process::report_memory(&self.api.live.current());
             if configs.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
         }
     }
@@ -190,7 +190,7 @@ impl RunningBroker {
             let directories = full.borrow_and_update().clone();
             self.liveness.set_full_log_dirs(directories);
             if full.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
         }
     }

@@ -253,9 +253,9 @@ pub fn read_time_index(fs: &dyn Fs, path: &Path, base: Offset) -> io::Result<Ind
 /// Reads a transaction index. An entry of an unknown version causes `InvalidData`.
 pub fn read_txn_index(fs: &dyn Fs, path: &Path) -> io::Result<IndexEntries<AbortedTxn>> {
     let bytes = read_file(fs, path, INDEX_BYTES_MAX)?;
-    let chunks = bytes.chunks_exact(txn_index::ENTRY_BYTES);
-    let torn_bytes = chunks.remainder().len();
-    let decoded = chunks.enumerate().map(|(index, entry)| {
+    let (chunks, torn) = bytes.as_chunks::<{ txn_index::ENTRY_BYTES }>();
+    let torn_bytes = torn.len();
+    let decoded = chunks.iter().enumerate().map(|(index, entry)| {
         AbortedTxn::decode(entry).ok_or_else(|| invalid(format!("entry {index} is of an unknown version")))
     });
     Ok(IndexEntries { entries: decoded.collect::<Result<_, _>>()?, padding: 0, torn_bytes })

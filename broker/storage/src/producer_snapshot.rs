@@ -74,7 +74,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<BTreeMap<i64, ProducerEntry>> {
     }
 
     let mut producers: BTreeMap<i64, ProducerEntry> = BTreeMap::new();
-    for entry in entries.chunks_exact(ENTRY_BYTES) {
+    for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
         let (producer, rest) = entry.split_first_chunk()?;
         let (epoch, rest) = rest.split_first_chunk()?;
         let (last_sequence, rest) = rest.split_first_chunk()?;

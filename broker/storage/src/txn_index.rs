@@ -56,8 +56,8 @@ impl AbortedTxn {
         let (version, numbers) = entry.split_at_mut(2);
         version.copy_from_slice(&VERSION.to_be_bytes());
         let values = [self.producer_id.0, self.first_offset.0, self.last_offset.0, self.last_stable_offset.0];
-        for (target, value) in numbers.chunks_exact_mut(8).zip(values) {
-            target.copy_from_slice(&value.to_be_bytes());
+        for (target, value) in numbers.as_chunks_mut().0.iter_mut().zip(values) {
+            *target = value.to_be_bytes();
         }
         entry
     }
@@ -67,7 +67,7 @@ impl AbortedTxn {
         if i16::from_be_bytes(*version) != VERSION {
             return None;
         }
-        let mut values = numbers.chunks_exact(8).filter_map(|bytes| Some(i64::from_be_bytes(bytes.try_into().ok()?)));
+        let mut values = numbers.as_chunks().0.iter().copied().map(i64::from_be_bytes);
         Some(Self {
             producer_id: ProducerId(values.next()?),
             first_offset: Offset(values.next()?),

@@ -6,7 +6,7 @@
 use std::fmt::{self, Display};
 use std::sync::OnceLock;
 
-use maud::Render;
+use maud::{Output, ToHtml};
 
 static BASE_PATH: OnceLock<String> = OnceLock::new();
 
@@ -96,9 +96,9 @@ impl Display for Url {
 const FRAGMENT: &percent_encoding::AsciiSet =
     &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-impl Render for Url {
-    fn render_to(&self, buffer: &mut String) {
-        self.to_string().render_to(buffer);
+impl ToHtml for Url {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(self.to_string());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Re-exports the names that most pages use.
 
-pub use maud::{Markup, Render, html};
+pub use maud::{Html, ToHtml, html};
 pub use odradek_client::error::ClientError;
 pub use odradek_operations::Client;
 

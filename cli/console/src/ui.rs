@@ -6,7 +6,7 @@ mod form;
 mod table;
 mod text;
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 pub use self::chart::{Chart, ChartRange, ChartUnit};
 pub use self::form::{Field, filters, form, submit};
@@ -37,30 +37,30 @@ impl Tone {
     }
 }
 
-pub fn topic(name: &str) -> Markup {
+pub fn topic(name: &str) -> Html {
     html! { a href=(links::topic(name)) { (link_text(name)) } }
 }
 
-pub fn group(name: &str) -> Markup {
+pub fn group(name: &str) -> Html {
     html! { a href=(links::group(name)) { (link_text(name)) } }
 }
 
-pub fn broker(id: i32) -> Markup {
+pub fn broker(id: i32) -> Html {
     html! { a.id href=(links::broker(id)) { (id) } }
 }
 
 /// Renders a name as a link's text. A blank name, which a group may have, is quoted so that the link stays visible.
-fn link_text(name: &str) -> Markup {
+fn link_text(name: &str) -> Html {
     if name.trim().is_empty() { text(format!("“{name}”")) } else { text(name) }
 }
 
 /// Renders the first five items, separated by commas, and the number of the rest.
-pub fn some_of(v: &Reader, items: impl ExactSizeIterator<Item = Markup>) -> Markup {
+pub fn some_of(v: &Reader, items: impl ExactSizeIterator<Item = Html>) -> Html {
     first_of(v, 5, items)
 }
 
 /// Renders the first `shown` items and the number of the rest: `a, b, c and 4 more`.
-pub fn first_of(v: &Reader, shown: usize, items: impl ExactSizeIterator<Item = Markup>) -> Markup {
+pub fn first_of(v: &Reader, shown: usize, items: impl ExactSizeIterator<Item = Html>) -> Html {
     let more = items.len().saturating_sub(shown);
     html! {
         @for (position, item) in items.take(shown).enumerate() { @if position > 0 { (v.t(", ", "、")) } (item) }
@@ -68,13 +68,13 @@ pub fn first_of(v: &Reader, shown: usize, items: impl ExactSizeIterator<Item = M
     }
 }
 
-pub fn tag(tone: Tone, text: impl Render) -> Markup {
+pub fn tag(tone: Tone, text: impl ToHtml) -> Html {
     html! { span.tag.(tone.class()) { (text) } }
 }
 
 /// Renders a bar for a fraction between 0 and 1. The caller must show the number beside it, because the bar is hidden
 /// from screen readers.
-pub fn bar(fraction: f64, tone: Tone) -> Markup {
+pub fn bar(fraction: f64, tone: Tone) -> Html {
     let width = if fraction.is_nan() { 0.0 } else { fraction.clamp(0.0, 1.0) * 100.0 };
     html! {
         svg.bar viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" {
@@ -84,12 +84,12 @@ pub fn bar(fraction: f64, tone: Tone) -> Markup {
     }
 }
 
-pub fn notice(tone: Tone, text: impl Render) -> Markup {
+pub fn notice(tone: Tone, text: impl ToHtml) -> Html {
     html! { div.notice.(tone.class()) { (text) } }
 }
 
 /// Renders the shell command that is equivalent to a page or an action, with a "Copy" button.
-pub fn same(reader: &Reader, command: &str) -> Markup {
+pub fn same(reader: &Reader, command: &str) -> Html {
     html! {
         p.same {
             span.hidden { (reader.t("The same on the command line: ", "等效命令：")) }
@@ -100,49 +100,43 @@ pub fn same(reader: &Reader, command: &str) -> Markup {
 }
 
 /// Renders `(label, value)` pairs as a description list.
-pub fn facts(facts: impl IntoIterator<Item = (impl Render, impl Render)>) -> Markup {
+pub fn facts(facts: impl IntoIterator<Item = (impl ToHtml, impl ToHtml)>) -> Html {
     html! { dl.facts { @for (label, value) in facts { div { dt { (label) } dd { (value) } } } } }
 }
 
 /// Renders a titled section. `aside` appears to the right of the title.
-pub fn section(title: impl Render, aside: impl Render, body: impl Render) -> Markup {
+pub fn section(title: impl ToHtml, aside: impl ToHtml, body: impl ToHtml) -> Html {
     html! { section { header { h2 { (title) } div { (aside) } } (body) } }
 }
 
 /// Wraps wide content in a container that scrolls horizontally, also by keyboard.
-pub fn scroll(label: impl AsRef<str>, content: Markup) -> Markup {
+pub fn scroll(label: impl AsRef<str>, content: Html) -> Html {
     html! { div.wide role="group" aria-label=(label.as_ref()) tabindex="0" { (content) } }
 }
 
 /// Renders a list of [`concern`]s, or nothing if there are none.
-pub fn attention(concerns: impl IntoIterator<Item = Markup>) -> Markup {
+pub fn attention(concerns: impl IntoIterator<Item = Html>) -> Html {
     let mut concerns = concerns.into_iter().peekable();
     html! { @if concerns.peek().is_some() { ul.attention { @for concern in concerns { (concern) } } } }
 }
 
 /// Renders a list item for a problem that needs an operator's attention, with its details and the next step.
-pub fn concern(
-    tone: Tone,
-    label: impl Render,
-    headline: impl Render,
-    detail: impl Render,
-    next: impl Render,
-) -> Markup {
+pub fn concern(tone: Tone, label: impl ToHtml, headline: impl ToHtml, detail: impl ToHtml, next: impl ToHtml) -> Html {
     html! { li { (tag(tone, label)) div { b { (headline) } p { (detail) } } div { (next) } } }
 }
 
 /// Renders a link that looks like a button.
-pub fn button(url: &Url, label: impl Render) -> Markup {
+pub fn button(url: &Url, label: impl ToHtml) -> Html {
     html! { a.button href=(url) { (label) } }
 }
 
 /// Renders a button that links to an action, or nothing if the console is read-only.
-pub fn action(v: &Visit, url: &Url, label: impl Render) -> Markup {
+pub fn action(v: &Visit, url: &Url, label: impl ToHtml) -> Html {
     html! { @if !v.console.is_read_only { (button(url, label)) } }
 }
 
 /// Renders a row of tabs, each given as `(URL, label, is_current)`.
-pub fn tabs(label: &str, tabs: impl IntoIterator<Item = (Url, impl Render, bool)>) -> Markup {
+pub fn tabs(label: &str, tabs: impl IntoIterator<Item = (Url, impl ToHtml, bool)>) -> Html {
     html! {
         nav.tabs aria-label=(label) {
             @for (url, text, is_current) in tabs { a href=(url) aria-current=[is_current.then_some("page")] { (text) } }

@@ -223,7 +223,7 @@ fn scalar(schema: &AvroType, json: &str, out: &mut Vec<u8>) -> Option<()> {
         AvroType::Decimal { precision, scale, layout } => {
             let number = unscaled(&unquoted(json), *scale)?;
             let digits = number.unsigned_abs().checked_ilog10().unwrap_or(0) as usize + 1;
-            let bytes = Some(twos_complement(number)).filter(|_| digits <= *precision)?;
+            let bytes = (digits <= *precision).then(|| twos_complement(number))?;
             match layout {
                 BytesLayout::Sized => write_sized(out, &bytes),
                 BytesLayout::Fixed(size) => {

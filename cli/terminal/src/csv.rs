@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use csv::{QuoteStyle, WriterBuilder};
 use odradek_client::text::counted;
 
-pub const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
+pub const SEPARATORS: [u8; 3] = *b",;\t";
 const ROW_BYTES_MAX: usize = 64 << 20;
 /// The number of rows after which separator detection gives up if several separators still fit.
 const AMBIGUOUS_ROWS_MAX: usize = 1000;

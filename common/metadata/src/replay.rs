@@ -424,9 +424,9 @@ fn directories(
     partition: TopicIdPartition,
     ids: &[Vec<u8>],
     replicas: usize,
-) -> Result<SmallVec<[Uuid; 3]>, ReplayError> {
+) -> Result<SmallVec<Uuid, 3>, ReplayError> {
     if ids.is_empty() {
-        return Ok(SmallVec::from_elem(crate::directory::UNASSIGNED, replicas));
+        return Ok(smallvec::from_elem(crate::directory::UNASSIGNED, replicas));
     }
     if ids.len() != replicas {
         return Err(ReplayError::DirectoryCount { partition, replicas, directories: ids.len() });

@@ -16,7 +16,7 @@ use crate::balance::Goal;
 use crate::mirrors::MirroredTopic;
 
 /// Ordered replicas. The first one is the preferred leader.
-pub type Replicas = SmallVec<[BrokerId; 4]>;
+pub type Replicas = SmallVec<BrokerId, 4>;
 
 /// The id of one log directory of one broker (KIP-858).
 pub type DirectoryId = Uuid;
@@ -69,7 +69,7 @@ pub struct PartitionRegistration {
     /// Invariant: not empty, and no broker appears twice.
     pub replicas: Replicas,
     /// The log directory of each replica. Invariant: it has the same length and order as `replicas`.
-    pub directories: SmallVec<[DirectoryId; 3]>,
+    pub directories: SmallVec<DirectoryId, 3>,
     /// Invariant: a subset of `replicas`; holds `leader` if there is one.
     pub isr: Replicas,
     /// Eligible leader replicas (KIP-966). Invariant: disjoint from `isr`.

@@ -152,7 +152,7 @@ impl ResponseReceiver {
 
 /// Sends an encoded frame whose records are in memory.
 pub async fn send_parts(writer: &mut dyn SocketWriter, parts: &[MessagePart]) -> io::Result<()> {
-    let mut slices = SmallVec::<[IoSlice<'_>; 3]>::with_capacity(parts.len());
+    let mut slices = SmallVec::<IoSlice<'_>, 3>::with_capacity(parts.len());
     for part in parts {
         match part {
             MessagePart::Bytes(bytes) => slices.push(IoSlice::new(bytes)),

@@ -27,7 +27,7 @@ thread_local! {
 }
 
 /// The parts of an encoded frame. The inline capacity fits one partition's records and the bytes before and after them.
-pub type MessageParts = SmallVec<[MessagePart; 3]>;
+pub type MessageParts = SmallVec<MessagePart, 3>;
 
 /// A contiguous part of an encoded message.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ impl MessagePart {
 pub struct Encoder {
     buffer: Vec<u8>,
     /// Parts outside the buffer, each with its position in the buffer, in ascending order.
-    inserts: SmallVec<[(usize, MessagePart); 1]>,
+    inserts: SmallVec<(usize, MessagePart), 1>,
     inserts_bytes: usize,
     /// Whether the buffer starts with four bytes reserved for the frame's length.
     framed: bool,

@@ -240,7 +240,7 @@ pub fn on_behalf_field(address: IpAddr, principal: &str) -> RawTaggedField {
 /// `TYPE:NAME`.
 pub fn on_behalf(field: &[u8]) -> Option<(IpAddr, &str)> {
     let (address, principal) = str::from_utf8(field).ok()?.split_once(' ')?;
-    Some((address.parse().ok()?, principal)).filter(|_| principal.contains(':'))
+    principal.contains(':').then_some((address.parse().ok()?, principal))
 }
 
 /// Creates a tagged field with UTF-8 strings, each prefixed by its length as a big-endian `u32`.

@@ -108,7 +108,7 @@ impl Draft {
         let mut cache = TopicSettingsCache::default();
         for at in affected {
             let Some(topic_settings) = cache.get(at, &self.image, settings) else { continue };
-            self.change_partition(at, topic_settings, |change| change.isr(Replicas::from_slice(&[leader])));
+            self.change_partition(at, topic_settings, |change| change.isr(Replicas::from([leader])));
         }
     }
 

@@ -319,7 +319,7 @@ impl<'a> PartitionChange<'a> {
         assert!(elected == LeaderOutcome::NoLeader || self.replicas.contains(&leader), "a new leader is a replica");
 
         if self.elr.contains(&leader) {
-            self.isr = Replicas::from_slice(&[leader]);
+            self.isr = Replicas::from([leader]);
             self.elr.retain(|id| *id != leader);
         }
         assert!(elected != LeaderOutcome::Clean(leader) || self.isr.contains(&leader), "a clean leader is in the ISR");
@@ -432,14 +432,14 @@ impl<'a> PartitionChange<'a> {
             if self.lost_records == Some(self.partition.leader) {
                 successor()
             } else {
-                Replicas::from_slice(&[self.partition.leader])
+                Replicas::from([self.partition.leader])
             }
         } else if leader != BrokerId::NONE {
             Replicas::new()
         } else if let Some(nominee) = self.nominee
             && self.election != Election::Unclean
         {
-            Replicas::from_slice(&[nominee])
+            Replicas::from([nominee])
         } else if old.iter().any(is_out) {
             successor()
         } else {

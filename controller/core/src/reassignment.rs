@@ -63,7 +63,7 @@ impl ReassignmentReplicas {
     pub fn new(partition: &PartitionRegistration, target: &[BrokerId]) -> Self {
         let leaving: BTreeSet<BrokerId> =
             partition.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
-        let mut replicas = Replicas::from_slice(target);
+        let mut replicas = Replicas::from(target);
         replicas.extend(leaving.iter().copied());
         let original = original_replicas(partition);
         let added: BTreeSet<BrokerId> = replicas.iter().copied().filter(|id| !original.contains(id)).collect();

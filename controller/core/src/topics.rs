@@ -250,7 +250,7 @@ pub(crate) fn manual_partition(
     index: PartitionIndex,
     brokers: &[BrokerId],
 ) -> Result<PartitionRegistration, ApiError> {
-    new_partition(image, Replicas::from_slice(brokers)).ok_or_else(|| {
+    new_partition(image, Replicas::from(brokers)).ok_or_else(|| {
         let message = format!(
             "All brokers specified in the manual partition assignment for partition {index} are fenced or in controlled \
              shutdown."

@@ -196,7 +196,10 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t)
 /// # Safety
 /// As the C library's.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut arguments: ...) -> c_int {
+    let creates = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: a caller that may create a file passes its mode.
+    let mode = if creates { unsafe { arguments.next_arg::<mode_t>() } } else { 0 };
     // SAFETY: the same contract.
     unsafe { open64(path, flags, mode) }
 }

@@ -15,7 +15,7 @@ use odradek_tests::cluster::Node;
 use odradek_tests::history::{Ledger, compare_replicas};
 use odradek_tests::writer::Writer;
 use odradek_tests::{Cluster, Spec, is_long, seconds_from_env, wait_for};
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 const PARTITIONS: i32 = 6;
 const PRODUCERS: u32 = 3;
@@ -32,7 +32,7 @@ fn kill_at_random(cluster: &Cluster, seed: u64, until: Instant) -> anyhow::Resul
     let mut killed = 0;
     while Instant::now() < until {
         let count = if random.random_bool(0.25) { 2 } else { 1 };
-        let victims: Vec<&Node> = all.choose_multiple(&mut random, count).copied().collect();
+        let victims: Vec<&Node> = all.sample(&mut random, count).copied().collect();
         for node in &victims {
             node.kill()?;
             killed += 1;

@@ -25,7 +25,7 @@ use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, Spec, ensure_eq, seconds_from_env, wait_for};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::findings::Findings;
 use self::load::{PARTITIONS, TOMBSTONE_RETENTION, TOPICS, TopicLoad};

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::client::{Connection, NewTopic};
 use odradek_tests::wire::{Batch, Reader, Writer, error};
 use odradek_tests::{Cluster, Spec, ensure_eq};
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::values;
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::Target;
 

@@ -49,6 +49,6 @@ impl Report {
 
 /// The 64-bit FNV-1a hash (Fowler, Noll, Vo) of lines, each with its newline.
 pub fn hash_lines<'a>(lines: impl IntoIterator<Item = &'a String>) -> u64 {
-    let bytes = lines.into_iter().flat_map(|line| line.bytes().chain([b'\n']));
+    let bytes = lines.into_iter().flat_map(|line| line.bytes().chain(*b"\n"));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }

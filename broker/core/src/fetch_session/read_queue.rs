@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 pub struct SessionSlot(pub u64);
 
 /// A list of a session's partitions. Up to four fit without an allocation.
-pub type SlotList = SmallVec<[SessionSlot; 4]>;
+pub type SlotList = SmallVec<SessionSlot, 4>;
 
 /// The partitions of a fetch session that may have something new, in the order in which to read them. Each is queued at
 /// most once.

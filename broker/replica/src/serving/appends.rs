@@ -33,7 +33,7 @@ pub struct Appends {
 /// Cancels a produce request's waiters in its partitions when it is dropped.
 #[derive(Default)]
 struct ProduceGuard {
-    waiters: SmallVec<[(Arc<Partition>, ProduceWaiterId); 1]>,
+    waiters: SmallVec<(Arc<Partition>, ProduceWaiterId), 1>,
 }
 
 impl Drop for ProduceGuard {
@@ -93,7 +93,7 @@ impl Appends {
     ) -> Outcome<PartitionList<AppendResult>> {
         if !(-1..=1).contains(&acks) {
             let refused = AppendResult::failed(ErrorCode::InvalidRequiredAcks);
-            return Outcome::Done(PartitionList::from_elem(refused, entries.len()));
+            return Outcome::Done(smallvec::from_elem(refused, entries.len()));
         }
 
         let image = self.partition_map.image();
@@ -108,7 +108,7 @@ impl Appends {
         let mut guard = ProduceGuard::default();
         // The results of the entries that are complete, and the indexes of those that wait for a commit or a flush.
         let mut results = PartitionList::with_capacity(entries.len());
-        let mut waiting = SmallVec::<[usize; 4]>::new();
+        let mut waiting = SmallVec::<usize, 4>::new();
         let mut checks = Vec::new();
         let count = entries.len();
 

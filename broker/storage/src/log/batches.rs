@@ -100,7 +100,7 @@ impl<'a> CheckedBatch<'a> {
 /// Batches fetched from the leader that have passed all checks that do not need the log.
 #[derive(Debug)]
 pub struct ReplicatedBatches<'a> {
-    pub(super) headers: SmallVec<[BatchHeader; 1]>,
+    pub(super) headers: SmallVec<BatchHeader, 1>,
     pub(super) records: &'a [u8],
     pub(super) upstream: UpstreamLog,
 }
@@ -113,7 +113,7 @@ impl<'a> ReplicatedBatches<'a> {
 
     /// Parses the complete batches at the start of `records`. Checks CRCs and the order of offsets and epochs.
     pub fn check(records: &'a [u8]) -> Result<Self, AppendError> {
-        let mut headers = SmallVec::<[BatchHeader; 1]>::new();
+        let mut headers = SmallVec::<BatchHeader, 1>::new();
         let mut valid = 0;
         for batch in slices(records) {
             let batch = match batch {

@@ -223,10 +223,7 @@ impl Log {
     /// finish.
     pub fn into_request(self) -> LoadRequest {
         self.end_cleaning();
-        LoadRequest {
-            topic_id: Some(self.topic_id).filter(|_| !self.dir.has_unverified_files()),
-            ..self.reopen_request()
-        }
+        LoadRequest { topic_id: (!self.dir.has_unverified_files()).then_some(self.topic_id), ..self.reopen_request() }
     }
 
     /// Waits for the current compaction step to finish, and prevents further ones.

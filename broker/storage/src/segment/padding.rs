@@ -64,7 +64,7 @@ impl SegmentPadding {
         }
         let lengths = (0..zeros).step_by(ZEROS.len()).map(|at| ZEROS.len().min(zeros - at));
         let zeros = lengths.map(|len| IoSlice::new(ZEROS.split_at(len).0));
-        let padded: SmallVec<[IoSlice<'_>; 20]> = buffers.iter().copied().chain(zeros).collect();
+        let padded: SmallVec<IoSlice<'_>, 20> = buffers.iter().copied().chain(zeros).collect();
         file.write_all_at(&padded, position)
     }
 

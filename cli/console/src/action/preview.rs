@@ -25,26 +25,26 @@ pub(super) struct PreviewTerms {
 
 #[derive(Default)]
 pub(super) struct PreviewView {
-    headline: Markup,
+    headline: Html,
     effects: Vec<ActionEffect>,
-    undo: Option<Markup>,
-    detail: Markup,
+    undo: Option<Html>,
+    detail: Html,
     commands: Vec<String>,
     button: Option<String>,
     back: Option<Url>,
-    pub refusal: Option<Markup>,
+    pub refusal: Option<Html>,
 }
 
 impl<P> Preview<P> {
     /// Creates a preview. `audit` describes the change for the audit log, in English and without secrets.
-    pub fn new(plan: P, headline: impl Render, audit: impl Into<String>) -> Self {
+    pub fn new(plan: P, headline: impl ToHtml, audit: impl Into<String>) -> Self {
         let terms = PreviewTerms { audit: audit.into(), ..Default::default() };
-        Self { plan, terms, view: PreviewView { headline: headline.render(), ..Default::default() } }
+        Self { plan, terms, view: PreviewView { headline: headline.to_html(), ..Default::default() } }
     }
 
     /// Adds a line to the list of effects. `text` should quantify the effect in records, time or bytes.
-    pub fn effect(self, tone: Tone, tag: &'static str, text: impl Render) -> Self {
-        self.effects([ActionEffect { tone, tag, text: text.render() }])
+    pub fn effect(self, tone: Tone, tag: &'static str, text: impl ToHtml) -> Self {
+        self.effects([ActionEffect { tone, tag, text: text.to_html() }])
     }
 
     pub fn effects(mut self, effects: impl IntoIterator<Item = ActionEffect>) -> Self {
@@ -53,8 +53,8 @@ impl<P> Preview<P> {
     }
 
     /// Sets the text that explains how to undo the change, or that it is irreversible.
-    pub fn undo(mut self, text: impl Render) -> Self {
-        self.view.undo = Some(text.render());
+    pub fn undo(mut self, text: impl ToHtml) -> Self {
+        self.view.undo = Some(text.to_html());
         self
     }
 
@@ -78,14 +78,14 @@ impl<P> Preview<P> {
     }
 
     /// Adds markup below the effects.
-    pub fn detail(mut self, detail: Markup) -> Self {
+    pub fn detail(mut self, detail: Html) -> Self {
         self.view.detail = html! { (self.view.detail) (detail) };
         self
     }
 
     /// Refuses the action: the preview shows `reason` and has no confirmation button.
-    pub fn refuse(mut self, reason: impl Render) -> Self {
-        self.view.refusal = Some(reason.render());
+    pub fn refuse(mut self, reason: impl ToHtml) -> Self {
+        self.view.refusal = Some(reason.to_html());
         self
     }
 
@@ -151,14 +151,14 @@ impl PreviewView {
 /// The result of an applied action: the page to redirect to, and the message to show there.
 pub struct Done {
     pub(super) next: Url,
-    message: Markup,
+    message: Html,
     pub(super) problem: Option<String>,
 }
 
 impl Done {
     /// Creates a result that redirects to `next` and shows `message` there.
-    pub fn new(next: Url, message: impl Render) -> Self {
-        Self { next, message: message.render(), problem: None }
+    pub fn new(next: Url, message: impl ToHtml) -> Self {
+        Self { next, message: message.to_html(), problem: None }
     }
 
     /// Marks the change as partially failed.
@@ -166,7 +166,7 @@ impl Done {
         Self { problem: Some(problem.into()), ..self }
     }
 
-    pub(super) fn flash(&self) -> Markup {
+    pub(super) fn flash(&self) -> Html {
         let tone = if self.problem.is_some() { Tone::Warn } else { Tone::Good };
         html! {
             div.notice.flash.(tone.class()) role="status" {

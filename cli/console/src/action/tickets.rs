@@ -65,7 +65,7 @@ impl TicketStore {
 
     /// Returns the message to show after the action of ticket `id`, or `None` if the ticket is unknown, unfinished or
     /// failed.
-    pub fn flash(&self, v: &Visit, id: &str) -> Option<Markup> {
+    pub fn flash(&self, v: &Visit, id: &str) -> Option<Html> {
         Some(self.find(v, id)?.result.get()?.as_ref().ok()?.flash())
     }
 

@@ -13,7 +13,7 @@ use crate::watch::{ClusterSnapshot, GroupSummary};
 /// Returns the value that `rule` measures for `group`: lost records, dead letters or the lag in milliseconds. Returns
 /// `None` if the value is stale, or too uncertain to compare with the threshold.
 pub fn value(rule: &AlarmRule, group: &GroupSummary) -> Option<f64> {
-    let lag = Some(&group.lag).filter(|_| group.is_fresh)?;
+    let lag = group.is_fresh.then_some(&group.lag)?;
     let value = match rule.kind {
         RuleKind::Lost => lost(lag),
         RuleKind::Letters => lag.queue.map(|queue| queue.letters),

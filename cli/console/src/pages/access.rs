@@ -44,7 +44,7 @@ pub fn routes(routes: &mut Routes) {
     routes.asset(STYLE, include_str!("access/access.css"));
 }
 
-fn tabs(v: &Reader, current: &str) -> Markup {
+fn tabs(v: &Reader, current: &str) -> Html {
     let tabs = [
         (ACLS, v.t("ACLs", "ACL")),
         (USERS, v.t("Users", "用户")),
@@ -103,7 +103,7 @@ fn require_alter(v: &Visit) -> PageResult<()> {
 }
 
 /// Renders a link to an action, or nothing if the user lacks `Alter` on the cluster or the console is read-only.
-fn action(v: &Visit, url: &Url, label: &str) -> Markup {
+fn action(v: &Visit, url: &Url, label: &str) -> Html {
     html! { @if v.rights().may_alter { (ui::action(v, url, label)) } }
 }
 
@@ -111,19 +111,19 @@ fn user_url(principal: &str) -> Url {
     Url::new(USER).with("principal", principal)
 }
 
-fn name(text: &str) -> Markup {
+fn name(text: &str) -> Html {
     ui::text_up_to(text, NAME_CHARS_MAX)
 }
 
 /// Renders a principal as a link to its page.
-fn principal(v: &Reader, principal: &str) -> Markup {
+fn principal(v: &Reader, principal: &str) -> Html {
     html! {
         a href=(user_url(principal)) { (name(principal)) }
         @if principal == EVERYBODY { " " span.soft { (v.t("(everybody)", "（所有人）")) } }
     }
 }
 
-fn groups_dormant(v: &Reader) -> Markup {
+fn groups_dormant(v: &Reader) -> Html {
     ui::message(v.t(
         "The ACLs of groups have no effect in this cluster. Odradek needs `odradek quorum features upgrade` for them.",
         "用户组的 ACL 在此集群中不起作用。Odradek 需要先执行 `odradek quorum features upgrade`。",
@@ -143,7 +143,7 @@ fn kind_name(v: &Reader, kind: ResourceKind) -> &'static str {
 
 /// Describes a resource pattern, such as `topic orders`, `every topic that begins with orders`, `every topic` or
 /// `the cluster`.
-fn resource(v: &Reader, pattern: &ResourcePattern) -> Markup {
+fn resource(v: &Reader, pattern: &ResourcePattern) -> Html {
     let kind = kind_name(v, pattern.kind);
     let shown = html! { span.mono { (name(&pattern.name)) } };
     match (pattern.pattern, pattern.resource()) {
@@ -157,7 +157,7 @@ fn resource(v: &Reader, pattern: &ResourcePattern) -> Markup {
 }
 
 /// Describes an operation on a resource, such as `READ on topic orders`.
-fn right(v: &Reader, (pattern, operation): &AccessRight) -> Markup {
+fn right(v: &Reader, (pattern, operation): &AccessRight) -> Html {
     let resource = resource(v, pattern);
     say!(v, { (operation.name()) " on " (resource) }, { (resource) " 的 " (operation.name()) " 权限" })
 }

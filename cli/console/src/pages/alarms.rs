@@ -86,7 +86,7 @@ impl<'a> RuleStanding<'a> {
 
     /// Summarises the firing alarms: `Group billing is 14 min behind` for one, their number for several, and nothing
     /// for none.
-    fn sentence(&self, v: &Visit) -> Markup {
+    fn sentence(&self, v: &Visit) -> Html {
         let name = &self.rule.name;
         let count =
             language(v).subjects(self.rule.kind, self.firing.len(), self.firing.iter().map(|alarm| &alarm.name));
@@ -123,7 +123,7 @@ async fn show(v: &Visit) -> PageResult {
         _ => html! { (v.counted(count, "alarm is firing|alarms are firing", "个告警正在触发")) },
     };
 
-    let mut concerns: Vec<Markup> = firing.iter().map(|standing| firing_concern(v, standing)).collect();
+    let mut concerns: Vec<Html> = firing.iter().map(|standing| firing_concern(v, standing)).collect();
     concerns.extend(channels::concerns(v, &view));
     Ok(Page::new(v.t("Alarms", "告警"), headline).lead(lead(v, &view)).body(html! {
         (visibility::notice(v))
@@ -138,7 +138,7 @@ async fn show(v: &Visit) -> PageResult {
 
 /// Summarises the firing alarms, or a problem with the alarm files, for the overview page. Returns a clause for its
 /// headline and one entry for its list of concerns, or `None` if there is nothing to show.
-pub fn summary(v: &Visit) -> Option<(String, Markup)> {
+pub fn summary(v: &Visit) -> Option<(String, Html)> {
     let view = v.rights().may_describe.then(|| visibility::view(v))?;
     let next = ui::button(&links::alarms(), v.t("Alarms", "告警"));
     let label = v.t("alarm", "告警");
@@ -185,7 +185,7 @@ fn lead(v: &Visit, view: &AlarmsView) -> String {
     }
 }
 
-fn firing_concern(v: &Visit, standing: &RuleStanding<'_>) -> Markup {
+fn firing_concern(v: &Visit, standing: &RuleStanding<'_>) -> Html {
     let RuleStanding { rule, firing, .. } = standing;
     let since = v.time(firing.iter().map(|alarm| alarm.since_ms).min().unwrap_or(v.now_ms));
     let named = html! { a href=(rules::url(&rule.name)) { (rule.name) } };
@@ -213,7 +213,7 @@ fn firing_concern(v: &Visit, standing: &RuleStanding<'_>) -> Markup {
 }
 
 /// Renders an alarm's subject, such as `Group billing`. Its name is a link, unless the subject is the cluster.
-fn subject(v: &Visit, kind: RuleKind, name: &str) -> Markup {
+fn subject(v: &Visit, kind: RuleKind, name: &str) -> Html {
     let broker = || name.split(':').next()?.parse::<i32>().ok();
     let url = match kind.subject_named(name) {
         SubjectKind::Topic => links::topic(name),
@@ -227,7 +227,7 @@ fn subject(v: &Visit, kind: RuleKind, name: &str) -> Markup {
     html! { (language(v).noun(kind, name)) a href=(url) { (ui::name(name)) } }
 }
 
-fn subject_state(v: &Visit, kind: RuleKind, name: &str, value: f64) -> Markup {
+fn subject_state(v: &Visit, kind: RuleKind, name: &str, value: f64) -> Html {
     html! { (subject(v, kind, name)) " " (language(v).state(kind, name, value)) }
 }
 
@@ -289,7 +289,7 @@ fn preview_of(
     v: &Visit,
     settings: &AlarmSettings,
     change: SettingsChange,
-    headline: impl Render,
+    headline: impl ToHtml,
 ) -> PageResult<Preview<SettingsChange>> {
     settings.with(&change, v.now_ms).map_err(|refusal| refused(v, refusal))?;
     let words = change.words();
@@ -304,7 +304,7 @@ fn quoted(words: &[String]) -> String {
     words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
 }
 
-async fn apply_change(v: &Visit, change: SettingsChange, flash: impl Render) -> PageResult<Done> {
+async fn apply_change(v: &Visit, change: SettingsChange, flash: impl ToHtml) -> PageResult<Done> {
     v.console.alarms.change(change).await.map_err(|refusal| refused(v, refusal))?;
     Ok(Done::new(links::alarms(), flash))
 }

@@ -33,7 +33,7 @@ impl SubjectCharts {
 
     /// Renders a section with one chart per measure. It omits the measures that the user may not see, and on Apache
     /// Kafka `BytesOut` if that has no samples.
-    pub async fn section(&self, v: &Visit, heading: &str, measures: &[SeriesMeasure]) -> Markup {
+    pub async fn section(&self, v: &Visit, heading: &str, measures: &[SeriesMeasure]) -> Html {
         let Self { subject, range, events, tone } = self;
         let (from_ms, to_ms) = range.window(v.now_ms);
         let snapshot = v.console.watcher.snapshot();
@@ -94,7 +94,7 @@ async fn range(v: &Visit) -> ChartRange {
     if earlier.values.iter().any(Option::is_some) { ChartRange::Day } else { ChartRange::Hour }
 }
 
-fn problem(words: &str, error: &str) -> Markup {
+fn problem(words: &str, error: &str) -> Html {
     ui::notice(Tone::Warn, html! { (words) (ui::text_up_to(error, 500)) })
 }
 

@@ -46,7 +46,7 @@ pub fn routes(routes: &mut Routes) {
     routes.action::<decommission::Recommission>();
 }
 
-fn tabs(v: &Reader, current: &str) -> Markup {
+fn tabs(v: &Reader, current: &str) -> Html {
     let tabs = [
         (NODES, v.t("Nodes and features", "节点与特性")),
         (MOVES, v.t("Reassignments and leaders", "迁移与 Leader")),

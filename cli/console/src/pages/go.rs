@@ -26,7 +26,7 @@ impl<'a> NameMatches<'a> {
         Self(ranked.into_iter().map(|(.., name)| name).collect())
     }
 
-    fn section(&self, v: &Visit, title: &str, all: Url, link: fn(&str) -> Markup) -> Markup {
+    fn section(&self, v: &Visit, title: &str, all: Url, link: fn(&str) -> Html) -> Html {
         let count = v.number(self.0.len());
         let more =
             html! { @if self.0.len() > SHOWN_MAX { a href=(all) { (tr!(v, "All {count}", "全部 {count} 个")) } } };

@@ -78,7 +78,7 @@ fn topics_of(group: &DescribeGroupResponse) -> Vec<&str> {
 }
 
 /// Renders a tag that marks a share group or a streams group, and nothing for other types.
-fn type_tag(v: &Reader, group_type: &str) -> Markup {
+fn type_tag(v: &Reader, group_type: &str) -> Html {
     match group_type.to_lowercase().as_str() {
         SHARE => ui::tag(Tone::Plain, v.t("share", "共享")),
         STREAMS => ui::tag(Tone::Plain, "streams"),

@@ -54,7 +54,7 @@ fn without_mirrors(v: &Visit, title: &str) -> Page {
     Page::new(title, v.t("This cluster has no mirror", "此集群没有镜像")).lead(lead).body(ui::same(v, &command))
 }
 
-fn headline(v: &Reader, mirror: &MirrorListing) -> Markup {
+fn headline(v: &Reader, mirror: &MirrorListing) -> Html {
     let problems = v.counted(mirror.problems.len(), "problem", "个问题");
     let state = match (mirror.state(), mirror.lag_records.zip(mirror.lag_ms)) {
         (MirrorState::Stopped, _) => v.t("has stopped", "已停止").to_owned(),
@@ -75,7 +75,7 @@ fn headline(v: &Reader, mirror: &MirrorListing) -> Markup {
     html! { (v.t("Mirror ", "镜像 ")) (ui::name(&mirror.name)) " " (state) }
 }
 
-fn lead(v: &Reader, mirror: &MirrorListing) -> Markup {
+fn lead(v: &Reader, mirror: &MirrorListing) -> Html {
     let source = ui::some_of(v, mirror.source_addresses.iter().map(ui::name));
     let topics = v.counted(mirror.topic_count, "topic", "个主题");
     let promoted = v.number(mirror.promoted_topic_count);
@@ -84,7 +84,7 @@ fn lead(v: &Reader, mirror: &MirrorListing) -> Markup {
         { "来自 " (source) " 的 " (topics) "，其中 " (promoted) " 个已提升。客户端可读取全部主题，但只能写入已提升的主题。" })
 }
 
-fn problems(v: &Reader, problems: &[MirrorRemark]) -> Markup {
+fn problems(v: &Reader, problems: &[MirrorRemark]) -> Html {
     let concerns = problems.iter().take(PROBLEMS_SHOWN).map(|one| {
         let tone = if ["lag", "unknown"].contains(&&*one.kind) { Tone::Warn } else { Tone::Bad };
         ui::concern(tone, v.t("problem", "问题"), ui::message(&one.message), ui::message(&one.remedy), "")
@@ -96,7 +96,7 @@ fn problems(v: &Reader, problems: &[MirrorRemark]) -> Markup {
     }
 }
 
-fn settings(v: &Reader, mirror: &MirrorListing, status: &DescribeMirrorResponse) -> Markup {
+fn settings(v: &Reader, mirror: &MirrorListing, status: &DescribeMirrorResponse) -> Html {
     let none = || html! { (v.t("none", "无")) };
     let patterns = |all: &[String]| if all.is_empty() { none() } else { ui::some_of(v, all.iter().map(ui::name)) };
     let copied = |is_copied| html! { (if is_copied { v.t("copied", "复制") } else { v.t("not copied", "不复制") }) };
@@ -120,7 +120,7 @@ fn settings(v: &Reader, mirror: &MirrorListing, status: &DescribeMirrorResponse)
     ])
 }
 
-fn topics(v: &Visit, status: &DescribeMirrorResponse) -> Markup {
+fn topics(v: &Visit, status: &DescribeMirrorResponse) -> Html {
     let title = v.t("Topics", "主题");
     let table = Table::new(v, title, &status.topics)
         .prose(v.t("Topic", "主题"), |topic| ui::topic(&topic.name))
@@ -139,7 +139,7 @@ fn topics(v: &Visit, status: &DescribeMirrorResponse) -> Markup {
     ui::section(title, "", table.render())
 }
 
-fn notes(v: &Visit, notes: &[MirrorRemark]) -> Markup {
+fn notes(v: &Visit, notes: &[MirrorRemark]) -> Html {
     let title = v.t("Not copied", "未复制的内容");
     let table = Table::new(v, title, notes)
         .prose(v.t("Note", "说明"), |note| ui::message(&note.message))
@@ -147,7 +147,7 @@ fn notes(v: &Visit, notes: &[MirrorRemark]) -> Markup {
     ui::section(title, "", table.prefix("notes").page_size(NOTES_PER_PAGE).render())
 }
 
-fn list(v: &Visit, all: &[MirrorListing]) -> Markup {
+fn list(v: &Visit, all: &[MirrorListing]) -> Html {
     let title = v.t("All mirrors", "全部镜像");
     let table = Table::new(v, title, all)
         .prose(v.t("Mirror", "镜像"), |one| html! { a href=(links::mirror(&one.name)) { (ui::text(&one.name)) } })
@@ -167,7 +167,7 @@ fn lag(v: &Reader, state: MirrorState, value: Option<i64>, text: fn(&Reader, i64
     }
 }
 
-fn state_tag(v: &Reader, state: MirrorState) -> Markup {
+fn state_tag(v: &Reader, state: MirrorState) -> Html {
     match state {
         MirrorState::Mirroring => ui::tag(Tone::Plain, v.t("mirroring", "复制中")),
         MirrorState::Paused => ui::tag(Tone::Warn, v.t("paused", "已暂停")),

@@ -128,7 +128,7 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot, alarms: Option<String>) -> S
     format!("{safety} {}{rest}.{alarms}", first.to_uppercase())
 }
 
-fn lead(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
+fn lead(v: &Reader, snapshot: &ClusterSnapshot) -> Html {
     if snapshot.brokers.is_empty() {
         return html! {};
     }

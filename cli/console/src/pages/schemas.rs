@@ -69,7 +69,7 @@ impl RegistryView<'_> {
             || self.snapshot.topic(topic_of(subject)).is_some()
     }
 
-    fn command(&self, verb: &str, operands: &[&str], flags: &[&str]) -> Markup {
+    fn command(&self, verb: &str, operands: &[&str], flags: &[&str]) -> Html {
         let elsewhere: &[&str] = if self.registry.acts_as_user() || !self.v.console.schemas.registry.has_urls() {
             &[]
         } else {
@@ -139,7 +139,7 @@ impl RegistryView<'_> {
         }))
     }
 
-    fn topic_link(&self, subject: &str) -> Option<Markup> {
+    fn topic_link(&self, subject: &str) -> Option<Html> {
         self.snapshot.topic(topic_of(subject)).map(|topic| ui::topic(&topic.name))
     }
 
@@ -175,7 +175,7 @@ impl RegistryView<'_> {
         let difference = match (earlier, &source) {
             (Some(earlier), Ok(source)) => self.difference(&shown, source, earlier, &all).await?,
             (_, Err(failure)) => ui::notice(Tone::Warn, ui::message(failure.to_string())),
-            (None, Ok(_)) => Markup::default(),
+            (None, Ok(_)) => Html::default(),
         };
 
         let subject_name = ui::name(subject);
@@ -197,7 +197,7 @@ impl RegistryView<'_> {
         }))
     }
 
-    fn facts(&self, shown: &SchemaVersion, level: &SettingValue) -> Markup {
+    fn facts(&self, shown: &SchemaVersion, level: &SettingValue) -> Html {
         let v = self.v;
         let origin =
             if level.inherited { v.t(", that of the registry", "（沿用注册中心的设置）") } else { "" };
@@ -215,7 +215,7 @@ impl RegistryView<'_> {
         source: &SchemaSource,
         earlier: i32,
         all: &BTreeSet<i32>,
-    ) -> PageResult<Markup> {
+    ) -> PageResult<Html> {
         let v = self.v;
         let other = self.registry.version(&shown.subject, Some(earlier)).await?;
         let comparison = match self.registry.source(&other.text).await {
@@ -245,7 +245,7 @@ impl RegistryView<'_> {
         ))
     }
 
-    fn references(&self, shown: &SchemaVersion, referrers: &BTreeSet<SubjectVersion>) -> Markup {
+    fn references(&self, shown: &SchemaVersion, referrers: &BTreeSet<SubjectVersion>) -> Html {
         let v = self.v;
         let link = |subject: &str, version: i32| html! { a href=(links::subject(subject).with("version", version)) { (ui::text(subject)) } };
         let uses = v.t("Refers to", "引用");
@@ -290,9 +290,9 @@ fn rule(v: &Reader, level: &str) -> String {
     }
 }
 
-fn mode_notice(v: &Reader, mode: &SettingValue) -> Markup {
+fn mode_notice(v: &Reader, mode: &SettingValue) -> Html {
     let text = match mode.value.as_str() {
-        "READWRITE" => return Markup::default(),
+        "READWRITE" => return Html::default(),
         "IMPORT" => v.t(
             "The mode is IMPORT, so producers cannot register new schemas. Complete the import, or change the mode with \
              `odradek schema config`.",
@@ -307,7 +307,7 @@ fn mode_notice(v: &Reader, mode: &SettingValue) -> Markup {
 }
 
 /// Renders tabs for the first version, the latest version, and those near the displayed one.
-fn version_tabs(v: &Reader, subject: &str, shown: i32, all: &BTreeSet<i32>, live: &BTreeSet<i32>) -> Markup {
+fn version_tabs(v: &Reader, subject: &str, shown: i32, all: &BTreeSet<i32>, live: &BTreeSet<i32>) -> Html {
     let near = all.range(..shown).rev().take(NEIGHBOURS_SHOWN).chain(all.range(shown..).take(NEIGHBOURS_SHOWN + 1));
     let numbers = BTreeSet::from_iter(near.chain(all.first()).chain(all.last()));
     let tabs = numbers.into_iter().rev().map(|number| {
@@ -320,7 +320,7 @@ fn version_tabs(v: &Reader, subject: &str, shown: i32, all: &BTreeSet<i32>, live
     ui::tabs(v.t("Versions", "版本"), tabs)
 }
 
-fn changed_lines(v: &Reader, lines: &[(LineChange, String)]) -> Markup {
+fn changed_lines(v: &Reader, lines: &[(LineChange, String)]) -> Html {
     html! {
         @if lines.is_empty() {
             p.empty { (v.t("The texts are the same.", "文本相同。")) }
@@ -340,8 +340,8 @@ fn changed_lines(v: &Reader, lines: &[(LineChange, String)]) -> Markup {
     }
 }
 
-fn verdicts(v: &Reader, comparison: &SchemaComparison, new: i32, earlier: i32) -> Markup {
-    let Some(findings) = &comparison.findings else { return Markup::default() };
+fn verdicts(v: &Reader, comparison: &SchemaComparison, new: i32, earlier: i32) -> Html {
+    let Some(findings) = &comparison.findings else { return Html::default() };
     let directions =
         [("backward", v.t("backward", "向后"), new, earlier), ("forward", v.t("forward", "向前"), earlier, new)];
     ui::attention(directions.map(|(direction, label, reader, writer)| {

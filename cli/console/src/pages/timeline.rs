@@ -71,7 +71,7 @@ pub fn link(subject: ChangeSubject<'_>) -> Url {
 }
 
 /// Renders a link to the preview for undoing a change, or nothing if the console is read-only.
-pub fn undo_link(v: &Visit, change: i64) -> Markup {
+pub fn undo_link(v: &Visit, change: i64) -> Html {
     let url = Url::new(undo::TakeBack::PATH).with("change", change);
     html! { @if !v.console.is_read_only { a href=(url) { (v.t("Undo…", "撤销…")) } } }
 }
@@ -83,7 +83,7 @@ pub async fn is_recorded(v: &Visit) -> bool {
 
 /// Renders the subject's latest changes as a list, or a sentence that explains their absence. For `ChangeSubject::All`,
 /// the cluster's automatic leader and ISR changes are left out.
-pub async fn recent(v: &Visit, subject: ChangeSubject<'_>, limit: usize) -> Markup {
+pub async fn recent(v: &Visit, subject: ChangeSubject<'_>, limit: usize) -> Html {
     let reading = feed::read(v, PART_WAIT_MAX).await;
     let changes = subject.changes(&reading.cache).map(CachedChange::decode);
     let changes = changes.filter(|change| !(matches!(subject, ChangeSubject::All) && is_churn(change)));
@@ -112,7 +112,7 @@ pub async fn events(v: &Visit, subject: ChangeSubject<'_>, from_ms: i64, to_ms: 
 }
 
 /// Renders a section with the latest incidents, or nothing if there are none.
-pub fn incidents(v: &Visit, limit: usize) -> Markup {
+pub fn incidents(v: &Visit, limit: usize) -> Html {
     let mut incidents = visible_incidents(v).take(limit).peekable();
     if incidents.peek().is_none() {
         return html! {};

@@ -69,7 +69,7 @@ async fn list(v: &Visit) -> PageResult {
         .empty(v.t("Transactions appear here while they are open.", "事务在未结束期间会显示在这里。"));
 
     let long = snapshot.transactions.iter().filter(|open| age_ms(v, open) >= LONG_MS).take(NAMES_SHOWN);
-    let mut concerns: Vec<Markup> = long.map(|open| long_concern(v, open, held_by(open))).collect();
+    let mut concerns: Vec<Html> = long.map(|open| long_concern(v, open, held_by(open))).collect();
     concerns.extend(ownerless_concern(v, &snapshot));
     let gap = snapshot.outage().or(snapshot.gap(ClusterPart::Transactions));
 
@@ -85,7 +85,7 @@ async fn list(v: &Visit) -> PageResult {
     }))
 }
 
-fn headline(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
+fn headline(v: &Visit, snapshot: &ClusterSnapshot) -> Html {
     if !snapshot.is_fresh(ClusterPart::Transactions) {
         return html! { (v.t("The transactions cannot be read at present", "目前无法读取事务")) };
     }
@@ -106,7 +106,7 @@ fn headline(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
     }
 }
 
-fn long_concern(v: &Visit, open: &TransactionDescription, held: &[&GroupLag]) -> Markup {
+fn long_concern(v: &Visit, open: &TransactionDescription, held: &[&GroupLag]) -> Html {
     let name = owner(&open.transactional_id);
     let age = v.span_words(age_ms(v, open));
     let headline =
@@ -117,7 +117,7 @@ fn long_concern(v: &Visit, open: &TransactionDescription, held: &[&GroupLag]) ->
 
 /// Warns about lagging groups that are blocked by a transaction that no coordinator reports, and which may therefore be
 /// hanging.
-fn ownerless_concern(v: &Visit, snapshot: &ClusterSnapshot) -> Option<Markup> {
+fn ownerless_concern(v: &Visit, snapshot: &ClusterSnapshot) -> Option<Html> {
     let waits = |lag: &&GroupLag| {
         lag.lag_ms >= Some(LONG_MS) && blocker(lag).is_some_and(|open| open.transactional_id.is_none())
     };
@@ -128,7 +128,7 @@ fn ownerless_concern(v: &Visit, snapshot: &ClusterSnapshot) -> Option<Markup> {
         .then(|| ui::concern(Tone::Bad, v.t("hangs", "悬挂"), headline, holds_up(v, held.into_iter()), search))
 }
 
-fn tabs(v: &Visit, current: &str) -> Markup {
+fn tabs(v: &Visit, current: &str) -> Html {
     let tabs = [
         ("/transactions", v.t("Open", "未结束")),
         (hanging::PATH, v.t("Hanging", "悬挂")),
@@ -141,7 +141,7 @@ fn age_ms(v: &Visit, open: &TransactionDescription) -> i64 {
     open.started_at_ms.map_or(0, |started_ms| (v.now_ms - started_ms).max(0))
 }
 
-fn owner(id: &str) -> Markup {
+fn owner(id: &str) -> Html {
     html! { a href=(links::transaction(id)) { (ui::name(id)) } }
 }
 
@@ -227,12 +227,12 @@ impl TransactionReaders {
     }
 }
 
-fn holds_up<'a>(v: &Visit, held: impl ExactSizeIterator<Item = &'a GroupLag>) -> Markup {
+fn holds_up<'a>(v: &Visit, held: impl ExactSizeIterator<Item = &'a GroupLag>) -> Html {
     let groups = group_links(v, held);
     say!(v, { "It holds up " (groups) "." }, { "它阻塞了 " (groups) "。" })
 }
 
-fn group_links<'a>(v: &Visit, lags: impl ExactSizeIterator<Item = &'a GroupLag>) -> Markup {
+fn group_links<'a>(v: &Visit, lags: impl ExactSizeIterator<Item = &'a GroupLag>) -> Html {
     ui::first_of(v, NAMES_SHOWN, lags.map(|lag| ui::group(&lag.group)))
 }
 
@@ -246,7 +246,7 @@ fn records(v: &Visit, extents: &[Option<TransactionExtent>]) -> String {
 }
 
 /// Renders a warning about partitions that could not be read, if there are any.
-fn gaps_notice(v: &Visit, gaps: &[ClientError]) -> Markup {
+fn gaps_notice(v: &Visit, gaps: &[ClientError]) -> Html {
     let count = v.counted(gaps.len(), "partition", "个分区");
     html! {
         @if let Some(gap) = gaps.first() {

@@ -1,8 +1,8 @@
 //! Formats durations, times and dates, all of which are given in milliseconds.
 
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
-use maud::{Markup, html};
+use jiff::{Timestamp, ZonedDateTime};
+use maud::{Html, html};
 
 use super::{Reader, tr};
 
@@ -92,18 +92,18 @@ impl Reader {
     }
 
     /// Renders a `<time>` element that shows [`Self::time_text`], with [`Self::time_both`] as its tooltip.
-    pub fn time(&self, at_ms: i64) -> Markup {
+    pub fn time(&self, at_ms: i64) -> Html {
         self.time_element(at_ms, &self.time_text(at_ms))
     }
 
     /// Like [`Self::time`], but with seconds and milliseconds.
-    pub fn time_exact(&self, at_ms: i64) -> Markup {
+    pub fn time_exact(&self, at_ms: i64) -> Html {
         self.time_element(at_ms, &self.with_day(at_ms, "%T%.3f"))
     }
 
     /// Parses a time in any format that the command line accepts, in the user's time zone.
     pub fn parse_time(&self, text: &str) -> Option<i64> {
-        let now = self.zoned(self.now_ms).unwrap_or_else(Zoned::now);
+        let now = self.zoned(self.now_ms).unwrap_or_else(ZonedDateTime::now);
         odradek_client::text::time::moment_at(text, &now).ok()
     }
 
@@ -122,8 +122,8 @@ impl Reader {
         self.zoned(at_ms).map_or(0, |at| i64::from(at.offset().seconds()) * 1000)
     }
 
-    fn zoned(&self, at_ms: i64) -> Option<Zoned> {
-        Some(Timestamp::from_millisecond(at_ms).ok()?.to_zoned(self.zone.clone()))
+    fn zoned(&self, at_ms: i64) -> Option<ZonedDateTime> {
+        Some(Timestamp::from_millisecond(at_ms).ok()?.to_zoned_datetime(self.zone.clone()))
     }
 
     fn shares(&self, at_ms: i64, form: &str) -> bool {
@@ -139,7 +139,7 @@ impl Reader {
         self.strftime(at_ms, &format!("{day}{time_form}"))
     }
 
-    fn time_element(&self, at_ms: i64, text: &str) -> Markup {
+    fn time_element(&self, at_ms: i64, text: &str) -> Html {
         html! { time datetime=(odradek_client::text::time::format(at_ms)) title=(self.time_both(at_ms)) { (text) } }
     }
 }

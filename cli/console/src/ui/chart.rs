@@ -58,7 +58,7 @@ impl ChartRange {
     }
 
     /// Renders the links that reload the current page with each time range.
-    pub fn switch(self, v: &Visit) -> Markup {
+    pub fn switch(self, v: &Visit) -> Html {
         html! {
             span.ranges {
                 @for (range, word, english, chinese) in Self::ALL {
@@ -172,7 +172,7 @@ impl<'a> Chart<'a> {
         self
     }
 
-    pub fn render(self) -> Markup {
+    pub fn render(self) -> Html {
         let reader = self.reader;
         let highest = self.lines.iter().flat_map(ChartLine::values).reduce(f64::max);
         let (size, unit) = self.unit.scale(reader, highest.unwrap_or(0.0));
@@ -245,7 +245,7 @@ impl<'a> Chart<'a> {
     }
 
     /// Renders the grid and the axis labels. `top` is the maximum of the y-axis, or `None` if the chart has no data.
-    fn axes(&self, top: Option<f64>) -> Markup {
+    fn axes(&self, top: Option<f64>) -> Html {
         let reader = self.reader;
         let length = self.to_ms - self.from_ms;
         let step = TICK_STEPS.into_iter().find(|step| length / step < TICKS_MAX).unwrap_or(length / TICKS_MAX + 1);
@@ -277,7 +277,7 @@ impl<'a> Chart<'a> {
         }
     }
 
-    fn curve(&self, line: &ChartLine, top: f64) -> Markup {
+    fn curve(&self, line: &ChartLine, top: f64) -> Html {
         let mut stroke = String::new();
         let mut area = String::new();
         for run in &line.runs {
@@ -298,7 +298,7 @@ impl<'a> Chart<'a> {
     }
 
     /// Renders the events as a list, because the markers' tooltips need a mouse.
-    fn event_list(&self) -> Markup {
+    fn event_list(&self) -> Html {
         html! {
             details.events {
                 summary { (self.reader.counted(self.events.len(), "event", "个事件")) }

@@ -5,7 +5,7 @@ use crate::web::TOKEN_FIELD;
 
 /// Renders a POST form with its CSRF token. Put the names that identify a resource in the query of `url`, because
 /// browsers rewrite line breaks in hidden fields.
-pub fn form(v: &Visit, url: &Url, content: Markup) -> Markup {
+pub fn form(v: &Visit, url: &Url, content: Html) -> Html {
     html! {
         form method="post" action=(url) {
             input type="hidden" name=(TOKEN_FIELD) value=(v.token());
@@ -15,7 +15,7 @@ pub fn form(v: &Visit, url: &Url, content: Markup) -> Markup {
 }
 
 /// Renders a GET form whose fields filter the page at `url`, keeping its other query parameters.
-pub fn filters(url: &Url, content: Markup) -> Markup {
+pub fn filters(url: &Url, content: Html) -> Html {
     html! {
         form.filters action=(Url::new(url.path())) {
             @for (name, value) in url.query() { input type="hidden" name=(name) value=(value); }
@@ -25,7 +25,7 @@ pub fn filters(url: &Url, content: Markup) -> Markup {
 }
 
 /// Renders a form's main submit button.
-pub fn submit(label: impl Render) -> Markup {
+pub fn submit(label: impl ToHtml) -> Html {
     html! { button.main { (label) } }
 }
 
@@ -43,9 +43,9 @@ pub struct Field<'a> {
     visit: &'a Visit,
     kind: FieldKind,
     name: String,
-    label: Markup,
+    label: Html,
     default: String,
-    hint: Option<Markup>,
+    hint: Option<Html>,
     placeholder: Option<String>,
     autocomplete: &'static str,
     is_required: bool,
@@ -54,12 +54,12 @@ pub struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    pub fn text(visit: &'a Visit, name: &str, label: impl Render) -> Self {
+    pub fn text(visit: &'a Visit, name: &str, label: impl ToHtml) -> Self {
         Self {
             visit,
             kind: FieldKind::Text,
             name: name.to_owned(),
-            label: label.render(),
+            label: label.to_html(),
             default: String::new(),
             hint: None,
             placeholder: None,
@@ -70,23 +70,23 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub fn number(visit: &'a Visit, name: &str, label: impl Render) -> Self {
+    pub fn number(visit: &'a Visit, name: &str, label: impl ToHtml) -> Self {
         Self { kind: FieldKind::Number, ..Self::text(visit, name, label) }
     }
 
-    pub fn area(visit: &'a Visit, name: &str, label: impl Render) -> Self {
+    pub fn area(visit: &'a Visit, name: &str, label: impl ToHtml) -> Self {
         Self { kind: FieldKind::Area, ..Self::text(visit, name, label) }
     }
 
     /// Creates a checkbox, which submits `on` if it is checked. A default value of `true` checks it initially.
-    pub fn checkbox(visit: &'a Visit, name: &str, label: impl Render) -> Self {
+    pub fn checkbox(visit: &'a Visit, name: &str, label: impl ToHtml) -> Self {
         Self { kind: FieldKind::Checkbox, ..Self::text(visit, name, label) }
     }
 
     pub fn select(
         visit: &'a Visit,
         name: &str,
-        label: impl Render,
+        label: impl ToHtml,
         options: impl IntoIterator<Item = (impl ToString, impl ToString)>,
     ) -> Self {
         let options = options.into_iter().map(|(value, text)| (value.to_string(), text.to_string()));
@@ -97,8 +97,8 @@ impl<'a> Field<'a> {
         Self { default: default.to_string(), ..self }
     }
 
-    pub fn hint(self, hint: impl Render) -> Self {
-        Self { hint: Some(hint.render()), ..self }
+    pub fn hint(self, hint: impl ToHtml) -> Self {
+        Self { hint: Some(hint.to_html()), ..self }
     }
 
     pub fn placeholder(self, example: impl Into<String>) -> Self {
@@ -124,7 +124,7 @@ impl<'a> Field<'a> {
         Self { is_secret: true, ..self }
     }
 
-    fn control(&self, invalid: Option<&str>) -> Markup {
+    fn control(&self, invalid: Option<&str>) -> Html {
         let Self { visit: v, name, placeholder, .. } = self;
         let value = if v.has(name) { v.param(name) } else { &self.default };
         let value = if self.is_secret { "" } else { value };
@@ -163,17 +163,17 @@ impl<'a> Field<'a> {
     }
 }
 
-impl Render for Field<'_> {
-    fn render(&self) -> Markup {
+impl ToHtml for Field<'_> {
+    fn append_html_to(&self, output: &mut maud::Output) {
         let error = self.visit.error_of(&self.name);
         let control = self.control(error.map(|_| "true"));
         let is_box = matches!(self.kind, FieldKind::Checkbox);
-        html! {
+        output.push(html! {
             label.field.check[is_box].grow[self.grows] {
                 @if is_box { (control) span { (self.label) } } @else { span { (self.label) } (control) }
                 @if let Some(error) = error { small.bad { (ui::message(error)) } }
                 @if let Some(hint) = &self.hint { small { (hint) } }
             }
-        }
+        });
     }
 }

@@ -10,9 +10,9 @@ const PAGE_SIZE: usize = 100;
 type RowSorter<'a, T> = Box<dyn Fn(&mut Vec<&'a T>, bool) + 'a>;
 
 struct TableColumn<'a, T> {
-    head: Markup,
+    head: Html,
     class: Option<&'static str>,
-    cell: Box<dyn Fn(&'a T) -> Markup + 'a>,
+    cell: Box<dyn Fn(&'a T) -> Html + 'a>,
     sorter: Option<(&'static str, RowSorter<'a, T>)>,
 }
 
@@ -24,7 +24,7 @@ pub struct Table<'a, T> {
     default_sort: &'a str,
     page_size: usize,
     prefix: &'a str,
-    empty: Option<Markup>,
+    empty: Option<Html>,
 }
 
 impl<'a, T> Table<'a, T> {
@@ -42,17 +42,17 @@ impl<'a, T> Table<'a, T> {
         }
     }
 
-    pub fn text<C: Render>(self, head: impl Render, cell: impl Fn(&'a T) -> C + 'a) -> Self {
+    pub fn text<C: ToHtml>(self, head: impl ToHtml, cell: impl Fn(&'a T) -> C + 'a) -> Self {
         self.column(None, head, cell)
     }
 
     /// Adds a right-aligned column, which sorts in descending order by default.
-    pub fn number<C: Render>(self, head: impl Render, cell: impl Fn(&'a T) -> C + 'a) -> Self {
+    pub fn number<C: ToHtml>(self, head: impl ToHtml, cell: impl Fn(&'a T) -> C + 'a) -> Self {
         self.column(Some("num"), head, cell)
     }
 
     /// Adds a column whose text wraps.
-    pub fn prose<C: Render>(self, head: impl Render, cell: impl Fn(&'a T) -> C + 'a) -> Self {
+    pub fn prose<C: ToHtml>(self, head: impl ToHtml, cell: impl Fn(&'a T) -> C + 'a) -> Self {
         self.column(Some("text"), head, cell)
     }
 
@@ -79,14 +79,14 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// Sets the text to show instead of the table if there are no rows.
-    pub fn empty(self, text: impl Render) -> Self {
-        Self { empty: Some(text.render()), ..self }
+    pub fn empty(self, text: impl ToHtml) -> Self {
+        Self { empty: Some(text.to_html()), ..self }
     }
 
-    pub fn render(mut self) -> Markup {
+    pub fn render(mut self) -> Html {
         let v = self.visit;
         if self.rows.is_empty() {
-            return html! { p.empty { (self.empty.unwrap_or_else(|| v.t("None.", "无。").render())) } };
+            return html! { p.empty { (self.empty.unwrap_or_else(|| v.t("None.", "无。").to_html())) } };
         }
 
         let order = self.order();
@@ -117,21 +117,21 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// Renders only the first `rows` rows and the number of the rest. Used in previews, which cannot be paginated.
-    pub fn render_first(mut self, rows: usize) -> Markup {
+    pub fn render_first(mut self, rows: usize) -> Html {
         let v = self.visit;
         let more = self.rows.len().saturating_sub(rows);
         self.rows.truncate(rows);
         html! { (self.render()) @if more > 0 { p.soft { (tr!(v, "and {more} more", "及另外 {more} 个")) } } }
     }
 
-    fn column<C: Render>(
+    fn column<C: ToHtml>(
         mut self,
         class: Option<&'static str>,
-        head: impl Render,
+        head: impl ToHtml,
         cell: impl Fn(&'a T) -> C + 'a,
     ) -> Self {
-        let cell = Box::new(move |row| cell(row).render());
-        self.columns.push(TableColumn { head: head.render(), class, cell, sorter: None });
+        let cell = Box::new(move |row| cell(row).to_html());
+        self.columns.push(TableColumn { head: head.to_html(), class, cell, sorter: None });
         self
     }
 
@@ -151,7 +151,7 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// Renders a column's header. `is_descending` is `None` unless the table is sorted by this column.
-    fn head(&self, column: &TableColumn<'a, T>, is_descending: Option<bool>) -> Markup {
+    fn head(&self, column: &TableColumn<'a, T>, is_descending: Option<bool>) -> Html {
         let link = column.sorter.as_ref().map(|(name, _)| {
             let order = is_descending.map(|is_descending| if is_descending { "asc" } else { "desc" });
             let url = self.visit.url().without(&self.parameter("page"));
@@ -159,7 +159,7 @@ impl<'a, T> Table<'a, T> {
         });
         let sort = is_descending.map(|is_descending| if is_descending { "descending" } else { "ascending" });
         html! {
-            @if column.head.0.is_empty() {
+            @if column.head.clone().into_string().is_empty() {
                 td {}
             } @else {
                 th scope="col" class=[column.class] aria-sort=[sort] {
@@ -172,7 +172,7 @@ impl<'a, T> Table<'a, T> {
 
 /// Renders the pagination links for a list of `rows` rows, or nothing if it fits on one page. `parameter` is the query
 /// parameter that holds the page number, which starts at 1.
-pub fn pager(v: &Visit, parameter: &str, page: usize, page_size: usize, rows: usize) -> Markup {
+pub fn pager(v: &Visit, parameter: &str, page: usize, page_size: usize, rows: usize) -> Html {
     let pages = rows.div_ceil(page_size);
     let [first, last, all] =
         [(page - 1) * page_size + 1, rows.min(page * page_size), rows].map(|number| v.number(number));

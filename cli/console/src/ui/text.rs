@@ -3,7 +3,7 @@
 //! Invisible characters are escaped, as on the command line. `<bdi>` keeps right-to-left text from reordering its
 //! neighbours. Text is truncated as it is processed, so the cost does not depend on its length.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const CHARS_MAX: usize = 120;
 /// The length above which a text may wrap within a table cell.
@@ -42,16 +42,16 @@ pub fn plain_up_to(text: impl AsRef<str>, chars_max: usize) -> String {
     visible(text.as_ref(), chars_max, &[])
 }
 
-pub fn text(text: impl AsRef<str>) -> Markup {
+pub fn text(text: impl AsRef<str>) -> Html {
     text_up_to(text, CHARS_MAX)
 }
 
-pub fn text_up_to(text: impl AsRef<str>, chars_max: usize) -> Markup {
+pub fn text_up_to(text: impl AsRef<str>, chars_max: usize) -> Html {
     html! { bdi class=[is_long(text.as_ref()).then_some("long")] { (plain_up_to(text, chars_max)) } }
 }
 
 /// Like [`text`], but in the monospace font used for names.
-pub fn name(name: impl AsRef<str>) -> Markup {
+pub fn name(name: impl AsRef<str>) -> Html {
     html! { bdi.mono.long[is_long(name.as_ref())] { (plain(name)) } }
 }
 
@@ -60,13 +60,13 @@ fn is_long(text: &str) -> bool {
 }
 
 /// Renders preformatted text, keeping its line breaks and tabs.
-pub fn block(text: impl AsRef<str>, chars_max: usize) -> Markup {
+pub fn block(text: impl AsRef<str>, chars_max: usize) -> Html {
     // The `<bdi>` also preserves a leading line break, which HTML parsers drop directly after `<pre>`.
     html! { pre { bdi dir="ltr" { (visible(text.as_ref(), chars_max, &['\n', '\t'])) } } }
 }
 
 /// Renders a message in the command line's style, showing text between backticks as code.
-pub fn message(message: impl AsRef<str>) -> Markup {
+pub fn message(message: impl AsRef<str>) -> Html {
     let message = plain_up_to(message, MESSAGE_CHARS_MAX);
     let is_paired = message.matches('`').count().is_multiple_of(2);
     html! {

@@ -103,7 +103,7 @@ impl From<ClientError> for PageError {
         };
         let missing =
             error.missing_rights.iter().map(|(pattern, operation)| format!("{operation} on {}", pattern.text()));
-        let missing = Some(some_of(missing)).filter(|_| !error.missing_rights.is_empty());
+        let missing = (!error.missing_rights.is_empty()).then(|| some_of(missing));
         let remedy = missing.map(|rights| format!("; the user lacks {rights}")).unwrap_or_default();
         Self::new(status, error.message + &remedy)
     }

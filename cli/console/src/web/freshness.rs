@@ -30,7 +30,7 @@ const LIVE_PAGES: [(&str, &[ClusterPart]); 18] = [
 
 /// Renders the age of the page's oldest data, which the script keeps counting up. Returns `None` for a page that is not
 /// reloaded automatically.
-pub(super) fn age(v: &Visit, page: &Page) -> Option<Markup> {
+pub(super) fn age(v: &Visit, page: &Page) -> Option<Html> {
     let (_, parts) = LIVE_PAGES.iter().find(|(path, _)| *path == v.input.url.path())?;
     // Keep reloading after a 503, because the cluster may come back.
     if v.is_post() || v.is_guest() || ![200, 503].contains(&page.status) {

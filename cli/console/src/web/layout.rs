@@ -9,7 +9,7 @@ use crate::pages::{NAVIGATION, NavigationEntry};
 use crate::prelude::*;
 use crate::watch::ClusterSnapshot;
 
-pub(super) fn render(v: &Visit, page: &Page, flash: Option<Markup>) -> Markup {
+pub(super) fn render(v: &Visit, page: &Page, flash: Option<Html>) -> Html {
     let chosen = &v.origin.preferences;
     // The script reloads the page after it reports a new time zone. Disable that after a POST, which a reload would
     // repeat.
@@ -67,7 +67,7 @@ fn is_current(v: &Visit, entry: &NavigationEntry) -> bool {
     v.input.url.path().strip_prefix(entry.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! {
         a.brand href=(links::overview()) {
             svg viewBox="0 0 24 24" aria-hidden="true" {
@@ -79,7 +79,7 @@ fn brand() -> Markup {
     }
 }
 
-fn navigation(v: &Visit) -> Markup {
+fn navigation(v: &Visit) -> Html {
     html! {
         nav aria-label=(v.t("Pages", "页面")) {
             a.skip href="#main" { (v.t("To the content", "跳到正文")) }
@@ -100,7 +100,7 @@ fn navigation(v: &Visit) -> Markup {
     }
 }
 
-fn top(v: &Visit, age: Option<&Markup>) -> Markup {
+fn top(v: &Visit, age: Option<&Html>) -> Html {
     let snapshot = v.console.watcher.snapshot();
     let label = v.t("Go to topic, group, broker", "转到主题、消费组或 Broker");
     html! {

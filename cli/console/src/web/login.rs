@@ -111,7 +111,7 @@ pub(super) async fn log_out(v: &Visit) -> PageResult<Reply> {
 }
 
 /// Renders the logout button if the browser has a login session, even a suspended one.
-pub(super) fn logout_button(v: &Visit) -> Markup {
+pub(super) fn logout_button(v: &Visit) -> Html {
     html! {
         @if v.origin.login_cookie.is_some() {
             form.logout method="post" action=(Url::new(LOGOUT_PATH)) {

@@ -45,7 +45,7 @@ impl ReaderPreferences {
     }
 
     /// Renders the links that change the preferences.
-    pub fn switches(&self, v: &Visit) -> Markup {
+    pub fn switches(&self, v: &Visit) -> Html {
         let choice = |name, value, text: &str, is_chosen| {
             let lang = (name == "language").then_some(value);
             html! {

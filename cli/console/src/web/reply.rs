@@ -17,10 +17,10 @@ const PROGRESS_RENEWAL_S: u32 = 3;
 /// The content of a page. The layout adds the navigation.
 pub struct Page {
     pub(super) title: String,
-    pub(super) headline: Markup,
-    pub(super) lead: Option<Markup>,
-    pub(super) notice: Option<Markup>,
-    pub(super) body: Markup,
+    pub(super) headline: Html,
+    pub(super) lead: Option<Html>,
+    pub(super) notice: Option<Html>,
+    pub(super) body: Html,
     pub(super) scripts: Vec<&'static str>,
     pub(super) styles: Vec<&'static str>,
     pub(super) status: u16,
@@ -30,13 +30,13 @@ pub struct Page {
 
 impl Page {
     /// Creates a page. `title` names its subject in the browser's tab, and `headline` states its main finding.
-    pub fn new(title: impl Into<String>, headline: impl Render) -> Self {
+    pub fn new(title: impl Into<String>, headline: impl ToHtml) -> Self {
         Self {
             title: title.into(),
-            headline: headline.render(),
+            headline: headline.to_html(),
             lead: None,
             notice: None,
-            body: Markup::default(),
+            body: Html::default(),
             scripts: Vec::new(),
             styles: Vec::new(),
             status: 200,
@@ -45,11 +45,11 @@ impl Page {
     }
 
     /// Sets the sentence below the headline.
-    pub fn lead(self, lead: impl Render) -> Self {
-        Self { lead: Some(lead.render()), ..self }
+    pub fn lead(self, lead: impl ToHtml) -> Self {
+        Self { lead: Some(lead.to_html()), ..self }
     }
 
-    pub fn body(self, body: Markup) -> Self {
+    pub fn body(self, body: Html) -> Self {
         Self { body, ..self }
     }
 

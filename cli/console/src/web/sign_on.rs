@@ -14,7 +14,7 @@ pub(super) const CALLBACK_PATH: &str = "/login/callback";
 /// Renders the single sign-on button, if that is configured. It is a link, because the Content Security Policy forbids
 /// a form to redirect to another site. Its URL is absolute, so that the browser has its session cookie for the host to
 /// which the provider returns it.
-pub(super) fn link(v: &Visit, back: &Url) -> Option<Markup> {
+pub(super) fn link(v: &Visit, back: &Url) -> Option<Html> {
     offered(v).ok()?;
     let start = v.console.absolute(&Url::new(START_PATH).with("back", back.local()));
     Some(html! { a.button.main.sign-in href=(start) { (v.t("Sign in with single sign-on", "使用单点登录（SSO）")) } })

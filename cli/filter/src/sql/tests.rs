@@ -56,7 +56,7 @@ fn rows(text: &str) -> Vec<String> {
     let query = parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let row = |record: NumberedRecord| {
         let RecordNumbers { partition, offset, timestamp } = record.numbers();
-        let cells = Some(query.row(&record)).filter(|_| query.matches(&record))?;
+        let cells = query.matches(&record).then_some(query.row(&record))?;
         let bounds = query.bounds(partition).unwrap_or_else(|| panic!("{text} excludes a match's partition"));
         assert!(bounds.offsets.contains(&offset) && bounds.times.contains(&timestamp), "{text}: {bounds:?}");
         Some(cells.iter().map(SqlValue::text).collect::<Vec<_>>().join("|"))

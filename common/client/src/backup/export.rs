@@ -102,7 +102,7 @@ pub fn remote_records(at: TopicIdPartition, head: &RemoteHead) -> proto::RemoteR
 pub fn heads_of(topic: &proto::ExportedTopic) -> Option<BTreeMap<PartitionIndex, RemoteHead>> {
     let heads = topic.remote.iter().map(|(index, records)| {
         let at = TopicIdPartition { topic_id: topic.topic_id.parse().ok()?, partition: PartitionIndex(*index) };
-        Some((at.partition, restored_head(at, records)?)).filter(|_| (0..topic.partitions).contains(index))
+        (0..topic.partitions).contains(index).then_some((at.partition, restored_head(at, records)?))
     });
     heads.collect()
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use jiff::civil::{Date, Time};
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ToSpan, Zoned};
+use jiff::{Timestamp, ToSpan, ZonedDateTime};
 
 use crate::text::{ValueError, units};
 
@@ -24,19 +24,19 @@ pub const EXAMPLES: &str = "-1h, 14:00, 'yesterday 14:00', '2026-01-31 12:00', 2
 
 /// Parses a time on the command line.
 pub fn moment(text: &str) -> Result<i64, ValueError> {
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     let date_zone = if text.starts_with('@') { TimeZone::UTC } else { now.time_zone().clone() };
     resolve(text, &now, date_zone)
 }
 
 /// Like [`moment`], but relative to the current time and time zone of `now`. That zone applies even after `@`.
-pub fn moment_at(text: &str, now: &Zoned) -> Result<i64, ValueError> {
+pub fn moment_at(text: &str, now: &ZonedDateTime) -> Result<i64, ValueError> {
     resolve(text, now, now.time_zone().clone())
 }
 
 /// Like [`moment`], but a date without a time zone is UTC.
 pub fn moment_utc(text: &str) -> Result<i64, ValueError> {
-    resolve(text, &Zoned::now(), TimeZone::UTC)
+    resolve(text, &ZonedDateTime::now(), TimeZone::UTC)
 }
 
 /// Like [`moment`], but a duration without a sign also means that long ago.
@@ -50,7 +50,7 @@ pub fn parse(text: &str) -> Option<i64> {
     milliseconds.filter(|milliseconds| *milliseconds >= 0)
 }
 
-fn resolve(text: &str, now: &Zoned, date_zone: TimeZone) -> Result<i64, ValueError> {
+fn resolve(text: &str, now: &ZonedDateTime, date_zone: TimeZone) -> Result<i64, ValueError> {
     let text = text.strip_prefix('@').unwrap_or(text).trim();
     let (text, now, date_zone) = match zone_suffix(text, now) {
         Some((text, zone)) => (text, now.with_time_zone(zone.clone()), zone),
@@ -69,7 +69,7 @@ fn resolve(text: &str, now: &Zoned, date_zone: TimeZone) -> Result<i64, ValueErr
 }
 
 /// Splits off a last word that names a time zone: UTC, the local zone's abbreviation, or a name such as Europe/Berlin.
-fn zone_suffix<'a>(text: &'a str, now: &Zoned) -> Option<(&'a str, TimeZone)> {
+fn zone_suffix<'a>(text: &'a str, now: &ZonedDateTime) -> Option<(&'a str, TimeZone)> {
     let (rest, word) = text.rsplit_once(' ')?;
     let zone = match word {
         _ if word.eq_ignore_ascii_case("utc") => TimeZone::UTC,
@@ -98,7 +98,7 @@ fn since_epoch(text: &str) -> Option<i64> {
 }
 
 /// Parses a relative time such as `now`, `-1h`, `now-1h`, `+5m` or `2 hours ago`.
-fn relative(text: &str, now: &Zoned) -> Option<i64> {
+fn relative(text: &str, now: &ZonedDateTime) -> Option<i64> {
     let now_ms = now.timestamp().as_millisecond();
     let length = |text: &str| i64::try_from(units::duration(text).ok()?.as_millis()).ok();
     if text.eq_ignore_ascii_case("now") {
@@ -112,7 +112,7 @@ fn relative(text: &str, now: &Zoned) -> Option<i64> {
 }
 
 /// Parses a time such as `yesterday`, `monday 14:00`, or `14:00` for today.
-fn named_day(text: &str, now: &Zoned) -> Option<i64> {
+fn named_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
     let (date, time) = match text.split_whitespace().collect::<Vec<_>>()[..] {
         [word] if word.contains(':') => (now.date(), time_of_day(word)?),
         [word] => (day(word, now.date())?, Time::midnight()),
@@ -217,7 +217,7 @@ fn both_in(milliseconds: i64, zone: &TimeZone) -> String {
 
 fn in_zone(milliseconds: i64, zone: TimeZone, form: &str) -> String {
     match Timestamp::from_millisecond(milliseconds) {
-        Ok(timestamp) => timestamp.to_zoned(zone).strftime(form).to_string(),
+        Ok(timestamp) => timestamp.to_zoned_datetime(zone).strftime(form).to_string(),
         Err(_) => format(milliseconds),
     }
 }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     fn typed(text: &str, now: &str) -> Result<String, ValueError> {
-        let now = now.parse::<Timestamp>().expect(now).to_zoned(berlin());
+        let now = now.parse::<Timestamp>().expect(now).to_zoned_datetime(berlin());
         resolve(text, &now, berlin()).map(format)
     }
 

@@ -1,6 +1,6 @@
 use apache_avro::schema_compatibility::{Compatibility, SchemaCompatibility};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use super::{check_refusal, check_verdicts, parse, valid};

@@ -51,7 +51,7 @@ impl<V> PrefixTree<V> {
 
     /// Returns all nodes in pre-order.
     fn nodes(&self) -> impl Iterator<Item = &Self> {
-        let mut path = SmallVec::<[_; 32]>::new();
+        let mut path = SmallVec::<_, 32>::new();
         path.push(self.children.iter());
         let descendants = iter::from_fn(move || {
             loop {

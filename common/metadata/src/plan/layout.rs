@@ -91,7 +91,7 @@ pub(super) struct Part<'a> {
     pub at: TopicIdPartition,
     pub span: usize,
     pub registration: &'a PartitionRegistration,
-    pub slots: SmallVec<[Slot; 3]>,
+    pub slots: SmallVec<Slot, 3>,
     /// The partition's size in bytes, or `None` if no in-sync replica has reported it.
     pub size: Option<u64>,
     /// The size to plan with: `size` if known, or else the mean of the topic's partitions.
@@ -315,7 +315,7 @@ impl<'a> Layout<'a> {
         reports: &mut [Option<Reports<'a>>],
     ) {
         let uncounted = if active(Bug::MovesUnderWayUncounted) { &registration.adding } else { &registration.removing };
-        let mut members = SmallVec::<[(usize, Option<ReplicaUsage>); 4]>::new();
+        let mut members = SmallVec::<(usize, Option<ReplicaUsage>), 4>::new();
         let mut size = None;
         for id in &registration.replicas {
             let node = self.node(*id);
@@ -332,7 +332,7 @@ impl<'a> Layout<'a> {
         }
 
         let bytes = size.unwrap_or(0) as i64;
-        let mut slots = SmallVec::<[Slot; 3]>::new();
+        let mut slots = SmallVec::<Slot, 3>::new();
         for (index, report) in members {
             let state = self.state_of(index, at, registration);
             let is_unreachable = state == SlotState::Lost && self.has_failed_disk(self.nodes[index].id, registration);
@@ -422,7 +422,7 @@ impl<'a> Layout<'a> {
     }
 
     /// Applies `change` to a partition's replica list, and updates the nodes' weights and counts, but not their disks.
-    pub(super) fn edit(&mut self, part: usize, goal: Goal, change: impl FnOnce(&mut SmallVec<[Slot; 3]>)) {
+    pub(super) fn edit(&mut self, part: usize, goal: Goal, change: impl FnOnce(&mut SmallVec<Slot, 3>)) {
         self.count_topic(self.parts[part].span);
         self.count_part(part, -1);
         change(&mut self.parts[part].slots);

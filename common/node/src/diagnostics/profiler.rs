@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::{Duration, Instant};
 
-use framehop::{CacheNative, MayAllocateDuringUnwind, Unwinder, UnwinderNative};
+use framehop::{CacheNative, UnwinderNative};
 
 use self::images::LoadedImage;
 use self::sampler::{StackSample, StackSampler};
@@ -23,8 +23,7 @@ const FRAMES_MAX: usize = 48;
 const STACKS_MAX: usize = 10_000;
 const TEXT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-type StackUnwinder<'a> = UnwinderNative<&'a [u8], MayAllocateDuringUnwind>;
-type UnwindCache = CacheNative<MayAllocateDuringUnwind>;
+type StackUnwinder<'a> = UnwinderNative<&'a [u8]>;
 
 /// Samples stacks for `duration`, or until `is_wanted` returns false. Blocks the calling thread meanwhile.
 ///
@@ -32,7 +31,7 @@ type UnwindCache = CacheNative<MayAllocateDuringUnwind>;
 pub fn sample_stacks(duration: Duration, is_wanted: &dyn Fn() -> bool) -> io::Result<String> {
     let images = LoadedImage::all()?;
     let mut unwinder = StackUnwinder::new();
-    let mut cache = UnwindCache::new();
+    let mut cache = CacheNative::new();
     images.iter().filter_map(LoadedImage::unwind_tables).for_each(|module| unwinder.add_module(module));
 
     let mut counts = HashMap::new();
@@ -55,7 +54,7 @@ pub fn sample_stacks(duration: Duration, is_wanted: &dyn Fn() -> bool) -> io::Re
 }
 
 /// Returns the addresses of a stack, innermost first.
-fn unwind(unwinder: &StackUnwinder<'_>, cache: &mut UnwindCache, sample: &StackSample<'_>) -> Box<[u64]> {
+fn unwind(unwinder: &StackUnwinder<'_>, cache: &mut CacheNative, sample: &StackSample<'_>) -> Box<[u64]> {
     let mut read = |address| sample.word_at(address).ok_or(());
     let mut frames = unwinder.iter_frames(sample.instruction, sample.registers, cache, &mut read);
     std::iter::from_fn(|| frames.next().ok()?).take(FRAMES_MAX).map(|frame| frame.address_for_lookup()).collect()

@@ -151,7 +151,7 @@ impl ProduceLoad {
 
     fn take_batch(&self) -> bool {
         !self.is_stopped.load(Relaxed)
-            && self.batches_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            && self.batches_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 }
 

@@ -14,7 +14,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::history::{parse_value, value};
 use odradek_tests::{Cluster, ensure_eq, real};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};

@@ -87,7 +87,7 @@ impl Metadata {
         let mut client = BrokerServiceClient::new(grpc::channel(&context.world, &host, port));
         let request = MetadataRequest { broker_id: 1, cluster_id, next_offset };
         let opened = context.world.timeout(OPEN_TIMEOUT, client.metadata(request)).await;
-        Some((host, opened.ok()?.ok()?.into_inner())).filter(|_| is_true_history())
+        is_true_history().then_some((host, opened.ok()?.ok()?.into_inner()))
     }
 
     /// Follows the entries, first from one controller and then from another.

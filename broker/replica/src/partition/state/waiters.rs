@@ -164,13 +164,13 @@ pub enum ProduceWaiterId {
 }
 
 /// Fetches to wake. The inline capacity covers a partition's usual two followers without an allocation.
-pub type WokenFetches = SmallVec<[Arc<Notify>; 2]>;
+pub type WokenFetches = SmallVec<Arc<Notify>, 2>;
 
 /// Requests to complete or wake once the partition's lock is released.
 #[derive(Debug, Default)]
 #[must_use = "requests that wait are completed only by `fire`"]
 pub struct Wake {
-    pub produces: SmallVec<[(ProduceWaiter, ErrorCode); 1]>,
+    pub produces: SmallVec<(ProduceWaiter, ErrorCode), 1>,
     pub fetches: WokenFetches,
     pub deletions: Vec<(DeleteWaiter, DeletedRecords)>,
 }

@@ -67,7 +67,7 @@ pub async fn list(v: &Visit) -> PageResult {
     }))
 }
 
-fn filters(v: &Visit) -> Markup {
+fn filters(v: &Visit) -> Html {
     let kinds = ResourceKind::ALL.iter().map(|kind| (kind.name(), kind_name(v, *kind)));
     let kinds = [("", v.t("any", "全部"))].into_iter().chain(kinds);
     let fields = html! {
@@ -82,7 +82,7 @@ fn filters(v: &Visit) -> Markup {
 }
 
 /// Renders one page of ACLs, with links to the other pages. Each row has a "Revoke" button if the user may change ACLs.
-pub fn paged_table(v: &Visit, page: &ListAclsResponse, number: usize, empty: &str) -> Markup {
+pub fn paged_table(v: &Visit, page: &ListAclsResponse, number: usize, empty: &str) -> Html {
     let rows = Vec::from_iter(page.acls.iter().filter_map(messages::acl));
     let revoke = |acl: &AclBinding| action(v, &RevokeAcl::url(acl), v.t("Revoke…", "撤销…"));
     html! {
@@ -104,7 +104,7 @@ pub fn table<'a>(v: &'a Visit, rows: &'a [AclBinding]) -> Table<'a, AclBinding> 
         .text(v.t("From", "来源"), |acl| host(v, &acl.host))
 }
 
-fn host(v: &Reader, host: &str) -> Markup {
+fn host(v: &Reader, host: &str) -> Html {
     if host == "*" {
         html! { span.soft { (v.t("anywhere", "任意地址")) } }
     } else {
@@ -113,7 +113,7 @@ fn host(v: &Reader, host: &str) -> Markup {
 }
 
 /// Describes an ACL in words, such as `An ACL that denies READ on topic orders to User:alice, from 10.0.0.0/8`.
-pub fn sentence(v: &Reader, acl: &AclBinding) -> Markup {
+pub fn sentence(v: &Reader, acl: &AclBinding) -> Html {
     let right = super::right(v, &(ResourcePattern::of(acl), acl.operation));
     let who = if *acl.principal == *EVERYBODY {
         html! { (v.t("everybody", "所有人")) }

@@ -111,7 +111,7 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-fn fields(v: &Visit) -> Markup {
+fn fields(v: &Visit) -> Html {
     let address = Field::text(v, "host", v.t("The client’s address", "客户端地址"));
     let groups = Field::area(v, "member_of", v.t("Member of", "所属用户组"));
     html! {
@@ -129,7 +129,7 @@ fn right_of(decision: &AccessDecision) -> Option<AccessRight> {
     messages::right(decision.check.as_ref()?)
 }
 
-fn headline(v: &Reader, outcome: &DescribeAccessResponse) -> Markup {
+fn headline(v: &Reader, outcome: &DescribeAccessResponse) -> Html {
     let who = name(&outcome.principal);
     let denied = Vec::from_iter(outcome.decisions.iter().filter(|one| !one.allowed).filter_map(right_of));
     let all = Vec::from_iter(outcome.decisions.iter().filter_map(right_of));
@@ -144,7 +144,7 @@ fn headline(v: &Reader, outcome: &DescribeAccessResponse) -> Markup {
     }
 }
 
-fn table(v: &Visit, outcome: &DescribeAccessResponse) -> Markup {
+fn table(v: &Visit, outcome: &DescribeAccessResponse) -> Html {
     let verdict = |one: &AccessDecision| {
         if one.allowed {
             ui::tag(Tone::Good, v.t("allowed", "允许"))

@@ -32,7 +32,7 @@ impl AclPlan {
         judged.map_err(|error| refused(v, error))
     }
 
-    async fn preview(mut self, v: &Visit, principal: &str, headline: Markup) -> PageResult<Preview<Self>> {
+    async fn preview(mut self, v: &Visit, principal: &str, headline: Html) -> PageResult<Preview<Self>> {
         // Force the dry run, so that the preview shows a lockout instead of refusing it.
         self.force = true;
         let Judged { outcome, are_settings_assumed } = self.run(v, true).await?;
@@ -149,7 +149,7 @@ fn loss_effects(v: &Reader, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
     effects
 }
 
-fn effect_sentence(v: &Reader, loss: &AccessLoss, is_gain: bool) -> Option<Markup> {
+fn effect_sentence(v: &Reader, loss: &AccessLoss, is_gain: bool) -> Option<Html> {
     let resource = resource(v, &messages::lost_pattern(loss)?);
     let operations = v.list(&loss.operations);
     let others = v.t("Every user whom no ACL names", "未被 ACL 点名的所有用户");

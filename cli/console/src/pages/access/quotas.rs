@@ -62,7 +62,7 @@ fn quota_of(v: &Visit) -> PageResult<(QuotaEntity, QuotaKey)> {
 }
 
 /// Describes a quota entity, such as `user alice with the default client id`.
-fn holder(v: &Reader, entity: &QuotaEntity) -> Markup {
+fn holder(v: &Reader, entity: &QuotaEntity) -> Html {
     let nouns = [v.t("user", "用户"), v.t("client id", "客户端 ID"), v.t("address", "地址")];
     let words = nouns.into_iter().zip(parts(entity)).filter_map(|(noun, part)| match part? {
         QuotaName::Named(named) => Some(html! { (noun) " " span.mono { (name(named)) } }),
@@ -89,7 +89,7 @@ fn limit(v: &Reader, key: QuotaKey, value: f64) -> String {
     }
 }
 
-fn table(v: &Visit, quotas: ClusterQuotas, empty: &str) -> Markup {
+fn table(v: &Visit, quotas: ClusterQuotas, empty: &str) -> Html {
     let rows = Vec::from_iter(quotas.into_iter().map(|((entity, key), value)| (entity, key, value)));
     let buttons = |(entity, key, value): &(QuotaEntity, QuotaKey, f64)| {
         html! {
@@ -156,7 +156,7 @@ pub async fn list(v: &Visit) -> PageResult {
 
 /// Renders the quota section of a user's page. Quotas need a different permission than the rest of the page, so a
 /// denial is shown inside the section.
-pub async fn section(v: &Visit, brokers: &mut BrokerClient, user: &str) -> PageResult<Markup> {
+pub async fn section(v: &Visit, brokers: &mut BrokerClient, user: &str) -> PageResult<Html> {
     let title = v.t("Quotas", "配额");
     Ok(match quotas::list(brokers).await {
         Err(error) if error.lacks_permission() => {

@@ -21,7 +21,7 @@ pub fn user_field(v: &Visit) -> Field<'_> {
 }
 
 /// Renders the fields for the role or operation and the resources. `hint` appears below the topic field.
-pub fn fields(v: &Visit, hint: &str) -> Markup {
+pub fn fields(v: &Visit, hint: &str) -> Html {
     let roles = [
         ("producer", v.t("Produce: WRITE on the topic", "生产：主题的 WRITE")),
         ("consumer", v.t("Consume: READ on topic and group", "消费：主题和消费组的 READ")),

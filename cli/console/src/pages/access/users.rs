@@ -21,7 +21,7 @@ fn mechanism_names(v: &Reader, mechanisms: &UserMechanisms) -> String {
     v.list(mechanisms.keys().map(|mechanism| mechanism.name()))
 }
 
-fn buttons(v: &Visit, user: &str) -> Markup {
+fn buttons(v: &Visit, user: &str) -> Html {
     html! {
         (action(v, &Url::new(ChangePassword::PATH).with("name", user), v.t("New password…", "修改密码…"))) " "
         (action(v, &Url::new(DeleteUser::PATH).with("name", user), v.t("Delete…", "删除…")))
@@ -127,7 +127,7 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-fn password_fields(v: &Visit) -> Markup {
+fn password_fields(v: &Visit) -> Html {
     let field = |name, label: &str| Field::text(v, name, label).secret().autocomplete("new-password").required();
     html! {
         (field("password", v.t("Password", "密码")))
@@ -165,12 +165,7 @@ fn user_error(v: &Reader, user: &str, error: ClientError) -> PageError {
 type PasswordChange = (PasswordPlan, Secret);
 
 /// Builds the part of the preview that creating a user and changing a password have in common.
-async fn password_preview(
-    v: &Visit,
-    user: &str,
-    is_new: bool,
-    headline: Markup,
-) -> PageResult<Preview<PasswordChange>> {
+async fn password_preview(v: &Visit, user: &str, is_new: bool, headline: Html) -> PageResult<Preview<PasswordChange>> {
     require_alter(v)?;
     let password = password(v)?;
     let terms = PasswordTerms { user: user.to_owned(), is_new, ..Default::default() };
@@ -187,7 +182,7 @@ async fn password_preview(
         .facts(facts))
 }
 
-async fn set_password(v: &Visit, (plan, password): PasswordChange, flash: Markup) -> PageResult<Done> {
+async fn set_password(v: &Visit, (plan, password): PasswordChange, flash: Html) -> PageResult<Done> {
     match plan.apply(&v.cluster().await?, &password).await {
         Ok(()) => Ok(Done::new(user_url(&format!("User:{}", plan.user)), flash)),
         Err(PasswordFailure { error, is_in_doubt: true }) => {
@@ -309,7 +304,7 @@ impl Action for ChangePassword {
     }
 }
 
-fn password_headline(v: &Reader, user: &str) -> Markup {
+fn password_headline(v: &Reader, user: &str) -> Html {
     say!(v, { "Change the password of " (name(user)) }, { "修改 " (name(user)) " 的密码" })
 }
 

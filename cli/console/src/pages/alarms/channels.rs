@@ -26,13 +26,13 @@ fn outbox<'a>(view: &'a AlarmsView, channel: &AlarmChannel) -> Option<&'a Channe
     view.state.outboxes.get(&channel.id)
 }
 
-fn test_button(v: &Visit, channel: &AlarmChannel) -> Markup {
+fn test_button(v: &Visit, channel: &AlarmChannel) -> Html {
     ui::action(v, &Url::new(TestChannel::PATH).with("name", &channel.name), v.t("Test…", "测试…"))
 }
 
 /// Returns a warning for each channel that is failing or has recently refused a message, or one warning if there are no
 /// channels.
-pub fn concerns(v: &Visit, view: &AlarmsView) -> Vec<Markup> {
+pub fn concerns(v: &Visit, view: &AlarmsView) -> Vec<Html> {
     if view.settings.channels.is_empty() {
         let headline = v.t("Alarms notify nobody", "告警不会通知任何人");
         let detail = v.t(
@@ -64,7 +64,7 @@ pub fn concerns(v: &Visit, view: &AlarmsView) -> Vec<Markup> {
     view.settings.channels.iter().flat_map(|channel| [concern(channel), refusal(channel)]).flatten().collect()
 }
 
-fn refusal_concern(v: &Visit, channel: &AlarmChannel, refusal: &ChannelRefusal) -> Markup {
+fn refusal_concern(v: &Visit, channel: &AlarmChannel, refusal: &ChannelRefusal) -> Html {
     let name = &channel.name;
     let at = v.time(refusal.at_ms);
     let (tone, headline) = if refusal.recipients.is_empty() {
@@ -85,7 +85,7 @@ fn refusal_concern(v: &Visit, channel: &AlarmChannel, refusal: &ChannelRefusal) 
     ui::concern(tone, v.t("refused", "拒收"), headline, detail, test_button(v, channel))
 }
 
-pub fn section(v: &Visit, view: &AlarmsView) -> Markup {
+pub fn section(v: &Visit, view: &AlarmsView) -> Html {
     let delivery = |channel: &AlarmChannel| {
         let outbox = outbox(view, channel);
         let (waiting, dropped) = outbox.map_or((0, 0), |outbox| (outbox.waiting_count(), outbox.dropped));
@@ -122,7 +122,7 @@ pub fn section(v: &Visit, view: &AlarmsView) -> Markup {
     ui::section(v.t("Channels", "渠道"), add, table.render())
 }
 
-fn destination(v: &Visit, channel: &AlarmChannel) -> Markup {
+fn destination(v: &Visit, channel: &AlarmChannel) -> Html {
     let remind = language(v).span(channel.remind_ms);
     let heartbeat = language(v).span(channel.heartbeat_ms);
     html! {
@@ -220,7 +220,7 @@ impl Action for SaveChannel {
     }
 }
 
-fn fields(v: &Visit, kind: ChannelKind, earlier: Option<&AlarmChannel>) -> Markup {
+fn fields(v: &Visit, kind: ChannelKind, earlier: Option<&AlarmChannel>) -> Html {
     let languages = [("en", "English"), ("zh", "中文")];
     let spoken = earlier.map_or(language(v), |earlier| earlier.language);
     let level = earlier.map_or(AlarmLevel::Info, |earlier| earlier.level);
@@ -254,7 +254,7 @@ fn fields(v: &Visit, kind: ChannelKind, earlier: Option<&AlarmChannel>) -> Marku
     }
 }
 
-fn mail_fields(v: &Visit, earlier: Option<&AlarmChannel>) -> Markup {
+fn mail_fields(v: &Visit, earlier: Option<&AlarmChannel>) -> Html {
     let route = earlier.and_then(|earlier| earlier.mail.as_ref());
     let [server, security, from, to, user] = route
         .map(|it| [it.server.clone(), word(&it.security), it.from.clone(), it.to.join(", "), it.user.clone()])

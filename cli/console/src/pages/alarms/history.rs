@@ -7,7 +7,7 @@ use crate::alarms::state::HISTORY_MAX;
 pub const PATH: &str = "/alarms/history";
 const RECENT_EVENTS: usize = 8;
 
-pub fn section(v: &Visit, view: &AlarmsView) -> Markup {
+pub fn section(v: &Visit, view: &AlarmsView) -> Html {
     let history = &view.state.history;
     let all = html! { @if history.len() > RECENT_EVENTS { a href=(Url::new(PATH)) { (v.t("Show all", "显示全部")) } } };
     ui::section(v.t("History", "历史"), all, table(v, history.iter().take(RECENT_EVENTS)))
@@ -29,7 +29,7 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-fn table<'a>(v: &'a Visit, events: impl Iterator<Item = &'a AlarmEvent>) -> Markup {
+fn table<'a>(v: &'a Visit, events: impl Iterator<Item = &'a AlarmEvent>) -> Html {
     let change = |event: &AlarmEvent| {
         let is_loud = event.change == AlarmChange::Firing && !event.is_silenced;
         html! {
@@ -52,7 +52,7 @@ fn table<'a>(v: &'a Visit, events: impl Iterator<Item = &'a AlarmEvent>) -> Mark
         .render()
 }
 
-fn subjects(v: &Visit, event: &AlarmEvent) -> Markup {
+fn subjects(v: &Visit, event: &AlarmEvent) -> Html {
     let kind = event.rule.kind;
     let more = event.count.saturating_sub(SUBJECTS_SHOWN);
     html! {

@@ -11,7 +11,7 @@ pub fn url(name: &str) -> Url {
     Url::new(RULE_PATH).with("name", name)
 }
 
-pub fn section(v: &Visit, standings: &[RuleStanding<'_>]) -> Markup {
+pub fn section(v: &Visit, standings: &[RuleStanding<'_>]) -> Html {
     let snapshot = v.console.watcher.snapshot();
     let table = Table::new(v, v.t("Rules", "规则"), standings)
         .text(v.t("Rule", "规则"), |row| html! { a href=(url(&row.rule.name)) { (row.rule.name) } })
@@ -41,7 +41,7 @@ pub fn section(v: &Visit, standings: &[RuleStanding<'_>]) -> Markup {
     ui::section(v.t("Rules", "规则"), add, table.render())
 }
 
-fn condition(v: &Visit, rule: &AlarmRule) -> Markup {
+fn condition(v: &Visit, rule: &AlarmRule) -> Html {
     html! {
         (language(v).condition(rule))
         @if rule.pattern != "*" { span.soft { (v.t(", only ", "，仅限 ")) } (ui::name(&rule.pattern)) }
@@ -194,7 +194,7 @@ impl Action for SaveRule {
     }
 }
 
-fn fields(v: &Visit, draft: &RuleDraft, settings: &AlarmSettings) -> Markup {
+fn fields(v: &Visit, draft: &RuleDraft, settings: &AlarmSettings) -> Html {
     let kinds = RuleKind::value_variants().iter().map(|kind| (word(kind), language(v).condition_with(*kind, "…")));
     let threshold = v.t(
         "Replaces the … above: 5m of lag, 85% of a disk, 3d until full, 100 records a second, or 100GiB.",
@@ -228,7 +228,7 @@ fn fields(v: &Visit, draft: &RuleDraft, settings: &AlarmSettings) -> Markup {
 }
 
 /// Evaluates a rule against the cluster's current values, to show in a preview whether it would fire now.
-async fn forecast(v: &Visit, rule: &AlarmRule) -> (Tone, Markup) {
+async fn forecast(v: &Visit, rule: &AlarmRule) -> (Tone, Html) {
     let snapshot = v.console.watcher.refresh().await;
     let subjects = RuleReadings::of(&snapshot, rule).subjects;
     let known: Vec<_> = subjects.iter().filter_map(|subject| Some((&subject.name, subject.value?))).collect();
@@ -256,7 +256,7 @@ async fn forecast(v: &Visit, rule: &AlarmRule) -> (Tone, Markup) {
     (Tone::Warn, text)
 }
 
-fn undo(v: &Visit, change: &SettingsChange) -> Markup {
+fn undo(v: &Visit, change: &SettingsChange) -> Html {
     html! { code { (command(v, &change.words())) } }
 }
 

@@ -5,7 +5,7 @@ use crate::alarms::rule::{PATTERN_BYTES_MAX, SubjectFilter, duration_text};
 use crate::alarms::settings::{AlarmSilence, SilenceDraft};
 
 /// Renders a button that opens the silence form, prefilled with a rule and optionally one of its subjects.
-pub fn button(v: &Visit, rule: &AlarmRule, subject: Option<&str>) -> Markup {
+pub fn button(v: &Visit, rule: &AlarmRule, subject: Option<&str>) -> Html {
     // A form field cannot hold control characters, and a pattern has a length limit, so substitute wildcards for what
     // does not fit.
     let pattern = subject.filter(|name| !name.is_empty()).map(|name| {
@@ -16,7 +16,7 @@ pub fn button(v: &Visit, rule: &AlarmRule, subject: Option<&str>) -> Markup {
     ui::action(v, &url, v.t("Silence…", "静默…"))
 }
 
-pub fn section(v: &Visit, view: &AlarmsView) -> Markup {
+pub fn section(v: &Visit, view: &AlarmsView) -> Html {
     let silences: Vec<_> = view.settings.active_silences(v.now_ms).collect();
     let end = |id| ui::action(v, &Url::new(Unsilence::PATH).with("id", id), v.t("End…", "结束…"));
     let table = Table::new(v, v.t("Silences", "静默"), &silences)
@@ -33,7 +33,7 @@ pub fn section(v: &Visit, view: &AlarmsView) -> Markup {
     ui::section(v.t("Silences", "静默"), add, table.render())
 }
 
-fn scope(v: &Visit, rule: Option<&str>, pattern: &str) -> Markup {
+fn scope(v: &Visit, rule: Option<&str>, pattern: &str) -> Html {
     html! {
         @match rule {
             Some(name) => (tr!(v, "the rule {name}", "规则 {name}")),

@@ -21,7 +21,7 @@ pub fn view(v: &Visit) -> AlarmsView {
 }
 
 /// Renders a notice that some alarms may be hidden, if the user cannot see all topics.
-pub fn notice(v: &Visit) -> Markup {
+pub fn notice(v: &Visit) -> Html {
     let text = v.t(
         "Alarms of groups, and of topics that your user may not describe, are hidden. They need the permission `DESCRIBE` on \
          all topics.",

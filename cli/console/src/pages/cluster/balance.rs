@@ -71,12 +71,12 @@ pub async fn show(v: &Visit) -> PageResult {
 }
 
 /// Renders a balancer finding that needs an operator's attention, for the overview page.
-pub fn concern(v: &Reader, finding: &BalanceFinding) -> Markup {
+pub fn concern(v: &Reader, finding: &BalanceFinding) -> Html {
     line(v, finding, ui::button(&Url::new(BALANCE), v.t("Balancer", "自动均衡")))
 }
 
 /// Renders a balancer finding. Only the headline is localised: the details come from the controller, in English.
-fn line(v: &Reader, finding: &BalanceFinding, next: Markup) -> Markup {
+fn line(v: &Reader, finding: &BalanceFinding, next: Html) -> Html {
     let headline = match finding.kind.as_str() {
         "outage" => v.t("Too many brokers are down for a repair", "离线的 Broker 过多，暂不修复"),
         "rack_silent" => v.t("A whole rack is down", "整个机架已离线"),
@@ -126,7 +126,7 @@ fn goal_words(v: &Reader, goal: &str) -> &'static str {
     }
 }
 
-fn goal_table(v: &Visit, goals: &[BalanceGoal]) -> Markup {
+fn goal_table(v: &Visit, goals: &[BalanceGoal]) -> Html {
     let bytes =
         |goal: &BalanceGoal| goal.bytes_left.map_or(v.t("unknown", "未知").to_owned(), |bytes| v.bytes(bytes));
     let action =
@@ -140,7 +140,7 @@ fn goal_table(v: &Visit, goals: &[BalanceGoal]) -> Markup {
         .render()
 }
 
-fn move_table(v: &Visit, moves: &[PlannedMove]) -> Markup {
+fn move_table(v: &Visit, moves: &[PlannedMove]) -> Html {
     Table::new(v, v.t("Moves in progress", "正在迁移"), moves)
         .text(v.t("Topic", "主题"), |one| ui::topic(&one.topic))
         .number(v.t("Partition", "分区"), |one| one.partition)

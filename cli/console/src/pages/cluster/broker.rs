@@ -88,7 +88,7 @@ fn headline(v: &Reader, broker: &BrokerDescription, states: &NodeStates) -> Stri
     }
 }
 
-fn buttons(v: &Visit, broker: &BrokerDescription, all: &[BrokerDescription], is_kafka: bool) -> Markup {
+fn buttons(v: &Visit, broker: &BrokerDescription, all: &[BrokerDescription], is_kafka: bool) -> Html {
     let id = broker.broker_id;
     let others =
         all.iter().filter(|other| other.broker_id != id && !other.fenced && !other.decommissioning && !other.emptied);
@@ -112,7 +112,7 @@ fn buttons(v: &Visit, broker: &BrokerDescription, all: &[BrokerDescription], is_
     }
 }
 
-fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
+fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Html {
     let size = |bytes: Option<u64>| bytes.map(|bytes| v.bytes(bytes)).unwrap_or_default();
     let forecast = |disk: &DiskSummary| {
         html! {
@@ -155,7 +155,7 @@ fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
     ui::section(v.t("Disks", "磁盘"), "", body)
 }
 
-async fn configs_section(v: &Visit, client: &Client, broker: &BrokerDescription, snapshot: &ClusterSnapshot) -> Markup {
+async fn configs_section(v: &Visit, client: &Client, broker: &BrokerDescription, snapshot: &ClusterSnapshot) -> Html {
     let is_kafka = snapshot.is_kafka();
     let read = async { PageResult::Ok(BrokerConfigs::of(&mut client.brokers().await?, broker.broker_id).await?) };
     let problem = if broker.fenced || snapshot.nodes.broker(broker.broker_id) == BrokerState::Silent {

@@ -165,7 +165,7 @@ pub fn absent_on_kafka(v: &Reader) -> &'static str {
 }
 
 /// Renders what remains of a running decommission, with a button that cancels it.
-pub async fn progress(v: &Visit, client: &Client, id: i32) -> Result<Markup, ClientError> {
+pub async fn progress(v: &Visit, client: &Client, id: i32) -> Result<Html, ClientError> {
     let mut admin = client.controllers("broker decommission").await?;
     let status = brokers::decommission_status(&mut admin, id).await?.unwrap_or_default();
     let bytes = brokers::bytes_left(client, &status).await;

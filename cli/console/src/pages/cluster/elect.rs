@@ -17,7 +17,7 @@ fn partitions(topics: &[TopicSummary]) -> impl Iterator<Item = (&TopicSummary, i
 }
 
 /// Renders the section on offline partitions and non-preferred leaders, with buttons for the elections that fix them.
-pub fn section(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
+pub fn section(v: &Visit, snapshot: &ClusterSnapshot) -> Html {
     let count =
         |is_counted: fn(&PartitionSummary) -> bool| partitions(&snapshot.topics).filter(|at| is_counted(at.2)).count();
     let leaderless = count(|one| one.leader.is_none());
@@ -225,7 +225,7 @@ fn unclean_effects(v: &Reader, chosen: &TopicSelection, unclean: &UncleanPreview
     effects
 }
 
-fn unclean_table(v: &Visit, chosen: &TopicSelection, candidates: &[UncleanCandidate]) -> Markup {
+fn unclean_table(v: &Visit, chosen: &TopicSelection, candidates: &[UncleanCandidate]) -> Html {
     let number =
         |number: Option<i64>| number.map_or_else(|| v.t("unknown", "未知").to_owned(), |number| v.number(number));
     Table::new(v, v.t("Partitions", "分区"), candidates)

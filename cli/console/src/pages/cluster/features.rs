@@ -11,7 +11,7 @@ pub async fn read(client: &Client) -> Result<Vec<FeatureDescription>, ClientErro
     Ok(features)
 }
 
-pub fn table(v: &Visit, features: &[FeatureDescription]) -> Markup {
+pub fn table(v: &Visit, features: &[FeatureDescription]) -> Html {
     let change = |feature: &FeatureDescription| {
         let url = Url::new(UpdateFeature::PATH).with("name", &feature.name);
         let name = ui::plain(&feature.name);

@@ -10,7 +10,7 @@ use crate::watch::DiskSummary;
 /// The maximum number of corrupt replicas that a warning lists by name. The rest are only counted.
 const NAMES_MAX: usize = 3;
 
-pub fn concern(v: &Reader, id: i32, path: &str, reported: &LogDirIntegrity) -> Markup {
+pub fn concern(v: &Reader, id: i32, path: &str, reported: &LogDirIntegrity) -> Html {
     let broker = ui::broker(id);
     let path = ui::name(path);
     let stuck = integrity::first_stuck(reported);
@@ -46,10 +46,10 @@ pub fn concern(v: &Reader, id: i32, path: &str, reported: &LogDirIntegrity) -> M
 }
 
 /// Renders the corruption section of a broker's page, or nothing if the broker reports no integrity checks.
-pub fn section(v: &Visit, disks: &[DiskSummary]) -> Markup {
+pub fn section(v: &Visit, disks: &[DiskSummary]) -> Html {
     let reported = Vec::from_iter(disks.iter().filter_map(|disk| Some((&disk.path, disk.integrity.as_ref()?))));
     if reported.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
 
     let directories = Table::new(v, v.t("Checks for corruption", "损坏检查"), &reported)
@@ -79,15 +79,15 @@ pub fn section(v: &Visit, disks: &[DiskSummary]) -> Markup {
     }
 }
 
-fn name(replica: &CorruptReplica) -> Markup {
+fn name(replica: &CorruptReplica) -> Html {
     html! { (ui::topic(&replica.topic)) "-" (replica.partition) }
 }
 
-fn last_check(v: &Reader, reported: &LogDirIntegrity) -> Markup {
+fn last_check(v: &Reader, reported: &LogDirIntegrity) -> Html {
     reported.last_scrub_timestamp_ms.map_or_else(|| html! { (v.t("not yet", "尚未完成")) }, |time_ms| v.time(time_ms))
 }
 
-fn scrub(v: &Reader, reported: &LogDirIntegrity) -> Markup {
+fn scrub(v: &Reader, reported: &LogDirIntegrity) -> Html {
     if reported.scrub_interval_ms == 0 {
         return html! { (v.t("off", "已关闭")) };
     }

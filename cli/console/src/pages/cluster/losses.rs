@@ -62,7 +62,7 @@ pub async fn list(v: &Visit) -> PageResult {
 }
 
 /// Renders an unacknowledged data loss for the overview page.
-pub fn concern(v: &Reader, loss: &Loss) -> Markup {
+pub fn concern(v: &Reader, loss: &Loss) -> Html {
     let at = partition(loss);
     let offsets = losses::offsets(loss);
     let headline = match (loss.from_offset, loss.to_offset) {
@@ -73,20 +73,20 @@ pub fn concern(v: &Reader, loss: &Loss) -> Markup {
     ui::concern(Tone::Bad, v.t("lost", "丢失"), headline, cause(v, loss), button(v))
 }
 
-pub fn more_concern(v: &Reader, count: usize) -> Markup {
+pub fn more_concern(v: &Reader, count: usize) -> Html {
     let headline = v.t("", "另有 ").to_owned() + &v.counted(count, "more loss|more losses", "项数据丢失");
     ui::concern(Tone::Bad, v.t("lost", "丢失"), headline, "", button(v))
 }
 
-fn button(v: &Reader) -> Markup {
+fn button(v: &Reader) -> Html {
     ui::button(&Url::new(LOSSES), v.t("Losses", "数据丢失"))
 }
 
-fn partition(loss: &Loss) -> Markup {
+fn partition(loss: &Loss) -> Html {
     html! { @if !loss.topic.is_empty() { (ui::topic(&loss.topic)) ":" (loss.partition) } }
 }
 
-fn cause(v: &Reader, loss: &Loss) -> Markup {
+fn cause(v: &Reader, loss: &Loss) -> Html {
     let reader = ui::name(&loss.reader);
     let text = match loss.cause.as_str() {
         "cut" => v.t("A replica truncated records that its leader did not have.", "副本截断了 Leader 没有的记录。"),
@@ -112,7 +112,7 @@ fn cause(v: &Reader, loss: &Loss) -> Markup {
     html! { (text) }
 }
 
-fn copies(v: &Reader, loss: &Loss) -> Markup {
+fn copies(v: &Reader, loss: &Loss) -> Html {
     html! {
         @for copy in &loss.copies {
             div {

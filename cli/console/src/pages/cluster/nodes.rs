@@ -44,7 +44,7 @@ pub async fn show(v: &Visit) -> PageResult {
         parts => parts,
     };
 
-    let or_notice = |part: Result<Markup, &ClientError>| {
+    let or_notice = |part: Result<Html, &ClientError>| {
         part.unwrap_or_else(|error| ui::notice(Tone::Warn, ui::message(&error.message)))
     };
     let broker_table = brokers.as_ref().map(|brokers| broker_table(v, brokers, quorum.as_ref().ok(), &snapshot));
@@ -129,7 +129,7 @@ pub fn state(v: &Reader, broker: &BrokerDescription, nodes: &NodeStates) -> (Ton
     }
 }
 
-fn state_cell((tone, text): (Tone, &str)) -> Markup {
+fn state_cell((tone, text): (Tone, &str)) -> Html {
     if tone == Tone::Plain {
         html! { (text) }
     } else {
@@ -138,7 +138,7 @@ fn state_cell((tone, text): (Tone, &str)) -> Markup {
 }
 
 /// Renders a disk's usage as a bar and a percentage.
-pub fn disk_cell(v: &Reader, share: Option<f64>) -> Markup {
+pub fn disk_cell(v: &Reader, share: Option<f64>) -> Html {
     let tone = |share: f64| match share {
         0.9.. => Tone::Bad,
         0.8.. => Tone::Warn,
@@ -158,7 +158,7 @@ fn broker_table(
     brokers: &[BrokerDescription],
     quorum: Option<&QuorumStatusResponse>,
     snapshot: &ClusterSnapshot,
-) -> Markup {
+) -> Html {
     let usage = |broker: &BrokerDescription| snapshot.broker(broker.broker_id);
     let rate = |rate: Option<f64>| rate.map(|rate| v.byte_rate(rate)).unwrap_or_default();
     let fullest = |usage: &BrokerSummary| usage.disks.iter().filter_map(|disk| disk.used_share()).reduce(f64::max);
@@ -194,7 +194,7 @@ fn broker_table(
 }
 
 /// Renders a controller's role in the terms of `odradek quorum status`.
-pub fn controller_role(v: &Reader, health: &QuorumHealth, controller: &ControllerStatus) -> Markup {
+pub fn controller_role(v: &Reader, health: &QuorumHealth, controller: &ControllerStatus) -> Html {
     state_cell(match controller.controller_id {
         id if health.silent.contains(&id) => (Tone::Bad, v.t("unreachable", "无响应")),
         id if health.active == Some(id) => (Tone::Plain, v.t("active", "活跃")),
@@ -203,7 +203,7 @@ pub fn controller_role(v: &Reader, health: &QuorumHealth, controller: &Controlle
     })
 }
 
-fn quorum_table(v: &Visit, status: &QuorumStatusResponse) -> Markup {
+fn quorum_table(v: &Visit, status: &QuorumStatusResponse) -> Html {
     let health = QuorumHealth::of(status);
     let is_silent = |one: &ControllerStatus| health.silent.contains(&one.controller_id);
     let known = |number: i64| if number < 0 { String::new() } else { v.number(number) };

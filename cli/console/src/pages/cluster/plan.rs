@@ -69,7 +69,7 @@ impl MovePlan {
 
     /// Builds the preview, to which the caller adds the equivalent command. `chosen` must contain the topics of all
     /// moves.
-    pub async fn preview(self, v: &Visit, chosen: &TopicSelection, headline: Markup) -> Preview<Self> {
+    pub async fn preview(self, v: &Visit, chosen: &TopicSelection, headline: Html) -> Preview<Self> {
         let mut sum = MoveEffects::default();
         for (planned, topic) in self.moves.iter().filter_map(|one| Some((one, chosen.topic(&one.topic)?))) {
             sum.add(planned, topic);
@@ -144,12 +144,12 @@ pub fn done(outcomes: &[PartitionOutcome], harmless: &str, flash: impl FnOnce(us
     if changed == 0 { Err(PageError::failed(problem)) } else { Ok(done.partly(problem)) }
 }
 
-pub fn throttle_field(v: &Visit) -> Markup {
+pub fn throttle_field(v: &Visit) -> Html {
     let hint = v.t(
         "The maximum that each broker copies per second. Empty: no limit.",
         "每个 Broker 每秒最多复制的数据量。留空表示不限速。",
     );
-    Field::text(v, "throttle", v.t("Throttle", "限速")).placeholder("20MiB/s").hint(hint).render()
+    Field::text(v, "throttle", v.t("Throttle", "限速")).placeholder("20MiB/s").hint(hint).to_html()
 }
 
 pub fn throttle_of(v: &Visit) -> PageResult<Option<u64>> {
@@ -173,7 +173,7 @@ pub fn id_list(ids: &[i32]) -> String {
     Vec::from_iter(ids.iter().map(i32::to_string)).join(", ")
 }
 
-fn table(v: &Visit, moves: &[PlannedMove]) -> Markup {
+fn table(v: &Visit, moves: &[PlannedMove]) -> Html {
     Table::new(v, v.t("Moves", "迁移"), moves)
         .text(v.t("Partition", "分区"), |one| html! { (ui::name(&one.topic)) ":" (one.partition) })
         .text(v.t("From", "从"), |one| id_list(&one.current))

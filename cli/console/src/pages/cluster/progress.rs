@@ -113,7 +113,7 @@ pub fn busiest_bytes_left(ongoing: &[OngoingReassignment], sizes: &ReplicaSizes)
     sent.into_values().chain(received.into_values()).max().unwrap_or(0)
 }
 
-fn progress_bar(v: &Reader, CopiedBytes { done, total }: CopiedBytes) -> Markup {
+fn progress_bar(v: &Reader, CopiedBytes { done, total }: CopiedBytes) -> Html {
     let copied = v.bytes(done);
     let all = v.bytes(total);
     html! {
@@ -124,7 +124,7 @@ fn progress_bar(v: &Reader, CopiedBytes { done, total }: CopiedBytes) -> Markup 
     }
 }
 
-fn throttle_notice(v: &Visit, is_throttled: bool, rate: Option<u64>, is_idle: bool) -> Markup {
+fn throttle_notice(v: &Visit, is_throttled: bool, rate: Option<u64>, is_idle: bool) -> Html {
     let rate = rate.map_or_else(|| v.t("an unknown rate", "未知速率").to_owned(), |rate| v.byte_rate(rate));
     let removal = ui::action(v, &Url::new(Throttle::PATH).with("off", "yes"), v.t("Remove the throttle…", "移除限速…"));
     let (tone, text) = if is_idle {
@@ -142,7 +142,7 @@ fn throttle_notice(v: &Visit, is_throttled: bool, rate: Option<u64>, is_idle: bo
     html! { @if is_throttled { (ui::notice(tone, html! { (text) " " (removal) })) } }
 }
 
-fn table(v: &Visit, ongoing: &[OngoingReassignment], sizes: &ReplicaSizes) -> Markup {
+fn table(v: &Visit, ongoing: &[OngoingReassignment], sizes: &ReplicaSizes) -> Html {
     let without = |one: &OngoingReassignment, others: &[i32]| {
         id_list(&Vec::from_iter(one.replicas.iter().copied().filter(|id| !others.contains(id))))
     };

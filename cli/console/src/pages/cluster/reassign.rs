@@ -91,7 +91,7 @@ impl MovePartition {
         Ok(PlannedMove { topic, partition, target: current.clone(), current, goal: String::new() })
     }
 
-    fn headline(v: &Reader, planned: &PlannedMove) -> Markup {
+    fn headline(v: &Reader, planned: &PlannedMove) -> Html {
         let name = ui::name(&planned.topic);
         let index = planned.partition;
         say!(v, { "Move partition " (index) " of " (name) }, { "迁移 " (name) " 的分区 " (index) })

@@ -77,17 +77,17 @@ fn action_url<A: Action>(group: &DescribeGroupResponse) -> Url {
     Url::new(A::PATH).with("name", &group.group)
 }
 
-fn removal(v: &Visit, group: &DescribeGroupResponse, member: &GroupMember) -> Markup {
+fn removal(v: &Visit, group: &DescribeGroupResponse, member: &GroupMember) -> Html {
     ui::action(v, &action_url::<RemoveMember>(group).with("member", &member.member_id), v.t("Remove…", "移除…"))
 }
 
-fn next_step(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Markup {
+fn next_step(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Html {
     let loss = lag.loss.as_ref().map(|_| against_loss(v, group, lag));
-    let steps: Vec<Markup> = loss.into_iter().chain(against_lag(v, group, lag, late_ms)).collect();
+    let steps: Vec<Html> = loss.into_iter().chain(against_lag(v, group, lag, late_ms)).collect();
     html! { @if !steps.is_empty() { (ui::section(v.t("What to do", "该怎么做"), "", ui::attention(steps))) } }
 }
 
-fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Markup {
+fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Html {
     let (step, detail) = v.t(
         (
             "Have the records produced again if they are needed, and lengthen the retention",
@@ -121,7 +121,7 @@ fn against_loss(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag) -> Mar
     ui::concern(tone, tag, step, detail, reset)
 }
 
-fn against_lag(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Option<Markup> {
+fn against_lag(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms: i64) -> Option<Html> {
     let (step, detail) = remedy(v, lag)?;
     let topic = lag.topic.as_deref().unwrap_or_default();
     let next = match &lag.reason {
@@ -152,7 +152,7 @@ fn against_lag(v: &Visit, group: &DescribeGroupResponse, lag: &GroupLag, late_ms
     Some(ui::concern(tone, tag, step, detail, next))
 }
 
-async fn charts(v: &Visit, group: &DescribeGroupResponse, is_late: bool) -> Markup {
+async fn charts(v: &Visit, group: &DescribeGroupResponse, is_late: bool) -> Html {
     let mut charts = SubjectCharts::read(v, SeriesSubject::Group(group.group.clone())).await;
     charts.events.extend(journal::events(v, group));
     charts.tone = if is_late { Tone::Bad } else { Tone::Plain };
@@ -160,7 +160,7 @@ async fn charts(v: &Visit, group: &DescribeGroupResponse, is_late: bool) -> Mark
 }
 
 /// Renders a number, or a dash if it is unknown, in red if `is_late` is set.
-fn marked(text: Option<String>, is_late: bool) -> Markup {
+fn marked(text: Option<String>, is_late: bool) -> Html {
     html! { span .bad[is_late] { (text.as_deref().unwrap_or("–")) } }
 }
 
@@ -172,7 +172,7 @@ fn distinct_names(members: &[GroupMember]) -> BTreeMap<&str, &str> {
     names.map(|(id, name)| (id, if uses[name] == 1 { name } else { id })).collect()
 }
 
-fn partitions(v: &Visit, group: &DescribeGroupResponse, watch: &GroupWatch, late_ms: i64) -> Markup {
+fn partitions(v: &Visit, group: &DescribeGroupResponse, watch: &GroupWatch, late_ms: i64) -> Html {
     let names = distinct_names(&group.members);
     let is_share = group.r#type == SHARE;
     let is_late = |one: &GroupOffset| one.lag_ms >= Some(late_ms);
@@ -244,7 +244,7 @@ struct MemberLag {
     age_ms: Option<i64>,
 }
 
-fn members(v: &Visit, group: &DescribeGroupResponse) -> Markup {
+fn members(v: &Visit, group: &DescribeGroupResponse) -> Html {
     let mut lags = BTreeMap::<&str, MemberLag>::new();
     for offset in &group.offsets {
         let sum = lags.entry(&offset.member_id).or_default();
@@ -300,7 +300,7 @@ fn members(v: &Visit, group: &DescribeGroupResponse) -> Markup {
     ui::section(v.t("Members", "成员"), "", table)
 }
 
-fn about(v: &Visit, group: &DescribeGroupResponse) -> Markup {
+fn about(v: &Visit, group: &DescribeGroupResponse) -> Html {
     let or_dash = |text: &str| ui::text(if text.is_empty() { "–" } else { text });
     let facts = ui::facts([
         (v.t("Type", "类型"), or_dash(&group.r#type)),

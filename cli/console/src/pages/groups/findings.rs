@@ -26,7 +26,7 @@ pub fn tag(v: &Reader, trouble: GroupTrouble) -> (Tone, &'static str) {
     }
 }
 
-pub fn concern(v: &Reader, snapshot: &ClusterSnapshot, name: &str, trouble: GroupTrouble) -> Option<Markup> {
+pub fn concern(v: &Reader, snapshot: &ClusterSnapshot, name: &str, trouble: GroupTrouble) -> Option<Html> {
     let lag = &snapshot.group(name)?.lag;
     let group = ui::group(name);
     let headline = match lag.topic.as_deref().filter(|_| trouble == GroupTrouble::Late && lag.age.is_exact()) {
@@ -42,7 +42,7 @@ pub fn concern(v: &Reader, snapshot: &ClusterSnapshot, name: &str, trouble: Grou
     Some(ui::concern(tone, tag, headline, ui::text_up_to(why(v, lag), 500), next))
 }
 
-pub fn more_concern(v: &Reader, snapshot: &ClusterSnapshot, count: usize, trouble: GroupTrouble) -> Markup {
+pub fn more_concern(v: &Reader, snapshot: &ClusterSnapshot, count: usize, trouble: GroupTrouble) -> Html {
     let span = v.span_words(snapshot.late_ms);
     let groups = |english| v.counted(count, english, "个消费组");
     let headline = match trouble {

@@ -9,7 +9,7 @@ const UNFOLDED_MAX: usize = 8;
 /// The maximum number of causes named in one rebalance's description.
 const CAUSES_MAX: usize = 3;
 
-pub fn section(v: &Visit, group: &DescribeGroupResponse) -> Markup {
+pub fn section(v: &Visit, group: &DescribeGroupResponse) -> Html {
     let title = v.t("Rebalances", "再均衡");
     let Some(history) = &group.history else {
         let absent = v.t("Only Odradek brokers keep a rebalance history.", "只有 Odradek 的 broker 会记录再均衡日志。");
@@ -47,7 +47,7 @@ pub fn events(v: &Reader, group: &DescribeGroupResponse) -> impl Iterator<Item =
     rebalances.filter(|one| one.outcome != "loaded").map(|one| (one.at_ms, sentence(v, one)))
 }
 
-fn entry(v: &Visit, one: &Rebalance) -> Markup {
+fn entry(v: &Visit, one: &Rebalance) -> Html {
     let details = || one.causes.iter().filter(|cause| !cause.detail.is_empty());
     let from = one.from_epoch;
     let to = one.to_epoch;
@@ -114,7 +114,7 @@ fn cause(v: &Reader, cause: &RebalanceCause) -> String {
     format!("{name} {words}").trim_start().to_owned()
 }
 
-fn movement(v: &Reader, moved: &PartitionMove) -> Markup {
+fn movement(v: &Reader, moved: &PartitionMove) -> Html {
     let member = |id: &str| {
         if id.is_empty() {
             html! { (v.t("no member", "无成员")) }

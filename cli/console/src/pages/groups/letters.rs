@@ -72,7 +72,7 @@ async fn newest(v: &Visit, group: &str) -> Result<Option<NewestLetters>, ClientE
     Ok(Some(NewestLetters { letters, has_more, gap }))
 }
 
-pub async fn section(v: &Visit, group: &str) -> Markup {
+pub async fn section(v: &Visit, group: &str) -> Html {
     let title = v.t("Dead letters", "死信");
     let NewestLetters { letters, has_more, gap } = match newest(v, group).await {
         Ok(Some(found)) => found,
@@ -120,7 +120,7 @@ pub async fn section(v: &Visit, group: &str) -> Markup {
     ui::section(title, all, body)
 }
 
-fn cause(v: &Visit, letter: &DeadLetter) -> Markup {
+fn cause(v: &Visit, letter: &DeadLetter) -> Html {
     let message = letter.message.as_deref().unwrap_or_default();
     html! {
         @match DeadLetterCause::of_message(message) {

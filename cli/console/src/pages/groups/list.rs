@@ -48,7 +48,7 @@ fn rank(group: &GroupSummary) -> (bool, bool, Option<i64>, Option<i64>) {
     (group.trouble == Some(GroupTrouble::Lost), needs_person(group), group.lag.lag_ms, group.lag.lag)
 }
 
-fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Markup, String) {
+fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Html, String) {
     let late: Vec<_> = snapshot.groups.iter().filter(|group| needs_person(group)).collect();
     let text = |text: &str| html! { (text) };
     if let Some(worst) = late.iter().max_by_key(|group| rank(group)) {
@@ -94,7 +94,7 @@ fn verdict(v: &Visit, snapshot: &ClusterSnapshot) -> (Markup, String) {
     }
 }
 
-fn filters(v: &Visit) -> Markup {
+fn filters(v: &Visit) -> Html {
     let choices = [
         ("", v.t("All", "全部")),
         ("late", v.t("Late", "落后的")),
@@ -111,7 +111,7 @@ fn filters(v: &Visit) -> Markup {
     ui::filters(&v.url().without("q").without("show").without("page"), fields)
 }
 
-fn table(v: &Visit, rows: Vec<&GroupSummary>) -> Markup {
+fn table(v: &Visit, rows: Vec<&GroupSummary>) -> Html {
     let marked = |group: &GroupSummary, text: Option<String>| {
         html! { span .bad[needs_person(group)] { (text.as_deref().unwrap_or("–")) } }
     };
@@ -138,7 +138,7 @@ fn table(v: &Visit, rows: Vec<&GroupSummary>) -> Markup {
         .render()
 }
 
-fn topics(v: &Visit, topics: &[String]) -> Markup {
+fn topics(v: &Visit, topics: &[String]) -> Html {
     html! {
         @if let Some(first) = topics.first() { (ui::topic(first)) }
         @if topics.len() > 1 { span .soft { " +" (v.number(topics.len() - 1)) } }

@@ -13,7 +13,7 @@ const DELAYED_SHOWN: usize = 10;
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 const CELL_CHARS_MAX: usize = 60;
 
-pub(super) fn deliveries(v: &Visit, lag: &GroupLag) -> Markup {
+pub(super) fn deliveries(v: &Visit, lag: &GroupLag) -> Html {
     let Some(queue) = lag.queue else { return html! {} };
     let number = |count: i64, is_bad: bool| html! { span .bad[is_bad && count > 0] { (v.number(count)) } };
     let facts = ui::facts([
@@ -27,16 +27,16 @@ pub(super) fn deliveries(v: &Visit, lag: &GroupLag) -> Markup {
 }
 
 /// Renders the start of a record's key or value for a table cell.
-pub(super) fn cell(bytes: Option<&[u8]>) -> Markup {
+pub(super) fn cell(bytes: Option<&[u8]>) -> Html {
     let start = bytes.map(|bytes| String::from_utf8_lossy(&bytes[..bytes.len().min(4 * CELL_CHARS_MAX + 4)]));
     html! { span .mono { (ui::text_up_to(start.as_deref().unwrap_or("–"), CELL_CHARS_MAX)) } }
 }
 
-pub(super) fn record_link(topic: &str, partition: i32, offset: i64) -> Markup {
+pub(super) fn record_link(topic: &str, partition: i32, offset: i64) -> Html {
     html! { a href=(links::record(topic, partition, offset)) { (ui::text(format!("{topic}-{partition}@{offset}"))) } }
 }
 
-pub(super) async fn delayed(v: &Visit, group: &DescribeGroupResponse) -> Markup {
+pub(super) async fn delayed(v: &Visit, group: &DescribeGroupResponse) -> Html {
     if group.offsets.iter().all(|offset| offset.delayed.is_none()) {
         return html! {};
     }

@@ -215,7 +215,7 @@ fn position(v: &Visit) -> PageResult<ResetPosition> {
     Ok(ResetPosition { kind, value, flags, words })
 }
 
-async fn undo_note(v: &Visit) -> Markup {
+async fn undo_note(v: &Visit) -> Html {
     if timeline::is_recorded(v).await {
         let link = html! { a href=(links::timeline()) { (v.t("timeline", "时间线")) } };
         return say!(v,
@@ -316,7 +316,7 @@ fn stretch(v: &Visit, stretch: RecordStretch) -> String {
 
 /// Renders `effect`, followed by the partitions that it affects most. `direction` is 1 for skipped records, and -1 for
 /// records that are read again.
-fn largest(v: &Visit, effect: String, plan: &ResetPreview, direction: i64) -> Markup {
+fn largest(v: &Visit, effect: String, plan: &ResetPreview, direction: i64) -> Html {
     let mut moves: Vec<&OffsetMove> = plan.moves.iter().filter(|one| one.records.signum() == direction).collect();
     moves.sort_by_key(|one| -one.records.abs());
     let named = |one: &&OffsetMove| format!("{}-{}: {}", one.topic, one.partition, v.number(one.records.abs()));
@@ -324,7 +324,7 @@ fn largest(v: &Visit, effect: String, plan: &ResetPreview, direction: i64) -> Ma
     html! { b { (effect) } br; span .soft { (parts.join(" · ")) @if moves.len() > NAMED_MAX { " · …" } } }
 }
 
-fn table(v: &Visit, plan: &ResetPreview) -> Markup {
+fn table(v: &Visit, plan: &ResetPreview) -> Html {
     let mut moves: Vec<&OffsetMove> = plan.changes().collect();
     let hidden = moves.len().saturating_sub(ROWS_MAX);
     moves.truncate(ROWS_MAX);

@@ -8,7 +8,7 @@ use odradek_proto::admin::{ConfigResourceType, ConfigSource, DescribeGroupRespon
 
 use crate::prelude::*;
 
-pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGroupResponse) -> Markup {
+pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGroupResponse) -> Html {
     let prefixes: &[&str] = match group.r#type.as_str() {
         SHARE => &["share.", "odradek.share.", "errors.deadletterqueue."],
         STREAMS => &["streams."],
@@ -36,7 +36,7 @@ pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGrou
     ui::section(title, "", body)
 }
 
-fn table(v: &Visit, label: &str, configs: Vec<&EffectiveConfig>) -> Markup {
+fn table(v: &Visit, label: &str, configs: Vec<&EffectiveConfig>) -> Html {
     let value = |config: &EffectiveConfig| match config.value() {
         "" => html! { "–" },
         topic if config.name == "errors.deadletterqueue.topic.name" => ui::topic(topic),

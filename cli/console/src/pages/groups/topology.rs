@@ -6,7 +6,7 @@ use odradek_proto::admin::{DescribeGroupRequest, DescribeGroupResponse, Topology
 
 use crate::prelude::*;
 
-pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGroupResponse) -> Markup {
+pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGroupResponse) -> Html {
     let Some(topology) = &group.topology else { return html! {} };
     let request = DescribeGroupRequest { group: Some(group.group.clone()), topology_nodes: true, ..Default::default() };
     let described = request.through_brokers(brokers).await.map(|group| group.topology.unwrap_or_default().nodes);
@@ -32,15 +32,15 @@ pub async fn section(v: &Visit, brokers: &mut BrokerClient, group: &DescribeGrou
     html! { (ui::section(title, aside, parts)) (nodes) }
 }
 
-fn topics(names: &[String]) -> Markup {
+fn topics(names: &[String]) -> Html {
     lines(names.iter().map(|name| ui::topic(name)).collect())
 }
 
-fn lines(items: Vec<Markup>) -> Markup {
+fn lines(items: Vec<Html>) -> Html {
     html! { @if items.is_empty() { "–" } @for item in items { div { (item) } } }
 }
 
-fn node_table(v: &Visit, nodes: &[TopologyNode]) -> Markup {
+fn node_table(v: &Visit, nodes: &[TopologyNode]) -> Html {
     let kind = |node: &TopologyNode| match node.kind.as_str() {
         "source" => v.t("source", "源"),
         "processor" => v.t("processor", "处理器"),

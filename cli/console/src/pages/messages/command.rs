@@ -49,7 +49,7 @@ impl ConsumeCommand {
 
     /// Renders the command. `has_decoded` is true if one of the search's filters read a decoded key or value, so that
     /// the command needs `--decode`.
-    pub fn render(&self, v: &Visit, has_decoded: bool) -> Markup {
+    pub fn render(&self, v: &Visit, has_decoded: bool) -> Html {
         let flags = Vec::from_iter(self.flags.iter().map(String::as_str).chain(has_decoded.then_some("--decode")));
         let english = "The command line has no SQL, so this command may select other records.";
         html! {

@@ -12,7 +12,7 @@ use crate::prelude::*;
 const CONTEXT_CHARS: usize = 120;
 
 /// Renders the search form. `topic` is the topic being searched, which may come from the `FROM` clause of an SQL query.
-pub fn search_form(v: &Visit, topic: &str) -> Markup {
+pub fn search_form(v: &Visit, topic: &str) -> Html {
     let starts = [
         ("newest", v.t("newest", "最新")),
         ("oldest", v.t("oldest", "最早")),
@@ -41,7 +41,7 @@ pub fn search_form(v: &Visit, topic: &str) -> Markup {
     html! { div.search { (ui::filters(&Url::new(LIST_PATH), fields)) } }
 }
 
-fn more_filters(v: &Visit) -> Markup {
+fn more_filters(v: &Visit) -> Html {
     let matches = [
         ("auto", v.t("any case, or SQL", "忽略大小写，或 SQL")),
         ("exact", v.t("exact text", "精确文本")),
@@ -70,7 +70,7 @@ fn more_filters(v: &Visit) -> Markup {
     }
 }
 
-pub fn mistake(v: &Visit, error: &SqlError) -> Markup {
+pub fn mistake(v: &Visit, error: &SqlError) -> Html {
     let query = v.param("q");
     let before = &query[..error.span.start];
     let after = &query[error.span.end..];

@@ -6,8 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use maud::PreEscaped;
-
 use super::command::ConsumeCommand;
 use super::produce::ProduceRecord;
 use super::range::{SearchRange, offset_count};
@@ -116,7 +114,7 @@ async fn result(v: &Visit, request: &SearchRequest) -> PageResult {
             (ui::scroll(v.t("Records", "记录"), html! {
                 table.records {
                     thead { (rows::head(v, request)) }
-                    tbody #search-rows data-follows[request.follows()] { (PreEscaped(joined(request, found))) }
+                    tbody #search-rows data-follows[request.follows()] { (Html::from_already_escaped(joined(request, found))) }
                 }
             }))
         }
@@ -140,7 +138,7 @@ async fn result(v: &Visit, request: &SearchRequest) -> PageResult {
     Ok(Page::new(title(v, &request.topic), headline).lead(lead(v, request, range)).body(body).script(SCRIPT_PATH))
 }
 
-fn lead(v: &Visit, request: &SearchRequest, range: &SearchRange) -> Markup {
+fn lead(v: &Visit, request: &SearchRequest, range: &SearchRange) -> Html {
     let all = range.cursor.partition_count;
     let read = range.logs.len() as u64;
     let partitions = v.counted(all, "partition", "个分区");

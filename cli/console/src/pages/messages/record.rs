@@ -135,7 +135,7 @@ pub async fn show(v: &Visit) -> PageResult {
     Ok(Page::new(title, headline).lead(lead).body(body).style(STYLE_PATH))
 }
 
-fn part_section(v: &Visit, stored: &StoredRecord, part: RecordPart, content: Option<&Content<'_>>) -> Markup {
+fn part_section(v: &Visit, stored: &StoredRecord, part: RecordPart, content: Option<&Content<'_>>) -> Html {
     let (title, label) = match part {
         RecordPart::Key => (v.t("Key", "键"), v.t("Download key", "下载键")),
         RecordPart::Value => (v.t("Value", "值"), v.t("Download value", "下载值")),
@@ -151,7 +151,7 @@ fn part_section(v: &Visit, stored: &StoredRecord, part: RecordPart, content: Opt
     ui::section(title, links, html! { div.content { (rows::block(v, content, SHOWN_BYTES)) } })
 }
 
-fn headers_section(v: &Visit, record: &Record) -> Markup {
+fn headers_section(v: &Visit, record: &Record) -> Html {
     let title = v.t("Headers", "消息头");
     let count = record.headers.len();
     let table = html! {
@@ -173,7 +173,7 @@ fn headers_section(v: &Visit, record: &Record) -> Markup {
 
 /// Renders a header's value. Multi-line text such as a stack trace keeps its lines, and a recognised binary number is
 /// decoded.
-fn header_value(v: &Visit, header: &RecordHeader) -> Markup {
+fn header_value(v: &Visit, header: &RecordHeader) -> Html {
     let Some(value) = header.value.as_deref() else { return rows::raw_line(v, None, 0) };
     let content = Content::plain(value);
     let text = content.display().1;

@@ -35,7 +35,7 @@ impl RecordLinks {
     }
 }
 
-pub fn head(v: &Reader, request: &SearchRequest) -> Markup {
+pub fn head(v: &Reader, request: &SearchRequest) -> Html {
     let columns = request.columns();
     html! {
         tr {
@@ -67,7 +67,7 @@ pub fn writer(v: &Visit, request: &SearchRequest, topic_id: String) -> RowWriter
     })
 }
 
-fn selected_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, cells: &[SqlValue<'_>]) -> Markup {
+fn selected_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, cells: &[SqlValue<'_>]) -> Html {
     let partition = record.view.partition;
     let offset = record.view.offset;
     html! {
@@ -85,7 +85,7 @@ fn selected_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, cel
     }
 }
 
-fn record_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, may_write: bool) -> Markup {
+fn record_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, may_write: bool) -> Html {
     let view = &record.view;
     let at = |path| links.at(path, view.partition, view.offset);
     let page = links.page(view.partition, view.offset);
@@ -120,7 +120,7 @@ fn record_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, may_w
     }
 }
 
-pub fn time(v: &Reader, timestamp: i64) -> Markup {
+pub fn time(v: &Reader, timestamp: i64) -> Html {
     if timestamp < 0 {
         html! { (v.t("no time", "无时间")) }
     } else {
@@ -129,7 +129,7 @@ pub fn time(v: &Reader, timestamp: i64) -> Markup {
 }
 
 /// Renders the start of a key or value on one line, or the label `absent` if it is null.
-pub fn line(v: &Reader, content: Option<&Content<'_>>, chars_max: usize, absent: &str) -> Markup {
+pub fn line(v: &Reader, content: Option<&Content<'_>>, chars_max: usize, absent: &str) -> Html {
     let Some(content) = content else { return ui::tag(Tone::Plain, absent) };
     html! {
         @if content.raw.len() > 64 << 10 { (ui::tag(Tone::Plain, v.bytes(content.raw.len()))) " " }
@@ -143,25 +143,25 @@ pub fn line(v: &Reader, content: Option<&Content<'_>>, chars_max: usize, absent:
 }
 
 /// Renders the start of a byte string, such as a header, without applying a schema.
-pub fn raw_line(v: &Reader, bytes: Option<&[u8]>, chars_max: usize) -> Markup {
+pub fn raw_line(v: &Reader, bytes: Option<&[u8]>, chars_max: usize) -> Html {
     line(v, bytes.map(Content::plain).as_ref(), chars_max, "null")
 }
 
 /// Renders the start of a header's value, or the decoded number if the header is known to hold a binary one.
-pub fn header_line(v: &Reader, name: &[u8], value: Option<&[u8]>, chars_max: usize) -> Markup {
+pub fn header_line(v: &Reader, name: &[u8], value: Option<&[u8]>, chars_max: usize) -> Html {
     match value.and_then(|value| HeaderNumber::of(name, value)) {
         Some(number) => html! { (number.value()) },
         None => raw_line(v, value, chars_max),
     }
 }
 
-fn hex_line(bytes: &[u8], chars_max: usize) -> Markup {
+fn hex_line(bytes: &[u8], chars_max: usize) -> Html {
     ui::text_up_to(format!("0x{}", hex(&bytes[..bytes.len().min(chars_max / 2)])), chars_max)
 }
 
 /// Renders up to `bytes_max` bytes of a key or value, with its format, its size, and the reason if it could not be
 /// decoded.
-pub fn block(v: &Reader, content: &Content<'_>, bytes_max: usize) -> Markup {
+pub fn block(v: &Reader, content: &Content<'_>, bytes_max: usize) -> Html {
     let (format, text) = content.display();
     let (shown, is_whole) = match text {
         Some(json) if format != ContentFormat::Text && json.trim_start().starts_with(['{', '[']) => {

@@ -9,7 +9,7 @@ use super::run::{RunEnd, RunReport, time_max};
 use super::{LIST_PATH, STREAM_PATH};
 use crate::prelude::*;
 
-pub fn headline(v: &Visit, request: &SearchRequest, range: &SearchRange, report: &RunReport) -> Markup {
+pub fn headline(v: &Visit, request: &SearchRequest, range: &SearchRange, report: &RunReport) -> Html {
     let topic = ui::name(&request.topic);
     let found = report.cursor.found;
     let records = v.counted(found, "record", "条记录");
@@ -63,7 +63,7 @@ fn continued(v: &Visit, path: &str, request: &SearchRequest, report: &RunReport)
 
 /// Renders the search's progress, the reason if it ended early, and the "Continue" link. `shown` is the number of rows
 /// already on the page.
-pub fn progress(v: &Visit, request: &SearchRequest, report: &RunReport, shown: usize) -> Markup {
+pub fn progress(v: &Visit, request: &SearchRequest, report: &RunReport, shown: usize) -> Html {
     let cursor = &report.cursor;
     let budget = &v.console.messages.budget;
     let is_open = !matches!(report.end, Some(RunEnd::Complete | RunEnd::Full));
@@ -110,7 +110,7 @@ pub fn progress(v: &Visit, request: &SearchRequest, report: &RunReport, shown: u
 }
 
 /// Renders warnings about undecoded values and skipped batches, in which the search may have missed matches.
-fn warnings(v: &Visit, report: &RunReport) -> Markup {
+fn warnings(v: &Visit, report: &RunReport) -> Html {
     html! {
         @if report.cursor.undecoded > 0 {
             @let values = v.counted(report.cursor.undecoded, "value was|values were", "个值");
@@ -133,7 +133,7 @@ fn warnings(v: &Visit, report: &RunReport) -> Markup {
 }
 
 /// Renders a link to the next page of results, if this page is full.
-pub fn onwards(v: &Visit, request: &SearchRequest, report: &RunReport) -> Markup {
+pub fn onwards(v: &Visit, request: &SearchRequest, report: &RunReport) -> Html {
     let label = match request.order {
         SearchOrder::NewestFirst => v.t("Older records", "更早的记录"),
         _ => v.t("Newer records", "更新的记录"),
@@ -143,7 +143,7 @@ pub fn onwards(v: &Visit, request: &SearchRequest, report: &RunReport) -> Markup
 
 /// Renders notices about records that the search cannot see: those in partitions that cannot be read completely, and
 /// those after an open transaction.
-pub fn notices(v: &Visit, range: &SearchRange) -> Markup {
+pub fn notices(v: &Visit, range: &SearchRange) -> Html {
     let list = |partitions: &[i32]| ui::plain_up_to(v.list(partitions), 80);
     let with_gap = |is_chosen: fn(&ReadGap) -> bool| {
         let partitions = Vec::from_iter(range.gaps.iter().filter(|(_, gap)| is_chosen(gap)).map(|(index, _)| *index));

@@ -116,7 +116,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses
 }
 
-pub fn list(v: &Visit, snapshot: &ClusterSnapshot, alarms: Option<Markup>) -> Markup {
+pub fn list(v: &Visit, snapshot: &ClusterSnapshot, alarms: Option<Html>) -> Html {
     let findings = snapshot.findings.iter().filter_map(|finding| of_finding(v, snapshot, finding));
     ui::attention(findings.chain(alarms).chain(of_gaps(v, &shown_gaps(v, snapshot))))
 }
@@ -131,7 +131,7 @@ pub fn shown_gaps<'a>(v: &Reader, snapshot: &'a ClusterSnapshot) -> Vec<&'a Read
     snapshot.gaps.iter().filter(is_shown).collect()
 }
 
-fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) -> Option<Markup> {
+fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) -> Option<Html> {
     Some(match &finding.subject {
         FindingSubject::Quorum(health) => of_quorum(v, health),
         FindingSubject::DivergedBrokers(ids) => of_history(v, ids, Some(links::cluster())),
@@ -151,7 +151,7 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
     })
 }
 
-pub fn of_history(v: &Reader, ids: &[i32], next: Option<Url>) -> Markup {
+pub fn of_history(v: &Reader, ids: &[i32], next: Option<Url>) -> Html {
     let brokers = ui::first_of(v, NAMES_MAX, ids.iter().map(|id| html! { (id) }));
     let noun = if ids.len() == 1 { "broker" } else { "brokers" };
     let headline = say!(v, { "The controllers lack metadata of " (noun) " " (brokers) }, { "控制器缺少 Broker " (brokers) " 的元数据" });
@@ -164,7 +164,7 @@ pub fn of_history(v: &Reader, ids: &[i32], next: Option<Url>) -> Markup {
     ui::concern(Tone::Bad, v.t("history", "历史"), headline, detail, next)
 }
 
-fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {
+fn of_quorum(v: &Reader, health: &QuorumHealth) -> Html {
     let voters = health.voters;
     let needed = health.voters / 2 + 1;
     let alive = voters - health.silent.len();
@@ -198,7 +198,7 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {
 }
 
 /// Renders a problem that a node reports. Its description and remedy come from the node, in English only.
-fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
+fn of_node(v: &Reader, trouble: &NodeTrouble) -> Html {
     let id = trouble.node.id;
     let (node, url) = match (&trouble.mirror, trouble.node.kind) {
         (Some(name), _) => (html! { (v.t("Mirror ", "镜像 ")) (ui::name(name)) }, links::mirror(name)),
@@ -231,7 +231,7 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
     ui::concern(Tone::Bad, label, headline, detail, ui::button(&url, v.t("Details", "详情")))
 }
 
-fn of_cut_off_brokers(v: &Reader, ids: &[i32]) -> Markup {
+fn of_cut_off_brokers(v: &Reader, ids: &[i32]) -> Html {
     let names = ui::first_of(v, NAMES_MAX, ids.iter().map(|id| ui::broker(*id)));
     let noun = if ids.len() == 1 { "broker" } else { "brokers" };
     let headline = say!(v, { "The controllers have fenced " (noun) " " (names) }, { "控制器已隔离 Broker " (names) });
@@ -244,7 +244,7 @@ fn of_cut_off_brokers(v: &Reader, ids: &[i32]) -> Markup {
     ui::concern(Tone::Bad, v.t("broker", "Broker"), headline, ui::message(detail), next)
 }
 
-fn of_brokers(v: &Reader, snapshot: &ClusterSnapshot, ids: &[i32]) -> Markup {
+fn of_brokers(v: &Reader, snapshot: &ClusterSnapshot, ids: &[i32]) -> Html {
     let brokers = || ids.iter().filter_map(|id| snapshot.broker(*id));
     let names = ui::first_of(v, NAMES_MAX, ids.iter().map(|id| ui::broker(*id)));
     let (headline, url) = match ids {
@@ -269,7 +269,7 @@ fn of_brokers(v: &Reader, snapshot: &ClusterSnapshot, ids: &[i32]) -> Markup {
     ui::concern(Tone::Bad, v.t("broker", "Broker"), headline, detail, ui::button(&url, v.t("Details", "详情")))
 }
 
-fn of_partitions(v: &Reader, snapshot: &ClusterSnapshot, kind: &str, count: usize, topics: &[String]) -> Markup {
+fn of_partitions(v: &Reader, snapshot: &ClusterSnapshot, kind: &str, count: usize, topics: &[String]) -> Html {
     let (tone, tag, words, effect) = match kind {
         "offline" => (
             Tone::Bad,
@@ -310,7 +310,7 @@ fn of_partitions(v: &Reader, snapshot: &ClusterSnapshot, kind: &str, count: usiz
     ui::concern(tone, tag, v.counted(count, words.0, words.1), detail, ui::button(&url, v.t("Partitions", "查看分区")))
 }
 
-fn of_directory(v: &Reader, snapshot: &ClusterSnapshot, id: i32, path: &str, trouble: &DirectoryTrouble) -> Markup {
+fn of_directory(v: &Reader, snapshot: &ClusterSnapshot, id: i32, path: &str, trouble: &DirectoryTrouble) -> Html {
     let broker = ui::broker(id);
     let path = ui::name(path);
     let (tone, headline, detail, next) = match trouble {
@@ -362,7 +362,7 @@ fn of_directory(v: &Reader, snapshot: &ClusterSnapshot, id: i32, path: &str, tro
 
 /// Renders one entry for all parts of the cluster that could not be read, because a single unresponsive broker often
 /// causes several.
-fn of_gaps(v: &Visit, gaps: &[&ReadingGap]) -> Option<Markup> {
+fn of_gaps(v: &Visit, gaps: &[&ReadingGap]) -> Option<Html> {
     let first = gaps.iter().min_by_key(|gap| gap.since_ms)?;
     let since = v.time(first.since_ms);
     let detail = ui::message(&first.message);

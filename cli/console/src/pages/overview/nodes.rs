@@ -14,7 +14,7 @@ use crate::watch::{BrokerSummary, ClusterPart, ClusterSnapshot, DiskSummary, Quo
 const DATED_MS: i64 = 60 * DAY_MS;
 const UNKNOWN: &str = "–";
 
-pub fn brokers(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
+pub fn brokers(v: &Visit, snapshot: &ClusterSnapshot) -> Html {
     let rate = |rate: Option<f64>| rate.map_or_else(|| UNKNOWN.to_owned(), |rate| v.byte_rate(rate));
     let mut table = Table::new(v, v.t("Brokers", "Broker"), &snapshot.brokers)
         .prefix("brokers")
@@ -48,7 +48,7 @@ pub fn brokers(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
     ui::section(v.t("Brokers", "Broker"), cluster, html! { (table.render()) (skew(v, snapshot)) })
 }
 
-fn name(v: &Reader, broker: &BrokerSummary, snapshot: &ClusterSnapshot) -> Markup {
+fn name(v: &Reader, broker: &BrokerSummary, snapshot: &ClusterSnapshot) -> Html {
     html! {
         (ui::broker(broker.id)) " " span.faint { (ui::text(&broker.address)) }
         @match snapshot.nodes.broker(broker.id) {
@@ -61,7 +61,7 @@ fn name(v: &Reader, broker: &BrokerSummary, snapshot: &ClusterSnapshot) -> Marku
 }
 
 /// Renders one line per disk of a broker, or a dash if the broker is down or its disks are unknown.
-fn per_disk(broker: &BrokerSummary, line: impl Fn(&DiskSummary) -> Markup) -> Markup {
+fn per_disk(broker: &BrokerSummary, line: impl Fn(&DiskSummary) -> Html) -> Html {
     html! {
         @if broker.is_alive && !broker.disks.is_empty() { @for disk in &broker.disks { div { (line(disk)) } } }
         @else { (UNKNOWN) }
@@ -72,7 +72,7 @@ fn is_full_soon(v: &Reader, disk: &DiskSummary) -> bool {
     disk.full_at_ms.is_some_and(|at_ms| at_ms - v.now_ms <= FORECAST_DAYS as i64 * DAY_MS)
 }
 
-fn used(v: &Reader, disk: &DiskSummary, shows_path: bool) -> Markup {
+fn used(v: &Reader, disk: &DiskSummary, shows_path: bool) -> Html {
     let tone = if is_full_soon(v, disk) { Tone::Warn } else { Tone::Plain };
     html! {
         @if disk.is_offline {
@@ -86,7 +86,7 @@ fn used(v: &Reader, disk: &DiskSummary, shows_path: bool) -> Markup {
     }
 }
 
-fn full_on(v: &Reader, disk: &DiskSummary, has_forecast: bool) -> Markup {
+fn full_on(v: &Reader, disk: &DiskSummary, has_forecast: bool) -> Html {
     let cause = disk.growing_topic.as_ref().map(|(topic, bytes)| {
         let topic = ui::plain(topic);
         let bytes = v.bytes(*bytes);
@@ -105,7 +105,7 @@ fn full_on(v: &Reader, disk: &DiskSummary, has_forecast: bool) -> Markup {
 }
 
 /// Describes how evenly leaders and bytes are spread across the brokers, with links to the actions that rebalance them.
-fn skew(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
+fn skew(v: &Visit, snapshot: &ClusterSnapshot) -> Html {
     let alive = || snapshot.brokers.iter().filter(|broker| broker.is_alive);
     if alive().count() < 2 || snapshot.nodes.doubt.is_some() || snapshot.outage().is_some() {
         return html! {};
@@ -146,7 +146,7 @@ fn skew(v: &Visit, snapshot: &ClusterSnapshot) -> Markup {
     }
 }
 
-pub fn controllers(v: &Visit, snapshot: &ClusterSnapshot, quorum: &QuorumSummary) -> Markup {
+pub fn controllers(v: &Visit, snapshot: &ClusterSnapshot, quorum: &QuorumSummary) -> Html {
     let is_fresh = snapshot.is_fresh(ClusterPart::Quorum);
     let role = move |one: &ControllerStatus| {
         if is_fresh {

@@ -44,21 +44,21 @@ impl TimelineEntry {
         &self.changes[0]
     }
 
-    fn undo(&self, v: &Visit) -> Option<Markup> {
+    fn undo(&self, v: &Visit) -> Option<Html> {
         let is_recent = v.now_ms - self.first().timestamp_ms <= UNDO_WINDOW_MS;
         let is_offered = is_recent && !v.console.is_read_only && self.changes.iter().any(|change| change.reversible);
         is_offered.then(|| undo_link(v, self.first().offset))
     }
 
     /// Renders an "and N more" link to all changes of this entry, if some are not shown.
-    fn rest(&self, v: &Visit) -> Markup {
+    fn rest(&self, v: &Visit) -> Html {
         let url = links::timeline().with("change", self.first().offset);
         let more = v.number(self.more);
         html! { @if self.more > 0 { a href=(url) { (tr!(v, "and {more} more", "另有 {more} 项")) } } }
     }
 
     /// Renders the entry as a single line, for embedding in other pages.
-    pub fn brief(&self, v: &Visit) -> Markup {
+    pub fn brief(&self, v: &Visit) -> Html {
         html! {
             li {
                 span .soft { (v.time(self.first().timestamp_ms)) }
@@ -71,7 +71,7 @@ impl TimelineEntry {
         }
     }
 
-    fn full(&self, v: &Visit) -> Markup {
+    fn full(&self, v: &Visit) -> Html {
         let Change { offset, timestamp_ms, author, .. } = self.first();
         html! {
             li {
@@ -223,7 +223,7 @@ fn gap(cache: &ChangeCache, filter: &TimelineFilter<'_>) -> Option<i64> {
 
 /// Renders the entries, with a marker at `gap_ms`, before which the history is incomplete. Requested and automatic
 /// changes are retained separately, so some entries may be older than the marker.
-fn list(v: &Visit, entries: &[TimelineEntry], gap_ms: Option<i64>, has_older: bool) -> Markup {
+fn list(v: &Visit, entries: &[TimelineEntry], gap_ms: Option<i64>, has_older: bool) -> Html {
     let complete = entries.iter().take_while(|entry| Some(entry.first().timestamp_ms) > gap_ms).count();
     let (newer, older) = entries.split_at(complete);
     let gap_ms = gap_ms.filter(|_| !older.is_empty() || !has_older);
@@ -244,7 +244,7 @@ fn list(v: &Visit, entries: &[TimelineEntry], gap_ms: Option<i64>, has_older: bo
     }
 }
 
-fn filters(v: &Visit) -> Markup {
+fn filters(v: &Visit) -> Html {
     let kinds = [
         ("", v.t("All", "全部")),
         ("requested", v.t("Made by a person or tool", "由人或工具发起的")),

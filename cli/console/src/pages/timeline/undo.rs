@@ -85,7 +85,7 @@ impl Action for TakeBack {
     }
 }
 
-fn headline(v: &Visit, plan: &UndoPlan) -> Markup {
+fn headline(v: &Visit, plan: &UndoPlan) -> Html {
     let time = v.time(plan.change.timestamp_ms);
     let by = words::author(v, plan.change.author.as_ref(), false);
     match plan.change.reset.as_ref().map(|reset| ui::name(&reset.group)) {

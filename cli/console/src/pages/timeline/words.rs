@@ -40,9 +40,9 @@ impl ChangeSentence {
     }
 }
 
-impl Render for ChangeSentence {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for ChangeSentence {
+    fn append_html_to(&self, output: &mut maud::Output) {
+        output.push(html! {
             @for part in &self.0 {
                 @match part {
                     SentencePart::Words(words) => (words),
@@ -50,7 +50,7 @@ impl Render for ChangeSentence {
                     SentencePart::Link(url, name) => a href=(url) { (ui::text(name)) },
                 }
             }
-        }
+        });
     }
 }
 
@@ -204,7 +204,7 @@ fn broker_event(v: &Reader, event: BrokerEvent) -> &'static str {
 }
 
 /// Renders the author of a change. The long form adds the client's address and tool.
-pub fn author(v: &Reader, author: Option<&ChangeAuthor>, is_long: bool) -> Markup {
+pub fn author(v: &Reader, author: Option<&ChangeAuthor>, is_long: bool) -> Html {
     let Some(by) = author else { return html! { (v.t("the cluster", "集群自身")) } };
     let facts = [author_name(&by.user, &by.client_id), &by.address, &by.tool];
     let facts = facts.into_iter().filter(|fact| !fact.is_empty()).take(if is_long { 3 } else { 1 });
@@ -249,6 +249,6 @@ mod tests {
     fn a_name_is_neither_a_template_nor_markup() {
         let sentence = config(&Reader::fixed(Language::English, 0), "brokers", "{4}<b>", None, Some("{0}"), false);
         assert_eq!(sentence.plain(), "{4}<b> of all brokers was set to {0}");
-        assert!(sentence.render().0.contains("{4}&lt;b&gt;"));
+        assert!(sentence.to_html().into_string().contains("{4}&lt;b&gt;"));
     }
 }

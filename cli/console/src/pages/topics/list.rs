@@ -57,7 +57,7 @@ fn is_unused(topic: &TopicSummary) -> bool {
     !keeps_state && is_idle && groups.is_empty() && producers.is_empty()
 }
 
-fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
+fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> Html {
     let count = |is_counted: fn(&&TopicSummary) -> bool| snapshot.topics.iter().filter(is_counted).count();
     let all = count(|topic| !topic.is_internal);
     let offline = count(|topic| topic.offline > 0);
@@ -77,7 +77,7 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
     html! { (text) }
 }
 
-fn totals(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
+fn totals(v: &Reader, snapshot: &ClusterSnapshot) -> Html {
     let topics = || snapshot.topics.iter().filter(|topic| !topic.is_internal);
     let partitions = v.counted(topics().map(|topic| topic.partitions.len()).sum::<usize>(), "partition", "个分区");
     let size = v.bytes(topics().filter_map(|topic| topic.bytes).sum::<u64>());
@@ -100,7 +100,7 @@ fn totals(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
     }
 }
 
-fn filters(v: &Visit) -> Markup {
+fn filters(v: &Visit) -> Html {
     let kinds = [
         ("", v.t("all but internal", "全部（不含内部）")),
         ("troubled", v.t("out of sync or offline", "未同步或离线")),
@@ -125,7 +125,7 @@ fn filters(v: &Visit) -> Markup {
 }
 
 /// Renders the bulk action buttons for the selected rows, and for all topics that match `pattern`.
-fn bulk(v: &Visit, pattern: Option<&str>) -> Markup {
+fn bulk(v: &Visit, pattern: Option<&str>) -> Html {
     html! {
         p.buttons {
             span.soft { (v.t("Selected topics:", "所选主题：")) }
@@ -143,7 +143,7 @@ fn bulk(v: &Visit, pattern: Option<&str>) -> Markup {
     }
 }
 
-fn table(v: &Visit, rows: &[&TopicSummary]) -> Markup {
+fn table(v: &Visit, rows: &[&TopicSummary]) -> Html {
     let largest = rows.iter().filter_map(|topic| topic.bytes).max().unwrap_or(0).max(1);
     let size = |topic: &TopicSummary| match topic.bytes {
         Some(0) => html! { span.soft { (v.t("empty", "空")) } },
@@ -178,7 +178,7 @@ fn table(v: &Visit, rows: &[&TopicSummary]) -> Markup {
     html! { div.topics { (table) } }
 }
 
-fn name_cell(v: &Visit, topic: &TopicSummary) -> Markup {
+fn name_cell(v: &Visit, topic: &TopicSummary) -> Html {
     let trouble = [
         (topic.offline, Tone::Bad, v.t("offline", "离线")),
         (topic.below_min_isr, Tone::Bad, v.t("below min ISR", "低于最小 ISR")),
@@ -196,14 +196,14 @@ fn name_cell(v: &Visit, topic: &TopicSummary) -> Markup {
     }
 }
 
-fn producers_cell(v: &Reader, topic: &TopicSummary) -> Markup {
+fn producers_cell(v: &Reader, topic: &TopicSummary) -> Html {
     let clients =
         std::collections::BTreeSet::from_iter(topic.producers.iter().filter_map(|one| one.client_id.as_ref()));
     ui::first_of(v, NAMES_SHOWN, clients.into_iter().map(|client| ui::text_up_to(client, 40)))
 }
 
 /// Renders the topic's config overrides below its name.
-fn own_configs(topic: &TopicSummary) -> Markup {
+fn own_configs(topic: &TopicSummary) -> Html {
     let config =
         |(name, value): &(String, String)| format!("{name} {}", ui::plain_up_to(readable_value(name, value), 24));
     let text = Vec::from_iter(topic.own_configs.iter().map(config)).join(", ");

@@ -91,7 +91,7 @@ impl TopicSelection {
     }
 
     /// Renders the topic's name if there is only one, and otherwise the number of topics.
-    pub fn label(&self, v: &Reader) -> Markup {
+    pub fn label(&self, v: &Reader) -> Html {
         label(v, &self.names())
     }
 
@@ -124,7 +124,7 @@ pub fn typed(v: &Visit) -> PageResult<Vec<&str>> {
 }
 
 /// Renders the name if there is only one, and otherwise the number of topics.
-pub fn label(v: &Reader, names: &[String]) -> Markup {
+pub fn label(v: &Reader, names: &[String]) -> Html {
     match names {
         [name] => ui::name(name),
         names => html! { (v.counted(names.len(), "topic", "个主题")) },

@@ -96,7 +96,7 @@ async fn describe(
     admin.call(&topic.name, request).await.unwrap_or_default()
 }
 
-fn mirror_notice(v: &Reader, mirror: &str) -> Markup {
+fn mirror_notice(v: &Reader, mirror: &str) -> Html {
     html! {
         p {
             (v.t("This topic is a copy, and refuses producers until its promotion. Its mirror is ", "此主题是镜像副本，提升之前拒绝生产者写入。所属镜像："))
@@ -128,7 +128,7 @@ fn state(partition: &PartitionSummary, policy: &LogPolicy, nodes: &NodeStates) -
     })
 }
 
-fn state_tag(v: &Reader, state: PartitionState) -> Markup {
+fn state_tag(v: &Reader, state: PartitionState) -> Html {
     match state {
         PartitionState::InSync => html! { span.soft { (v.t("in sync", "已同步")) } },
         PartitionState::Unconfirmed => ui::tag(Tone::Plain, v.t("unknown", "未知")),
@@ -142,7 +142,7 @@ fn records(partition: &PartitionSummary) -> Option<i64> {
     Some((partition.end_offset? - partition.start_offset?).max(0))
 }
 
-fn headline(v: &Reader, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeStates) -> Markup {
+fn headline(v: &Reader, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeStates) -> Html {
     let health = || topic.partitions.iter().map(|partition| state(partition, policy, nodes));
     let worst = health().max().unwrap_or(PartitionState::InSync);
     let count = v.counted(health().filter(|one| *one == worst).count(), "partition", "个分区");
@@ -167,7 +167,7 @@ fn headline(v: &Reader, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeSt
     html! { (ui::name(&topic.name)) " " (text) }
 }
 
-fn summary(v: &Reader, topic: &TopicSummary, tiers: &[PartitionTiers], policy: Option<&LogPolicy>) -> Markup {
+fn summary(v: &Reader, topic: &TopicSummary, tiers: &[PartitionTiers], policy: Option<&LogPolicy>) -> Html {
     let partitions = v.counted(topic.partitions.len(), "partition", "个分区");
     let counts = || topic.partitions.iter().map(|partition| partition.replicas.len());
     let least = counts().min().unwrap_or(0);
@@ -191,7 +191,7 @@ fn summary(v: &Reader, topic: &TopicSummary, tiers: &[PartitionTiers], policy: O
     }
 }
 
-fn buttons(v: &Visit, topic: &TopicSummary) -> Markup {
+fn buttons(v: &Visit, topic: &TopicSummary) -> Html {
     let action = |path: &'static str, label| ui::action(v, &Url::new(path).with("name", &topic.name), label);
     let any = |is_meant: fn(&PartitionSummary) -> bool| topic.partitions.iter().any(is_meant);
     html! {
@@ -217,7 +217,7 @@ fn partitions(
     policy: &LogPolicy,
     tiers: &[PartitionTiers],
     nodes: &NodeStates,
-) -> Markup {
+) -> Html {
     let rows: Vec<(usize, &PartitionSummary)> = topic.partitions.iter().enumerate().collect();
     let number = |number: Option<i64>| number.map(|number| v.number(number)).unwrap_or_default();
     let replicas = |index: usize, partition: &PartitionSummary| {
@@ -265,7 +265,7 @@ fn partitions(
     ui::section(v.t("Partitions", "分区"), "", table.sorted("state").page_size(25).render())
 }
 
-fn groups(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot) -> Markup {
+fn groups(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot) -> Html {
     let rows: Vec<_> = topic.groups.iter().filter_map(|group| snapshot.group(group)).collect();
     let table = Table::new(v, v.t("Groups", "消费组"), rows)
         .text(v.t("Group", "消费组"), |group| ui::group(&group.name))
@@ -279,7 +279,7 @@ fn groups(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot) -> Markup
     ui::section(v.t("Groups", "消费组"), "", table.render())
 }
 
-fn producers(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot, states: &[PartitionProducers]) -> Markup {
+fn producers(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot, states: &[PartitionProducers]) -> Html {
     let states = || states.iter().flat_map(|partition| &partition.producers);
     let ids = BTreeSet::from_iter(states().map(|one| one.producer_id));
     let open = states().filter(|one| one.transaction_start_offset.is_some());

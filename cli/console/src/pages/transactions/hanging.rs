@@ -55,7 +55,7 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-fn table(v: &Visit, hanging: &[PartitionProducer]) -> Markup {
+fn table(v: &Visit, hanging: &[PartitionProducer]) -> Html {
     let snapshot = v.console.watcher.snapshot();
     let held = |one: &PartitionProducer| {
         let readers = snapshot.topic(&one.topic).into_iter().flat_map(|topic| &topic.groups);

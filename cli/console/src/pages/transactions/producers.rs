@@ -92,7 +92,7 @@ fn by_id(survey: &ProducerSurvey) -> Vec<TopicProducer> {
     producers.into_values().collect()
 }
 
-fn id_table(v: &Visit, producers: &[TopicProducer], owners: &BTreeMap<i64, String>) -> Markup {
+fn id_table(v: &Visit, producers: &[TopicProducer], owners: &BTreeMap<i64, String>) -> Html {
     let open = |one: &TopicProducer| match v.counted(one.open, "partition", "个分区") {
         _ if one.open == 0 => String::new(),
         count => tr!(v, "open in {count}", "在 {count}中未结束"),
@@ -111,7 +111,7 @@ fn id_table(v: &Visit, producers: &[TopicProducer], owners: &BTreeMap<i64, Strin
         .render()
 }
 
-fn client_table(v: &Visit, clients: &[ProducerSummary], is_kafka: bool) -> Markup {
+fn client_table(v: &Visit, clients: &[ProducerSummary], is_kafka: bool) -> Html {
     let empty = if is_kafka {
         v.t("Apache Kafka does not report the clients of a topic.", "Apache Kafka 不提供主题的客户端信息。")
     } else {

@@ -42,7 +42,7 @@ impl TransactionFacts {
         records(v, &self.written.iter().map(|(_, extent)| *extent).chain(unknown).collect::<Vec<_>>())
     }
 
-    fn partitions(&self, v: &Visit) -> Markup {
+    fn partitions(&self, v: &Visit) -> Html {
         let first = |one: &PartitionProducer| {
             let offset = one.producer.transaction_start_offset.unwrap_or_default();
             html! { a href=(links::record(&one.topic, one.partition, offset)) { (v.number(offset)) } }
@@ -71,7 +71,7 @@ fn transactional_id(v: &Visit) -> PageResult<&str> {
     }
 }
 
-pub fn button(v: &Visit, described: &TransactionDescription) -> Markup {
+pub fn button(v: &Visit, described: &TransactionDescription) -> Html {
     let label = match described.state.as_str() {
         "Ongoing" => v.t("Abort and fence…", "中止并隔离…"),
         _ => v.t("Fence…", "隔离…"),
@@ -120,7 +120,7 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-fn held_groups(v: &Visit, readers: &TransactionReaders) -> Markup {
+fn held_groups(v: &Visit, readers: &TransactionReaders) -> Html {
     let table = Table::new(v, v.t("Groups that it holds up", "被阻塞的消费组"), &readers.held)
         .text(v.t("Group", "消费组"), |lag| ui::group(&lag.group))
         .number(v.t("Lag in records", "落后记录数"), |lag| lag.lag.map(|lag| v.number(lag)).unwrap_or_default())

@@ -109,7 +109,7 @@ impl DecimalCommas {
             }
 
             if self.lines == 0 {
-                for separator in [b';', b'\t', b'|'] {
+                for separator in *b";\t|" {
                     let unquoted = line.split(|byte| *byte == b'"').step_by(2).flatten();
                     let cells = unquoted.filter(|byte| **byte == separator).count() + 1;
                     if (2..=COLUMNS_MAX).contains(&cells) {

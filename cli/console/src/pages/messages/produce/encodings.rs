@@ -49,7 +49,7 @@ impl TopicEncodings {
     }
 
     /// Renders the notices above the form that state the detected encodings.
-    pub fn notices(&self, v: &Visit) -> Markup {
+    pub fn notices(&self, v: &Visit) -> Html {
         html! {
             @for part in [RecordPart::Key, RecordPart::Value] {
                 @match self.of(part) {
@@ -62,7 +62,7 @@ impl TopicEncodings {
     }
 
     /// Returns a warning for each reason why the topic's consumers might fail to deserialize `record`.
-    pub async fn warnings(&self, v: &Visit, record: &Record) -> Vec<Markup> {
+    pub async fn warnings(&self, v: &Visit, record: &Record) -> Vec<Html> {
         let mut warnings = Vec::new();
         for part in [RecordPart::Key, RecordPart::Value] {
             let Some(content) = schemas::decode(v, &self.topic, record, part, ContentFormat::Automatic).await else {

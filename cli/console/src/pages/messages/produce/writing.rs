@@ -178,7 +178,7 @@ impl RecordWrite {
     }
 
     /// Renders the record as the console's message browser will show it.
-    async fn detail(&self, v: &Visit, stored: &Record) -> Markup {
+    async fn detail(&self, v: &Visit, stored: &Record) -> Html {
         let key = schemas::decode(v, &self.topic, stored, RecordPart::Key, ContentFormat::Automatic).await;
         let value = schemas::decode(v, &self.topic, stored, RecordPart::Value, ContentFormat::Automatic).await;
         let headers = html! {
@@ -278,7 +278,7 @@ fn placement_effect(v: &Visit, placement: KeyPlacement) -> Option<ActionEffect> 
     )))
 }
 
-fn readers(v: &Visit, topic: &str) -> Markup {
+fn readers(v: &Visit, topic: &str) -> Html {
     let snapshot = v.console.watcher.snapshot();
     let groups = snapshot.topic(topic).map_or(&[][..], |topic| &topic.groups);
     if groups.is_empty() {

@@ -89,7 +89,7 @@ pub fn change_url(scope: &ConfigScope) -> Url {
 }
 
 impl ConfigScope {
-    fn label(&self, v: &Reader) -> Markup {
+    fn label(&self, v: &Reader) -> Html {
         match self {
             Self::Topics(names) => selection::label(v, names),
             Self::Broker(id) => html! { (v.t("broker ", "Broker ")) (id) },
@@ -254,7 +254,7 @@ async fn form(v: &Visit, typed: ConfigScope) -> PageResult<Option<Page>> {
 
 /// Renders the first step of the form, which prompts only for the config's name. The name decides whether the value
 /// needs a password field.
-fn name_form(v: &Visit, scope: &ConfigScope) -> Markup {
+fn name_form(v: &Visit, scope: &ConfigScope) -> Html {
     let label = v.t("Config", "配置");
     let names = topic_definitions().iter().map(|known| (known.name, known.name));
     ui::filters(
@@ -288,7 +288,7 @@ async fn preview(v: &Visit, typed: ConfigScope) -> PageResult<Preview<ConfigPlan
     let row = scope.row(&mut chosen.brokers, &edit.name).await?;
     let is_own = chosen.topics.len() > 1 && matches!(scope, ConfigScope::Topics(_))
         || row.as_ref().is_some_and(|row| row.source == scope.source());
-    let unset = || v.t("The config has no value of its own here.", "该配置在此处没有自己的值。").render();
+    let unset = || v.t("The config has no value of its own here.", "该配置在此处没有自己的值。").to_html();
     let refusal = refusal.or_else(|| (edit.value.is_none() && !is_own).then(unset));
 
     let (mut effects, destroys) = topic_effects(v, &scope, edit.change(), &chosen).await;
@@ -380,7 +380,7 @@ fn undo(
     row: Option<&ConfigRow>,
     is_kafka: bool,
     destroys: bool,
-) -> Markup {
+) -> Html {
     html! {
         @match row {
             Some(row) if row.source != scope.source() => (v.t("Reset the config. ", "重置该配置即可。")),

@@ -165,7 +165,7 @@ impl PolicyChange {
     }
 }
 
-pub fn below_min_isr(v: &Reader, partitions: usize) -> Markup {
+pub fn below_min_isr(v: &Reader, partitions: usize) -> Html {
     let count = v.counted(partitions, "partition falls|partitions fall", "个分区");
     html! { b { (count) (v.t(" below ", "将低于 ")) code { "min.insync.replicas" } } }
 }

@@ -25,7 +25,7 @@ const COMMON: [&str; 9] = [
 
 /// Renders the config table. By default it lists the non-default and the common configs. The query parameter
 /// `configs=all` lists all, and `find` filters by name.
-pub fn section(v: &Visit, scope: &ConfigScope, rows: &[ConfigRow], is_kafka: bool) -> Markup {
+pub fn section(v: &Visit, scope: &ConfigScope, rows: &[ConfigRow], is_kafka: bool) -> Html {
     let find = v.param("find").trim().to_ascii_lowercase();
     let shows_all = v.param("configs") == "all";
     let is_shown = |row: &&ConfigRow| match find.as_str() {
@@ -83,7 +83,7 @@ pub fn section(v: &Visit, scope: &ConfigScope, rows: &[ConfigRow], is_kafka: boo
     html! { div.configs #configs { (ui::section(v.t("Configs", "配置"), switch, body)) } }
 }
 
-pub fn why_ignored(v: &Reader, config: &IneffectiveConfig) -> Markup {
+pub fn why_ignored(v: &Reader, config: &IneffectiveConfig) -> Html {
     html! {
         @if let Some(reason) = config.unused_because {
             (tr!(v, "Odradek does not use this config: {reason}.", "Odradek 不使用此配置：{reason}。"))
@@ -97,7 +97,7 @@ pub fn why_ignored(v: &Reader, config: &IneffectiveConfig) -> Markup {
 }
 
 /// Renders a config value in a readable unit. Kafka represents "no limit" as -1 or as `i64::MAX`.
-pub fn value(v: &Reader, name: &str, value: Option<&str>) -> Markup {
+pub fn value(v: &Reader, name: &str, value: Option<&str>) -> Html {
     let is_limit = name.ends_with(".ms") || name.contains("bytes") || name.ends_with(".rate") || name.contains("flush");
     match value {
         None => html! { (v.t("not set", "未设置")) },
@@ -119,7 +119,7 @@ fn origin(v: &Reader, source: ConfigSource) -> &'static str {
     }
 }
 
-fn changes(v: &Visit, scope: &ConfigScope, row: &ConfigRow) -> Markup {
+fn changes(v: &Visit, scope: &ConfigScope, row: &ConfigRow) -> Html {
     let is_fixed = row.is_read_only && update_mode(&row.name).is_none_or(|mode| mode == UpdateMode::ReadOnly);
     let url = change_url(scope).with("config", &row.name);
     let name = ui::plain(&row.name);
