@@ -50,7 +50,7 @@ Classifier: Programming Language :: Python :: 3
 Classifier: Programming Language :: Rust
 Classifier: Topic :: Software Development :: Testing
 Classifier: Typing :: Typed
-Requires-Python: >=3.9
+Requires-Python: >=3.14
 Provides-Extra: pytest
 Requires-Dist: pytest>=7; extra == "pytest"
 Description-Content-Type: text/markdown

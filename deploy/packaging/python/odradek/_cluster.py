@@ -10,14 +10,11 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterable, Mapping
-from typing import IO, TYPE_CHECKING, Any, Union
+from typing import IO, Any, Self
 
 from ._program import OdradekError, find_program
 
-if TYPE_CHECKING:
-    from typing_extensions import Self  # noqa: UP035 (`typing` has it from Python 3.11)
-
-ConfigValue = Union[str, int, float, bool]  # noqa: UP007 (Python 3.9 evaluates it)
+ConfigValue = str | int | float | bool
 
 # These would direct a command to another cluster, or add a login.
 FOREIGN_VARIABLES = ("ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG", "ODRADEK_SCHEMA_REGISTRY", "SCHEMA_REGISTRY")
