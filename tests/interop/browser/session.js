@@ -161,4 +161,5 @@ function launch(executablePath) {
   });
 }
 
-module.exports = { BrowserSession, launch };
+exports.BrowserSession = BrowserSession;
+exports.launch = launch;
