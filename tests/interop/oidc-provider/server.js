@@ -8,9 +8,8 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { generateKeyPairSync, randomUUID } = require("node:crypto");
 const { createServer } = require("node:http");
-const { pathToFileURL } = require("node:url");
 
-/** @typedef {import("oidc-provider").default} Provider */
+const { Provider } = require("oidc-provider");
 
 const port = Number(process.argv[2]);
 const issuer = `http://127.0.0.1:${port}`;
@@ -87,7 +86,7 @@ function configuration() {
 
 /**
  * Finishes the login and the consent that the provider asks for.
- * @param {Provider} provider
+ * @param {InstanceType<typeof Provider>} provider
  * @param {import("node:http").IncomingMessage} request
  * @param {import("node:http").ServerResponse} response
  */
@@ -100,14 +99,11 @@ async function approve(provider, request, response) {
   await provider.interactionFinished(request, response, result);
 }
 
-async function main() {
-  // An import by name would ignore NODE_PATH.
-  /** @type {typeof import("oidc-provider")} */
-  const library = await import(pathToFileURL(require.resolve("oidc-provider")).href);
-
-  // The keys of a provider are fixed, but all providers of a process share their codes and tokens.
+function main() {
+  // The keys of a provider are fixed, so a new key needs a new provider. All of them share their codes and tokens.
+  const adapter = require(require.resolve("oidc-provider/lib/adapters/memory_adapter.js")).createMemoryAdapter();
   function newProvider() {
-    const provider = new library.default(issuer, configuration());
+    const provider = new Provider(issuer, { ...configuration(), adapter });
     // The library takes a secret by either method. This server accepts only the registered one, as a provider may.
     /** @param {string} secret */
     provider.Client.prototype.compareClientSecret = function (secret) {
