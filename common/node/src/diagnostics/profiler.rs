@@ -77,8 +77,7 @@ fn fold(images: &[LoadedImage], counts: HashMap<Box<[u64]>, u64>, mut remaining:
         if text.len() >= TEXT_BYTES_MAX {
             break;
         }
-        // The name of an array type contains `;`, which is the folded format's frame separator.
-        let names = stack.iter().map(|symbol| format!("{:#}", rustc_demangle::demangle(symbol)).replace(';', ","));
+        let names = stack.iter().map(|symbol| frame_name(&format!("{:#}", rustc_demangle::demangle(symbol))));
         text += &format!("{} {count}\n", names.collect::<Vec<_>>().join(";"));
         remaining -= count;
     }
@@ -86,6 +85,32 @@ fn fold(images: &[LoadedImage], counts: HashMap<Box<[u64]>, u64>, mut remaining:
         text += &format!("[other stacks] {remaining}\n");
     }
     text
+}
+
+/// Shortens a demangled symbol to the path of its function. Generic arguments can be kilobytes long, and would split
+/// one function into many frames of a flame graph.
+fn frame_name(symbol: &str) -> String {
+    let mut name = String::new();
+    let mut depth = 0;
+    for (index, character) in symbol.char_indices() {
+        match character {
+            // A leading bracket encloses the type of a method.
+            '<' if depth > 0 || !name.chars().all(|earlier| earlier == '<') => {
+                name.truncate(name.trim_end_matches(':').len());
+                depth += 1;
+            }
+            '>' if depth > 0 && !symbol[..index].ends_with('-') => depth -= 1,
+            _ if depth > 0 => {}
+            // The name of an array type contains the folded format's frame separator.
+            ';' => name.push(','),
+            _ => name.push(character),
+        }
+    }
+
+    match name.strip_prefix('<') {
+        Some(method) if !method.contains(" as ") => method.replacen('>', "", 1),
+        _ => name,
+    }
 }
 
 #[cfg(test)]
@@ -99,6 +124,18 @@ mod tests {
     fn allocate_and_unwind() {
         black_box(vec![1_u8; 10_000]);
         assert!(std::panic::catch_unwind(|| std::panic::resume_unwind(Box::new(()))).is_err());
+    }
+
+    #[test]
+    fn frames_are_named_without_generic_arguments() {
+        for (symbol, name) in [
+            ("memcpy", "memcpy"),
+            ("log::append::<fn() -> alloc::vec::Vec<u8>>::{closure#0}", "log::append::{closure#0}"),
+            ("<log::Log<[u8; 4]>>::read::<<log::Log>::open>", "log::Log::read"),
+            ("<[u8; 4] as core::convert::From<u32>>::from", "<[u8, 4] as core::convert::From>::from"),
+        ] {
+            assert_eq!(frame_name(symbol), name);
+        }
     }
 
     #[test]
