@@ -62,11 +62,11 @@ fn in_either_case(name: &str) -> Option<String> {
 
 /// Cargo adds the directories of the toolchain and of the build. One of them has a librdkafka without GSSAPI, which `kcat` would load.
 fn libraries_without_cargos() -> Option<OsString> {
-    // As `target/debug/deps/cases-HASH`.
+    // As `target/debug/build/odradek-tests/HASH/out/cases-HASH`.
     let program = env::current_exe().ok()?;
-    let build = program.ancestors().nth(2)?;
+    let build = program.ancestors().find(|dir| dir.ends_with("build"));
     let is_cargos = |dir: &Path| {
-        dir.canonicalize().is_ok_and(|dir| dir.starts_with(build))
+        dir.canonicalize().is_ok_and(|dir| build.is_some_and(|build| dir.starts_with(build)))
             || dir.join("rustlib").exists()
             || dir.iter().any(|part| part == "rustlib")
     };

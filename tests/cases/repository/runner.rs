@@ -117,9 +117,9 @@ fn the_cache_of_ci_has_libraries_but_none_of_the_projects_crates() {
     tree.file("Cargo.lock", "name = \"a-b\"\nsource = \"registry+x\"\nchecksum = \"1\"\n\nname = \"own\"\n");
     tree.file(".cargo/config.toml", "");
     tree.file("tests/settings.toml", "");
-    let library = [".fingerprint/a-b-01/lib", "build/a-b-01/output", "deps/liba_b-01.rlib"];
+    let library = ["build/a-b/01/fingerprint/lib", "build/a-b/01/out/liba_b-01.rlib"];
     let compile = || {
-        for path in library.iter().chain(&[".fingerprint/own-02/lib", "deps/libown-02.rlib", "own"]) {
+        for path in library.iter().chain(&["build/own/02/fingerprint/lib", "build/own/02/out/libown-02.rlib", "own"]) {
             tree.file(&format!("target/release/{path}"), "");
         }
     };
