@@ -140,7 +140,9 @@ pub fn compress(compression: Compression, bytes: &[u8], out: &mut Vec<u8>) -> Re
                 .block_mode(lz4_flex::frame::BlockMode::Independent)
                 .block_size(lz4_flex::frame::BlockSize::Max64KB);
             let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, &mut *out);
-            encoder.write_all(bytes).and_then(|()| encoder.finish().map(drop).map_err(io::Error::other))
+            // Without the flush, a frame of one block would declare its content size, which Kafka's frames never do.
+            let written = encoder.write_all(bytes).and_then(|()| encoder.flush());
+            written.and_then(|()| encoder.finish().map(drop).map_err(io::Error::other))
         }
         Codec::Zstd => zstd_contexts::compress(bytes, compression.level.unwrap_or(3), out),
     };

@@ -127,7 +127,7 @@ pub fn compressed(data: &[u8]) {
         if codec == Codec::Lz4 {
             let mut library = FrameDecoder::new(rest);
             let mut expected = Vec::new();
-            // The library pauses at each empty block.
+            // The library pauses at an empty compressed block, and fails at an empty stored one.
             for _ in 0..rest.len() {
                 if library.read_to_end(&mut expected).is_err() || expected.len() >= bytes.len() {
                     break;

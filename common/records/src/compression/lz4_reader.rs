@@ -245,9 +245,10 @@ mod tests {
                 for bit in 0..8 {
                     let mut corrupt = intact.clone();
                     corrupt[position] ^= 1 << bit;
-                    if let Some(content) = read(&corrupt) {
-                        assert_eq!(read_all(FrameDecoder::new(&corrupt[..])), Some(content), "bit {bit} of {position}");
-                    }
+                    let Some(content) = read(&corrupt) else { continue };
+                    // Unlike the library, Kafka takes an empty stored block for the end mark.
+                    let reference = if corrupt.ends_with(&STORED_BLOCK.to_le_bytes()) { &intact } else { &corrupt };
+                    assert_eq!(read_all(FrameDecoder::new(&reference[..])), Some(content), "bit {bit} of {position}");
                 }
             }
         }
