@@ -34,10 +34,12 @@ fn check_wheel(build: impl FnOnce(&Path) -> PathBuf) -> anyhow::Result<()> {
     let mut shell = UserShell::start()?;
     let wheel = build(shell.dir());
     let page = GuidePage::read("pytest.md")?;
-    shell.follow_section(&page, "Install the wheel")?;
 
-    // pytest and the clients come from the environment that other cases use, which saves their download.
+    // pytest and the clients come from the environment that other cases use, which saves their download. Their native
+    // modules need the same version of Python, which may not be the default outside the repository.
     let libraries = quoted(&repository().join("target/interop/python"));
+    shell.run(&format!("PATH=$(dirname \"$(realpath {libraries}/bin/python)\"):$PATH"))?;
+    shell.follow_section(&page, "Install the wheel")?;
     shell.run(&format!(
         "echo {libraries}/lib/python*/site-packages >\"$(echo .venv/lib/python*/site-packages)/clients.pth\""
     ))?;
