@@ -94,6 +94,16 @@ fn clusters_run_the_programs_that_deploy_cluster_builds() {
 }
 
 #[test]
+fn of_the_full_runs_only_the_long_one_compiles_the_checked_build() {
+    let tree = tree();
+    let calls_of = |flag: &str| ok(&tree, &format!("rm -f calls; ALONE=1 bash tests/run {flag} units && cat calls"));
+    for (flag, is_checked) in [("--all", false), ("--long", true)] {
+        let calls = calls_of(flag);
+        assert!(calls.contains(" --tests") && calls.contains("checked.toml") == is_checked, "{flag}: {calls}");
+    }
+}
+
+#[test]
 fn a_filter_builds_only_what_its_cases_need_and_must_match_one() {
     let tree = tree();
     let calls_of =
