@@ -214,12 +214,14 @@ impl SegmentRemoval {
     /// even after an error.
     pub fn run(&mut self) -> Result<(), StorageError> {
         for base in &self.bases {
-            let _step = self.dir.lock_cleaning();
+            let step = self.dir.lock_cleaning();
             if self.is_superseded() {
                 return Ok(());
             }
             rename_deleted(&self.dir, *base, &mut self.files)?;
             self.done += 1;
+            // Otherwise this thread would take the lock again at once, and a truncation would wait for the whole job.
+            parking_lot::MutexGuard::unlock_fair(step);
         }
         let _step = self.dir.lock_cleaning();
         if self.is_superseded() { Ok(()) } else { remove_snapshots(&self.dir, |offset| offset < self.start) }
