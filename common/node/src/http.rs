@@ -143,8 +143,9 @@ impl HttpRequest {
             }
         }
 
+        // As text, a value that is not ASCII would be refused.
         for (name, value) in &self.headers {
-            message = message.header(name, value);
+            message = message.header(name, value.as_bytes());
         }
         message.body(Full::new(self.body.clone())).map_err(|error| InvalidRequest.because(error))
     }
@@ -337,6 +338,12 @@ mod tests {
             let error = error.to_string();
             assert!(error.starts_with("http://127.0.0.1:") && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_header_value_is_sent_as_utf_8() {
+        let request = HttpRequest::get(&"http://localhost".parse().unwrap()).header("team", "Zürich");
+        assert_eq!(request.message(None).unwrap().headers()["team"].as_bytes(), "Zürich".as_bytes());
     }
 
     #[test]

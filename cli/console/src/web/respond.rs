@@ -218,7 +218,7 @@ fn encode(server: &WebServer, v: &Visit, reply: Reply) -> (Response<Body>, Optio
         }
         ReplyContent::Redirect(url) => {
             let mut response = response(StatusCode::SEE_OTHER, HTML, "");
-            response.headers_mut().extend(HeaderValue::try_from(url).map(|url| (header::LOCATION, url)));
+            response.headers_mut().extend(HeaderValue::from_bytes(url.as_bytes()).map(|url| (header::LOCATION, url)));
             response
         }
         ReplyContent::Bytes(content_type, bytes) => response(StatusCode::OK, content_type, bytes),

@@ -109,7 +109,7 @@ fn pairs(text: &str) -> anyhow::Result<Vec<(String, String)>> {
 
 fn check_headers(headers: Vec<(String, String)>) -> anyhow::Result<Vec<(String, String)>> {
     for (index, (name, value)) in headers.iter().enumerate() {
-        match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+        match (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), _) if OWN_HEADERS.contains(&name.as_str()) => bail!("the node sets {name} itself; remove it"),
             (Ok(_), Ok(_)) => {}
             _ => bail!("entry {} has a character that HTTP forbids; write it as NAME=VALUE", index + 1),
@@ -284,6 +284,7 @@ mod tests {
         let found = target("http://h:4318", " a = b%2Cc=, Authorization=Bearer x,").expect("valid");
         assert_eq!(found.url.path(), DEFAULT_PATH);
         assert_eq!(found.headers, [("a", "b,c="), ("Authorization", "Bearer x")].map(|(a, b)| (a.into(), b.into())));
+        assert_eq!(target("http://h", "team=Z%C3%BCrich").expect("valid").headers[0].1, "Zürich");
         assert_eq!(target("https://h/otlp/v1/metrics", "").expect("valid").url.path(), "/otlp/v1/metrics");
         for (endpoint, headers, expected) in [
             ("h:4318/secret", "", "endpoint: not a URL"),
