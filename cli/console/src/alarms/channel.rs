@@ -3,12 +3,12 @@
 use std::fmt;
 
 use clap::{Args, ValueEnum};
-use lettre::Address;
 use odradek_common::config::HostPort;
 use odradek_node::http::HttpUrl;
 use serde::{Deserialize, Serialize};
 
 use super::address::is_forbidden;
+use super::mail::parse_address;
 use super::refusal::AlarmRefusal;
 use super::rule::{AlarmLevel, AlarmRule, DAY_MS, checked_name, duration_ms, duration_text};
 use super::wording::MessageLanguage;
@@ -205,7 +205,7 @@ impl ChannelDraft {
         )?;
 
         let to: Vec<String> = self.to.iter().map(|address| address.trim().to_owned()).collect();
-        let is_address = |text: &String| text.len() <= FIELD_BYTES_MAX && text.parse::<Address>().is_ok();
+        let is_address = |text: &String| text.len() <= FIELD_BYTES_MAX && parse_address(text).is_some();
         if !(is_address(&from) && (1..=RECIPIENTS_MAX).contains(&to.len()) && to.iter().all(is_address)) {
             return Err(AlarmRefusal::MailAddress);
         }

@@ -8,8 +8,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lettre::Message;
-use lettre::message::header::ContentType;
+use lettre::Address;
+use lettre::address::Envelope;
+use lettre::message::header::{self, ContentType, Headers};
+use lettre::message::{Body, Mailbox, Mailboxes};
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
@@ -33,7 +35,8 @@ pub async fn send(
     password: &ChannelSecret,
     message: &AlarmMessage<'_>,
 ) -> DeliveryOutcome {
-    let mail = compose(route, message, &world.random_uuid().to_string()).ok_or(DeliveryFailure::InvalidChannel)?;
+    let id = world.random_uuid().to_string();
+    let (envelope, text) = compose(route, message, &id).ok_or(DeliveryFailure::InvalidChannel)?;
     let mut connection = connect(world, route).await?;
     if !route.user.is_empty() {
         // The form refuses authentication without encryption, but a hand-edited settings file could still specify it.
@@ -44,15 +47,13 @@ pub async fn send(
         connection.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await.map_err(failure)?;
     }
 
-    let outcome = transfer(&mut connection, &mail).await;
+    let outcome = transfer(&mut connection, &envelope, &text).await;
     // Ignore a failed `QUIT`: the server may have accepted the mail, and a retry would duplicate it.
     let _ = world.timeout(QUIT_TIME_MAX, connection.quit()).await;
     outcome
 }
 
-async fn transfer(connection: &mut AsyncSmtpConnection, mail: &Message) -> DeliveryOutcome {
-    let envelope = mail.envelope();
-    let text = mail.formatted();
+async fn transfer(connection: &mut AsyncSmtpConnection, envelope: &Envelope, text: &[u8]) -> DeliveryOutcome {
     let is_international = envelope.to().iter().chain(envelope.from()).any(|address| !address.to_string().is_ascii());
     let mut parameters = Vec::new();
     for (is_needed, extension, parameter) in [
@@ -84,7 +85,7 @@ async fn transfer(connection: &mut AsyncSmtpConnection, mail: &Message) -> Deliv
     }
 
     connection.command(Data).await.map_err(failure)?;
-    connection.message(&text).await.map_err(failure)?;
+    connection.message(text).await.map_err(failure)?;
     Ok(missed)
 }
 
@@ -108,13 +109,30 @@ async fn connect(world: &World, route: &MailRoute) -> Result<AsyncSmtpConnection
     Ok(connection)
 }
 
-fn compose(route: &MailRoute, message: &AlarmMessage<'_>, id: &str) -> Option<Message> {
-    let domain = route.from.rsplit_once('@')?.1;
-    let mut builder = Message::builder().from(route.from.parse().ok()?).message_id(Some(format!("<{id}@{domain}>")));
-    for recipient in &route.to {
-        builder = builder.to(recipient.parse().ok()?);
-    }
-    builder.subject(&message.title).header(ContentType::TEXT_PLAIN).body(message.text()).ok()
+/// Parses a mail address. Unlike lettre, it accepts underscores in the domain, which internal host names often have.
+pub(super) fn parse_address(text: &str) -> Option<Address> {
+    let (user, domain) = text.rsplit_once('@')?;
+    Address::new(user, domain.replace('_', "-")).ok().map(|_| Address::new_dangerous(user, domain))
+}
+
+/// Returns the envelope and the text of a mail. lettre's `Message` would parse the addresses again, by its own rules.
+fn compose(route: &MailRoute, message: &AlarmMessage<'_>, id: &str) -> Option<(Envelope, Vec<u8>)> {
+    let from = parse_address(&route.from)?;
+    let to = route.to.iter().map(|address| parse_address(address)).collect::<Option<Vec<_>>>()?;
+    let body = Body::new(message.text());
+
+    let mut headers = Headers::new();
+    headers.set(header::From::from(Mailboxes::from(Mailbox::from(from.clone()))));
+    headers.set(header::MessageId::from(format!("<{id}@{}>", from.domain())));
+    headers.set(header::To::from(Mailboxes::from_iter(to.iter().cloned().map(Mailbox::from))));
+    headers.set(header::Subject::from(message.title.clone()));
+    headers.set(header::Date::now());
+    headers.set(header::MIME_VERSION_1_0);
+    headers.set(ContentType::TEXT_PLAIN);
+    headers.set(body.encoding());
+
+    let text = [format!("{headers}\r\n").into_bytes(), body.into_vec()].concat();
+    Some((Envelope::new(Some(from), to).ok()?, text))
 }
 
 fn failure(error: SmtpError) -> DeliveryFailure {
@@ -152,10 +170,27 @@ mod tests {
         let route = draft(ChannelKind::Mail).check("", "").unwrap().mail.unwrap();
         let event = lagging(&[name]);
         let origin = MessageOrigin { cluster: name.to_owned(), ..origin() };
-        let mail = compose(&route, &AlarmMessage::of(&event, &origin, MessageLanguage::En, &|_, _| None), "1").unwrap();
-        let text = String::from_utf8(mail.formatted()).unwrap();
+        let message = AlarmMessage::of(&event, &origin, MessageLanguage::En, &|_, _| None);
+        let (envelope, text) = compose(&route, &message, "1").unwrap();
+        let text = String::from_utf8(text).unwrap();
         assert!(!text.lines().any(|line| line.starts_with("Bcc") || line == "."), "{text}");
         assert!(text.contains("Content-Type: text/plain; charset=utf-8\r\n"), "{text}");
-        assert_eq!(mail.envelope().to().len(), 1);
+        assert_eq!(envelope.to().len(), 1);
+    }
+
+    #[test]
+    fn a_domain_may_have_underscores() {
+        let mut route = draft(ChannelKind::Mail).check("", "").unwrap().mail.unwrap();
+        route.from = "odradek@kafka_prod.local".to_owned();
+        route.to = vec!["ops@mail_relay".to_owned(), "ops@example.com".to_owned()];
+        let event = lagging(&["readers"]);
+        let origin = origin();
+        let message = AlarmMessage::of(&event, &origin, MessageLanguage::En, &|_, _| None);
+        let (envelope, text) = compose(&route, &message, "1").unwrap();
+        let text = String::from_utf8(text).unwrap();
+        assert!(text.starts_with("From: odradek@kafka_prod.local\r\n"), "{text}");
+        assert!(text.contains("\r\nTo: ops@mail_relay, ops@example.com\r\n"), "{text}");
+        assert_eq!(Vec::from_iter(envelope.to().iter().map(Address::to_string)), route.to);
+        assert_eq!(parse_address("ops@mail_relay\r\nDATA"), None);
     }
 }
