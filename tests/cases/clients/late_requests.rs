@@ -166,6 +166,23 @@ fn a_command_repeats_a_change_on_apache_kafka_only_if_the_coordinator_has_moved(
     Ok(())
 }
 
+/// A second marker would abort the producer's next transaction.
+#[test]
+fn txn_abort_does_not_repeat_a_marker_whose_outcome_is_unknown() {
+    behind_proxy(|cluster, proxy| {
+        cluster.client().create_topic(&NewTopic::new("orders", 1, 1))?;
+        let cli = cluster.broker_cli().flag("--timeout", "5");
+        for fate in [RequestFate::Hold, RequestFate::LoseResponse] {
+            proxy.decide_by(move |api, _| if api == ApiKey::WriteTxnMarkers { fate } else { RequestFate::Forward });
+            let failed =
+                cli.run("txn abort orders 0 --producer-id 7 --producer-epoch 0 --coordinator-epoch 0 --force")?;
+            ensure!(failed.code != Some(0) && failed.text().contains("may have been aborted"), "{failed}");
+            ensure_eq!(proxy.fates(), [fate]);
+        }
+        Ok(())
+    });
+}
+
 // ---- healthy clients ----
 
 const CLIENTS: [&str; 8] =

@@ -22,6 +22,8 @@ pub trait LeaderQuery: Clone {
     type Request: Request;
     type Answer;
     const VERSION: i16;
+    /// False if a second copy does harm, so that the request must not be repeated while its outcome is unknown.
+    const IS_IDEMPOTENT: bool = true;
 
     fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> Self::Request;
 

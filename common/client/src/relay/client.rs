@@ -128,8 +128,9 @@ impl Relay {
         !self.retries.is_over() && !self.client.is_refused()
     }
 
-    pub(super) fn time_left(&self) -> Duration {
-        self.retries.left()
+    /// Returns how long to wait for the response to a request that will not be repeated.
+    pub(super) fn last_attempt_timeout(&self) -> Duration {
+        self.retries.left().max(self.client.timeout)
     }
 
     pub async fn pause(&self) {

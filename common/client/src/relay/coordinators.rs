@@ -79,7 +79,7 @@ impl Relay {
             return self.ask(coordinator, version, request).await.map_err(|silent| silent.message);
         }
 
-        let timeout = self.time_left().max(self.client.timeout);
+        let timeout = self.last_attempt_timeout();
         let moved = async {
             self.client.world.sleep(self.client.timeout).await;
             while self.has_time() {

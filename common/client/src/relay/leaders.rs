@@ -27,10 +27,12 @@ impl Relay {
                 }
             }
 
-            let answers = self.client.call_leaders(self.client.timeout, asked).await;
+            let timeout = if Q::IS_IDEMPOTENT { self.client.timeout } else { self.last_attempt_timeout() };
+            let answers = self.client.call_leaders(timeout, asked).await;
+            let is_in_doubt = !Q::IS_IDEMPOTENT && !answers.silent.is_empty();
             partitions.extend(answers.partitions);
             left.retain(|at, _| matches!(partitions.get(at), Some(Err(error)) if is_leadership(error.code)));
-            if left.is_empty() || !self.has_time() {
+            if left.is_empty() || is_in_doubt || !self.has_time() {
                 return LeaderAnswers { partitions, silent: answers.silent };
             }
             self.pause().await;

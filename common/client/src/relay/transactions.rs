@@ -195,6 +195,8 @@ impl LeaderQuery for AbortQuery {
     type Request = WriteTxnMarkersRequest;
     type Answer = ();
     const VERSION: i16 = 1;
+    /// A second marker would abort the producer's next transaction.
+    const IS_IDEMPOTENT: bool = false;
 
     fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> WriteTxnMarkersRequest {
         let markers = topics.flat_map(|(name, queries)| {
@@ -278,7 +280,14 @@ pub async fn write_abort_marker(
     at: &TopicPartition,
     producer: proto::ActiveProducer,
 ) -> Result<(), ApiError> {
-    relay.ask_leaders([(at.clone(), AbortQuery(producer))].into()).await.of(at)
+    let answers = relay.ask_leaders([(at.clone(), AbortQuery(producer))].into()).await;
+    match answers.of(at) {
+        Err(error) if !answers.silent.is_empty() => {
+            let advice = "the transaction may have been aborted, so check with `odradek topic producers` first";
+            Err(ApiError::new(error.code, format!("{}; {advice}", error.message)))
+        }
+        result => result,
+    }
 }
 
 /// Returns the producer's transaction if it includes this partition and its coordinator is still running it. Writing a
