@@ -7,7 +7,7 @@ mod bucket;
 mod content;
 pub mod later;
 mod own_fields;
-mod requests;
+pub mod requests;
 mod writing;
 
 use std::cell::OnceCell;

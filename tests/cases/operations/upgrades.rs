@@ -3,6 +3,7 @@
 mod features;
 mod load;
 mod mixed;
+mod remedies;
 mod replicas;
 
 use std::fs;

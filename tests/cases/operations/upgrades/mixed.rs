@@ -41,15 +41,29 @@ const QUERIES: [(&str, &str); 13] = [
     ("records delete orders --before 20 --dry-run", "Share group workers-1 loses 40 unfinished records"),
 ];
 
+/// A frozen broker is not fenced. A restarted one may have to wait this long for its ID.
+pub(super) fn tolerating_frozen_brokers(spec: Spec) -> Spec {
+    spec.set("odradek.fence.silent.min.ms", 15_000).set("broker.session.timeout.ms", 15_000)
+}
+
 /// Like [`Cli::run`], with the command line of `programs`.
-fn run(programs: &Path, cli: &Cli, line: &str) -> Result<CliOutput> {
+pub(super) fn run(programs: &Path, cli: &Cli, line: &str) -> Result<CliOutput> {
     let mut command = Command::new(programs.join("odradek"));
     command.args(cli.command(line).get_args()).env("XDG_CONFIG_HOME", "/nonexistent");
     CliOutput::of(command)
 }
 
+/// The exit code is ignored, because `status` fails once the idle groups are five minutes behind.
+pub(super) fn wait_for_words(programs: &Path, cli: &Cli, line: &str, words: &str) -> Result<()> {
+    wait_for(line, LIMIT, || {
+        let ended = run(programs, cli, line)?;
+        ensure!(ended.text().contains(words), "{ended}");
+        Ok(Some(()))
+    })
+}
+
 /// Afterwards each broker leads a partition of `orders`, and coordinates some of the groups.
-fn restart(cluster: &Cluster, node: &Node, programs: &Path) -> Result<()> {
+pub(super) fn restart(cluster: &Cluster, node: &Node, programs: &Path) -> Result<()> {
     ensure!(node.stop()?.success());
     node.set_bin(programs);
     node.start()?;
@@ -77,7 +91,7 @@ fn create_topics_groups_and_acls(cluster: &Cluster) -> Result<()> {
 }
 
 /// Makes the first of the replicas lead, and returns how long the election took.
-fn elect(cluster: &Cluster, topic: &str, [leader, follower]: [i32; 2]) -> Result<Duration> {
+pub(super) fn elect(cluster: &Cluster, topic: &str, [leader, follower]: [i32; 2]) -> Result<Duration> {
     // A broker may be frozen.
     let cli = Cli::admin(&cluster.admin());
     cli.ok(&format!("reassign run {topic}:0={leader},{follower}"))?;
@@ -144,12 +158,7 @@ fn query(cluster: &Cluster, programs: &Path) -> Result<()> {
     let of_brokers = cluster.brokers().map(|broker| Cli::bootstrap(&broker.address));
     for cli in of_brokers.chain([Cli::admin(&cluster.admin())]) {
         for (line, words) in QUERIES {
-            wait_for(line, LIMIT, || {
-                // The exit code is ignored, because `status` fails once the idle groups are five minutes behind.
-                let ended = run(programs, &cli, line)?;
-                ensure!(ended.text().contains(words), "{ended}");
-                Ok(Some(()))
-            })?;
+            wait_for_words(programs, &cli, line, words)?;
         }
     }
     cluster.brokers().try_for_each(|broker| check_acls(cluster, programs, broker.id))
@@ -166,11 +175,8 @@ fn repairs_handovers_schemas_acls_and_queries_work_between_the_versions() -> Res
         .set("offsets.topic.replication.factor", 2)
         .set("share.coordinator.state.topic.replication.factor", 2)
         .set("share.coordinator.state.topic.num.partitions", 3)
-        .set("odradek.scrub.interval.ms", 0)
-        // A frozen leader must not be fenced. A restarted broker may have to wait this long for its ID.
-        .set("odradek.fence.silent.min.ms", 15_000)
-        .set("broker.session.timeout.ms", 15_000);
-    run_released(spec, &released, |cluster| {
+        .set("odradek.scrub.interval.ms", 0);
+    run_released(tolerating_frozen_brokers(spec), &released, |cluster| {
         let present = bin_dir();
         create_topics_groups_and_acls(cluster)?;
 

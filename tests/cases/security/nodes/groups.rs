@@ -57,6 +57,14 @@ pub fn cli_of(cluster: &Cluster, groups: &[&str]) -> anyhow::Result<Cli> {
     Ok(Cli::logged_in(dir.join("client.properties")))
 }
 
+/// Returns the error, if any, that `alice` gets for the producers of a topic from the controller, which asks the leader.
+pub fn relayed_error(cluster: &Cluster, groups: &[&str], topic: &str) -> anyhow::Result<String> {
+    let header = Some(format!("Bearer {}", token(groups)));
+    let caller = TestCaller { header, ..TestCaller::anonymous(cluster, cluster.node("controller-1")) };
+    let request = message!(DescribeProducersRequest { topics: vec![message!(TopicPartitions { topic })] });
+    Ok(caller.ask(request)?.partitions.remove(0).error)
+}
+
 /// One connection of `alice` to broker 1.
 struct MemberConnection {
     connection: Connection,
