@@ -82,7 +82,7 @@ impl Api {
                     low_watermark: -1,
                     ..DeleteRecordsPartitionResult::default()
                 };
-                match deletable(topic, partition.partition_index) {
+                match deletable(topic, partition) {
                     Ok(id) => {
                         entries.push((id, Offset(partition.offset)));
                         places.push((topic_at, partition_at));
@@ -122,9 +122,16 @@ impl Api {
     }
 }
 
-fn deletable(topic: Result<&Arc<Topic>, ErrorCode>, index: i32) -> Result<TopicIdPartition, ErrorCode> {
+fn deletable(
+    topic: Result<&Arc<Topic>, ErrorCode>,
+    asked: &DeleteRecordsPartition,
+) -> Result<TopicIdPartition, ErrorCode> {
     let topic = topic?;
-    let partition = PartitionIndex(index);
+    if own::field(&asked.unknown_tagged_fields, own::EXPECTED_TOPIC_ID).is_some_and(|id| **id != topic.id.0) {
+        return Err(ErrorCode::UnknownTopicId);
+    }
+
+    let partition = PartitionIndex(asked.partition_index);
     if topic.partition(partition).is_none() {
         return Err(ErrorCode::UnknownTopicOrPartition);
     }

@@ -169,6 +169,9 @@ pub const REPAIR_NEIGHBOURS: u32 = 10_085;
 /// A tag that a follower sends in a DeleteRecords partition with offset 0. It holds an
 /// `odradek.broker.v1.InterruptedDeletion`.
 pub const INTERRUPTED_DELETION: u32 = 10_095;
+/// A tag in a DeleteRecords partition with the 16-byte ID of its topic. The leader responds with UNKNOWN_TOPIC_ID if
+/// the name now belongs to another topic.
+pub const EXPECTED_TOPIC_ID: u32 = 10_096;
 
 /// An empty tag in ElectLeaders with which the operator accepts possible data loss, like `confirms_loss` in the admin
 /// API.

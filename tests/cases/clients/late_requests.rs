@@ -183,6 +183,32 @@ fn txn_abort_does_not_repeat_a_marker_whose_outcome_is_unknown() {
     });
 }
 
+#[test]
+fn a_late_request_of_records_delete_spares_a_new_topic_with_the_same_name() {
+    behind_proxy(|cluster, proxy| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::new("orders", 1, 1))?;
+        client.produce("orders", 0, &crate::values("old", 10, 10))?;
+        let mut fates = [RequestFate::Hold].into_iter();
+        proxy.decide_by(move |api, _| match api {
+            ApiKey::DeleteRecords => fates.next().unwrap_or(RequestFate::Forward),
+            _ => RequestFate::Forward,
+        });
+        cluster.broker_cli().ok("records delete orders --before 10 --execute")?;
+
+        cluster.cli().ok("topic delete orders --execute --purge")?;
+        client.create_topic(&NewTopic::new("orders", 1, 1))?;
+        client.produce("orders", 0, &crate::values("new", 15, 10))?;
+        ensure_eq!(proxy.fates(), [RequestFate::Hold]);
+
+        proxy.decide_by(|_, _| RequestFate::ReleaseHeld);
+        cluster.broker_cli().ok("topic offsets orders")?;
+        ensure!(proxy.fates().contains(&RequestFate::ReleaseHeld));
+        ensure_eq!(client.read_all("orders", 0, 0)?.len(), 15);
+        Ok(())
+    });
+}
+
 // ---- healthy clients ----
 
 const CLIENTS: [&str; 8] =

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use odradek_common::TopicId;
 use odradek_metadata::Image;
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{Endpoint, PartitionRecord, Record, RegisterBrokerRecord, TopicRecord};
@@ -33,6 +34,11 @@ pub async fn read(brokers: &mut BrokerClient, moving: &[OngoingReassignment]) ->
 /// Builds an image from the brokers and topics in one Metadata response.
 pub fn of_metadata(metadata: MetadataResponse) -> Result<Image, ClientError> {
     build(metadata, Vec::new(), &[])
+}
+
+/// Returns false for an ID that [`build`] has made up. A real one is a random UUID, whose first half is never zero.
+pub(crate) fn is_real_topic_id(id: &TopicId) -> bool {
+    !id.0.starts_with(&[0; 8])
 }
 
 fn build(metadata: MetadataResponse, brokers: Vec<Kind>, moving: &[OngoingReassignment]) -> Result<Image, ClientError> {

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::ApiError;
 use odradek_common::security::{Operation, Resource};
-use odradek_common::{ErrorCode, TopicPartition};
+use odradek_common::{ErrorCode, TopicId, TopicPartition};
 use odradek_metadata::Image;
 use odradek_proto::admin::{self as proto, OffsetPosition};
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use odradek_wire::{DeleteRecordsRequest, DeleteRecordsResponse, Str};
+use odradek_wire::{DeleteRecordsRequest, DeleteRecordsResponse, RawTaggedField, Str, own};
 
+use crate::kafka::image::is_real_topic_id;
 pub use crate::kafka::offsets::{OffsetQuery, PartitionOffset};
 use crate::relay::client::{ANSWER_MAX, each};
 use crate::relay::leaders::{LeaderQuery, selected};
@@ -40,9 +41,14 @@ pub async fn list_offsets(
     Ok(proto::ListOffsetsResponse { offsets: offsets.collect(), ..Default::default() })
 }
 
-/// A DeleteRecords query for one partition, which deletes the records before this offset.
+/// A DeleteRecords query for one partition, which deletes the records before `offset`.
 #[derive(Clone, Copy)]
-struct DeletionQuery(i64);
+struct DeletionQuery {
+    offset: i64,
+    /// Keeps a late request from deleting the records of a new topic with the same name. It is `None` for brokers
+    /// without topic IDs, which may also lack tagged fields.
+    topic_id: Option<TopicId>,
+}
 
 impl LeaderQuery for DeletionQuery {
     type Request = DeleteRecordsRequest;
@@ -50,8 +56,10 @@ impl LeaderQuery for DeletionQuery {
     const VERSION: i16 = 2;
 
     fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> DeleteRecordsRequest {
-        let partition =
-            |(partition_index, Self(offset))| DeleteRecordsPartition { partition_index, offset, ..Default::default() };
+        let partition = |(partition_index, Self { offset, topic_id })| {
+            let field = topic_id.map(|id| RawTaggedField { tag: own::EXPECTED_TOPIC_ID, data: id.0.to_vec().into() });
+            DeleteRecordsPartition { partition_index, offset, unknown_tagged_fields: Vec::from_iter(field) }
+        };
         let topics = topics.map(|(name, queries)| DeleteRecordsTopic {
             name,
             partitions: queries.into_iter().map(partition).collect(),
@@ -138,7 +146,9 @@ impl RelayedChange for proto::DeleteRecordsRequest {
         let mut queries = BTreeMap::new();
         for row in plan.partitions.iter_mut().filter(|row| row.error.is_empty()) {
             if row.topic_id == topic_id(&image, &row.topic) {
-                queries.insert(TopicPartition::new(&row.topic, row.partition), DeletionQuery(row.log_start));
+                let topic_id = image.topic_id(&row.topic).filter(is_real_topic_id);
+                let query = DeletionQuery { offset: row.log_start, topic_id };
+                queries.insert(TopicPartition::new(&row.topic, row.partition), query);
             } else {
                 row.error = ErrorCode::UnknownTopicId.name().to_owned();
                 row.message = format!("topic {} was deleted after this request's first attempt", row.topic);

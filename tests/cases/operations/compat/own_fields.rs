@@ -307,6 +307,9 @@ impl<'a> Conversation<'a> {
         let deletion = InterruptedDeletion { topic_id: self.topic_id.0.to_vec(), offset: 2, leader_epoch: 0 };
         let error_code = self.delete_records(0, Some(raw(own::INTERRUPTED_DELETION, deletion.encode_to_vec())))?;
         self.answered(own::INTERRUPTED_DELETION, error_code);
+
+        let error_code = self.delete_records(0, Some(raw(own::EXPECTED_TOPIC_ID, vec![7; 16])))?;
+        self.answered(own::EXPECTED_TOPIC_ID, error_code);
         Ok(())
     }
 
