@@ -79,7 +79,10 @@ fn unclean_page(preview: &UncleanPreview) -> Page {
     let mut page = Page::from(table.if_empty("no partition needs and is eligible for an unclean election"));
     let absent = preview.absent();
     if !absent.is_empty() {
-        page = page.line(format!("Nothing is lost if the missing brokers return first: {}.", output::ids(&absent)));
+        page = page.line(format!(
+            "If you can, start the missing brokers instead, which may have more records: {}.",
+            output::ids(&absent)
+        ));
     }
     if preview.stranded > 0 {
         page = page.line(format!("All replicas of {} are down.", counted(preview.stranded, "partition")));

@@ -211,8 +211,8 @@ fn unclean_effects(v: &Reader, chosen: &TopicSelection, unclean: &UncleanPreview
         let ids = id_list(&unclean.absent());
         let text = tr!(
             v,
-            "Nothing is lost if the missing brokers return first: {ids}.",
-            "若缺失的 Broker（{ids}）先恢复，则不会丢失记录。"
+            "If you can, start the missing brokers instead, which may have more records: {ids}.",
+            "如有可能，请改为启动缺失的 Broker（{ids}），它们可能有更多记录。"
         );
         effects.extend((!ids.is_empty()).then(|| ActionEffect::warn(v.t("instead", "替代方案"), text)));
     }
