@@ -47,7 +47,7 @@ pub(super) fn tolerating_frozen_brokers(spec: Spec) -> Spec {
 }
 
 /// Like [`Cli::run`], with the command line of `programs`.
-pub(super) fn run(programs: &Path, cli: &Cli, line: &str) -> Result<CliOutput> {
+fn run(programs: &Path, cli: &Cli, line: &str) -> Result<CliOutput> {
     let mut command = Command::new(programs.join("odradek"));
     command.args(cli.command(line).get_args()).env("XDG_CONFIG_HOME", "/nonexistent");
     CliOutput::of(command)

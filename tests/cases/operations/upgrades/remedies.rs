@@ -13,7 +13,7 @@ use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::DeleteRecordsRequest;
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
-use super::mixed::{elect, restart, run, tolerating_frozen_brokers, wait_for_words};
+use super::mixed::{elect, restart, tolerating_frozen_brokers, wait_for_words};
 use super::run_released;
 use crate::commands::records::operator::Operator;
 use crate::operations::compat::requests::ask_broker;
