@@ -98,11 +98,17 @@ async fn give_up(context: &Context, target: TopicOrPartition, flags: LossFlags) 
     let report = GiveUpReport { executed: !flags.dry_run, topic, replicas };
 
     let lines = |verb: &str| {
-        let line = |UnreadableReplica { broker_id, partition, from_offset, to_offset }: &UnreadableReplica| {
-            let (topic, last) = (&report.topic, to_offset - 1);
-            format!(
-                "Broker {broker_id} {verb} the unreadable records of {topic}:{partition} between offsets {from_offset} and {last}."
-            )
+        let line = |replica: &UnreadableReplica| {
+            let UnreadableReplica { broker_id, partition, from_offset, to_offset, truncates_log } = *replica;
+            let name = format!("{}:{partition}", report.topic);
+            let records = if truncates_log {
+                format!(
+                    "all records of {name} from its first unreadable block on, which is at offset {from_offset} or later"
+                )
+            } else {
+                format!("the unreadable records of {name} between offsets {from_offset} and {}", to_offset - 1)
+            };
+            format!("Broker {broker_id} {verb} {records}.")
         };
         Page::default().lines(report.replicas.iter().map(line))
     };
@@ -111,7 +117,7 @@ async fn give_up(context: &Context, target: TopicOrPartition, flags: LossFlags) 
         return output::print(context.output, &report, |_| lines("would give up").line(question::NOT_DONE));
     }
     if question::is_due(flags.yes) {
-        question::confirm(lines("would give up"), "Consumers will skip them. Give them up?")?;
+        question::confirm(lines("would give up"), "Consumers will not get them. Give them up?")?;
     }
 
     let topic_id = brokers.recent_image().await?.topic_id(&report.topic);

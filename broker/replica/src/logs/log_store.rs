@@ -201,9 +201,11 @@ impl LogStore {
         if is_damaged || log.log_end() < high_watermark {
             self.dirs.record_loss();
         }
-        // After a crash, a torn write at the end is expected.
-        if log.log_end() < high_watermark || (is_damaged && request.recovery.clean) {
-            let id = TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition };
+
+        // After a crash, a torn write at the end is expected, unless the log is already known to lack records.
+        let id = TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition };
+        let may_be_torn = !request.recovery.clean && !matches!(self.found.suspicion(id), Some(Suspicion::Short { .. }));
+        if log.log_end() < high_watermark || (is_damaged && !may_be_torn) {
             // The log had at least one more record, whatever its high watermark was.
             let high_watermark: Offset = high_watermark.max(log.log_end().plus(1));
             self.found.suspect(id, Suspicion::Short { high_watermark });

@@ -52,6 +52,10 @@ impl LogOpener {
             event = "log.damaged", partition = %partition.name, %error,
             "a segment is replaced by a copy without its unreadable blocks, and is kept as {}", kept.display()
         );
+        if !has_source {
+            // After a crash, recovery would take the gap for a torn write, and the ledger would get no entry.
+            self.store.found.suspect(id, Suspicion::Short { high_watermark: offsets.end });
+        }
         self.store.open(partition, None)
     }
 
@@ -65,8 +69,8 @@ impl LogOpener {
         is_last && !self.repairs.is_loss_permitted(partition.id, &offsets)
     }
 
-    /// If `error` is an unreadable segment, returns the affected log and the range of offsets that salvaging it could
-    /// lose.
+    /// If `error` is an unreadable segment, returns the affected log and the offsets from that segment to the last
+    /// known end. Salvaging can lose those, and after a crash also later ones.
     fn unreadable_log(&self, partition: &Partition, error: &OpenError) -> Option<(LoadRequest, Range<Offset>)> {
         let OpenError::Log(LogError::Storage(error)) = error else { return None };
         let base = error.unreadable_segment()?;

@@ -24,7 +24,8 @@ impl Api {
         let image = self.cache.image();
 
         let mut marked = Vec::new();
-        for (id, replica) in self.replicas.marked_replicas().borrow().iter() {
+        let replicas = self.replicas.marked_replicas().borrow().clone();
+        for (id, replica) in replicas {
             let Some(topic) = image.topic(id.topic_id).filter(|_| replica.directory == scrub.directory) else {
                 continue;
             };
@@ -39,6 +40,7 @@ impl Api {
                     RepairState::Repairing | RepairState::CopyingAnew => String::new(),
                     state => state.remedy().to_owned(),
                 },
+                is_log_closed: self.replicas.describe_partition(id).is_none(),
             });
         }
 

@@ -67,6 +67,9 @@ pub struct UnreadableReplica {
     pub from_offset: i64,
     /// The exclusive end of the affected range. Readable records within the range are not lost.
     pub to_offset: i64,
+    /// True if the log cannot be opened. It is then truncated at its first unreadable block, which is at `from_offset`
+    /// or later, and all later records are lost, including readable ones and those from `to_offset` on.
+    pub truncates_log: bool,
 }
 
 /// Returns the replicas of a topic that are waiting for [`give_up`]. Fails if there are none.
@@ -81,8 +84,15 @@ pub async fn unreadable(
         for replica in dir.integrity.into_iter().flat_map(|integrity| integrity.marked) {
             let is_named = replica.topic == topic && partition.is_none_or(|partition| partition == replica.partition);
             if is_named && replica.state == AWAITS_OPERATOR {
-                let proto::CorruptReplica { partition, from_offset, to_offset, .. } = replica;
-                found.push(UnreadableReplica { broker_id: dir.broker_id, partition, from_offset, to_offset });
+                let proto::CorruptReplica { partition, from_offset, to_offset, is_log_closed, .. } = replica;
+                let broker_id = dir.broker_id;
+                found.push(UnreadableReplica {
+                    broker_id,
+                    partition,
+                    from_offset,
+                    to_offset,
+                    truncates_log: is_log_closed,
+                });
             }
         }
     }
@@ -104,7 +114,7 @@ pub async fn give_up(
     topic_id: TopicId,
     replica: &UnreadableReplica,
 ) -> Result<(), ClientError> {
-    let UnreadableReplica { broker_id, partition, from_offset, to_offset } = *replica;
+    let UnreadableReplica { broker_id, partition, from_offset, to_offset, .. } = *replica;
     let records = RecordsToGiveUp { topic_id: topic_id.0.to_vec(), partition, from_offset, to_offset };
     let field = RawTaggedField { tag: own::GIVE_UP_RECORDS, data: records.encode_to_vec().into() };
     let request = AlterReplicaLogDirsRequest { dirs: Vec::new(), unknown_tagged_fields: vec![field] };

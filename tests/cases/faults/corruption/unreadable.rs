@@ -165,6 +165,26 @@ fn the_only_replica_stays_closed_until_its_disk_works_or_an_operator_decides() {
 }
 
 #[test]
+fn records_beyond_the_checkpointed_high_watermark_are_given_up_with_a_ledger_entry() {
+    let spec = without_scrub(1).set("replica.high.watermark.checkpoint.interval.ms", 3_600_000);
+    run_on_disk(spec, &["broker-1"], |cluster, disk| {
+        fill(cluster, "orders", &[1])?;
+        cluster.broker(1).kill()?;
+        disk.spoil_last_data(&active_segment(cluster, 1, "orders")?)?;
+        cluster.broker(1).start()?;
+
+        wait_for_operator(cluster, "orders")?;
+        cluster.cli().says("loss give-up orders:0", 0, "all records of orders:0 from its first unreadable block on")?;
+        let loss = wait_for("the first lost offset", LIMIT, || {
+            Ok(cluster.cli().json("loss list")?["losses"][0]["from_offset"].as_u64())
+        })?;
+        ensure_eq!(loss as usize, RECORDS - 40);
+        ensure_eq!(cluster.client().read_all("orders", 0, 0)?.len(), RECORDS - 40);
+        Ok(())
+    });
+}
+
+#[test]
 fn an_operator_gives_up_the_end_of_the_only_replica_during_its_reassignment() {
     on_first_broker(2, |cluster, disk| {
         fill(cluster, "orders", &[1])?;

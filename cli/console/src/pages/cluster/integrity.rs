@@ -66,7 +66,7 @@ pub fn section(v: &Visit, disks: &[DiskSummary]) -> Html {
     let replicas = Table::new(v, v.t("Corrupt replicas", "损坏的副本"), &marked)
         .text(v.t("Replica", "副本"), |one| name(one))
         .number(v.t("From offset", "起始位移"), |one| v.number(one.from_offset))
-        .number(v.t("Before offset", "结束位移"), |one| v.number(one.to_offset))
+        .number(v.t("Before offset", "结束位移"), |one| html! { @if !one.is_log_closed { (v.number(one.to_offset)) } })
         .text(v.t("Found", "发现时间"), |one| v.time(one.since_timestamp_ms))
         .prose(v.t("Repair", "修复"), |one| {
             html! { @if one.obstacle.is_empty() { (v.t("in progress", "进行中")) } @else { (ui::message(&one.obstacle)) } }
