@@ -32,7 +32,7 @@ OPTIMISED_CRATES = (
     "regex-automata",
     "aho-corasick",
 )
-TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
+TOOLS = ("cargo-zigbuild==0.25.1", "ziglang==0.17.1")
 
 
 def build(root: Path, directory: Path, crates: Mapping[str, str], choice: TrainingChoice, arch: Architecture) -> Path:
