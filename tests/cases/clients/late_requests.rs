@@ -141,6 +141,8 @@ fn a_command_repeats_a_change_on_apache_kafka_only_if_the_coordinator_has_moved(
     Client::new(&kafka.bootstrap).create_topic(&NewTopic::new("jobs", 1, 1))?;
     cli("60").ok("perf produce jobs --records 5 --record-bytes 1")?;
     cli("60").ok(&reset("readers", 1))?;
+    // Kafka ignores the topic's ID in the request.
+    cli("60").ok("records delete jobs --before 1 --execute")?;
 
     for (group, api) in [("readers", ApiKey::OffsetCommit), ("workers --share", ApiKey::AlterShareGroupOffsets)] {
         hold_all(api);

@@ -321,7 +321,15 @@ fn batches_and_clients_move_from_kafka_3_9() {
 fn batches_and_clients_move_from_kafka_2_4_with_its_older_formats() {
     check_release("2.4", |source, target| {
         move_old_messages(source, target, "old", &["0.9.0", "0.10.2"])?;
-        move_old_messages(source, target, "upgraded", &["0.9.0", "0.10.2", "2.4"])
+        move_old_messages(source, target, "upgraded", &["0.9.0", "0.10.2", "2.4"])?;
+
+        // This release has neither topic IDs nor tagged fields in DeleteRecords.
+        let cli = Cli::bootstrap(source);
+        Client::new(source).create_topic(&NewTopic::new("trimmed", 1, 1))?;
+        cli.ok("perf produce trimmed --records 5 --record-bytes 1")?;
+        cli.ok("records delete trimmed --before 3 --execute")?;
+        ensure_eq!(cli.ok("consume trimmed --count")?.trim(), "2");
+        Ok(())
     });
 }
 
