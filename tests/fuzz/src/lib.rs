@@ -11,6 +11,7 @@ mod controller;
 mod coordinators;
 pub mod driver;
 mod files;
+mod journal;
 mod mirrors;
 mod own_fields;
 mod remote;
@@ -53,6 +54,7 @@ pub const TARGETS: &[Target] = &[
     // From the disks of brokers.
     target("broker_files", files::broker_files, files::broker_files_seeds),
     target("log", files::log, files::log_seeds),
+    target("journal", journal::journal, journal::journal_seeds),
     target("group_records", coordinators::group_records, coordinators::group_records_seeds),
     target("transaction_records", coordinators::transaction_records, coordinators::transaction_records_seeds),
     target("share_state", shares::share_state, shares::share_state_seeds),
