@@ -37,7 +37,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
         out.note(
             "kernel.version",
             &format!("syncfs of Linux {} does not report failed writes", kernel.release),
-            "a broker fsyncs each file separately, so it shuts down more slowly with thousands of partitions",
+            "a broker fsyncs each file separately, so it shuts down and recovers more slowly with thousands of partitions",
             "use Linux 5.8 or newer",
         );
     }
@@ -78,7 +78,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
         out.warning(
             "kernel.writeback",
             "vm.dirty_writeback_centisecs is 0, so the kernel does not flush dirty pages periodically",
-            "a power failure can lose this machine's copy of records that were written long ago",
+            "in a topic with write caching, a power failure can lose records that were written long ago",
             "run `sysctl -w vm.dirty_writeback_centisecs=500`, and correct /etc/sysctl.d",
         );
     }

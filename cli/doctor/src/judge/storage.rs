@@ -15,13 +15,13 @@ use crate::node::{Node, NodeConfig};
 /// The free bytes below which a controller's directory causes an error, and a warning. Its snapshots and log take tens
 /// of MiB.
 const CONTROLLER_ROOM: (u64, u64) = (8 * MIB, 64 * MIB);
-/// The inodes per partition: its directory, a log file, two indexes and two metadata files.
-const INODES_OF_PARTITION: u64 = 6;
+/// The inodes per partition: its directory, a log file, two indexes, two metadata files and a journal link.
+const INODES_OF_PARTITION: u64 = 7;
 const INODES_SPARE: u64 = 1000;
-/// The longest acceptable fsync on a broker. Without `flush.messages`, no acknowledgement waits for an fsync, but
-/// checkpoints and shutdowns do.
-const BROKER_SYNC_MAX: Duration = Duration::from_secs(1);
-const FLUSHING_BROKER_SYNC_MAX: Duration = Duration::from_millis(100);
+/// The longest acceptable fsync on a broker. A healthy hard disk needs a few tens of milliseconds.
+const BROKER_SYNC_MAX: Duration = Duration::from_millis(100);
+/// The limit with write caching, where only checkpoints and shutdowns wait for an fsync.
+const CACHING_BROKER_SYNC_MAX: Duration = Duration::from_secs(1);
 const LOCAL_DISK: &str = "put the directory on a disk with ext4 or XFS";
 
 pub fn judge(facts: &Facts, node: &NodeFacts, earlier: &[NodeFacts], out: &mut Diagnosis) {
@@ -267,7 +267,7 @@ fn judge_mount(path: &Path, Mount { kind, options, .. }: &Mount, out: &mut Diagn
     for option in options {
         let effect = match option.as_str() {
             "nobarrier" | "barrier=0" | "volatile" | "fsync=volatile" => {
-                "fsync does not make data durable, so a power failure can corrupt it"
+                "fsync does not make data durable, so a power failure can lose or corrupt acknowledged writes"
             }
             "sync" => "every append waits for the disk, and all clients wait with it",
             "soft" | "softerr" => "a slow file server causes failed writes, which take the directory offline",
@@ -319,15 +319,16 @@ fn judge_room(node: &Node, path: &Path, room: DiskRoom, new_partitions: u64, out
 }
 
 fn judge_sync(node: &Node, path: &Path, dir: &DirFacts, out: &mut Diagnosis) {
+    let topics = node.topic_defaults();
     let (limit, effect) = match &node.config {
         // An election needs four fsyncs within its timeout: a vote and a first log entry, each on two machines.
         NodeConfig::Controller(config) => {
             (config.quorum.election_timeout / 4, "every metadata change waits for it, and elections may time out")
         }
-        NodeConfig::Broker(_) if node.topic_defaults().flush_messages < i64::MAX => {
-            (FLUSHING_BROKER_SYNC_MAX, "with log.flush.interval.messages, acknowledgements wait for it")
+        NodeConfig::Broker(_) if topics.write_caching && topics.flush_messages > 1 => {
+            (CACHING_BROKER_SYNC_MAX, "checkpoints, new partitions and clean shutdowns are slow")
         }
-        NodeConfig::Broker(_) => (BROKER_SYNC_MAX, "checkpoints, new partitions and clean shutdowns are slow"),
+        NodeConfig::Broker(_) => (BROKER_SYNC_MAX, "producers with acks=all and consumers wait for it"),
     };
     if let Some(time) = dir.sync_time.filter(|time| *time > limit) {
         let problem = format!("fsync in {} takes {}", path.display(), out.span(time));
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn room_and_speed() {
+    fn free_space_and_inodes() {
         for (config, total_mib, free_mib, inodes, expected) in [
             (BROKER, 500_000, 3000, None, ""),
             (BROKER, 500_000, 1500, None, "warning storage.space"),
@@ -431,9 +432,23 @@ mod tests {
             let room = DiskRoom { total_bytes: total_mib * MIB, free_bytes: free_mib * MIB, free_inodes: inodes };
             check(config, |facts| facts.dir().space = Some(room), expected);
         }
-        let slow = |facts: &mut Facts| facts.dir().sync_time = Some(Duration::from_millis(300));
-        check(BROKER, slow, "");
-        check(&format!("{BROKER}log.flush.interval.messages=1"), slow, "warning storage.slow_sync");
-        check(CONTROLLER, slow, "warning storage.slow_sync");
+    }
+
+    #[test]
+    fn slow_fsync() {
+        let caching = format!("{BROKER}odradek.write.caching=true\n");
+        let flushing_each = format!("{caching}log.flush.interval.messages=1");
+        let flushing_later = format!("{caching}log.flush.interval.messages=1000");
+        for (config, sync_ms, expected) in [
+            (BROKER, 40, ""),
+            (BROKER, 300, "warning storage.slow_sync"),
+            (caching.as_str(), 300, ""),
+            (caching.as_str(), 2000, "warning storage.slow_sync"),
+            (flushing_each.as_str(), 300, "warning storage.slow_sync"),
+            (flushing_later.as_str(), 300, ""),
+            (CONTROLLER, 300, "warning storage.slow_sync"),
+        ] {
+            check(config, |facts| facts.dir().sync_time = Some(Duration::from_millis(sync_ms)), expected);
+        }
     }
 }
