@@ -75,12 +75,7 @@ def add_journal(site: Site, options: argparse.Namespace, _network: Network, stac
     if options.peer and (options.peer != KAFKA or "PEER_HOME" in os.environ):
         raise Failed("the peer chooses its own directory, and both sides need the same file system")
     try:
-        call_libc("unshare", CLONE_NEWNS)
-        ask(["mount", "--make-rprivate", "/"], 10)
-        point = tempfile.mkdtemp(prefix="odradek-bench-", dir=parent)
-        stack.enter_context(
-            subprocess.Popen(["sh", "-c", CLEAN_UP, point], stdin=subprocess.PIPE, start_new_session=True)
-        )
+        point = private_mount_point(parent, stack)
         mount_image(parent, point)
     except (Failed, OSError) as error:
         raise Failed(f"an image needs root, mkfs.ext4 and a loop device with direct I/O: {error}") from None
@@ -88,14 +83,27 @@ def add_journal(site: Site, options: argparse.Namespace, _network: Network, stac
     return "The data is on ext4 with a journal, in an image on a loop device with direct I/O."
 
 
-def mount_image(parent: Path, point: str) -> None:
+def private_mount_point(parent: Path, stack: contextlib.ExitStack) -> str:
+    """Creates a directory for clusters. When the stack or this process ends, their nodes are killed and its mounts go."""
+    call_libc("unshare", CLONE_NEWNS)
+    ask(["mount", "--make-rprivate", "/"], 10)
+    point = tempfile.mkdtemp(prefix="odradek-bench-", dir=parent)
+    stack.enter_context(subprocess.Popen(["sh", "-c", CLEAN_UP, point], stdin=subprocess.PIPE, start_new_session=True))
+    return point
+
+
+def mount_image(
+    parent: Path, point: str, kind: str = "ext4", size: int = IMAGE_BYTES_MAX, inodes: int = 65_536
+) -> None:
+    """`kind` is ext4 or xfs. Only ext4 has a fixed number of inodes."""
     with tempfile.TemporaryFile(dir=parent) as image:
-        image.truncate(min(IMAGE_BYTES_MAX, int(IMAGE_SHARE_MAX * shutil.disk_usage(parent).free)) // 4096 * 4096)
+        image.truncate(min(size, int(IMAGE_SHARE_MAX * shutil.disk_usage(parent).free)) // 4096 * 4096)
         path = f"/proc/{os.getpid()}/fd/{image.fileno()}"
         # Lazy tables of inodes would be written during the run. A new image is all zeros, so its journal is clean.
         eager = "lazy_itable_init=0,lazy_journal_init=1"
-        ask(["mkfs.ext4", "-q", "-F", "-b", 4096, "-m", 0, "-N", 65_536, "-O", "has_journal", "-E", eager, path], 60)
-        ask(["mount", "--no-canonicalize", "-t", "ext4", "-o", "loop", path, point], 60)
+        ext4 = ["-F", "-b", 4096, "-m", 0, "-N", inodes, "-O", "has_journal", "-E", eager]
+        ask([f"mkfs.{kind}", "-q", *(ext4 if kind == "ext4" else ["-s", "size=4096"]), path], 60)
+        ask(["mount", "--no-canonicalize", "-t", kind, "-o", "loop", path, point], 60)
     device = ask(["findmnt", "--noheadings", "--output", "SOURCE", point], 10).strip()
     ask(["losetup", "--direct-io=on", device], 10)
 

@@ -1,15 +1,19 @@
-//! What an application on librdkafka gets, with that library's default settings, for `compare`.
+//! What an application on librdkafka gets, with that library's default settings, for `compare` and `durability`.
 //!
 //!   librdkafka-perf produce BOOTSTRAP TOPIC RECORDS RECORD_BYTES
 //!       as fast as the library takes records; latency is from handing one over to its acknowledgement
 //!   librdkafka-perf pace BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES
 //!       RATE records a second, marked as by `sat pace`; it prints nothing
+//!   librdkafka-perf keyed BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES
+//!       RATE records a second, each with a new key; latency is as for `produce`. It prints BEGUN after the first second, which is
+//!       not measured
 //!   librdkafka-perf consume BOOTSTRAP TOPIC RECORDS
 //!       a group of one that reads so many from the start; seconds count from the first record
 //!
 //! The topic is there already. One line of JSON, named as the load meter's; the exit status is 1 where there were errors.
 
 use std::io::Write;
+use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
@@ -47,8 +51,13 @@ fn produce(bootstrap: &str, topic: &str, records: u64, record_bytes: usize) -> a
     let payload = vec![b'r'; record_bytes];
     let begun = Instant::now();
     for _ in 0..records {
-        send(&producer, topic, &payload)?;
+        send(&producer, topic, None, &payload)?;
     }
+    finish("produce", &producer, begun, record_bytes)
+}
+
+/// Waits for all acknowledgements, and reports them.
+fn finish(run: &str, producer: &ThreadedProducer<Outcomes>, begun: Instant, record_bytes: usize) -> anyhow::Result<()> {
     producer.flush(SILENCE)?;
     let seconds = begun.elapsed().as_secs_f64();
     let outcomes = &mut *producer.context().0.lock();
@@ -59,8 +68,9 @@ fn produce(bootstrap: &str, topic: &str, records: u64, record_bytes: usize) -> a
         let index = (latencies.len() as f64 * share).ceil() as usize;
         latencies.get(index.saturating_sub(1)).copied().unwrap_or_default()
     };
-    let quantiles = format!("\"p50_us\":{},\"p99_us\":{},\"p999_us\":{}", at(0.5), at(0.99), at(0.999));
-    report("produce", latencies.len() as u64, record_bytes as u64, seconds, errors, &quantiles)?;
+    let [p50, p99, p999, max] = [0.5, 0.99, 0.999, 1.0].map(at);
+    let quantiles = format!("\"p50_us\":{p50},\"p99_us\":{p99},\"p999_us\":{p999},\"max_us\":{max}");
+    report(run, latencies.len() as u64, record_bytes as u64, seconds, errors, &quantiles)?;
     ensure!(errors == 0, "{errors} records were not acknowledged");
     Ok(())
 }
@@ -77,7 +87,7 @@ fn pace(bootstrap: &str, topic: &str, rate: u64, records: u64, record_bytes: usi
         std::thread::sleep(due.duration_since(SystemTime::now()).unwrap_or_default());
         payload[..8].copy_from_slice(&(due.duration_since(UNIX_EPOCH)?.as_micros() as u64).to_be_bytes());
         payload[8..16].copy_from_slice(&number.to_be_bytes());
-        send(&producer, topic, &payload)?;
+        send(&producer, topic, None, &payload)?;
     }
     producer.flush(SILENCE)?;
     let errors = producer.context().0.lock().1;
@@ -85,9 +95,33 @@ fn pace(bootstrap: &str, topic: &str, rate: u64, records: u64, record_bytes: usi
     Ok(())
 }
 
+fn keyed(bootstrap: &str, topic: &str, rate: u64, records: u64, record_bytes: usize) -> anyhow::Result<()> {
+    ensure!(rate > 0 && records > rate, "RATE must be at least 1, and RECORDS more than RATE");
+    let config = ClientConfig::new().set("bootstrap.servers", bootstrap).clone();
+    let producer: ThreadedProducer<Outcomes> = config.create_with_context(Outcomes::default())?;
+    producer.client().fetch_metadata(Some(topic), SILENCE)?;
+    let payload = vec![b'r'; record_bytes];
+    let send_paced = |numbers: Range<u64>| -> anyhow::Result<()> {
+        let begun = Instant::now();
+        for (turn, number) in (0u64..).zip(numbers) {
+            std::thread::sleep(Duration::from_micros(turn * 1_000_000 / rate).saturating_sub(begun.elapsed()));
+            send(&producer, topic, Some(number.to_string().as_bytes()), &payload)?;
+        }
+        Ok(())
+    };
+    send_paced(0..rate)?;
+    producer.flush(SILENCE)?;
+    producer.context().0.lock().0.clear();
+    writeln!(std::io::stdout(), "BEGUN")?;
+    let begun = Instant::now();
+    send_paced(rate..records)?;
+    finish("keyed", &producer, begun, record_bytes)
+}
+
 /// Waits while the library's queue is full.
-fn send(producer: &ThreadedProducer<Outcomes>, topic: &str, payload: &[u8]) -> anyhow::Result<()> {
-    let mut record = BaseRecord::<(), [u8], _>::with_opaque_to(topic, Box::new(Instant::now())).payload(payload);
+fn send(producer: &ThreadedProducer<Outcomes>, topic: &str, key: Option<&[u8]>, payload: &[u8]) -> anyhow::Result<()> {
+    let mut record = BaseRecord::<[u8], [u8], _>::with_opaque_to(topic, Box::new(Instant::now())).payload(payload);
+    record.key = key;
     while let Err((error, back)) = producer.send(record) {
         if error != KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull) {
             return Err(error).context("a record was refused");
@@ -143,10 +177,13 @@ fn main() -> anyhow::Result<()> {
         ["pace", bootstrap, topic, rate, records, bytes] => {
             pace(bootstrap, topic, number(rate)?, number(records)?, usize::try_from(number(bytes)?)?)
         }
+        ["keyed", bootstrap, topic, rate, records, bytes] => {
+            keyed(bootstrap, topic, number(rate)?, number(records)?, usize::try_from(number(bytes)?)?)
+        }
         ["consume", bootstrap, topic, records] => consume(bootstrap, topic, number(records)?),
         _ => bail!(
             "librdkafka-perf produce BOOTSTRAP TOPIC RECORDS RECORD_BYTES | consume BOOTSTRAP TOPIC RECORDS \
-             | pace BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES"
+             | pace|keyed BOOTSTRAP TOPIC RATE RECORDS RECORD_BYTES"
         ),
     }
 }
