@@ -381,9 +381,10 @@ async fn open_logs(
         }
         let is_copy = on_disk.has_copied_files(odradek_metadata::broker_copy::FILE_NAME);
         let may_lack_writes = is_copy || !on_disk.has_kept_page_cache();
-        (on_disk.files_id(), on_disk.refused_files_id(), may_lack_writes, !is_copy && on_disk.has_only_rebooted())
+        let last_run = if is_copy { None } else { on_disk.last_run() };
+        (on_disk.files_id(), on_disk.refused_files_id(), may_lack_writes, last_run)
     };
-    let (files_id, refused_files_id, may_lack_writes, has_synced_writes) = world.spawn_blocking(files).await;
+    let (files_id, refused_files_id, may_lack_writes, last_run) = world.spawn_blocking(files).await;
 
     let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests), store);
     let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
@@ -400,7 +401,8 @@ async fn open_logs(
         files_id,
         refused_files_id,
         may_lack_writes,
-        has_synced_writes,
+        has_synced_writes: last_run.is_some(),
+        had_durable_default: last_run.is_some_and(|run| run.had_durable_default),
         stored_offset,
     };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })

@@ -193,6 +193,7 @@ impl BrokerService for Service {
             refused_files_id: Some(request.refused_files_id).filter(|id| *id != 0),
             may_lack_writes: request.has_copied_files,
             has_synced_writes: request.has_synced_writes,
+            had_durable_default: request.had_durable_default,
             stored_offset: request.stored_offset,
             is_old_address_served: false,
         };

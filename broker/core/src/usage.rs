@@ -39,7 +39,7 @@ pub struct LogSample {
     pub directory: Uuid,
     pub bytes: u64,
     pub is_in_sync: bool,
-    /// The high watermark, set only for a leader with `flush.messages=1`.
+    /// The high watermark, set only for the leader of a durable topic.
     pub durable_high_watermark: Option<Offset>,
     /// `file.delete.delay.ms`
     pub delete_delay: Duration,
@@ -151,12 +151,13 @@ impl UsageTracker {
         let mut changed = Vec::new();
         for at in &self.unreported {
             match self.log(*at).and_then(|(_, log)| log.durable_high_watermark) {
-                Some(new) if self.high_watermarks.get(at).is_some_and(|(old, _)| *old == new) => {}
+                // An empty log has nothing to lose, so a high watermark of 0 only revokes an earlier report.
+                Some(new) if self.high_watermarks.get(at).map_or(Offset(0), |(old, _)| *old) == new => {}
                 Some(new) => changed.push((*at, new)),
                 None => _ = self.high_watermarks.remove(at),
             }
         }
-        changed.sort_by_key(|(at, _)| self.high_watermarks.get(at).map(|(_, sequence)| *sequence));
+        changed.sort_by_cached_key(|(at, _)| self.high_watermarks.get(at).map(|(_, sequence)| *sequence));
         changed
     }
 
@@ -330,8 +331,9 @@ mod tests {
             let logs = [(at(0), Some(LogSample { durable_high_watermark: offset.map(Offset), ..sample(1) }))];
             report(tracker, &logs, 0).high_watermarks.first().map(|(_, offset)| offset.0)
         };
-        let offsets = [Some(5), Some(5), Some(6), None, Some(6)].map(|offset| reported(tracker, offset));
-        assert_eq!(offsets, [Some(5), None, Some(6), None, Some(6)]);
+        let offsets =
+            [Some(0), Some(5), Some(5), Some(0), Some(6), None, Some(6)].map(|offset| reported(tracker, offset));
+        assert_eq!(offsets, [None, Some(5), None, Some(0), Some(6), None, Some(6)]);
         tracker.begin_anew();
         assert_eq!(reported(tracker, Some(6)), Some(6));
     }

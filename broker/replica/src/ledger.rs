@@ -154,7 +154,7 @@ impl LedgerReporter {
         located.collect()
     }
 
-    /// Returns a report for each election or reboot that this replica proves harmless: it had every committed record,
+    /// Returns a report for each election that this replica proves harmless: it had every committed record,
     /// and is back in the ISR without having truncated any of them.
     async fn no_loss_reports(&self, image: &Image) -> Vec<Loss> {
         let local = self.partition_map.local();

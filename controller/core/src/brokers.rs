@@ -2,7 +2,7 @@
 //! finalized features (Kafka's `ClusterControlManager.registerBroker`, KIP-631, KIP-866, KIP-966).
 
 use odradek_common::api_error::ApiError;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{
     BrokerRegistration, DirectoryId, Endpoint, FeatureRange, Image, directory, register_broker_record,
@@ -12,6 +12,7 @@ use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::TopicSettingsCache;
 use crate::elections::IsrDeparture;
 use crate::features;
+use crate::power_failure::PowerFailure;
 use crate::settings::Settings;
 use crate::tiering::check_broker_without_store;
 
@@ -37,9 +38,10 @@ pub struct RegisterBroker {
     pub refused_files_id: Option<u64>,
     /// True if the files were restored from a copy, or if the page cache may have been lost.
     pub may_lack_writes: bool,
-    /// True if the machine has rebooted and no file looks restored from a copy, so that fsynced writes should have
-    /// survived.
+    /// True if no file looks restored from a copy, so that fsynced writes should have survived.
     pub has_synced_writes: bool,
+    /// True if the last process synced the records of every topic for which no dynamic config enables write caching.
+    pub had_durable_default: bool,
     /// The offset of the metadata that was stored in the log directories when the process started.
     pub stored_offset: i64,
     /// True if the request may come from a copy of the registered broker at another address, and some process still
@@ -116,7 +118,9 @@ impl Decider {
 
                 // While a partition is waiting for its replicas' log ends, keep the older stored offset. A second
                 // restart stores newer metadata, but does not make the logs any newer.
-                let is_awaited = draft.held(id).any(|(_, _, partition)| partition.is_contested());
+                let is_awaited = draft.held(id).any(|(topic, index, partition)| {
+                    draft.awaits_log_ends(TopicIdPartition { topic_id: topic.id, partition: index }, partition)
+                });
                 let earlier = if is_awaited { wanted.past.stored_offset } else { None };
                 let stored = (!is_clean || existing.is_none()).then_some(request.stored_offset);
                 wanted.past.stored_offset = earlier.into_iter().chain(stored).min();
@@ -127,17 +131,14 @@ impl Decider {
                 draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });
                 draft.guard_schema_ids_on_registration(&wanted, request.stored_offset, context.now.wall);
 
-                // Flushed records can only be trusted if no flush policy has changed since the metadata that the broker
-                // has stored.
-                let has_synced_files = matches!(departure, IsrDeparture::Unclean(_))
-                    && request.stored_offset >= wanted.past.flush_changed_offset
-                    && existing.as_ref().is_some_and(|existing| request.has_disks_of(existing));
                 if is_clean {
                     draft.remove_unheard_followers(id, &self.liveness, &self.settings);
                 }
-                draft.rebooted = has_synced_files.then_some(id);
+                if let (IsrDeparture::Unclean(_), Some(existing)) = (departure, &existing) {
+                    draft.power_failure = PowerFailure::of(existing, request);
+                }
                 draft.handle_ended_registration(departure, &self.settings);
-                draft.rebooted = None;
+                draft.power_failure = None;
 
                 let had: &[DirectoryId] = existing.as_ref().map_or(&[], |existing| &existing.log_dirs);
                 draft.replace_lost_directory(&wanted, had, &self.settings);

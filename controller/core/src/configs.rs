@@ -16,7 +16,9 @@ use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_proto::admin::ExpectedConfigs;
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
-use crate::effective::{BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
+use crate::effective::{
+    BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE, WRITE_CACHING,
+};
 use crate::heartbeat::change_of;
 use crate::schema_registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
@@ -278,10 +280,13 @@ impl Draft {
     /// draft creates do not count, because they had no earlier policy.
     pub(crate) fn changes_flush_policy(&self, before: &Image) -> bool {
         self.records.iter().any(|record| match &record.kind {
-            Some(Kind::Config(config)) if config.name == FLUSH_MESSAGES => {
-                before.topic_id(&config.resource_name).is_some()
-            }
-            Some(Kind::Config(config)) => config.name == BROKER_FLUSH_MESSAGES,
+            Some(Kind::Config(config)) => match ResourceType::from_code(config.resource_type) {
+                Some(ResourceType::Topic) => {
+                    [FLUSH_MESSAGES, WRITE_CACHING].contains(&&*config.name)
+                        && before.topic_id(&config.resource_name).is_some()
+                }
+                _ => [BROKER_FLUSH_MESSAGES, WRITE_CACHING].contains(&&*config.name),
+            },
             _ => false,
         })
     }

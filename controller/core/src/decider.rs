@@ -32,13 +32,14 @@ use crate::damage::DamageReports;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::liveness::{FenceReason, Liveness};
 use crate::mutations::MutationQuotas;
+use crate::power_failure::PowerFailure;
 use crate::replica_index::{ImagePartition, ReplicaIndex};
 use crate::request_outcomes::RequestOutcomes;
 use crate::room::FullDirectories;
 use crate::settings::Settings;
 use crate::tokens::TokenIndex;
 use crate::topics::KeptTopicExpiry;
-use crate::unclean_recovery::{HighWatermarks, IntactReplicas, LogEnds};
+use crate::unclean_recovery::{HighWatermarks, IntactReplicas, LogEnds, restarted_elr_members};
 
 /// The limit on the metadata records of a bulk request, such as CreateTopics. It keeps the Raft entry small. A topic
 /// with 10,000 partitions and its configs fits.
@@ -296,6 +297,7 @@ impl Decider {
         let unclean_due = now + UNCLEAN_ELECTION_INTERVAL;
         let request_outcomes = RequestOutcomes::starting_after(image.offset());
         Self {
+            intact: restarted_elr_members(&image, &settings),
             mutations: MutationQuotas::new(settings.mutation_windows),
             voter_levels: BTreeMap::new(),
             token_index: TokenIndex::default(),
@@ -312,7 +314,6 @@ impl Decider {
             balance_from: None,
             unclean_due,
             log_ends: LogEnds::default(),
-            intact: IntactReplicas::new(),
             full: FullDirectories::default(),
             room_checked_at: None,
             marks: DamageReports::default(),
@@ -402,7 +403,7 @@ impl Decider {
             time: context.now.wall,
             intact: self.intact.clone(),
             confirms_loss: false,
-            rebooted: None,
+            power_failure: None,
             full: self.full.clone(),
             marks: self.marks.clone(),
             usage: self.balancer.reports.usage.clone(),
@@ -421,6 +422,7 @@ impl Decider {
             draft.record_flush_change();
         }
         self.intact = draft.intact;
+        self.balancer.reports.high_watermarks = draft.high_watermarks;
         if !draft.records.is_empty() {
             optional_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
             self.replicas.commit(draft.replicas, &draft.image);
@@ -469,9 +471,8 @@ pub(crate) struct Draft {
     /// True if the operator has confirmed the data loss of unclean elections after a preview, so that their ledger
     /// entries start as acknowledged.
     pub(crate) confirms_loss: bool,
-    /// The broker that is registering after a reboot, if it seems to have everything that it had fsynced. Unflushed
-    /// writes may be lost.
-    pub(crate) rebooted: Option<BrokerId>,
+    /// Set while a broker registers after a power failure.
+    pub(crate) power_failure: Option<PowerFailure>,
     pub(crate) high_watermarks: HighWatermarks,
     /// The log directories that are out of disk space.
     pub(crate) full: FullDirectories,

@@ -2,7 +2,7 @@
 //! over the controller's file. Invalid values are ignored, as on brokers.
 
 use odradek_common::config::validate_topic_config;
-use odradek_common::{BrokerId, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_common::{PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
 
@@ -13,6 +13,7 @@ pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
 pub(crate) const FLUSH_MESSAGES: &str = "flush.messages";
 pub(crate) const BROKER_FLUSH_MESSAGES: &str = "log.flush.interval.messages";
+pub(crate) const WRITE_CACHING: &str = "odradek.write.caching";
 
 /// The settings that the elections of a topic's partitions depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,16 +50,6 @@ impl TopicSettings {
 /// Returns a topic's configured `min.insync.replicas`, without capping it at the replication factor.
 pub fn configured_min_insync(topic: &Topic, image: &Image, settings: &Settings) -> usize {
     lookup(topic, MIN_INSYNC_REPLICAS, image, settings).and_then(|value| value.trim().parse().ok()).unwrap_or(1)
-}
-
-/// Returns true if dynamic configs make this broker fsync every record of the topic (`flush.messages=1`). The broker's
-/// own config file is ignored, because the controller does not know it and it may have changed.
-pub(crate) fn is_durable(topic: TopicId, broker: BrokerId, image: &Image) -> bool {
-    let own = image.topic(topic).and_then(|topic| image.topic_config(&topic.name, FLUSH_MESSAGES));
-    let value = own
-        .or_else(|| image.config(&ConfigResource::broker(broker), BROKER_FLUSH_MESSAGES))
-        .or_else(|| image.config(&ConfigResource::cluster(), BROKER_FLUSH_MESSAGES));
-    value.is_some_and(|value| value.trim() == "1")
 }
 
 /// The value of a config that has the same name for topics and for brokers.

@@ -23,7 +23,7 @@ use crate::partition_change::{BuiltChange, Election, LeaderOutcome, PartitionCha
 use crate::recovery::OFFSET_GAP;
 use crate::settings::Settings;
 use crate::topics::default_directory;
-use crate::unclean_recovery::can_elect_without_log_reports;
+use crate::unclean_recovery::can_stay_in_elr;
 
 /// The maximum number of periodic preferred leader elections in one Raft entry, as in Kafka. The rest follow with the
 /// next tick.
@@ -43,7 +43,8 @@ pub(crate) enum IsrDeparture {
     /// The broker's process died, but the new one has the same files and page cache. No record is lost, unless a volume
     /// was rolled back while mounted.
     Crashed(BrokerId),
-    /// The broker's machine went down, or its directories are a copy, so its last records may be lost.
+    /// The broker's machine went down, or its directories are a copy, so its last records may be lost. That
+    /// excludes the logs that have survived a [power failure](crate::power_failure).
     Unclean(BrokerId),
     /// The broker's logs are, or may be, an older copy. It must not even be remembered as the last known leader.
     Restored(BrokerId),
@@ -71,7 +72,7 @@ impl Draft {
     ///
     /// Unless it shut down cleanly, the broker leaves the ISRs and ELRs. Otherwise it could be elected with a log that
     /// has lost committed records, and the other replicas would truncate theirs to match (KIP-966). Without ELR, the
-    /// last member of an ISR may stay (see [`Draft::apply_departure`]).
+    /// last member of an ISR may stay, and so may an ELR member after a power failure (see [`Draft::apply_departure`]).
     pub(crate) fn handle_ended_registration(&mut self, departure: IsrDeparture, settings: &Settings) {
         let broker = match departure {
             IsrDeparture::None => return,
@@ -80,7 +81,8 @@ impl Draft {
             IsrDeparture::Clean(broker) => return self.leave_isrs_except_sole_copies(broker, |_| true, settings),
             IsrDeparture::Crashed(broker) => broker,
             IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) | IsrDeparture::Unregistered(broker) => {
-                self.intact = self.intact.iter().copied().filter(|(_, id)| *id != broker).collect();
+                let stays = |(at, id): &(_, BrokerId)| *id != broker || self.has_survived_power_failure(*at, broker);
+                self.intact = self.intact.iter().copied().filter(stays).collect();
                 broker
             }
         };
@@ -114,9 +116,12 @@ impl Draft {
 
     /// Re-evaluates all ELRs after a change of `min.insync.replicas`. Where the ISR is large enough for the new value,
     /// the high watermark advances without the ELR members, so they must lose their eligibility. For the same reason,
-    /// no replica counts as intact any more.
+    /// no replica outside the ELR counts as intact any more.
     pub(crate) fn review_elr(&mut self, settings: &Settings) {
-        self.intact.clear();
+        let is_in_elr = |(at, id): &(TopicIdPartition, BrokerId)| {
+            self.image.partition(at.topic_id, at.partition).is_some_and(|partition| partition.elr.contains(id))
+        };
+        self.intact = self.intact.iter().copied().filter(is_in_elr).collect();
         let affected = self.select_partitions(|partition| !partition.elr.is_empty());
         self.apply_departure_to_all(affected, IsrDeparture::None, settings);
     }
@@ -170,8 +175,13 @@ impl Draft {
         mut departure: IsrDeparture,
     ) {
         let Some(before) = self.image.partition(at.topic_id, at.partition).cloned() else { return };
+        let mut stays_eligible = false;
         match departure {
             IsrDeparture::Crashed(broker) => self.mark_intact(at, &before, broker, settings),
+            IsrDeparture::Unclean(broker) if self.has_survived_power_failure(at, broker) => {
+                self.mark_intact(at, &before, broker, settings);
+                stays_eligible = can_stay_in_elr(&before, settings);
+            }
             IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) => {
                 self.record_possible_loss(at, &before, broker)
             }
@@ -184,7 +194,7 @@ impl Draft {
         {
             // Without ELR, the last ISR member stays in the ISR and is re-elected unchecked. If another replica may
             // have a longer log, empty the ISR instead, so that the replicas' log ends are compared.
-            if can_elect_without_log_reports(&self.image, &before, broker) {
+            if self.can_elect_without_log_reports(at, &before, broker) {
                 self.guard_schema_ids_on_possible_loss(at);
             } else {
                 departure = IsrDeparture::Restored(broker);
@@ -200,6 +210,7 @@ impl Draft {
             match departure {
                 IsrDeparture::None => change,
                 IsrDeparture::Clean(broker) => change.isr_without(broker),
+                IsrDeparture::Unclean(broker) if stays_eligible => change.isr_without(broker),
                 IsrDeparture::Crashed(broker) | IsrDeparture::Unclean(broker) | IsrDeparture::Unregistered(broker) => {
                     change.unclean_shutdown(broker)
                 }
@@ -235,6 +246,7 @@ impl Draft {
         let after = self.image.partition(at.topic_id, at.partition)?.clone();
 
         if let LeaderOutcome::Unclean(leader) = elected {
+            self.high_watermarks.remove(&at);
             self.record_unclean_election(at, &before, leader);
         } else if !is_last_leader_released {
             self.record_loss_if_last_leader_skipped(at, &before);
@@ -268,7 +280,8 @@ impl Draft {
         let holds_move = |remaining: &[BrokerId], removing: &[BrokerId]| {
             self.marks.must_keep_old_replicas(image, at, partition, remaining, removing)
         };
-        let is_furthest = |id: BrokerId| can_elect_without_log_reports(image, partition, id);
+        let is_furthest = |id: BrokerId| self.can_elect_without_log_reports(at, partition, id);
+        let awaits_comparison = |id: BrokerId| self.intact.contains(&(at, id));
         let default_directory = |id: BrokerId| default_directory(image, id);
 
         let change =
@@ -277,6 +290,7 @@ impl Draft {
                 .is_undamaged(&is_whole)
                 .must_keep_old_replicas(&holds_move)
                 .can_elect_last_known(&is_furthest)
+                .awaits_comparison(&awaits_comparison)
                 .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
 

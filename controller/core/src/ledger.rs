@@ -23,9 +23,6 @@
 //! automatically, and is reopened if any replica reports a tail later. In case (b), it stays open until an operator
 //! acknowledges it. A replica that may have lost data since the election no longer counts as complete, because its
 //! shorter log would prove nothing.
-//!
-//! The same applies when the last complete replica of a topic with `flush.messages=1` reboots (see
-//! [`crate::unclean_recovery`]).
 
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::RemoteHeadKind;
@@ -34,7 +31,6 @@ use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy, READER_BYT
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::effective::is_durable;
 use crate::unclean_recovery::LogEnd;
 
 /// The maximum number of surviving copies that one ledger entry lists. Further truncated tails stay on their brokers,
@@ -189,23 +185,15 @@ impl Draft {
         }
     }
 
-    /// Returns true if the broker is registering after a reboot that should have cost this log no committed record: it
-    /// fsyncs every record of the topic, and its directories show no sign of a rollback.
-    pub(crate) fn is_durable_across_reboot(&self, at: TopicIdPartition, broker: BrokerId) -> bool {
-        self.rebooted == Some(broker) && is_durable(at.topic_id, broker, &self.image)
-    }
-
     /// Stops counting the broker as a complete replica in the ledger entries of partition `only`, or of all partitions.
     ///
     /// Called when its log may have lost records since the election. Such a replica could rejoin without truncating
-    /// anything, and would then wrongly resolve a real loss. A log that is durable across this reboot still counts in
-    /// `LostReplicas` entries.
+    /// anything, and would then wrongly resolve a real loss. A log that has survived a power failure still counts.
     pub(crate) fn revoke_complete_replica(&mut self, broker: BrokerId, only: Option<TopicIdPartition>) {
         let ledger = self.image.losses();
-        let is_spared = |loss: &Loss| {
-            loss.cause == LossCause::LostReplicas && self.is_durable_across_reboot(loss.partition, broker)
+        let is_named = |loss: &&Loss| {
+            loss.complete_replicas.contains(&broker) && !self.has_survived_power_failure(loss.partition, broker)
         };
-        let is_named = |loss: &&Loss| loss.complete_replicas.contains(&broker) && !is_spared(loss);
         let named: Vec<Loss> = match only {
             Some(at) => ledger.of_partition(at).filter(is_named).cloned().collect(),
             None => ledger.all().filter(is_named).cloned().collect(),
@@ -344,11 +332,6 @@ impl Draft {
 /// Returns `known` with its offset range widened to cover `news`, and with the copies of `news` added. A copy with a
 /// path replaces the same broker's copy without one.
 fn merge_losses(mut known: Loss, news: &Loss) -> Loss {
-    // An end without a start is the last reported high watermark. If the new leader's log reaches it, it is no evidence
-    // of a loss.
-    if known.from.is_none() && known.to <= news.from {
-        known.to = None;
-    }
     known.from = known.from.into_iter().chain(news.from).min();
     known.to = known.to.max(news.to);
 

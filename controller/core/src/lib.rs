@@ -14,6 +14,7 @@
 //! - [`handover`]: delays planned leader changes until the old leader's records are replicated
 //! - `last_leader`: waits for the last leader after all replicas were shut down
 //! - [`unclean_recovery`]: elects a leader when no replica is known to be complete
+//! - `power_failure`: decides which logs have survived the loss of a broker's page cache
 //! - [`ledger`]: maintains the data loss ledger
 //! - [`damage`]: keeps elections and reassignments from relying on corrupt replicas
 //! - [`balance`]: automatic partition reassignment
@@ -61,6 +62,7 @@ pub mod mirrors;
 mod mutations;
 pub mod partition_change;
 pub mod placement;
+mod power_failure;
 pub mod producer_ids;
 pub mod queries;
 pub mod quorum;

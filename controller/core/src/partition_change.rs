@@ -64,6 +64,7 @@ pub struct PartitionChange<'a> {
     is_undamaged: &'a dyn Fn(BrokerId) -> bool,
     must_keep_old_replicas: &'a dyn Fn(&[BrokerId], &[BrokerId]) -> bool,
     can_elect_last_known: &'a dyn Fn(BrokerId) -> bool,
+    awaits_comparison: &'a dyn Fn(BrokerId) -> bool,
     min_insync_replicas: usize,
     elr_enabled: bool,
     election: Election,
@@ -101,6 +102,7 @@ impl<'a> PartitionChange<'a> {
             is_undamaged: &|_| true,
             must_keep_old_replicas: &|_, _| false,
             can_elect_last_known: &|_| true,
+            awaits_comparison: &|_| false,
             min_insync_replicas,
             elr_enabled,
             election: Election::Online,
@@ -143,6 +145,13 @@ impl<'a> PartitionChange<'a> {
     /// records that it lacks.
     pub fn can_elect_last_known(mut self, is_furthest: &'a dyn Fn(BrokerId) -> bool) -> Self {
         self.can_elect_last_known = is_furthest;
+        self
+    }
+
+    /// Sets the check for whether an ELR member has restarted after a power failure. Only an unclean election may choose
+    /// such a member before its log has been compared with the others ([`crate::unclean_recovery`]).
+    pub fn awaits_comparison(mut self, awaits: &'a dyn Fn(BrokerId) -> bool) -> Self {
+        self.awaits_comparison = awaits;
         self
     }
 
@@ -370,13 +379,14 @@ impl<'a> PartitionChange<'a> {
     /// `acks=1` records that the other ELR members lack.
     fn eligible_last_leader(&self) -> Option<BrokerId> {
         let [last] = self.partition.last_known_elr.as_slice() else { return None };
-        (!self.partition.has_leader() && self.isr.is_empty() && self.elr.contains(last)).then_some(*last)
+        (!self.partition.has_leader() && self.isr.is_empty() && self.is_clean_candidate(*last)).then_some(*last)
     }
 
     /// Returns true if the replica can be elected cleanly. ELR members qualify only when the ISR is empty, because the
     /// ISR may have newer records.
     fn is_clean_candidate(&self, id: BrokerId) -> bool {
-        self.isr.contains(&id) || (self.isr.is_empty() && self.elr.contains(&id))
+        let is_trusted = || self.election == Election::Unclean || !(self.awaits_comparison)(id);
+        self.isr.contains(&id) || (self.isr.is_empty() && self.elr.contains(&id) && is_trusted())
     }
 
     /// Returns the replica to elect when the ISR and ELR are both empty: the nominee, or else the last known leader.

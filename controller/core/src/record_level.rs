@@ -20,7 +20,7 @@ use crate::schema_registry;
 
 /// The topic configs that release 0.1.0 does not know. If a topic has one of them, a broker of that release ignores all
 /// its configs, including `retention.ms` and `cleanup.policy`, and could delete its records.
-pub const NEW_TOPIC_CONFIGS: [&str; 9] = [
+pub const NEW_TOPIC_CONFIGS: [&str; 10] = [
     "confluent.key.schema.validation",
     "confluent.key.subject.name.strategy",
     "confluent.value.schema.validation",
@@ -28,6 +28,7 @@ pub const NEW_TOPIC_CONFIGS: [&str; 9] = [
     "errors.deadletterqueue.group.enable",
     "max.decompressed.message.bytes",
     "odradek.balance.enable",
+    "odradek.write.caching",
     "remote.copy.lag.bytes",
     "remote.copy.lag.ms",
 ];

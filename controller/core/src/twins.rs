@@ -50,11 +50,15 @@ impl RegisterBroker {
         is_same && !self.may_lack_writes && !self.predates_stop_of(existing)
     }
 
-    /// Returns true if the new process has rebooted with all directories of the registered one, and they show no sign
-    /// of a copy or a rollback.
+    /// Returns true if the new process has all directories of the registered one, and they show no sign of a copy or a
+    /// rollback.
     pub(crate) fn has_disks_of(&self, existing: &BrokerRegistration) -> bool {
+        // A broker stores its registration before it asks to be unfenced. A process that never got so far has committed
+        // nothing, and may have left the metadata as it found it.
+        let has_served = !existing.fenced || existing.past.fenced_offset != 0;
+        let offset_min = if has_served { existing.epoch.0 } else { existing.past.stored_offset.unwrap_or(0) };
         existing.log_dirs.iter().all(|dir| self.log_dirs.contains(dir))
-            && self.stored_offset >= existing.epoch.0
+            && self.stored_offset >= offset_min
             && self.has_synced_writes
             && !self.predates_stop_of(existing)
     }

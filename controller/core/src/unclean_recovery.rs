@@ -23,14 +23,18 @@
 //! # When a loss is recorded
 //!
 //! Even the longest log may lack committed records. It is known to have them all if some replica is *intact*: it had
-//! every committed record when it left the ISR or ELR, and has kept its files and its page cache, as after a mere
-//! process crash. When the last complete replica turns out not to be intact, a possible loss is recorded in the
-//! [ledger](crate::ledger).
+//! every committed record when it left the ISR or ELR, and has kept them, as after a process crash, or after a
+//! [power failure](crate::power_failure) if the topic is durable. When the last complete replica turns out not to be
+//! intact, a possible loss is recorded in the [ledger](crate::ledger).
 //!
-//! A reboot costs a topic with `flush.messages=1` no records, but the volume may have been rolled back while the
-//! machine was down, so the replica is not intact. If its directories show no sign of a rollback, the entry lists it as
-//! a complete replica, which can resolve the entry. The entry's end offset starts as the last reported high watermark,
-//! and it cannot be resolved if the new leader's log ends before that.
+//! A volume that was rolled back can pass for intact. The active controller therefore remembers the high watermarks
+//! that the leaders of durable topics report, and records a loss if the elected log ends before the last one.
+//!
+//! # Intact replicas in the ELR
+//!
+//! A power failure can recur during the recovery, and takes the controllers' memory with it. A replica that has
+//! survived one therefore stays in the ELR, which stores that it is complete. Unlike other members, it is not elected
+//! until the logs have been compared, because its volume may have been rolled back.
 //!
 //! # When a partition stops waiting
 //!
@@ -43,13 +47,16 @@
 //! log that continues the remote one has a greater end than any that does not. Among those that do not, the choice does
 //! not matter, because such a leader restarts its log at the remote end.
 //!
-//! Log ends and intact replicas are kept only in memory. Brokers repeat their reports while the partition has no
-//! leader. A newly active controller knows of no intact replicas, so it may record a loss that did not happen.
+//! Log ends, high watermarks and the intact replicas outside the ELR are kept only in memory. Brokers repeat their
+//! reports while the partition has no leader. After process crashes, a newly active controller may therefore record a
+//! loss that did not happen.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::remote::RemoteHeadKind;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition};
@@ -92,11 +99,11 @@ pub struct LogEnd {
     pub log_end: Offset,
 }
 
-/// The *intact* replicas: those that have left the ISR and ELR, for example after a process crash, but are known to
-/// still have every committed record.
+/// The *intact* replicas: those that have restarted after a crash and are known to still have every committed record,
+/// but must not lead before the logs have been compared.
 pub(crate) type IntactReplicas = imbl::OrdSet<(TopicIdPartition, BrokerId)>;
 
-/// The last reported high watermarks of the partitions with `flush.messages=1`.
+/// The last reported high watermarks of the partitions of durable topics, unless they are 0.
 pub(crate) type HighWatermarks = imbl::OrdMap<TopicIdPartition, Offset>;
 
 /// The reported log ends of partitions without a leader. Bounded by the number of replicas.
@@ -140,10 +147,11 @@ impl LogEnds {
         ends.max_by_key(|(id, end)| (*end, can_lead(image, partition, *id)))
     }
 
-    /// Returns the replica with the longest log of a partition that has no leader, ISR or ELR. Returns `None` until
-    /// every replica that could have more records has reported.
-    fn longest_if_all_reported(&self, at: TopicIdPartition, image: &Image) -> Option<(BrokerId, LogEnd)> {
-        let partition = image.partition(at.topic_id, at.partition).filter(|partition| partition.is_contested())?;
+    /// Returns the replica with the longest log of a partition that waits for the log ends. Returns `None` until every
+    /// replica that could have more records has reported.
+    fn longest_if_all_reported(&self, at: TopicIdPartition, draft: &Draft) -> Option<(BrokerId, LogEnd)> {
+        let image = &draft.image;
+        let partition = image.partition(at.topic_id, at.partition).filter(|found| draft.awaits_log_ends(at, found))?;
         let is_awaited = |id: &BrokerId| match partition.last_known_elr.as_slice() {
             [last] => id == last || !cannot_be_ahead_of(image, *id, *last),
             _ => true,
@@ -167,7 +175,7 @@ impl LogEnds {
     ///
     /// At least two replicas must have reported, so that a single rolled-back volume cannot decide alone. Their reports
     /// must be a few seconds old, to give replicas with more `acks=1` records time to return.
-    fn find_provably_complete(&self, at: TopicIdPartition, draft: &Draft, now: Instant) -> Option<BrokerId> {
+    fn find_provably_complete(&self, at: TopicIdPartition, draft: &Draft, now: Instant) -> Option<(BrokerId, LogEnd)> {
         let image = &draft.image;
         let partition = image.partition(at.topic_id, at.partition).filter(|partition| !partition.has_leader())?;
         let serving = partition.replicas.iter().copied().filter(|id| can_lead(image, partition, *id));
@@ -175,7 +183,7 @@ impl LogEnds {
         let witnesses =
             Vec::from_iter(serving.filter(|id| self.current_report(at, *id, image).is_some_and(has_waited)));
         let is_proven = witnesses.len() > 1 && witnesses.iter().any(|id| draft.intact.contains(&(at, *id)));
-        if is_proven && partition.isr.is_empty() { self.longest_electable(at, image).map(|(id, _)| id) } else { None }
+        if is_proven && partition.isr.is_empty() { self.longest_electable(at, image) } else { None }
     }
 
     pub(crate) fn retain_leaderless(&mut self, image: &Image) {
@@ -183,14 +191,27 @@ impl LogEnds {
     }
 }
 
-/// Returns true if the partition's last known leader, `last`, may be elected before the other replicas have reported
-/// their log ends.
+/// Returns true if a replica that has survived a power failure stays in the ELR, or joins it.
 ///
-/// That is safe only if none of them can have more records, because `last` may have been restored from a snapshot.
-/// Always true if the record level is too low for the ledger, as some brokers may then be too old to send such reports.
-pub(crate) fn can_elect_without_log_reports(image: &Image, partition: &PartitionRegistration, last: BrokerId) -> bool {
-    let is_exceeded = |id: &BrokerId| *id != last && !cannot_be_ahead_of(image, *id, last);
-    !image.has_loss_ledger() || !partition.replicas.iter().any(is_exceeded) || active(Bug::NameProvesLog)
+/// With a `min.insync.replicas` of 1, the only ELR member would be the last leader, which is remembered anyway.
+pub(crate) fn can_stay_in_elr(partition: &PartitionRegistration, settings: TopicSettings) -> bool {
+    settings.elr_enabled && settings.min_in_sync_of(partition) > 1
+}
+
+/// Returns the intact replicas for a newly active controller: the ELR members whose brokers have started after a crash.
+///
+/// Some of them may have been in sync since that start. The metadata does not tell, so their logs are compared too.
+pub(crate) fn restarted_elr_members(image: &Image, settings: &Settings) -> IntactReplicas {
+    let has_crashed = |id: &&BrokerId| image.broker(**id).is_some_and(|broker| broker.past.stored_offset > Some(0));
+    let mut intact = IntactReplicas::new();
+    for (topic, index, partition) in image.partitions() {
+        for id in partition.elr.iter().filter(has_crashed) {
+            if can_stay_in_elr(partition, TopicSettings::of(topic, image, settings)) {
+                intact.insert((TopicIdPartition { topic_id: topic.id, partition: index }, *id));
+            }
+        }
+    }
+    intact
 }
 
 /// Returns true if broker `id` cannot have records that `last` lacks: it is unregistered, or was already down at the
@@ -203,6 +224,54 @@ fn cannot_be_ahead_of(image: &Image, id: BrokerId, last: BrokerId) -> bool {
 }
 
 impl Draft {
+    /// Returns true if the partition has no leader, and no replica may be elected before the logs have been compared.
+    pub(crate) fn awaits_log_ends(&self, at: TopicIdPartition, partition: &PartitionRegistration) -> bool {
+        !partition.has_leader()
+            && partition.isr.is_empty()
+            && partition.elr.iter().all(|id| self.intact.contains(&(at, *id)))
+    }
+
+    /// Returns true if the partition's last known leader, `last`, may be elected before any log end is reported.
+    ///
+    /// Its directories may have been restored from a snapshot. That is harmful if another replica can have more
+    /// records, and would go unnoticed if a known high watermark were not checked. Always true if the record level is
+    /// too low for the ledger, as some brokers may then be too old to send such reports.
+    pub(crate) fn can_elect_without_log_reports(
+        &self,
+        at: TopicIdPartition,
+        partition: &PartitionRegistration,
+        last: BrokerId,
+    ) -> bool {
+        let may_be_ahead = |id: &BrokerId| *id != last && !cannot_be_ahead_of(&self.image, *id, last);
+        let needs_reports = self.high_watermarks.contains_key(&at) || partition.replicas.iter().any(may_be_ahead);
+        !needs_reports || !self.image.has_loss_ledger() || active(Bug::NameProvesLog)
+    }
+
+    /// Returns the partition's last reported high watermark if a log that ends at `end` falls short of it.
+    fn missed_high_watermark(&self, at: TopicIdPartition, end: LogEnd) -> Option<Offset> {
+        // The leader of a tiered partition continues at the end of the remote log, if its own log is shorter.
+        let remote = self.image.partition(at.topic_id, at.partition)?.remote.as_ref();
+        let tiered = remote.filter(|head| head.kind == RemoteHeadKind::Tier).map_or(Offset(0), |head| head.end);
+        self.high_watermarks.get(&at).copied().filter(|offset| *offset > end.log_end.max(tiered))
+    }
+
+    /// Updates the ledger after the election of the longest log, which ends at `end`.
+    fn check_elected_log(&mut self, at: TopicIdPartition, before: &PartitionRegistration, end: LogEnd) {
+        let to = self.missed_high_watermark(at, end);
+        if to.is_some() && self.election_loss_without_offset(at).is_none() {
+            self.record_loss(Loss { to, ..ledger::election_loss(LossCause::LostReplicas, at, before) });
+        }
+        self.high_watermarks.remove(&at);
+        self.set_first_lost_offset(at, end);
+    }
+
+    /// Elects a replica through the ELR, whose other members stay in it. Its log must be at least as long as that of an
+    /// intact replica.
+    fn elect_complete(&mut self, at: TopicIdPartition, complete: BrokerId, settings: TopicSettings) {
+        self.intact.remove(&(at, complete));
+        self.change_partition(at, settings, |change| change.add_to_elr(complete));
+    }
+
     /// Marks a replica as intact when it leaves the ISR or ELR without having lost records. This applies only if the
     /// remaining ISR is below `min.insync.replicas`, because otherwise the high watermark advances without the replica.
     pub(crate) fn mark_intact(
@@ -238,23 +307,9 @@ impl Draft {
     ) {
         self.intact.remove(&(at, broker));
         let has_complete = before.isr.iter().chain(&before.elr).any(|id| *id != broker);
-        if has_complete || self.first_intact(at).is_some() {
-            return;
+        if !has_complete && self.first_intact(at).is_none() {
+            self.record_loss(ledger::election_loss(LossCause::LostReplicas, at, before));
         }
-
-        let mut loss = ledger::election_loss(LossCause::LostReplicas, at, before);
-        if self.is_durable_across_reboot(at, broker) {
-            if before.isr.contains(&broker) || before.elr.contains(&broker) {
-                // The replica can still prove that nothing was lost, unless its log ends before the last high
-                // watermark, which would reveal a rollback.
-                loss.complete_replicas.push(broker);
-                loss.to = self.high_watermarks.get(&at).copied();
-            } else if self.election_loss_without_offset(at).is_some() {
-                // The pending entry concerns another replica, and this one's reboot changes nothing about it.
-                return;
-            }
-        }
-        self.record_loss(loss);
     }
 
     /// Records the possible data loss of an unclean election, unless the new leader is intact. The entry lists the
@@ -357,20 +412,26 @@ fn apply_log_report(
     }
 
     // Elect the longest log. If its broker cannot lead yet, it will report again when it can.
-    if let Some((furthest, end)) = ends.longest_if_all_reported(at, &draft.image)
-        && (can_lead(&draft.image, partition, furthest) || !draft.image.has_loss_ledger())
+    if let Some((furthest, end)) = ends.longest_if_all_reported(at, draft)
+        && (can_lead(&draft.image, &partition, furthest) || !draft.image.has_loss_ledger())
     {
-        draft.change_partition(at, topic_settings, |change| change.nominate(furthest));
-        draft.set_first_lost_offset(at, end);
+        if partition.elr.is_empty() || !topic_settings.elr_enabled {
+            draft.change_partition(at, topic_settings, |change| change.nominate(furthest));
+        } else {
+            draft.elect_complete(at, furthest, topic_settings);
+            // The election counts as clean, although all volumes may have been rolled back.
+            draft.guard_schema_ids_on_possible_loss(at);
+        }
+        draft.check_elected_log(at, &partition, end);
     } else if topic_settings.elr_enabled
-        && let Some(complete) = ends.find_provably_complete(at, draft, now)
+        && let Some((complete, end)) = ends.find_provably_complete(at, draft, now)
+        && draft.missed_high_watermark(at, end).is_none()
     {
-        draft.change_partition(at, topic_settings, |change| change.add_to_elr(complete));
+        draft.elect_complete(at, complete, topic_settings);
     }
     Ok(registration(draft, at)?.partition_epoch)
 }
 
-fn registration(draft: &Draft, at: TopicIdPartition) -> Result<&PartitionRegistration, ErrorCode> {
-    let found = draft.image.partition(at.topic_id, at.partition);
-    found.map(AsRef::as_ref).ok_or(ErrorCode::UnknownTopicOrPartition)
+fn registration(draft: &Draft, at: TopicIdPartition) -> Result<Arc<PartitionRegistration>, ErrorCode> {
+    draft.image.partition(at.topic_id, at.partition).cloned().ok_or(ErrorCode::UnknownTopicOrPartition)
 }

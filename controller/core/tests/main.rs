@@ -52,6 +52,8 @@ mod mirrors;
 mod partition_change;
 #[path = "main/placement.rs"]
 mod placement;
+#[path = "main/power_failures.rs"]
+mod power_failures;
 #[path = "main/quorum.rs"]
 mod quorum;
 #[path = "main/reassignment.rs"]

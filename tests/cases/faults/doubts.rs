@@ -9,19 +9,11 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
-use crate::commands::undo::{commit, consumer};
+use super::identities::reboot;
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);
-
-/// Makes the directory look as if its broker had last registered in an earlier boot of the machine.
-fn reboot(data: &Path) -> Result<()> {
-    let mark = data.join("page-cache-mark");
-    let line = std::fs::read_to_string(&mark)?;
-    let (_, modified) = line.split_once(' ').context("a boot id")?;
-    std::fs::write(mark, format!("00000000-0000-4000-8000-000000000000 {modified}"))?;
-    super::identities::reboot(data)
-}
+const WRITE_CACHING: &str = "odradek.write.caching";
 
 /// Each entry as its topic, its two offsets, and whether it is resolved, in the order of the topics.
 fn await_ledger(cluster: &Cluster, expected: &Value) -> Result<()> {
@@ -67,31 +59,62 @@ fn an_unclean_election_resolves_itself_unless_a_replica_truncates_or_has_lost_it
 }
 
 #[test]
-fn a_reboot_leaves_no_doubt_about_a_topic_that_syncs_each_record() {
+fn a_reboot_leaves_a_doubt_only_about_a_topic_with_cached_writes() {
     Spec::new(1, 1).run(|cluster| {
         let mut client = cluster.client();
-        for (topic, messages) in [("cached", i64::MAX), ("synced", 1)] {
-            client.create_topic(&NewTopic::new(topic, 1, 1).config("flush.messages", messages))?;
-            client.produce(topic, 0, &values("record", 10, 20))?;
-        }
+        let cached = |name| NewTopic::new(name, 1, 1).config(WRITE_CACHING, true);
+        client.create_topic(&cached("cached"))?;
+        client.create_topic(&cached("flushed").config("flush.messages", 1))?;
+        client.create_topic(&NewTopic::new("default", 1, 1))?;
+        let topics = ["cached", "flushed", "default"];
+        topics.iter().try_for_each(|topic| client.produce(topic, 0, &values("record", 10, 20)).map(drop))?;
         let broker = cluster.broker(1);
         broker.kill()?;
         reboot(&broker.data())?;
         broker.start()?;
-        await_ledger(cluster, &json!([["cached", 10, null, false], ["synced", 10, 10, true]]))
+        cluster.wait_served()?;
+        await_ledger(cluster, &json!([["cached", 10, null, false]]))
     });
 }
 
 #[test]
-fn a_power_failure_of_all_nodes_leaves_no_doubt_about_a_replicated_topic_that_syncs_each_record() {
+fn the_last_process_decides_whether_writes_were_cached() {
+    for (is_cached, mark) in [(true, None), (false, Some("00000000-0000-4000-8000-000000000000"))] {
+        Spec::new(1, 1).set(WRITE_CACHING, is_cached).run(|cluster| {
+            let mut client = cluster.client();
+            client.create_topic(&NewTopic::new("t", 1, 1))?;
+            client.produce("t", 0, &values("record", 10, 20))?;
+            let broker = cluster.broker(1);
+            broker.kill()?;
+            let config = std::fs::read_to_string(broker.config())?;
+            std::fs::write(broker.config(), config.replace("caching=true", "caching=false"))?;
+            // Release 0.6.0 writes a boot ID into this file.
+            if let Some(boot_id) = mark {
+                let path = broker.data().join("page-cache-mark");
+                std::fs::write(&path, std::fs::read_to_string(&path)?.replace("durable", boot_id))?;
+            }
+            reboot(&broker.data())?;
+            broker.start()?;
+            await_ledger(cluster, &json!([["t", 10, null, false]]))
+        });
+    }
+}
+
+#[test]
+fn two_brokers_of_three_recover_from_repeated_power_failures_without_a_doubt() {
     Spec::new(1, 3).set("min.insync.replicas", 2).run(|cluster| {
         let mut client = cluster.client();
-        client.create_topic(&NewTopic::new("synced", 1, 3).config("flush.messages", 1))?;
-        client.produce("synced", 0, &values("record", 10, 20))?;
-        cluster.kill_all()?;
-        cluster.brokers().try_for_each(|broker| reboot(&broker.data()))?;
-        cluster.start_all()?;
-        await_ledger(cluster, &json!([["synced", 10, 10, true]]))
+        client.create_topic(&NewTopic::new("t", 3, 3))?;
+        (0..3).try_for_each(|partition| client.produce("t", partition, &values("record", 10, 20)).map(drop))?;
+        for _ in 0..2 {
+            cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(|node| node.kill())?;
+            cluster.brokers().try_for_each(|broker| reboot(&broker.data()))?;
+            cluster.node("controller-1").start()?;
+            [1, 2].into_iter().try_for_each(|id| cluster.broker(id).start())?;
+        }
+        let mut client = cluster.client();
+        (0..3).try_for_each(|partition| client.wait_isr("t", partition, &[1, 2]).map(drop))?;
+        await_ledger(cluster, &json!([]))
     });
 }
 
@@ -114,71 +137,31 @@ fn copy_volume(from: &Path, to: &Path) -> Result<()> {
     Ok(std::fs::File::open(to.join("meta.properties"))?.set_modified(modified)?)
 }
 
-#[test]
-fn a_copy_with_new_times_and_a_snapshot_without_a_reboot_are_no_power_failure() {
-    for has_rebooted in [true, false] {
-        let copy = if has_rebooted { copy_files } else { copy_volume };
-        Spec::new(1, 1).run(|cluster| {
-            let mut client = cluster.client();
-            client.create_topic(&NewTopic::new("synced", 1, 1).config("flush.messages", 1))?;
-            client.produce("synced", 0, &values("early", 10, 20))?;
-            let broker = cluster.broker(1);
-            let backup = cluster.scratch("backup")?;
-            copy(&broker.data(), &backup)?;
-            client.produce("synced", 0, &values("late", 5, 20))?;
-            broker.kill()?;
-            copy(&backup, &broker.data())?;
-            if has_rebooted {
-                reboot(&broker.data())?;
-            }
-            broker.start()?;
-            await_ledger(cluster, &json!([["synced", 10, null, false]]))?;
-            // A broker looks for the evidence that resolves an entry once a second.
-            std::thread::sleep(Duration::from_secs(3));
-            await_ledger(cluster, &json!([["synced", 10, null, false]]))
-        });
-    }
+/// Broker 1 starts from a `copy` of its directory that was made while it ran, and lacks five records.
+fn check_rollback(copy: fn(&Path, &Path) -> Result<()>, pause: Duration, expected: &Value) {
+    Spec::new(1, 1).run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::new("t", 1, 1))?;
+        client.produce("t", 0, &values("early", 10, 20))?;
+        let broker = cluster.broker(1);
+        let backup = cluster.scratch("backup")?;
+        copy(&broker.data(), &backup)?;
+        client.produce("t", 0, &values("late", 5, 20))?;
+        std::thread::sleep(pause);
+        broker.kill()?;
+        copy(&backup, &broker.data())?;
+        broker.start()?;
+        await_ledger(cluster, expected)
+    });
 }
 
-/// Broker 1 starts from a snapshot that was taken while it ran, and lacks five records. `crash` ends its process.
-fn check_snapshot_is_reported(spec: Spec, crash: impl FnOnce(&Cluster) -> Result<()>) {
-    spec.run(|cluster| {
-        let mut client = cluster.client();
-        client.create_topic(&NewTopic::assigned("synced", &[&[1]]).config("flush.messages", 1))?;
-        client.produce("synced", 0, &values("early", 10, 20))?;
-        let broker = cluster.broker(1);
-        let snapshot = cluster.scratch("snapshot")?;
-        copy_volume(&broker.data(), &snapshot)?;
-        client.produce("synced", 0, &values("late", 5, 20))?;
-        crash(cluster)?;
-        copy_volume(&snapshot, &broker.data())?;
-        reboot(&broker.data())?;
-        broker.start()?;
-        await_ledger(cluster, &json!([["synced", 10, 15, false]]))
-    });
+#[test]
+fn a_copy_with_new_times_is_no_power_failure() {
+    check_rollback(copy_files, Duration::ZERO, &json!([["t", 10, null, false]]));
 }
 
 #[test]
 fn the_reported_high_watermark_reveals_a_snapshot() {
-    check_snapshot_is_reported(Spec::new(1, 1), |cluster| {
-        // A broker reports every two seconds.
-        std::thread::sleep(Duration::from_secs(5));
-        cluster.broker(1).kill()
-    });
-}
-
-#[test]
-fn a_committed_offset_reveals_a_snapshot_to_a_new_controller() {
-    let spec = Spec::new(1, 2)
-        .set("odradek.group.lag.interval.ms", 200)
-        .set("min.insync.replicas", 1)
-        .set("offsets.topic.num.partitions", 1)
-        .set("offsets.topic.replication.factor", 2);
-    check_snapshot_is_reported(spec, |cluster| {
-        commit(&consumer(cluster.bootstrap(), "billing", "billing")?, "synced", &[15])?;
-        cluster.broker(1).kill()?;
-        let controller = cluster.active_controller()?;
-        controller.kill()?;
-        controller.start()
-    });
+    // A broker reports every two seconds.
+    check_rollback(copy_volume, Duration::from_secs(5), &json!([["t", 10, 15, false]]));
 }

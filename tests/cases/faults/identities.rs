@@ -36,11 +36,14 @@ fn create_topic(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_remount_after_a_crash_enters_the_ledger_and_the_crash_alone_does_not() {
+fn a_remount_after_a_crash_enters_the_ledger_only_if_writes_were_cached() {
     let Some(disk) = ImageDisk::new(&[]) else { return };
     let on_disk = |spec: Spec, id: i32| spec.set_broker(id, "log.dirs", disk.path().join(id.to_string()).display());
     (1..=3).fold(Spec::new(1, 3), on_disk).run(|cluster| {
-        cluster.client().create_topic(&NewTopic::assigned("t", &[&[1, 2, 3]]).config("min.insync.replicas", 2))?;
+        let topic = |name| NewTopic::assigned(name, &[&[1, 2, 3]]).config("min.insync.replicas", 2);
+        cluster.client().create_topic(&topic("t").config("odradek.write.caching", true))?;
+        cluster.client().create_topic(&topic("durable"))?;
+        cluster.client().produce("durable", 0, &crate::values("a", 10, 20))?;
         write(cluster, "a", 100)?;
         for (is_remounted, ledger) in [(false, json!([])), (true, json!([["lost_replicas", 100, null, false]]))] {
             cluster.brokers().try_for_each(|node| node.kill())?;

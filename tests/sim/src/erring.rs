@@ -13,7 +13,10 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use odradek_common::fs::write_file_atomically;
+use odradek_common::meta_properties;
 use odradek_common::rng::Rng;
+use odradek_common::time::Timestamp;
 use odradek_test_disks::{Crash, MemFs};
 
 use crate::client::{BatchOptions, RecordToSend};
@@ -183,6 +186,15 @@ fn start(cluster: &mut Cluster<'_>, mut names: Vec<String>) {
     }
 }
 
+/// Gives each `meta.properties` a new modification time, as `cp -r` does. The node installs its own clock when it starts.
+fn renew_format_times(disk: &MemFs, now: Duration) {
+    disk.set_clock(move || Some(Timestamp(now.as_millis() as i64)));
+    for path in disk.files().iter().filter(|path| path.ends_with(meta_properties::FILE_NAME)) {
+        let content = disk.content(path).expect("the file is listed");
+        write_file_atomically(disk, path, &content).expect("the disk works");
+    }
+}
+
 impl ErringOperator {
     fn take_snapshots(&mut self, cluster: &mut Cluster<'_>) {
         let names = draw_some(cluster, brokers(cluster));
@@ -202,9 +214,17 @@ impl ErringOperator {
             return self.take_snapshots(cluster);
         }
         let names = draw_some(cluster, self.snapshots.keys().cloned().collect());
+        let is_volume = cluster.rng.below(2) == 0;
         self.harm(cluster, &names, |this, cluster, name| {
-            cluster.note(format_args!("{name} is put back from a copy"));
-            cluster.disk(name).put_back(&this.snapshots[name]);
+            if is_volume {
+                cluster.note(format_args!("{name} is rolled back to a snapshot of its volume"));
+                this.records.note_rollback(name, &cluster.disk(name), &this.snapshots[name]);
+                cluster.disk(name).put_back(&this.snapshots[name]);
+            } else {
+                cluster.note(format_args!("{name} is put back from a copy of its files"));
+                cluster.disk(name).put_back(&this.snapshots[name]);
+                renew_format_times(&cluster.disk(name), cluster.elapsed());
+            }
         });
     }
 

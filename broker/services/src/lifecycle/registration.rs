@@ -22,6 +22,10 @@ use crate::metadata::{ControllerClient, ControllerError, ELECTION_BACKOFF};
 /// have only just died.
 const DUPLICATE_GRACE: Duration = Duration::from_secs(3);
 
+/// Tells the controller that this process obeys the config with this name. Release 0.6.0 caches the writes of a topic
+/// even if that config is false.
+const WRITE_CACHING_FEATURE: &str = "odradek.write.caching";
+
 /// Why a broker cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistrationError {
@@ -89,7 +93,8 @@ pub async fn register(
                 let position = response.position.map_or(LogPosition::unknown(response.broker_epoch), Into::into);
                 controller.history.start_at(Some(position));
                 let dirs = dirs.clone();
-                world.spawn_blocking(move || dirs.record_registration()).await;
+                let has_durable_default = !config.topics.config().write_caching;
+                world.spawn_blocking(move || dirs.record_registration(has_durable_default)).await;
                 return Ok(BrokerEpoch(response.broker_epoch));
             }
             ErrorCode::DuplicateBrokerRegistration | ErrorCode::BrokerNotAvailable
@@ -122,7 +127,10 @@ pub struct LastStop {
     pub refused_files_id: Option<u64>,
     /// True if the files were restored from a copy, or if writes that were only in the page cache may have been lost.
     pub may_lack_writes: bool,
+    /// True if the files are not a copy, so that they have all synced writes.
     pub has_synced_writes: bool,
+    /// True if that run synced the records of every topic for which no dynamic config enables write caching.
+    pub had_durable_default: bool,
     pub stored_offset: i64,
 }
 
@@ -136,7 +144,8 @@ pub fn request(
     previous: LastStop,
 ) -> RegisterBrokerRequest {
     let epoch = previous.epoch.unwrap_or(BrokerEpoch::NONE);
-    let of_registry = [
+    let announced = [
+        Some(WRITE_CACHING_FEATURE),
         Some(SCHEMA_REGISTRY_FEATURE),
         config.schema_registry.as_ref().map(|_| SCHEMA_REGISTRY_LISTENER_FEATURE),
         previous.has_schemas.then_some(SCHEMA_REGISTRY_LOG_FEATURE),
@@ -148,7 +157,7 @@ pub fn request(
         broker_id: config.node_id.0,
         incarnation_id: incarnation.0.to_vec(),
         endpoints,
-        features: supported_features().into_iter().chain(of_registry.into_iter().flatten().map(range)).collect(),
+        features: supported_features().into_iter().chain(announced.into_iter().flatten().map(range)).collect(),
         rack: config.rack.clone(),
         has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),
@@ -156,6 +165,7 @@ pub fn request(
         refused_files_id: previous.refused_files_id.unwrap_or(0),
         has_copied_files: previous.may_lack_writes,
         has_synced_writes: previous.has_synced_writes,
+        had_durable_default: previous.had_durable_default,
         stored_offset: previous.stored_offset,
         // An older controller, which does not support loss reports for single logs, reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },

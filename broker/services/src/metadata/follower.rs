@@ -207,7 +207,13 @@ impl Follower {
 
     async fn publish(&mut self, delta: Delta) {
         let copy = MetadataCopy { image: delta.after.clone(), lineage: self.lineage.clone() };
+        let is_first = self.client.history.published().image.offset() < self.registered.0;
         self.files.store(&copy, self.entries.replace(Vec::new()).as_deref());
+        if is_first {
+            // The broker must not serve before its registration is on disk. After a power failure, the controller would
+            // otherwise mistake the directories for a snapshot from before this start.
+            self.files.await_first_write(&self.world).await;
+        }
         self.client.history.on_published(copy);
         if delta.controllers {
             self.client.active().set_members(delta.after.controllers());

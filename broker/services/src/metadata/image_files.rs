@@ -1,7 +1,7 @@
 //! Keeps a copy of the metadata in each log directory (`odradek_metadata::broker_copy`). It is used to detect diverged
 //! controllers at the next start, and by `odradek quorum recover`. The broker never serves from these files.
 //!
-//! Each directory has its own writer task, which only a shutdown waits for. New log entries are appended at once and
+//! Each directory has its own writer task, which only a start and a shutdown wait for. New log entries are appended at once and
 //! synced a little later. The whole image is rewritten after a start, a snapshot, a failure or a long backlog, and when
 //! the appended entries have grown larger than it.
 
@@ -22,11 +22,13 @@ use odradek_node::{Backoff, Shutdown, World, log};
 use odradek_proto::broker::MetadataUpdate;
 use odradek_proto::broker::metadata_update::Kind;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
 /// The delay before appended entries are synced, so that a burst shares one fsync and that comes after the controllers'
 /// own.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
+/// The longest wait of a starting broker for the first write.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait of a stopping broker for the last write.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of records queued for one directory. Beyond it, they are dropped and the whole image is rewritten
@@ -90,6 +92,8 @@ pub struct ImageWriters {
 struct ImageBacklog {
     change: Mutex<Option<ImageChange>>,
     arrived: Notify,
+    /// Set once the first write has ended, even if it has failed.
+    has_written: watch::Sender<bool>,
 }
 
 struct ImageChange {
@@ -139,6 +143,14 @@ impl ImageFiles {
             *change = Some(ImageChange { copy: copy.clone(), entries, records });
             backlog.arrived.notify_one();
         }
+    }
+
+    /// Waits, for at most `START_TIMEOUT`, until the first metadata that was queued is durable in every directory.
+    pub async fn await_first_write(&self, world: &World) {
+        let writes = self.0.iter().map(|backlog| async {
+            let _ = backlog.has_written.subscribe().wait_for(|has_written| *has_written).await;
+        });
+        let _ = world.timeout(START_TIMEOUT, join_all(writes)).await;
     }
 }
 
@@ -190,6 +202,7 @@ impl ImageWriter {
 
             let Some(copy) = newest.clone().filter(|_| self.dir.failure().is_none()) else { return };
             file = self.write(file.take(), copy, entries, is_due).await;
+            self.backlog.has_written.send_replace(true);
 
             due = match (&file, is_due) {
                 (None, _) => Some(now + backoff.next_pause()),

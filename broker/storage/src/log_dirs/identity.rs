@@ -2,26 +2,35 @@
 //! copy of it, and a killed process from lost writes (`docs/decisions/0036-losses.md`). It must be read before the
 //! registration.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
+use odradek_common::TopicPartition;
 use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
 
 use super::LogDirs;
-use crate::checkpoints::overwrite;
+use crate::checkpoints::{overwrite, read_offsets};
 use crate::log_dir::LogDir;
 
 /// A file that carries a mark in kernel memory for as long as the page cache holds all writes since the last
-/// registration. Its content is the [`LogDirs::origin`] at that registration: the boot ID and a modification time.
+/// registration. Its content describes that registration in two words: [`DURABLE`] or [`CACHED`], and the modification
+/// time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID as the first word.
 const CACHE_MARK: &str = "page-cache-mark";
 const CACHE_MARK_BYTES_MAX: u64 = 128;
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const BOOT_ID_BYTES: usize = 36;
+const DURABLE: &str = "durable";
+const CACHED: &str = "cached";
 /// A file with the `files_id` under which the controller first rejected this broker as a duplicate since its last
 /// successful registration, as 16 hexadecimal digits and a line feed.
 const REFUSAL: &str = "registration-refused";
 const REFUSAL_BYTES_MAX: u64 = 64;
+
+/// What the log directories say about the last process that registered from them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastRun {
+    /// True if the process synced the records of every topic for which no dynamic config enables write caching.
+    pub had_durable_default: bool,
+}
 
 impl LogDirs {
     /// Returns true if a backup seems to have been restored into a log directory, judging by the high watermark
@@ -63,27 +72,48 @@ impl LogDirs {
         files.all(|file| file.is_ok_and(|file| file.has_cache_mark()))
     }
 
-    /// Returns true if the machine has rebooted since the last registration, and no directory is a copy with new
-    /// modification times, such as `cp -r` makes. Returns `false` if that is unknown. [`LogDirs::has_copied_files`]
-    /// detects copies that preserve the times.
-    pub fn has_only_rebooted(&self) -> bool {
-        let has_rebooted = |dir: &Arc<LogDir>| {
-            let bytes = read_file(&*self.fs, &dir.path.join(CACHE_MARK), CACHE_MARK_BYTES_MAX).ok()?;
-            let (old_boot, old_modified) = str::from_utf8(&bytes).ok()?.trim_end().split_once(' ')?;
-            let (boot, modified) = self.origin(dir)?;
-            Some(boot != old_boot && old_modified.parse() == Ok(modified))
-        };
-        self.online().all(|dir| has_rebooted(dir) == Some(true))
+    /// Returns what the last registered process has stored about itself. Returns `None` if a directory lacks that, or is
+    /// a copy with new modification times, such as `cp -r` makes. [`LogDirs::has_copied_files`] detects copies that
+    /// preserve the times.
+    pub fn last_run(&self) -> Option<LastRun> {
+        let mut had_durable_default = true;
+        for dir in self.online() {
+            let line = self.read_mark(dir)?;
+            let (policy, modified) = line.trim_end().split_once(' ')?;
+            if modified.parse() != Ok(self.format_time(dir)?) {
+                return None;
+            }
+            had_durable_default &= policy == DURABLE;
+        }
+        Some(LastRun { had_durable_default })
     }
 
-    /// Returns the machine's boot ID, and the modification time of the directory's `meta.properties`.
-    fn origin(&self, dir: &LogDir) -> Option<(String, i64)> {
-        // The boot ID is read with its fixed length, because the kernel reports no size for this file.
-        let mut boot = [0; BOOT_ID_BYTES];
-        self.fs.open(Path::new(BOOT_ID), OpenMode::Read).ok()?.read_exact_at(&mut boot, 0).ok()?;
+    /// Returns the partitions that are known to have had committed records, if the directories have been through a power
+    /// failure and are no copy. Call it before the registration, and before any checkpoint is written.
+    ///
+    /// The log of any other partition may be missing because its creation had not reached the disk. If its topic is
+    /// durable, that has lost no committed record.
+    pub fn used_before_power_failure(&self) -> Option<BTreeSet<TopicPartition>> {
+        if self.was_clean() || self.has_kept_page_cache() || self.has_copied_files(CACHE_MARK) {
+            return None;
+        }
+        self.last_run()?;
+        let mut used = BTreeSet::new();
+        for dir in self.online() {
+            let high_watermarks = read_offsets(&*self.fs, &dir.path.join(crate::checkpoints::HIGH_WATERMARKS)).ok()?;
+            used.extend(high_watermarks.into_iter().filter(|(_, offset)| offset.0 > 0).map(|(name, _)| name));
+        }
+        Some(used)
+    }
+
+    fn read_mark(&self, dir: &LogDir) -> Option<String> {
+        String::from_utf8(read_file(&*self.fs, &dir.path.join(CACHE_MARK), CACHE_MARK_BYTES_MAX).ok()?).ok()
+    }
+
+    /// Returns the modification time of the directory's `meta.properties`, or 0 if the file system keeps no times.
+    fn format_time(&self, dir: &LogDir) -> Option<i64> {
         let path = dir.path.join(odradek_common::meta_properties::FILE_NAME);
-        let modified = self.fs.open(&path, OpenMode::Read).ok()?.modified()?;
-        Some((str::from_utf8(&boot).ok()?.to_owned(), modified.0))
+        Some(self.fs.open(&path, OpenMode::Read).ok()?.modified().map_or(0, |modified| modified.0))
     }
 
     /// Returns the `files_id` under which the controller rejected these directories as a duplicate broker, perhaps
@@ -107,14 +137,18 @@ impl LogDirs {
 
     /// Clears any recorded rejection and sets the page cache mark. Call it only after the controller has accepted the
     /// registration: a process that dies before the controller knows of lost writes must leave the evidence for the
-    /// next one.
-    pub fn record_registration(&self) {
+    /// next one. `has_durable_default` is stored for [`LogDirs::last_run`].
+    pub fn record_registration(&self, has_durable_default: bool) {
         for dir in self.online() {
             if let Err(error) = self.clear_refusal(dir) {
                 warn_unmarked(dir, REFUSAL, &error);
             }
-            if let Err(error) = self.mark_page_cache(dir) {
+            if let Err(error) = self.mark_page_cache(dir, has_durable_default) {
                 warn_unmarked(dir, CACHE_MARK, &error);
+                if !has_durable_default && self.read_mark(dir).is_none_or(|line| !line.starts_with(CACHED)) {
+                    // The old content may claim that this process syncs its records.
+                    let _ = self.fs.remove_file(&dir.path.join(CACHE_MARK)).and_then(|()| self.fs.sync_dir(&dir.path));
+                }
             }
         }
     }
@@ -128,19 +162,23 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Sets the page cache mark, and writes the current boot ID into its file. The file stays open, so that the kernel
-    /// keeps the mark.
-    fn mark_page_cache(&self, dir: &LogDir) -> io::Result<()> {
+    /// Sets the page cache mark, and describes this process in its file. The file stays open, so that the kernel keeps
+    /// the mark.
+    fn mark_page_cache(&self, dir: &LogDir, has_durable_default: bool) -> io::Result<()> {
         let file = self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Create)?;
         let file = dir.cache_mark.get_or_init(|| file);
         // Both steps are tried even if one fails: some file systems do not support the mark, and a full one may reject
         // the write.
         let marked = file.set_cache_mark(true);
-        if let Some((boot, modified)) = self.origin(dir) {
-            let line = format!("{boot} {modified}\n");
+
+        let policy = if has_durable_default { DURABLE } else { CACHED };
+        let line = format!("{policy} {}\n", self.format_time(dir).unwrap_or(0));
+        // An equal line is not written again, so that a power failure during the start cannot tear it.
+        if self.read_mark(dir).as_ref() != Some(&line) {
             overwrite(&**file, line.as_bytes())?;
-            file.sync_data()?;
         }
+        file.sync_data()?;
+        self.fs.sync_dir(&dir.path)?;
         marked
     }
 }

@@ -34,7 +34,7 @@ pub struct UsageReport {
     /// The replicas that have changed. `None` means that the broker no longer has an open log for the replica.
     pub replicas: Vec<(TopicIdPartition, Option<ReplicaUsage>)>,
     pub has_more: bool,
-    /// The changed high watermarks of the partitions with `flush.messages=1` that the broker leads.
+    /// The changed high watermarks of the partitions of durable topics that the broker leads.
     pub high_watermarks: Vec<(TopicIdPartition, Offset)>,
 }
 
@@ -115,7 +115,11 @@ impl Decider {
             reports.high_watermarks.remove(at);
         }
         for (at, offset) in high_watermarks.into_iter().filter(|(at, _)| leader_of(at) == Some(broker_id)) {
-            reports.high_watermarks.insert(at, offset);
+            if offset > Offset(0) {
+                reports.high_watermarks.insert(at, offset);
+            } else {
+                reports.high_watermarks.remove(&at);
+            }
         }
 
         let is_known = reports.usage.get(&broker_id).is_some_and(|known| {

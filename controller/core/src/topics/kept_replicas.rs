@@ -46,10 +46,12 @@ impl Draft {
     /// records.
     pub(crate) fn note_unclean_kept_replicas(&mut self, broker: BrokerId, has_its_files: bool) {
         let image = self.image.clone();
-        let is_doubtful = !has_its_files && image.has_loss_ledger();
-        let is_news = |kept: &KeptTopic| !kept.is_unclean(broker) || is_doubtful && !kept.is_doubtful(broker);
-        for kept in image.kept_topics().filter(|kept| is_news(kept)) {
-            if kept.topic.partitions().any(|(_, partition)| was_complete(partition, broker)) {
+        for kept in image.kept_topics() {
+            let first = TopicIdPartition { topic_id: kept.topic.id, partition: PartitionIndex(0) };
+            let is_intact = has_its_files || self.has_survived_power_failure(first, broker);
+            let is_doubtful = !is_intact && image.has_loss_ledger();
+            let is_news = !kept.is_unclean(broker) || is_doubtful && !kept.is_doubtful(broker);
+            if is_news && kept.topic.partitions().any(|(_, partition)| was_complete(partition, broker)) {
                 self.push(Kind::KeptReplicas(KeptReplicasRecord {
                     topic_id: kept.topic.id.0.to_vec(),
                     broker_id: broker.0,

@@ -1,8 +1,6 @@
 //! The ledger of losses: what enters it, what merges, and its bound.
 
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Offset, PartitionIndex, TopicIdPartition};
-use odradek_controller_core::balance::UsageReport;
-use odradek_controller_core::brokers::RegisterBroker;
+use odradek_common::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::ConfigResource;
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause};
 use odradek_metadata::schema_registry::{SCHEMA_REGISTRY_GENERATION, SCHEMAS_TOPIC};
@@ -118,85 +116,6 @@ fn a_killed_process_loses_nothing_and_other_files_may_have() {
         let ids = Vec::from_iter(cluster.image.losses().all().map(|loss| loss.id));
         cluster.run(|decider, context| decider.acknowledge_losses(context, &ids)).expect("they exist");
     }
-}
-
-#[test]
-fn a_reboot_costs_a_durable_topic_nothing_unless_there_is_evidence_of_a_snapshot() {
-    for (story, expected) in [
-        ("a reboot", "1 7-7 x1"),
-        ("no report", "1 7-7 x1"),
-        ("a higher watermark", "1 7-9 x1!"),
-        ("a copy", "1 7--1 x1!"),
-        ("an earlier life", "1 7--1 x1!"),
-        ("a late config", "1 7--1 x1!"),
-        ("a failover", "1 7-7 x1"),
-        ("a failover after a late config", "1 7--1 x1!"),
-        ("no config", "1 7--1 x1!"),
-    ] {
-        let (mut cluster, broker) = with_topic();
-        cluster.has_losses = true;
-        if !story.ends_with("config") {
-            make_durable(&mut cluster);
-        }
-        let topic_id = cluster.image.topic_id("t").expect("a topic");
-        let offset = Offset(if story == "a higher watermark" { 9 } else { 7 });
-        if story != "no report" {
-            let high_watermarks = vec![(TopicIdPartition { topic_id, partition: PartitionIndex(0) }, offset)];
-            let report = UsageReport {
-                broker_id: broker.id,
-                broker_epoch: broker.epoch,
-                high_watermarks,
-                ..UsageReport::default()
-            };
-            cluster.run(|decider, _| decider.report_usage(report)).expect("registered");
-        }
-        let mut request = cluster.registration(1);
-        request.stored_offset = if story == "an earlier life" { broker.epoch.0 - 1 } else { cluster.image.offset() };
-        request.has_synced_writes = story != "a copy";
-        cluster.kill(&broker);
-        cluster.pass(std::time::Duration::from_secs(30), &mut []);
-        if story.ends_with("a late config") {
-            make_durable(&mut cluster);
-        }
-        if story.starts_with("a failover") {
-            cluster.change_leader(cluster.decider.settings().clone());
-            cluster.pass(std::time::Duration::from_secs(30), &mut []);
-        }
-        let epoch = cluster.register(&request).expect("registered");
-        rejoin_at_7(&mut cluster, broker.id, epoch);
-        assert_eq!(entries(&cluster), [expected], "{story}");
-    }
-}
-
-#[test]
-fn a_durable_partition_resolves_its_doubt_in_whichever_order_its_replicas_return() {
-    for order in [[1, 2, 3], [3, 2, 1], [2, 3, 1]] {
-        let (mut cluster, _) = crate::losses::stopped(2);
-        make_durable(&mut cluster);
-        let stored_offset = cluster.image.offset();
-        let mut returned = Vec::new();
-        for id in order {
-            let request = RegisterBroker { stored_offset, has_synced_writes: true, ..cluster.registration(id) };
-            returned.push((BrokerId(id), cluster.register(&request).expect("registered")));
-        }
-        assert_eq!(entries(&cluster), ["1 -1--1 x1!"], "{order:?}");
-        for (id, epoch) in returned {
-            rejoin_at_7(&mut cluster, id, epoch);
-        }
-        assert_eq!(entries(&cluster), ["1 7-7 x1"], "{order:?}");
-    }
-}
-
-fn make_durable(cluster: &mut Cluster) {
-    alter(cluster, &ConfigResource::topic("t"), &[("flush.messages", set("1"))]).expect("valid");
-}
-
-/// The broker reports that the log of the first entry has continued at offset 7, and that it has truncated nothing.
-fn rejoin_at_7(cluster: &mut Cluster, id: BrokerId, epoch: BrokerEpoch) {
-    let entry = cluster.image.losses().get(1).cloned().expect("a doubt");
-    let blank = Loss { id: 1, leader_epoch: entry.leader_epoch, ..Loss::new(entry.cause, entry.partition) };
-    let losses = vec![Loss { from: Some(Offset(7)), ..blank.clone() }, Loss { complete_replicas: vec![id], ..blank }];
-    cluster.run(|decider, context| decider.report_losses(context, id, epoch, losses)).expect("registered");
 }
 
 #[test]

@@ -4,6 +4,10 @@
 //! 2. A record that any disk has after one of the operator's acts is on a disk until the next act, and in the end.
 //! 3. A record that was always in a replica's log stays readable, unless the operator has given it up. The ledger is no excuse.
 //!
+//! Parts 1 and 3 have one exception, because a snapshot of a volume can look like a power failure. They do not hold for a record that
+//! such a rollback has removed from a broker, if a later act finds that broker still without it, and leaves it in fewer than two logs or
+//! gives it up. The controller compares two logs, and may then never see one that has the record.
+//!
 //! For a queue, the first part reads: each acknowledged job is accepted, or has a dead letter, or is named in the ledger as unread by
 //! its group. Here a deletion on request is no excuse. [`JobConservation`] judges the jobs that the log no longer has, and `deliveries`
 //! the others.
@@ -19,6 +23,7 @@ use std::time::Duration;
 
 use odradek_proto::admin::{ListLossesRequest, Loss};
 use odradek_remote::{BackupKey, Manifest, ObjectKey, ObjectKind};
+use odradek_test_disks::MemFs;
 
 use crate::client::{Admin, Client, EARLIEST, FetchPosition, LATEST};
 use crate::cluster::Cluster;
@@ -43,6 +48,10 @@ pub(crate) struct Conservation {
     expired: RefCell<BTreeSet<u64>>,
     /// The numbers that were sent until the last act, and those of them that a disk and a replica's log had then.
     after_act: RefCell<(u64, StoredNumbers)>,
+    /// By broker, the numbers that the rollback of its volume has removed from its logs, and that it has not copied again.
+    rolled_back: RefCell<BTreeMap<String, BTreeSet<u64>>>,
+    /// The numbers to which the exception for rollbacks applies.
+    hidden: RefCell<BTreeSet<u64>>,
     counts: RefCell<BTreeMap<&'static str, usize>>,
 }
 
@@ -68,19 +77,22 @@ fn numbers_in(bytes: &[u8]) -> Vec<u64> {
 
 fn search_disks(cluster: &Cluster<'_>, except: &[String]) -> StoredNumbers {
     let mut found = StoredNumbers::default();
-    for disk in cluster
-        .original_node_names("broker-")
-        .iter()
-        .filter(|name| !except.contains(name))
-        .map(|name| cluster.disk(name))
-    {
-        for path in disk.files() {
-            let name = path.to_string_lossy();
-            if name.ends_with(".log") && !name.contains("-delete/") {
-                let numbers = numbers_in(&disk.content(&path).unwrap_or_default());
-                found.in_logs.extend(numbers.iter().filter(|_| !name.contains("-stray/")));
-                found.anywhere.extend(numbers);
-            }
+    for name in cluster.original_node_names("broker-").iter().filter(|name| !except.contains(name)) {
+        let on_disk = search_disk(&cluster.disk(name));
+        found.in_logs.extend(on_disk.in_logs);
+        found.anywhere.extend(on_disk.anywhere);
+    }
+    found
+}
+
+fn search_disk(disk: &MemFs) -> StoredNumbers {
+    let mut found = StoredNumbers::default();
+    for path in disk.files() {
+        let name = path.to_string_lossy();
+        if name.ends_with(".log") && !name.contains("-delete/") {
+            let numbers = numbers_in(&disk.content(&path).unwrap_or_default());
+            found.in_logs.extend(numbers.iter().filter(|_| !name.contains("-stray/")));
+            found.anywhere.extend(numbers);
         }
     }
     found
@@ -183,6 +195,28 @@ impl Conservation {
             record.is_given_up |= !stored.in_logs.contains(number) || self.moved.borrow().contains(record.topic);
         }
         self.after_act.replace((self.sent.get(), stored));
+        self.review_rollbacks(cluster, torn);
+    }
+
+    /// Call it right before the volume of `broker` is rolled back to `snapshot`.
+    pub fn note_rollback(&self, broker: &str, disk: &MemFs, snapshot: &MemFs) {
+        let removed = &search_disk(disk).in_logs - &search_disk(snapshot).in_logs;
+        self.rolled_back.borrow_mut().entry(broker.to_owned()).or_default().extend(removed);
+    }
+
+    /// Extends `hidden` after an act.
+    fn review_rollbacks(&self, cluster: &Cluster<'_>, torn: &[String]) {
+        let mut rolled_back = self.rolled_back.borrow_mut();
+        if rolled_back.values().all(BTreeSet::is_empty) {
+            return;
+        }
+        let brokers = cluster.original_node_names("broker-").into_iter().filter(|name| !torn.contains(name));
+        let logs = BTreeMap::from_iter(brokers.map(|name| (name.clone(), search_disk(&cluster.disk(&name)).in_logs)));
+        for (broker, removed) in &mut *rolled_back {
+            removed.retain(|number| logs.get(broker).is_none_or(|log| !log.contains(number)));
+            let is_scarce = |number: &&u64| logs.values().filter(|log| log.contains(number)).count() < 2;
+            self.hidden.borrow_mut().extend(removed.iter().filter(is_scarce));
+        }
     }
 
     /// The offsets of the records that have to be readable.
@@ -212,6 +246,11 @@ impl Conservation {
                     && (loss.to_offset.is_some_and(|to| *offset < to)
                         || is_open_ended(loss) && *sent_ms <= loss.last_timestamp_ms)
             };
+            let is_rolled_back = self.rolled_back.borrow().values().any(|removed| removed.contains(number));
+            if self.hidden.borrow().contains(number) || is_rolled_back && *is_given_up {
+                cluster.history.count_work("records lost to the rollback of a volume");
+                continue;
+            }
             if !ledger.iter().any(names_it) {
                 cluster.fail(&format!("rule 18: record {number} at {topic}/{offset} is lost, and not in the ledger"));
             }

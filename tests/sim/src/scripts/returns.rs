@@ -201,7 +201,13 @@ fn passed_copy(cluster: &mut Cluster<'_>) {
 }
 
 fn remount(cluster: &mut Cluster<'_>) {
-    begin(cluster, &[1, 2, 3], &[]);
+    // Odd seeds cache the writes, and lose them.
+    let is_cached = cluster.seed() & 1 == 1;
+    begin(
+        cluster,
+        &[1, 2, 3],
+        if is_cached { &[("odradek.write.caching", "true")] } else { &[("odradek.write.caching", "false")] },
+    );
     let offsets = send(cluster, TOPIC, -1, 50);
     let mut crash_all = |crash| {
         (1..=3).for_each(|id| cluster.kill(&broker(id), crash));
@@ -214,6 +220,6 @@ fn remount(cluster: &mut Cluster<'_>) {
     };
     assert_eq!(crash_all(Crash::Process), (None, Vec::new()), "rule 18: killed processes lose nothing");
     let (lost, entries) = crash_all(Crash::Remount);
-    assert!(lost.is_some(), "the story needs records that were not synced");
-    assert_eq!(entries, [lost], "rule 18: the first offsets of the ledger's entries");
+    assert_eq!(lost.is_some(), is_cached, "rule 1: records are lost exactly if they were not synced");
+    assert_eq!(entries, Vec::from_iter(lost.map(Some)), "rule 18: the first offsets of the ledger's entries");
 }

@@ -1,31 +1,18 @@
 //! Acts on what `missed_records` finds in each lag round: reports records that were deleted before a group read them,
 //! and stores which deletions were harmless.
-//!
-//! A committed offset also proves how far a log extended before its broker rebooted, which can reveal a loss.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use odradek_broker_core::group::{FirstDue, GroupRequest, TopicCommits};
+use odradek_broker_core::group::{FirstDue, GroupRequest};
 use odradek_broker_core::missed_records::{GroupLoss, MissedRound, REFUSED_READS_MAX};
-use odradek_common::{Offset, TopicId};
+use odradek_common::Offset;
 use odradek_metadata::Image;
 use odradek_metadata::losses::{Loss, LossCause};
 
 use super::leaders::{EARLIEST, LaggingPartition, UnreadQuery};
 use super::{LagWatch, TIMEOUT};
-
-/// The ledger's entries about reboots that were resolved as having lost nothing, by topic.
-pub(super) type TrustedReboots<'a> = BTreeMap<TopicId, Vec<&'a Loss>>;
-
-pub(super) fn trusted_reboots(image: &Image) -> TrustedReboots<'_> {
-    let mut reboots = TrustedReboots::new();
-    for loss in image.losses().all().filter(|loss| loss.cause == LossCause::LostReplicas && loss.is_resolved()) {
-        reboots.entry(loss.partition.topic_id).or_default().push(loss);
-    }
-    reboots
-}
 
 impl LagWatch {
     /// Passes to `round` all refused fetches that it needs. A leader returns one for each query, so the query is
@@ -69,23 +56,6 @@ impl LagWatch {
             self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
         }
         lost
-    }
-
-    /// Reopens a resolved ledger entry about a reboot if a group's earlier commit shows that it had read records that
-    /// the log then lacked.
-    pub(super) fn report_rollbacks(&self, reboots: &TrustedReboots<'_>, commits: &TopicCommits) {
-        for reboot in reboots.get(&commits.topic_id).into_iter().flatten() {
-            let found = commits.partitions.binary_search_by_key(&reboot.partition.partition, |commit| commit.partition);
-            let Ok(commit) = found.map(|index| commits.partitions[index]) else { continue };
-            // Both the time and the epoch must be earlier, because some clients commit no leader epoch and clocks may
-            // differ.
-            let is_earlier = commit.commit_timestamp < reboot.first_at.0 && commit.leader_epoch < reboot.leader_epoch.0;
-            let to = Some(Offset(commit.offset));
-            if is_earlier && !commit.is_mirrored && to > reboot.from {
-                let evidence = Loss::new(reboot.cause, reboot.partition);
-                self.replicas.report_loss(Loss { to, leader_epoch: reboot.leader_epoch, ..evidence });
-            }
-        }
     }
 
     /// Stores `first_due` offsets at the group coordinator. A failed write is repeated in the next round.

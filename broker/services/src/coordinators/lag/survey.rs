@@ -13,7 +13,6 @@ use odradek_common::{Offset, TopicId, TopicIdPartition};
 use odradek_metadata::Image;
 
 use super::leaders::{EARLIEST, LATEST, LagQuery, LagReply, LaggingPartition};
-use super::losses::trusted_reboots;
 use super::{GroupPosition, GroupPositions, LagWatch, TIMEOUT, locate};
 
 /// The result of [`LagWatch::survey`].
@@ -140,11 +139,9 @@ impl LagWatch {
             unknown: BTreeMap::new(),
             advanced: Vec::new(),
         };
-        let reboots = trusted_reboots(image);
         let recent_from_ms = self.world.timestamp().0.saturating_sub(ABANDONED_MS);
         for page in self.groups.committed(image) {
             for commits in &page {
-                self.report_rollbacks(&reboots, commits);
                 survey.add_commits(image, commits, recent_from_ms, round);
             }
             // Let the thread serve requests.
