@@ -29,6 +29,7 @@ mod steps;
 mod writeback;
 
 pub use cached_pages::{FOLIO_BYTES, has_cachestat};
+pub use direct::{DIRECT_ALIGNMENT, SECTOR_BYTES};
 pub use layer::{FileLayer, FsLayer};
 pub use real::RealFs;
 pub use writeback::WRITE_BACK_BYTES;
@@ -127,6 +128,11 @@ pub trait Fs: Send + Sync + Debug {
         }
     }
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
+    /// Returns the most disk space that the journal of the log directory `dir` may take. It is 0 if the files are in
+    /// memory, where a sync costs nothing.
+    fn journal_bytes_max(&self, _dir: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
     /// Returns true if the file was created after its modification time, as is a copy made by `cp -a`, `rsync -a` or
     /// `tar`.
     fn is_copy(&self, _path: &Path) -> io::Result<bool> {
@@ -184,6 +190,17 @@ pub trait File: Send + Sync + Debug {
     /// Makes the bytes and the length durable. After an error the file's state is unknown, and a retry may report
     /// success although bytes were lost.
     fn sync_data(&self) -> io::Result<()>;
+    /// Makes later writes bypass the page cache, as far as the file system allows, and returns the unit of their
+    /// offsets and lengths. It is a multiple of [`SECTOR_BYTES`] that divides [`DIRECT_ALIGNMENT`], to which the buffers
+    /// must be aligned in memory. The handle must not be read from.
+    fn begin_direct_writes(&self) -> usize {
+        SECTOR_BYTES
+    }
+    /// Writes `bytes` and makes them durable, in one request to the disk if it supports that.
+    fn write_durably(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(&[IoSlice::new(bytes)], offset)?;
+        self.sync_data()
+    }
     /// Writes [`WRITE_BACK_BYTES`] starting at `offset` from the page cache to the disk, and waits for completion. This
     /// does not make them durable.
     ///
@@ -217,11 +234,6 @@ pub trait File: Send + Sync + Debug {
     /// Returns the page size, which is the granularity of caching and of read errors.
     fn page_bytes(&self) -> u64 {
         4096
-    }
-    /// Returns the preferred alignment for the end of writes that extend the file, which makes the file cheapest to
-    /// write and to send. 0 means no preference.
-    fn growth_step(&self) -> u64 {
-        0
     }
     /// Returns the file descriptor, for `sendfile`. Simulated files have none.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

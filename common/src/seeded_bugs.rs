@@ -216,6 +216,24 @@ bugs! {
     DeletedIdReused = "deleted-id-reused", noticed by "registry";
     /// A broker responds that a schema does not exist before it has caught up with the schema registry's log.
     StaleRegistryAnswers = "stale-registry-answers", noticed by "registry";
+    /// A replica counts as having a record before it is on its disk.
+    AcknowledgedBeforeSync = "acknowledged-before-sync", noticed by "power-cuts";
+    /// A log's journal entries stay valid when it is truncated, and their replay overwrites the records that follow.
+    EntriesOutliveTruncation = "entries-outlive-truncation", noticed by "entries-outlive-truncation";
+    /// A log counts as complete although the journal that had its last records is missing, or is another run's.
+    MissingJournalIgnored = "missing-journal-ignored", noticed by "missing-journal-ignored";
+    /// The journal's last frame by position is taken for its newest, although it remains from an earlier lap.
+    FormerLapCounts = "former-lap-counts", noticed by "former-lap-counts";
+    /// A corrupt frame in the middle of the journal is taken for a torn write.
+    JournalRotIgnored = "journal-rot-ignored", noticed by "journal-rot-ignored";
+    /// A segment is journaled before its name and its journal link are durable.
+    JournaledBeforeNames = "journaled-before-names", noticed by "journaled-before-names";
+    /// A replay removes the journal links before the segments are synced.
+    ReplayNotSynced = "replay-not-synced", noticed by "replay-not-synced";
+    /// A checkpoint frees a half of the journal although a segment could not be synced.
+    FailedCheckpointFrees = "failed-checkpoint-frees", noticed by "failed-checkpoint-frees";
+    /// `log verify` does not mention that the last records of a crashed directory may be only in the journal.
+    JournalHiddenFromTools = "journal-hidden-from-tools", noticed by "journal-hidden-from-tools";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]

@@ -172,6 +172,7 @@ fn log_config(topic: &TopicConfig) -> LogConfig {
         },
         flush_messages: topic.flush_messages,
         flush_ms: topic.flush_ms,
+        write_caching: topic.write_caching,
         retention_ms: topic.retention_ms,
         retention_bytes: topic.retention_bytes,
         file_delete_delay_ms: topic.file_delete_delay_ms,

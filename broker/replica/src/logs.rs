@@ -3,7 +3,7 @@
 //! - `found_logs` holds the logs that no partition has claimed yet.
 //! - `directories` reports each replica's log directory to the controller, and `checkpoints` writes the directories'
 //!   checkpoint files.
-//! - `flushes` syncs logs, in rounds that cover all waiting logs of a log directory.
+//! - `flushes` makes logs durable, in rounds of each log directory's journal.
 //! - `removal` deletes or keeps the logs of removed partitions, and sets strays aside. `kept_logs` holds the logs of
 //!   deleted topics that can still be restored.
 //! - `log_store` creates and opens logs as the core's `log_source` decides. `loading` opens all logs at startup,

@@ -125,6 +125,10 @@ impl LogOpener {
         }
 
         let opened = self.store.open(&partition, new_in).or_else(|error| self.open_salvaged(&partition, error));
+        let opened = opened.inspect(|log| {
+            // A failure takes the log offline, or at worst causes a second report of the same loss.
+            let _ = log.forget_missing_journal();
+        });
         let log = match opened {
             Ok(log) => log,
             Err(error) => return self.on_failure(&partition, &error),

@@ -117,7 +117,7 @@ struct PartitionState {
     config: Arc<PartitionConfig>,
     /// Produce requests that wait for the high watermark: those with `acks=all`, and during a handover `acks=1` too.
     produces: OffsetWaiters<ProduceWaiter, PRODUCES_WAITING_MAX>,
-    /// Produce requests with `acks=1` in a durable topic (`flush.messages=1`), which wait for this replica's flush.
+    /// Produce requests with `acks=1` in a topic with `flush.messages=1`, which wait for this replica's flush.
     flushes: OffsetWaiters<ProduceWaiter, PRODUCES_WAITING_MAX>,
     /// DeleteRecords requests, which wait for the low watermark.
     deletions: OffsetWaiters<DeleteWaiter, DELETIONS_WAITING_MAX>,

@@ -43,6 +43,8 @@ pub struct LogConfig {
     pub flush_messages: i64,
     /// `flush.ms`
     pub flush_ms: i64,
+    /// `odradek.write.caching`: the log does not use the journal.
+    pub write_caching: bool,
     /// `retention.ms`
     pub retention_ms: i64,
     /// `retention.bytes`
@@ -97,6 +99,7 @@ impl Default for LogConfig {
             compression: Recompression::Producer,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
+            write_caching: true,
             retention_ms: WEEK_MS,
             retention_bytes: -1,
             file_delete_delay_ms: 60_000,

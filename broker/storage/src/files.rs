@@ -23,6 +23,9 @@ use crate::{checkpoints, leader_epochs, offset_index, producer_snapshot, time_in
 
 /// Suffix of Kafka's metadata snapshots, which consist of batches, like segments.
 pub const METADATA_SNAPSHOT_SUFFIX: &str = ".checkpoint";
+/// What a tool must say about a log with a journal link.
+pub const JOURNALED: &str = "shows that the broker has not shut down; after a power failure, the last records of this \
+                             log may be only in the journal, from which the next start restores them";
 /// The size limit of an index file, which follows from `segment.index.bytes` being a 32-bit integer.
 const INDEX_BYTES_MAX: u64 = i32::MAX as u64;
 
@@ -333,6 +336,12 @@ pub fn read_leader_epochs(fs: &dyn Fs, path: &Path) -> io::Result<Vec<EpochEntry
 pub fn list(fs: &dyn Fs, dir: &Path) -> io::Result<Vec<(PathBuf, FileKind)>> {
     let files = fs.read_dir(dir)?.into_iter().filter(|entry| !entry.is_dir).map(|entry| dir.join(entry.name));
     Ok(files.filter_map(|path| FileKind::of(&path).map(|kind| (path, kind))).collect())
+}
+
+/// Returns the journal link in a partition's directory, if it has one. See [`JOURNALED`].
+pub fn journal_link(fs: &dyn Fs, dir: &Path) -> io::Result<Option<PathBuf>> {
+    let link = fs.read_dir(dir)?.into_iter().find(|entry| crate::journal::link::parse(&entry.name).is_some());
+    Ok(link.map(|entry| dir.join(entry.name)))
 }
 
 fn invalid(message: String) -> io::Error {

@@ -8,6 +8,7 @@
 //!   another replica.
 //! - [`SegmentExport`] reads a closed segment for tiered storage, and [`ChunkFile`] a downloaded piece of one.
 //! - [`LogDirs`] are a broker's `log.dirs`: identity, locks, checkpoints, loading and placement.
+//! - [`JournalRound`] makes the appends to many logs of a directory durable with one write.
 //! - [`files`] reads single files of a log, and [`verify`] checks directories that no broker uses. Both are mainly for
 //!   operators' tools and never write.
 //!
@@ -35,6 +36,7 @@ mod error;
 pub mod files;
 mod gaps;
 mod index_file;
+mod journal;
 mod leader_epochs;
 mod log;
 mod log_dir;
@@ -69,13 +71,14 @@ pub use cleaner::{CleanError, CleanProgress, CleanStats, Cleanable, CleanerConfi
 pub use config::{LogConfig, ProducerStateConfig, Recompression};
 pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, StorageError};
+pub use journal::{JournalEntry, JournalRound, check_journal};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
     AppendInfo, AppendStart, CheckScope, CheckedBatch, ClosedSegments, CompletedFlush, CopyCheck, CopyMark,
-    DeferredDelete, DeleteFailure, FlushJob, IntactBatches, LastBatches, LoadRequest, Log, LogLocation, LogSummary,
-    LogView, MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes, RepairedSegment,
-    ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval, SegmentRewrite,
-    UpstreamLog, WrittenAhead,
+    DeferredDelete, DeleteFailure, FlushJob, FlushMethod, IntactBatches, LastBatches, LoadRequest, Log, LogLocation,
+    LogSummary, LogView, MissingBatches, PendingAppend, PendingSwap, ReadOutcome, ReadSlice, RebuiltIndexes,
+    RepairedSegment, ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval,
+    SegmentRewrite, UpstreamLog, WrittenAhead,
 };
 pub use log_dir::{LogDir, LogFindings, NoRoomForCopy, Room};
 pub use log_dirs::{

@@ -1,7 +1,7 @@
 //! A partition's log: its segments, leader epochs and producer state.
 //!
 //! ```text
-//! log_start <= last stable offset <= high_watermark <= log_end      recovery_point <= log_end
+//! log_start <= last stable offset <= high_watermark <= log_end      recovery_point <= durable_end <= log_end
 //! ```
 //!
 //! The owner of a `Log` serialises its writers (`&mut self`). Readers (`&self`) get file ranges without copying. Long
@@ -27,6 +27,7 @@ mod small_files;
 
 mod indexes;
 mod inherited_gaps;
+mod journaling;
 mod large_appends;
 mod last_record;
 mod lookup;
@@ -61,6 +62,7 @@ use crate::producer_snapshot;
 use crate::producer_state::{ProducerStates, UnverifiedBatch};
 use crate::recovery::RecoveryReport;
 use crate::segment::{BatchPosition, Segment};
+use journaling::JournaledEnd;
 use retention::LeavingSegments;
 
 pub use batches::{AppendInfo, CheckedBatch, ReplicatedBatches};
@@ -72,6 +74,7 @@ pub use departure::DeleteFailure;
 pub use export::{ClosedSegments, SegmentExport};
 pub use flush::{CompletedFlush, FlushJob};
 pub use indexes::RebuiltIndexes;
+pub use journaling::FlushMethod;
 pub use large_appends::{AppendStart, PendingAppend, WrittenAhead};
 pub use lookup::{ReadOutcome, ReadSlice};
 pub use moving::{CopyCheck, CopyMark};
@@ -107,8 +110,13 @@ pub struct Log {
     log_start: Offset,
     log_end: Offset,
     high_watermark: Offset,
-    /// All records below this offset have been synced to disk.
+    /// All records below this offset have been synced in their segments.
     recovery_point: Offset,
+    /// All records below this offset are synced in their segments, or are in the journal.
+    durable_end: Offset,
+    /// The log end offset when the log was opened, or after a truncation below that.
+    opened_end: Offset,
+    journaled: Option<JournaledEnd>,
     last_flush: Timestamp,
     /// The log end offset at the last call of [`Log::release_idle_memory`], or -1 before the first call.
     idle_end: Offset,
@@ -190,9 +198,14 @@ impl Log {
         self.high_watermark
     }
 
-    /// Returns the offset below which all records are durable. Crash recovery scans from the segment that contains it.
+    /// Returns the offset below which the segments are synced. Crash recovery scans from the segment that contains it.
     pub fn recovery_point(&self) -> Offset {
         self.recovery_point
+    }
+
+    /// Returns the offset below which all records survive a power failure.
+    pub fn durable_end(&self) -> Offset {
+        self.durable_end
     }
 
     /// Sets the high watermark, clamped to the log. Retention, the last stable offset and DeleteRecords depend on it.
@@ -313,9 +326,16 @@ impl Log {
     }
 
     pub fn checkpoint_offsets(&self) -> CheckpointOffsets {
+        // A follower that is catching up has committed records that are not on its disk yet. After a power failure, a
+        // stored high watermark beyond them would look like a loss.
+        let surviving_end = self.durable_end.max(self.opened_end).max(self.log_start);
         CheckpointOffsets {
             recovery_point: self.recovery_point,
-            high_watermark: self.high_watermark,
+            high_watermark: if self.config.write_caching {
+                self.high_watermark
+            } else {
+                self.high_watermark.min(surviving_end)
+            },
             log_start: Some(self.log_start),
             cleaned_to: self.cleaned_to,
         }
@@ -326,7 +346,8 @@ impl Log {
     fn assert_offset_order(&self) {
         optional_assert!(self.log_start <= self.high_watermark, "the high watermark is not below the log's start");
         optional_assert!(self.high_watermark <= self.log_end, "the high watermark is not above the log's end");
-        optional_assert!(self.recovery_point <= self.log_end, "only records of the log are durable");
+        optional_assert!(self.recovery_point <= self.durable_end, "synced records are durable");
+        optional_assert!(self.durable_end <= self.log_end, "only records of the log are durable");
     }
 
     fn active(&self) -> &Segment {

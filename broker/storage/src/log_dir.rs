@@ -32,6 +32,7 @@ use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
 use crate::error::{READING, SYNCING, StorageError};
+use crate::journal::Journal;
 use crate::open_files::OpenFiles;
 use crate::write_back::WriteBackQueue;
 
@@ -82,7 +83,9 @@ pub struct LogDir {
     /// The open files of all logs, shared by all directories.
     pub(crate) files: Arc<OpenFiles>,
     /// A handle for syncing the directory's whole file system at once (`syncfs`), or `None` if that is not supported.
-    whole: Option<Arc<dyn WholeFs>>,
+    /// The lock is held during a sync, because the kernel reports a failed write to only one of two concurrent ones.
+    whole: Option<Mutex<Arc<dyn WholeFs>>>,
+    pub(crate) journal: Option<Journal>,
     /// The number of bytes that log recovery has scanned in this directory.
     scanned: AtomicU64,
     /// The number of logs in this directory that the starting broker has yet to open.
@@ -114,7 +117,7 @@ impl fmt::Debug for LogDir {
 impl LogDir {
     /// Creates a directory with its own cache of open files, for tools and tests.
     pub fn new(path: impl Into<PathBuf>, id: Uuid) -> Arc<Self> {
-        Self::with_shared_files(path, id, OpenFiles::new(OpenFiles::COUNT_DEFAULT), None)
+        Self::with_shared_files(path, id, OpenFiles::new(OpenFiles::COUNT_DEFAULT), None, None)
     }
 
     pub(crate) fn with_shared_files(
@@ -122,6 +125,7 @@ impl LogDir {
         id: Uuid,
         files: Arc<OpenFiles>,
         whole: Option<Arc<dyn WholeFs>>,
+        journal: Option<Journal>,
     ) -> Arc<Self> {
         Arc::new(Self {
             path: path.into(),
@@ -138,7 +142,8 @@ impl LogDir {
             is_cordoned: AtomicBool::new(false),
             is_filling: AtomicBool::new(false),
             files,
-            whole,
+            whole: whole.map(Mutex::new),
+            journal,
             scanned: AtomicU64::new(0),
             logs_to_load: AtomicU64::new(0),
             last_space: Mutex::default(),
@@ -173,11 +178,16 @@ impl LogDir {
         self.scanned.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub fn can_sync_file_system(&self) -> bool {
+        self.whole.is_some()
+    }
+
     /// Syncs the directory's whole file system, and with it all files of its logs. Returns `false` if that is not
     /// supported, so that each file must be synced separately.
     pub fn sync_file_system(&self) -> Result<bool, StorageError> {
+        let whole = self.whole.as_ref().map(Mutex::lock);
         self.check()?;
-        let Some(whole) = &self.whole else { return Ok(false) };
+        let Some(whole) = whole else { return Ok(false) };
         self.guard(SYNCING, || self.path.clone(), self.calls.syncs.count(|| whole.sync())).map(|()| true)
     }
 

@@ -27,6 +27,7 @@ use crate::checkpoints;
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::descriptors::DescriptorRetryFs;
 use crate::error::{LogError, SYNCING, StorageError};
+use crate::journal::{self, Journal};
 use crate::log::{DeferredDelete, Log, LogLocation, departure};
 use crate::log_dir::LogDir;
 use crate::names::parse_partition;
@@ -194,7 +195,7 @@ impl LogDirs {
                 node_id: config.node_id.0,
                 directory_id: None,
             });
-            match open_dir(&*fs, &dir, meta, &files, rng) {
+            match open_dir(&fs, &dir, meta, &files, rng) {
                 Ok(entry) => opened.push(entry),
                 Err(OpenDirError::Fatal(error)) => return Err(error),
                 Err(OpenDirError::Io(error)) => failures.push(DirFailure::logged(dir, &error)),
@@ -485,12 +486,13 @@ impl From<std::io::Error> for OpenDirError {
 }
 
 fn open_dir(
-    fs: &dyn Fs,
+    shared_fs: &Arc<dyn Fs>,
     dir: &Path,
     mut meta: MetaProperties,
     files: &Arc<OpenFiles>,
     rng: &mut dyn Rng,
 ) -> Result<OpenedDir, OpenDirError> {
+    let fs = &**shared_fs;
     fs.create_dir_all(dir)?;
     let lock = match fs.lock(&dir.join(LOCK)) {
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
@@ -542,6 +544,10 @@ fn open_dir(
     }
 
     let marker = checkpoints::read_clean_shutdown(fs, dir)?;
+    let journal = Journal::new(shared_fs.clone(), rng.next_u64(), fs.journal_bytes_max(dir)?);
+    let log_dir = LogDir::with_shared_files(dir, id, files.clone(), whole, journal);
+    journal::replay(fs, &log_dir, marker.is_some()).map_err(|error| std::io::Error::new(error.kind, error))?;
+
     let summaries = Mutex::new(summaries::take(fs, dir)?);
     if marker.is_some() {
         // The marker is removed before any log changes, so that a crash from now on is not taken for a clean shutdown.
@@ -550,7 +556,7 @@ fn open_dir(
     }
 
     Ok(OpenedDir {
-        dir: LogDir::with_shared_files(dir, id, files.clone(), whole),
+        dir: log_dir,
         logs: AtomicUsize::new(0),
         clean: marker.is_some(),
         is_new: !has_file,

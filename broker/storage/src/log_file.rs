@@ -233,10 +233,6 @@ impl File for LogFile {
         self.file.page_bytes()
     }
 
-    fn growth_step(&self) -> u64 {
-        self.file.growth_step()
-    }
-
     fn is_cached(&self, offset: u64, len: usize) -> bool {
         self.file.is_cached(offset, len)
     }

@@ -18,6 +18,7 @@ use crate::checkpoints::has_unreadable_end;
 use crate::descriptors::retry_until_descriptor_is_free;
 use crate::error::{Corruption, LogError, OPENING, READING, SYNCING, StorageError};
 use crate::gaps::{self, LogGaps};
+use crate::journal::link::JournalLink;
 use crate::log_dir::LogDir;
 use crate::marks::DamageMarks;
 use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
@@ -60,6 +61,9 @@ struct PartitionDirState {
     has_unverified_files: AtomicBool,
     /// The deferred verification of the files, until it has succeeded. The lock is held while it runs.
     check: Mutex<Option<Box<dyn FileCheck>>>,
+    /// Held while a flush makes a journal link, which must not appear after a truncation has begun, or in a directory
+    /// that belongs to another log by then.
+    linking: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +106,7 @@ impl Default for PartitionDirState {
             swapping: AtomicI64::new(-1),
             has_unverified_files: AtomicBool::default(),
             check: Mutex::default(),
+            linking: Mutex::default(),
         }
     }
 }
@@ -135,6 +140,7 @@ impl PartitionDir {
     /// failure. Call it before a truncation, and hold the returned lock during it.
     pub fn begin_truncation(&self) -> MutexGuard<'_, Option<Box<SegmentSwap>>> {
         let guard = self.lock_cleaning();
+        let _no_link = self.state.linking.lock();
         self.state.truncations.fetch_add(1, Ordering::AcqRel);
         guard
     }
@@ -145,7 +151,39 @@ impl PartitionDir {
         self.state.is_closed.store(true, Ordering::Release);
         // The deferred verification may modify files too, so it is waited for or cancelled.
         drop(self.state.check.lock().take());
+        drop(self.state.linking.lock());
         self.lock_cleaning()
+    }
+
+    pub fn journal_link(&self) -> Option<Arc<JournalLink>> {
+        self.log_dir.journal.as_ref()?.link_of(&self.path)
+    }
+
+    /// Links the segment at `base` to the journal, unless the log is closed or has been truncated more than
+    /// `truncations` times. The link may be used once the directory has been synced.
+    pub fn link_to_journal(&self, base: i64, truncations: u64) -> Result<Option<Arc<JournalLink>>, StorageError> {
+        let Some(journal) = &self.log_dir.journal else { return Ok(None) };
+        let _linking = self.state.linking.lock();
+        // Another file system may not be mounted yet when the journal is replayed.
+        if self.is_closed() || self.truncations() != truncations || !self.is_in_log_dir() {
+            return Ok(None);
+        }
+        match journal.link(&self.log_dir, &self.path, base) {
+            Err(error) if error.is_full() => Ok(None),
+            linked => linked.inspect_err(|error| self.fail_log(error)),
+        }
+    }
+
+    /// Syncs the segment that depends on the journal, if any, and voids its entries. Call it before anything but an
+    /// append or a deletion changes that segment.
+    pub fn leave_journal(&self) -> Result<(), StorageError> {
+        self.log_dir.leave_journal([&*self.path]).inspect_err(|error| self.fail_log(error))
+    }
+
+    /// Returns false if the directory is a symbolic link to another place, or if that is unknown.
+    pub fn is_in_log_dir(&self) -> bool {
+        let paths = self.fs.real_path(&self.path).ok().zip(self.fs.real_path(&self.log_dir.path).ok());
+        paths.is_some_and(|(own, log_dir)| own.parent() == Some(&log_dir))
     }
 
     /// Returns true if the log was closed or deleted.

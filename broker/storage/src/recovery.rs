@@ -34,12 +34,14 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use odradek_common::fs::read_file;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::error::{LogError, StorageError};
 use crate::gaps::{self, LogGaps};
+use crate::journal::link;
 use crate::leader_epochs::LeaderEpochs;
 use crate::marks::{self, DamageMarks};
 use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
@@ -117,14 +119,23 @@ pub struct RecoveryReport {
     pub indexes_rebuilt: usize,
     pub damage: Option<Damage>,
     /// The end offset of the intact batches that followed a batch with a wrong CRC in its segment, and were truncated
-    /// with it. A killed process never leaves such batches.
+    /// with it. It is not set after a torn write, which a power failure explains.
     pub valid_end: Option<Offset>,
+    /// True if the log has a journal link that the replay could not complete, so that it may lack acknowledged records.
+    /// The link stays until [`Log::forget_missing_journal`](crate::Log::forget_missing_journal).
+    pub lacks_journal: bool,
 }
 
 impl RecoveryReport {
     /// The report for a log that needed no recovery, which is the usual case.
-    pub const NOTHING: Self =
-        Self { segments_scanned: 0, bytes_scanned: 0, indexes_rebuilt: 0, damage: None, valid_end: None };
+    pub const NOTHING: Self = Self {
+        segments_scanned: 0,
+        bytes_scanned: 0,
+        indexes_rebuilt: 0,
+        damage: None,
+        valid_end: None,
+        lacks_journal: false,
+    };
 }
 
 /// The state of a log while it is being opened and recovered.
@@ -182,7 +193,11 @@ impl LogLoader {
             ..Self::of_parts(dir, config, Vec::new(), LeaderEpochs::default(), producers, now)
         };
 
-        let names = if is_new { Vec::new() } else { loader.names()? };
+        let mut names = if is_new { Vec::new() } else { loader.names()? };
+        // After a clean shutdown, a link is a leftover, as in a copy that was begun while the broker was running.
+        if !recovery.clean && !active(Bug::MissingJournalIgnored) {
+            loader.report.lacks_journal = names.extract_if(.., |name| link::parse(name).is_some()).count() > 0;
+        }
         let names = loader.finish_interrupted_cleaning(names)?;
         loader.open_segments(&names)?;
         if names.iter().any(|name| name == marks::FILE) {

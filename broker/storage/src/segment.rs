@@ -10,7 +10,6 @@
 
 mod indexing;
 mod lookup;
-mod padding;
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -22,8 +21,6 @@ use odradek_common::time::Timestamp;
 use odradek_records::BatchHeader;
 use parking_lot::Mutex;
 
-use self::padding::SegmentPadding;
-use crate::config::LogConfig;
 use crate::error::{LogError, StorageError};
 use crate::log_file::{LazyFile, LogFile};
 use crate::offset_index::OffsetIndex;
@@ -65,7 +62,7 @@ pub(crate) struct SegmentLengths {
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub base: i64,
-    /// The number of bytes of batches in the `.log` file, without preallocated space or padding.
+    /// The number of bytes of batches in the `.log` file, without preallocated space.
     pub size: u64,
     log: LazyFile,
     pub offset_index: OffsetIndex,
@@ -89,7 +86,6 @@ pub(crate) struct Segment {
     dirty: bool,
     /// True if this process created the file with the length of a full segment (`preallocate`), until it is truncated.
     is_preallocated: bool,
-    padding: SegmentPadding,
     /// True if the offset or time index was found missing, unreadable or corrupt, and must be rebuilt.
     pub index_is_damaged: AtomicBool,
     /// True once retention, compaction or a repair has begun to remove the segment from its log. Views may still hold
@@ -115,7 +111,6 @@ impl Clone for Segment {
             bytes_since_index_entry,
             dirty,
             is_preallocated,
-            padding: self.padding,
             index_is_damaged: AtomicBool::new(self.index_is_damaged.load(Ordering::Relaxed)),
             is_retired: AtomicBool::new(self.is_retired()),
         }
@@ -139,7 +134,6 @@ impl Segment {
             bytes_since_index_entry: 0,
             dirty: false,
             is_preallocated: false,
-            padding: SegmentPadding::default(),
             index_is_damaged: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
         }
@@ -222,7 +216,7 @@ impl Segment {
         Self { txn_index, ..Self::with(base, log, now, offsets, times) }
     }
 
-    /// Returns the lengths of the segment's files, not counting preallocated space, padding and buffered index entries.
+    /// Returns the lengths of the segment's files, not counting preallocated space and buffered index entries.
     pub fn lengths(&self) -> SegmentLengths {
         SegmentLengths {
             log: self.size,
@@ -259,11 +253,8 @@ impl Segment {
         self.time_index.file.shrink();
     }
 
-    /// Truncates the padding, writes the buffered index entries, and frees their buffers.
+    /// Writes the buffered index entries, and frees their buffers.
     pub fn release_idle_memory(&mut self, dir: &PartitionDir) -> Result<(), StorageError> {
-        if !self.is_preallocated {
-            self.trim(dir)?;
-        }
         let result = self.offset_index.file.write_pending(dir);
         dir.guard("writing", || self.offset_index.file.path(dir), result)?;
         let result = self.time_index.file.write_pending(dir);
@@ -273,13 +264,12 @@ impl Segment {
         Ok(())
     }
 
-    /// Truncates unused preallocated space and padding from the end of the file.
+    /// Truncates unused preallocated space from the end of the file.
     pub fn trim(&mut self, dir: &PartitionDir) -> Result<(), StorageError> {
-        if self.is_preallocated || self.padding.exceeds(self.size) {
+        if self.is_preallocated {
             let cut = self.file(dir)?.set_len(self.size);
             dir.guard("truncating", || self.path(dir), cut)?;
             self.is_preallocated = false;
-            self.padding = SegmentPadding::default();
             self.dirty = true;
         }
         Ok(())
@@ -293,25 +283,14 @@ impl Segment {
         headers: &[BatchHeader],
         index_interval_bytes: u32,
     ) -> Result<(), StorageError> {
-        let written = self.file(dir)?.write_all_at(buffers, self.size);
-        let written = dir.guard("writing", || self.path(dir), written);
+        let written = self.write(dir, buffers);
         self.record_write(dir, written, headers, index_interval_bytes)
     }
 
     /// Writes bytes after the last batch of the active segment. They become part of the segment only with
     /// [`Segment::record_write`].
-    pub fn write(
-        &mut self,
-        dir: &PartitionDir,
-        buffers: &[IoSlice<'_>],
-        config: &LogConfig,
-        now: Timestamp,
-    ) -> Result<(), StorageError> {
-        let file = self.file(dir)?;
-        // A log with forced flushes is not padded. Synced zeros would cost a second write, and batches that overwrite
-        // them could reach the disk out of order, which looks like corruption.
-        let may_pad = config.flush_messages == i64::MAX && config.flush_ms == i64::MAX;
-        let written = self.padding.write(&*file, buffers, self.size, may_pad.then_some(now));
+    pub fn write(&self, dir: &PartitionDir, buffers: &[IoSlice<'_>]) -> Result<(), StorageError> {
+        let written = self.file(dir)?.write_all_at(buffers, self.size);
         dir.guard("writing", || self.path(dir), written)
     }
 
@@ -392,7 +371,6 @@ impl Segment {
         let file = self.file(dir)?;
         dir.guard("truncating", || self.path(dir), file.set_len(size))?;
         self.is_preallocated = false;
-        self.padding = SegmentPadding::default();
         self.size = size;
         self.dirty = true;
         self.bytes_since_index_entry = 0;

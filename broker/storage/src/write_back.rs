@@ -42,8 +42,8 @@ impl WriteBackQueue {
         let _ = self.on_due.set(Box::new(hook));
     }
 
-    /// Queues the pieces that a write has completed. A piece is queued only once the first byte of the next one is
-    /// written, because its own last bytes may be padding. All other writes touch no shared state.
+    /// Queues the pieces that a write has completed. A piece is queued once the first byte of the next one is written.
+    /// All other writes touch no shared state.
     pub(crate) fn queue_completed_pieces(&self, file: &Arc<dyn File>, path: &Path, written: Range<u64>) {
         let piece_before = |position: u64| position.saturating_sub(1) / WRITE_BACK_BYTES;
         for number in piece_before(written.start)..piece_before(written.end) {

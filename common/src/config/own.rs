@@ -549,6 +549,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          removes them with the topic. The controllers read it from their file, or from the dynamic configs of all brokers.",
     ),
     own(
+        "odradek.write.caching",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "The default of the topic config with this name. If true, records are acknowledged before they are on disk, as \
+         in Kafka.",
+    ),
+    own(
         "sasl.oauthbearer.groups.claim.name",
         ConfigType::String,
         "",
@@ -640,6 +648,14 @@ pub(super) const TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "true",
         "",
         "Whether the balancer may move the replicas of a topic. With false, it only replaces lost ones.",
+    ),
+    own(
+        "odradek.write.caching",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether records count as replicated before they are on disk, as in Kafka. If true, a power failure of all \
+         replicas loses acknowledged records, unless flush.messages is 1.",
     ),
 ];
 

@@ -48,6 +48,7 @@ const SYNONYMS: &[Synonym] = &[
     ("min.cleanable.dirty.ratio", &[("log.cleaner.min.cleanable.ratio", 1)]),
     ("min.compaction.lag.ms", &[("log.cleaner.min.compaction.lag.ms", 1)]),
     ("min.insync.replicas", &[("min.insync.replicas", 1)]),
+    ("odradek.write.caching", &[("odradek.write.caching", 1)]),
     ("preallocate", &[("log.preallocate", 1)]),
     ("remote.copy.lag.bytes", &[("log.remote.copy.lag.bytes", 1)]),
     ("remote.copy.lag.ms", &[("log.remote.copy.lag.ms", 1)]),
@@ -198,6 +199,8 @@ topic_config! {
     unclean_leader_election_enable: bool = "unclean.leader.election.enable",
     value_schema_validation: bool = "confluent.value.schema.validation",
     value_subject_strategy: SubjectStrategy = "confluent.value.subject.name.strategy",
+    /// True if a replica has a record as soon as it is in the page cache, unless `flush.messages` is 1.
+    write_caching: bool = "odradek.write.caching",
 }
 
 impl TopicConfig {

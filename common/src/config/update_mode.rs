@@ -130,6 +130,7 @@ const CLUSTER_WIDE: &[&str] = &[
     "odradek.scrub.bytes.per.second",
     "odradek.scrub.interval.ms",
     "odradek.topic.undelete.ms",
+    "odradek.write.caching",
     "producer.id.expiration.ms",
     "remote.fetch.max.wait.ms",
     "remote.list.offsets.request.timeout.ms",

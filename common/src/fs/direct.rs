@@ -1,5 +1,5 @@
-//! Reads a file with direct I/O (`O_DIRECT`), for integrity checks that must see the data on the device rather than in
-//! the page cache.
+//! Direct I/O (`O_DIRECT`), for the journal's writes and for integrity checks that must see the data on the device
+//! rather than in the page cache.
 //!
 //! Dropping the cached pages first would not be enough: the kernel keeps pages that are dirty, mapped, or still in a
 //! socket buffer. A direct read writes dirty pages back before it reads them, and leaves the cache as it is. It also
@@ -11,12 +11,26 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use rustix::fs::{Advice, OFlags, fadvise, fcntl_getfl, fcntl_setfl};
+use rustix::fs::{Advice, AtFlags, OFlags, StatxFlags, fadvise, fcntl_getfl, fcntl_setfl, statx};
 
 use super::FOLIO_BYTES;
 
 /// The alignment of offsets, lengths and buffers for direct I/O. It suits both 512-byte and 4 KiB sectors.
-const ALIGNMENT: usize = 4096;
+pub const DIRECT_ALIGNMENT: usize = 4096;
+/// The smallest unit that any disk writes.
+pub const SECTOR_BYTES: usize = 512;
+
+/// Enables direct I/O for writes if the file system supports it, and returns the unit of their offsets and lengths.
+pub(super) fn enable_writes(file: &File) -> usize {
+    let stat = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok();
+    let unit = match stat.filter(|stat| stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0) {
+        Some(stat) => stat.stx_dio_offset_align as usize,
+        // Linux reports the unit since version 6.1.
+        None => DIRECT_ALIGNMENT,
+    };
+    let is_direct = (SECTOR_BYTES..=DIRECT_ALIGNMENT).contains(&unit) && set_direct(file, true).is_ok();
+    if is_direct { unit } else { SECTOR_BYTES }
+}
 
 /// The state of a file whose reads bypass the page cache.
 #[derive(Debug)]
@@ -55,10 +69,10 @@ fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
 }
 
 fn read_aligned(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-    let skipped = (offset % ALIGNMENT as u64) as usize;
-    let len = (skipped + buffer.len()).next_multiple_of(ALIGNMENT);
-    let mut memory = vec![0; len + ALIGNMENT];
-    let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+    let skipped = (offset % DIRECT_ALIGNMENT as u64) as usize;
+    let len = (skipped + buffer.len()).next_multiple_of(DIRECT_ALIGNMENT);
+    let mut memory = vec![0; len + DIRECT_ALIGNMENT];
+    let start = memory.as_ptr().addr().wrapping_neg() % DIRECT_ALIGNMENT;
     let blocks = &mut memory[start..start + len];
 
     let read = file.read_at(blocks, offset - skipped as u64)?.saturating_sub(skipped).min(buffer.len());
@@ -72,7 +86,7 @@ mod tests {
 
     #[test]
     fn any_range_is_read_as_it_was_written_even_before_a_sync() {
-        let bytes = Vec::from_iter((0..3 * ALIGNMENT + 7).map(|at| (at % 251) as u8));
+        let bytes = Vec::from_iter((0..3 * DIRECT_ALIGNMENT + 7).map(|at| (at % 251) as u8));
         let file = tempfile::tempfile().expect("a file");
         file.write_all_at(&bytes, 0).expect("written");
         for is_direct in [false, true] {
@@ -81,7 +95,13 @@ mod tests {
             } else {
                 DirectReads { is_supported: AtomicBool::new(false) }
             };
-            for (offset, len) in [(0, 1), (5, ALIGNMENT), (ALIGNMENT, 9 * ALIGNMENT), (bytes.len(), 9), (1 << 20, 9)] {
+            for (offset, len) in [
+                (0, 1),
+                (5, DIRECT_ALIGNMENT),
+                (DIRECT_ALIGNMENT, 9 * DIRECT_ALIGNMENT),
+                (bytes.len(), 9),
+                (1 << 20, 9),
+            ] {
                 let mut buffer = vec![0; len];
                 let read = reads.read(&file, &mut buffer, offset as u64).expect("read");
                 assert_eq!(buffer[..read], bytes[offset.min(bytes.len())..(offset + len).min(bytes.len())]);

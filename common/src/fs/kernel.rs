@@ -6,20 +6,12 @@ const RELEASE: &str = "/proc/sys/kernel/osrelease";
 /// Since this version, `syncfs` fails if a write to the file system has failed since the last call. Older kernels
 /// report success although bytes were lost.
 const SYNCFS_REPORTS_FAILURES: KernelVersion = (5, 8);
-/// The magic numbers of XFS and ext4, each with the first kernel version in which a buffered write allocates folios as
-/// large as the write.
-const LARGE_FOLIOS: [(u32, KernelVersion); 2] = [(0x5846_5342, (6, 6)), (0xEF53, (6, 16))];
 
 type KernelVersion = (u32, u32);
 
 /// Returns true if `syncfs` reports failed writes on the running kernel.
 pub(super) fn syncfs_reports_failures() -> bool {
     running() >= SYNCFS_REPORTS_FAILURES
-}
-
-/// Returns true if buffered writes use large folios on the file system with this `magic` number.
-pub(super) fn writes_large_folios(magic: u32) -> bool {
-    LARGE_FOLIOS.iter().any(|(of, since)| *of == magic && running() >= *since)
 }
 
 fn running() -> KernelVersion {

@@ -1,8 +1,8 @@
 //! Wrappers for [`Fs`] and [`File`] that override some calls and forward the rest.
 //!
 //! Calls that could bypass a layer are not forwarded, so that it can observe or fail every read and sync. A file layer
-//! has no descriptor, and its `read_at_now` calls [`FileLayer::read_at`]. A file system layer cannot be synced as a
-//! whole unless it defines [`FsLayer::whole`].
+//! has no descriptor and no direct writes, and its `read_at_now` calls [`FileLayer::read_at`]. A file system layer
+//! cannot be synced as a whole unless it defines [`FsLayer::whole`].
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -59,6 +59,7 @@ layer! {
         fn lock_when_free(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
         fn is_locked(&self, path: &Path) -> io::Result<bool>;
         fn space(&self, path: &Path) -> io::Result<DiskSpace>;
+        fn journal_bytes_max(&self, dir: &Path) -> io::Result<u64>;
         fn is_copy(&self, path: &Path) -> io::Result<bool>;
         fn identity(&self, path: &Path) -> io::Result<u64>;
         fn len(&self, path: &Path) -> io::Result<u64>;
@@ -86,7 +87,6 @@ layer! {
         fn report_corruption(&self) -> ();
         fn next_data(&self, offset: u64) -> io::Result<Option<u64>>;
         fn page_bytes(&self) -> u64;
-        fn growth_step(&self) -> u64;
         fn disk(&self) -> Option<Uuid>;
         fn modified(&self) -> Option<Timestamp>;
         fn set_cache_mark(&self, is_set: bool) -> io::Result<()>;

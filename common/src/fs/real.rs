@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use super::direct::DirectReads;
+use super::direct::{self, DirectReads};
 use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
 use super::writeback::WrittenRange;
@@ -17,9 +17,11 @@ use super::{
 use crate::bulk;
 use crate::time::Timestamp;
 
-/// The preferred alignment for writes that extend a file, where large folios are available. Larger folios save nothing
-/// more, and their zero fill would be evicted from the CPU cache before it is overwritten.
-const GROWTH_STEP_BYTES: u64 = 256 * 1024;
+/// A log directory's journal may take one part in this many of its file system.
+const JOURNAL_SHARE: u64 = 100;
+
+/// The magic numbers of tmpfs and ramfs.
+const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58F6];
 
 /// A file with a random ID that Linux generates at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -33,7 +35,6 @@ struct RealFile {
     file: std::fs::File,
     cache: PageCacheView,
     written: WrittenRange,
-    writes_large_folios: OnceLock<bool>,
     direct: OnceLock<DirectReads>,
 }
 
@@ -43,7 +44,6 @@ impl RealFile {
             file,
             cache: PageCacheView::default(),
             written: WrittenRange::default(),
-            writes_large_folios: OnceLock::new(),
             direct: OnceLock::new(),
         })
     }
@@ -238,6 +238,13 @@ impl Fs for RealFs {
         })
     }
 
+    fn journal_bytes_max(&self, dir: &Path) -> io::Result<u64> {
+        if MEMORY_FILE_SYSTEMS.contains(&(rustix::fs::statfs(dir)?.f_type as u32)) {
+            return Ok(0);
+        }
+        Ok(self.space(dir)?.total / JOURNAL_SHARE)
+    }
+
     fn is_copy(&self, path: &Path) -> io::Result<bool> {
         let file = std::fs::metadata(path)?;
         Ok(file.created()? > file.modified()?)
@@ -343,6 +350,25 @@ impl File for RealFile {
         self.written.sync(&self.file)
     }
 
+    fn begin_direct_writes(&self) -> usize {
+        direct::enable_writes(&self.file)
+    }
+
+    fn write_durably(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match rustix::io::pwritev2(&self.file, &[IoSlice::new(bytes)], offset, rustix::io::ReadWriteFlags::DSYNC) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    bytes = bytes.split_at(written).1;
+                    offset += written as u64;
+                }
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
     fn write_back(&self, offset: u64) -> io::Result<bool> {
         self.written.write_piece(&self.file, offset)
     }
@@ -371,11 +397,6 @@ impl File for RealFile {
 
     fn page_bytes(&self) -> u64 {
         cached_pages::page_bytes()
-    }
-
-    fn growth_step(&self) -> u64 {
-        let ask = || rustix::fs::fstatfs(&self.file).is_ok_and(|stat| kernel::writes_large_folios(stat.f_type as u32));
-        if *self.writes_large_folios.get_or_init(ask) { GROWTH_STEP_BYTES } else { 0 }
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 
 use crate::state::{ContentChange, DiskState, Inode, NameChange, Node, tear, write};
 
+const JOURNAL_BYTES_MAX: u64 = 64 * 1024;
+
 /// A call, as a [`Fault`] sees it before it is carried out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
@@ -146,11 +148,6 @@ impl MemFs {
     /// Limits the total length of all files. A write beyond it stores what fits and fails with `StorageFull`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity_bytes = bytes;
-    }
-
-    /// Sets [`File::growth_step`] of all files.
-    pub fn set_growth_step(&self, bytes: u64) {
-        self.state.lock().growth_step = bytes;
     }
 
     /// An image of this disk: another one with the same content, all of it durable, nothing open and nothing locked.
@@ -343,6 +340,11 @@ impl Fs for MemFs {
         Ok(DiskSpace { total, available: total.saturating_sub(state.used_bytes()), ..DiskSpace::default() })
     }
 
+    /// The journal is small, so that short runs reuse it many times.
+    fn journal_bytes_max(&self, _dir: &Path) -> io::Result<u64> {
+        Ok(JOURNAL_BYTES_MAX)
+    }
+
     fn identity(&self, _path: &Path) -> io::Result<u64> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Ok(*self.state.lock().identity.get_or_insert_with(|| NEXT.fetch_add(1, Ordering::Relaxed)))
@@ -447,10 +449,6 @@ impl MemFile {
 }
 
 impl File for MemFile {
-    fn growth_step(&self) -> u64 {
-        self.fs.state.lock().growth_step
-    }
-
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.with(Operation::Read, |inode| {
             let rest = inode.content.get(offset as usize..).unwrap_or_default();

@@ -54,7 +54,6 @@ pub struct DiskState {
     pub identity: Option<u64>,
     pub locks: BTreeSet<PathBuf>,
     pub capacity_bytes: Option<u64>,
-    pub growth_step: u64,
     pub fault: Option<Fault>,
     pub clock: Option<Box<dyn Fn() -> Option<Timestamp> + Send>>,
     pub mutations: u64,

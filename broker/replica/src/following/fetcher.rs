@@ -28,6 +28,7 @@ mod mirroring;
 mod requests;
 mod sources;
 mod splitting;
+mod syncing;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

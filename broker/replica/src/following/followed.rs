@@ -85,6 +85,8 @@ enum FollowedState {
     /// In a durable topic, the next fetch waits until the log is on disk, because its fetch offset acknowledges the
     /// records.
     Syncing,
+    /// Like `Syncing`, but the flush takes long, and the fetcher no longer waits for it.
+    SyncingAside,
     /// Fetching resumes at this time, usually after an error.
     Paused(Instant),
     /// A replication quota is used up. The wait is recomputed each time, because the quota may change.
@@ -132,6 +134,9 @@ impl FollowedPartitions {
             return false;
         }
         self.remove_from_state_set(id);
+        if !target.position.is_flushed {
+            self.session.remove(id);
+        }
         let followed = FollowedPartition {
             partition: partition.clone(),
             following: target.following,
@@ -161,7 +166,7 @@ impl FollowedPartitions {
             Some(FollowedState::Syncing) => _ = self.syncing.remove(&id),
             Some(FollowedState::Throttled) => _ = self.throttled.remove(&id),
             Some(FollowedState::Unchecked) => _ = self.unchecked.remove(&id),
-            Some(FollowedState::Fetching | FollowedState::Offline) | None => {}
+            Some(FollowedState::Fetching | FollowedState::SyncingAside | FollowedState::Offline) | None => {}
         }
     }
 
@@ -183,10 +188,14 @@ impl FollowedPartitions {
                 return self.session.set(id, partition);
             }
             FollowedState::Paused(until) => _ = self.paused.insert((until, id)),
-            FollowedState::Syncing => _ = self.syncing.insert(id),
+            FollowedState::Syncing => {
+                // The fetcher syncs before its next request. Leaving the session would cost another round trip.
+                self.syncing.insert(id);
+                return;
+            }
             FollowedState::Throttled => _ = self.throttled.insert(id),
             FollowedState::Unchecked => _ = self.unchecked.insert(id),
-            FollowedState::Offline => {}
+            FollowedState::SyncingAside | FollowedState::Offline => {}
         }
         self.session.remove(id);
     }
@@ -361,11 +370,20 @@ impl FollowedPartitions {
         syncing.map(|followed| (followed.partition.clone(), followed.following)).collect()
     }
 
+    /// Lets the fetcher continue without a partition that is still syncing.
+    pub fn sync_aside(&mut self, id: TopicIdPartition, following: Following) {
+        if self.followed_as(id, following).is_some_and(|followed| followed.state == FollowedState::Syncing) {
+            self.set_state(id, FollowedState::SyncingAside);
+        }
+    }
+
     /// Records the log's `position` after a sync. Returns false if the partition was waiting for the sync and its log
     /// is still not flushed, so that fetching cannot continue.
     pub fn on_synced(&mut self, id: TopicIdPartition, following: Following, position: FetchPosition) -> bool {
         match self.followed_as(id, following) {
-            Some(followed) if followed.state == FollowedState::Syncing => followed.position = position,
+            Some(followed) if matches!(followed.state, FollowedState::Syncing | FollowedState::SyncingAside) => {
+                followed.position = position
+            }
             _ => return true,
         }
         self.advance(id);

@@ -132,12 +132,10 @@ impl LogCloser {
     /// Syncs closed logs, individually if there are few, and otherwise with the whole file system. Returns true if all
     /// are durable.
     fn sync_dir(&self, dir: &LogDir, jobs: Vec<(Arc<Partition>, FlushJob)>) -> bool {
-        let count: usize = jobs.iter().map(|(_, job)| job.count()).sum();
-        let is_whole = count > SYNCED_ALONE_MAX && dir.sync_file_system().unwrap_or(false);
+        let (partitions, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().unzip();
         let image = self.partition_map.image();
         let mut all = true;
-        for (partition, job) in jobs {
-            let flushed = if is_whole { Ok(job.complete_after_syncfs()) } else { job.run() };
+        for (partition, flushed) in partitions.into_iter().zip(FlushJob::run_together(dir, jobs, SYNCED_ALONE_MAX)) {
             match flushed {
                 // The other effects are dropped, because the partition no longer serves requests.
                 Ok(flushed) => partition.on_flushed(flushed, self.partition_map.context(&image)).wake.fire(),

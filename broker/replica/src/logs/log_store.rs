@@ -192,20 +192,21 @@ impl LogStore {
         }
     }
 
-    /// Marks a log as incomplete if it ends below its high watermark, or was damaged after a clean shutdown. Other
-    /// replicas may then have more records.
+    /// Marks a log as incomplete if it ends below its high watermark, lacks its journal, or was damaged after a clean
+    /// shutdown. Other replicas may then have more records.
     pub(super) fn suspect_short(&self, log: &Log, request: &LoadRequest) {
         let high_watermark =
             request.high_watermark.max(request.log_end).max(log.recovery().valid_end.unwrap_or(Offset::ZERO));
         let is_damaged = log.recovery().damage.is_some();
-        if is_damaged || log.log_end() < high_watermark {
+        let is_short = log.log_end() < high_watermark || log.recovery().lacks_journal;
+        if is_damaged || is_short {
             self.dirs.record_loss();
         }
 
         // After a crash, a torn write at the end is expected, unless the log is already known to lack records.
         let id = TopicIdPartition { topic_id: log.topic_id(), partition: log.partition().partition };
         let may_be_torn = !request.recovery.clean && !matches!(self.found.suspicion(id), Some(Suspicion::Short { .. }));
-        if log.log_end() < high_watermark || (is_damaged && !may_be_torn) {
+        if is_short || (is_damaged && !may_be_torn) {
             // The log had at least one more record, whatever its high watermark was.
             let high_watermark: Offset = high_watermark.max(log.log_end().plus(1));
             self.found.suspect(id, Suspicion::Short { high_watermark });

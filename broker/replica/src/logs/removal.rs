@@ -395,6 +395,13 @@ impl LogRemover {
         let mut gone = Vec::new();
         let mut dirs = BTreeMap::new();
 
+        let open = || departed.iter().filter_map(|(log, _)| log.log.as_deref());
+        open().for_each(Log::end_cleaning);
+        for dir in self.dirs.online() {
+            // This is faster than one log at a time. After a failure, each rename tries again and reports it.
+            let _ = dir.leave_journal(open().map(Log::dir));
+        }
+
         let departed = self.keep_restorable(departed, &mut gone, &mut left_over);
         for (log, unique) in departed {
             let names = LogName::both(&log.name, log.id);
@@ -434,7 +441,6 @@ impl LogRemover {
         let mut others = Vec::new();
         let mut by_dir: BTreeMap<Uuid, Vec<(DepartedLog, Uuid, LoadRequest)>> = BTreeMap::new();
         for (log, unique) in departed {
-            log.log.iter().for_each(|open| open.end_cleaning());
             let is_kept = matches!(self.fate(&log, &image), LogFate::Keep | LogFate::Return);
             match is_kept.then(|| self.request_to_keep(&log, &image)).flatten() {
                 Some(request) => by_dir.entry(request.location.log_dir.id).or_default().push((log, unique, request)),

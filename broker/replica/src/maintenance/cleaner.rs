@@ -226,7 +226,7 @@ impl LogCleaner {
         let begun = self.world.instant();
         // Flush first. A key's newer record and each producer's last batch must be on disk before an older record is
         // removed, or a crash could lose both.
-        self.flusher.flush_and_wait(std::slice::from_ref(partition)).await;
+        let _ = self.flusher.flush(partition).await;
 
         let cleaner = self.clone();
         let on = partition.clone();

@@ -65,7 +65,7 @@ impl RepairAttempt<'_> {
 
         // Flush first, so that the segment is below the recovery point. Crash recovery would otherwise truncate the log
         // at a gap that is only partly filled.
-        context.flusher.flush_and_wait(std::slice::from_ref(self.partition)).await;
+        let _ = context.flusher.flush(self.partition).await;
         let mut tally = RewriteTally::default();
         let stop = match self.rewrite(offset, marks, &mut tally).await {
             Ok(()) => {

@@ -14,6 +14,8 @@ use super::cluster::{Cluster, LIMIT, batch, entry, idempotent_batch, tp};
 use super::gate::GateFs;
 
 const DURABLE: &[(&str, &str)] = &[("flush.messages", "1")];
+const CACHING: (&str, &str) = ("odradek.write.caching", "true");
+const JOURNAL: &str = "journal.0";
 
 /// Brokers of one log directory each that counts: all replicas of a topic `t` are in the same of the two, or not.
 async fn cluster(
@@ -47,7 +49,46 @@ fn dir_of(cluster: &Cluster, broker: i32, partition: TopicIdPartition) -> String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_any_acks_a_produce_is_answered_when_it_is_on_disk_and_many_share_a_sync() {
+async fn by_default_only_acks_all_and_consumers_wait_for_the_disk() {
+    // A flush policy other than `flush.messages=1` changes nothing.
+    for configs in [&[][..], &[("flush.messages", "1000"), ("flush.ms", "60000")]] {
+        let (mut cluster, _, gate, all) = cluster(&[&[1]], configs, "").await;
+        assert_eq!(cluster.produced(1, all[0], batch(&["first"]), -1).await.error, ErrorCode::None);
+        gate.close("/1");
+        for acks in [0, 1] {
+            assert!(cluster.produce(1, all[0], batch(&["a"]), acks).is_done(), "acks={acks}");
+        }
+        let waiting = in_background(cluster.produce(1, all[0], batch(&["b"]), -1));
+        cluster.until("a sync waits", || gate.waiting() == 1).await;
+        assert_eq!(cluster.manager(1).describe_partition(all[0]).expect("open").high_watermark, Offset(1));
+
+        cluster.set_topic_config("t", CACHING.0, Some(CACHING.1));
+        assert_eq!(end(&cluster, waiting).await.error, ErrorCode::None);
+        assert!(cluster.produce(1, all[0], batch(&["c"]), -1).is_done());
+        gate.open_gate();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_whose_disk_hangs_replicates_the_partitions_on_its_other_disk() {
+    let (cluster, _, gate, all) = cluster(&[&[1, 2][..]; 2], &[], "replica.fetch.wait.max.ms=50\n").await;
+    for partition in &all {
+        assert_eq!(cluster.produced(1, *partition, batch(&["first"]), -1).await.error, ErrorCode::None);
+    }
+    assert_ne!(dir_of(&cluster, 2, all[0]), dir_of(&cluster, 2, all[1]));
+    gate.close(&dir_of(&cluster, 2, all[0]));
+    let waiting = in_background(cluster.produce(1, all[0], batch(&["held"]), -1));
+    cluster.until("a sync waits", || gate.waiting() == 1).await;
+    for _ in 0..3 {
+        assert_eq!(cluster.produced(1, all[1], batch(&["free"]), -1).await.error, ErrorCode::None);
+    }
+    assert!(!waiting.is_finished());
+    gate.open_gate();
+    assert_eq!(end(&cluster, waiting).await.error, ErrorCode::None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_flush_messages_1_a_produce_is_answered_when_it_is_on_disk_and_many_share_a_sync() {
     let (cluster, _, gate, all) = cluster(&[&[1]], DURABLE, "").await;
     let partition = all[0];
     assert_eq!(cluster.produced(1, partition, batch(&["first"]), 1).await.error, ErrorCode::None);
@@ -66,7 +107,7 @@ async fn with_any_acks_a_produce_is_answered_when_it_is_on_disk_and_many_share_a
         let result = end(&cluster, waiting).await;
         assert_eq!((result.error, result.base_offset), (ErrorCode::None, Offset(at as i64 + 1)));
     }
-    assert_eq!(gate.take_synced(".log").len(), 2, "one for the first, one for all that came meanwhile");
+    assert_eq!(gate.take_synced(JOURNAL).len(), 2, "one for the first, one for all that came meanwhile");
     // A duplicate of a batch that is on disk does not wait.
     let record = idempotent_batch("x", 7, 0);
     assert_eq!(cluster.produced(1, partition, record.clone(), 1).await.base_offset, Offset(51));
@@ -75,7 +116,7 @@ async fn with_any_acks_a_produce_is_answered_when_it_is_on_disk_and_many_share_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_round_syncs_each_log_of_its_directory_once() {
+async fn a_round_is_one_sync_for_all_logs_of_its_directory() {
     let (cluster, _, gate, all) = cluster(&[&[1][..]; 8], DURABLE, "").await;
     for partition in &all {
         assert_eq!(cluster.produced(1, *partition, batch(&["first"]), 1).await.error, ErrorCode::None);
@@ -98,7 +139,8 @@ async fn a_round_syncs_each_log_of_its_directory_once() {
     for waiting in waiting {
         assert_eq!(end(&cluster, waiting).await.error, ErrorCode::None);
     }
-    assert_eq!(gate.take_synced(".log").len(), 1 + 4, "the first one, and a round of all");
+    let journal = std::path::Path::new("/1/a").join(JOURNAL);
+    assert_eq!(gate.take_synced(""), [journal.clone(), journal], "the first one, and a round of all");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +172,8 @@ async fn a_failed_sync_takes_its_directory_offline_and_fails_all_that_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_round_of_flushes_survives_a_change_of_config_or_leader_and_a_deletion() {
-    let (mut cluster, _, gate, all) = cluster(&[&[1], &[1, 2], &[1]], DURABLE, "replica.fetch.wait.max.ms=50\n").await;
+    let (mut cluster, _, gate, all) =
+        cluster(&[&[1], &[1, 2], &[1]], &[DURABLE[0], CACHING], "replica.fetch.wait.max.ms=50\n").await;
     for partition in &all {
         assert_eq!(cluster.produced(1, *partition, batch(&["first"]), 1).await.error, ErrorCode::None);
     }
@@ -233,7 +276,7 @@ async fn no_acknowledged_record_is_lost_when_all_brokers_lose_power() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flush_ms_alone_flushes_in_time_and_nobody_waits_for_it() {
-    let (cluster, _, gate, all) = cluster(&[&[1]], &[("flush.ms", "40")], "").await;
+    let (cluster, _, gate, all) = cluster(&[&[1]], &[("flush.ms", "40"), CACHING], "").await;
     gate.take_synced(".log");
     for _ in 0..3 {
         let Outcome::Done(results) = cluster.produce(1, all[0], batch(&["a"]), -1) else { panic!("by the page cache") };
@@ -244,7 +287,7 @@ async fn flush_ms_alone_flushes_in_time_and_nobody_waits_for_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_so_many_messages_are_flushed_and_nobody_waits_for_it() {
-    let (cluster, _, gate, all) = cluster(&[&[1]], &[("flush.messages", "3")], "").await;
+    let (cluster, _, gate, all) = cluster(&[&[1]], &[("flush.messages", "3"), CACHING], "").await;
     gate.take_synced(".log");
     for _ in 0..2 {
         let Outcome::Done(_) = cluster.produce(1, all[0], batch(&["a"]), -1) else { panic!("by the page cache") };

@@ -172,6 +172,10 @@ impl Fs for GateFs {
         self.take_time(path);
         self.inner.space(path)
     }
+
+    fn journal_bytes_max(&self, dir: &Path) -> io::Result<u64> {
+        self.inner.journal_bytes_max(dir)
+    }
 }
 
 #[derive(Debug)]

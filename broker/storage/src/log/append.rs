@@ -36,8 +36,7 @@ impl Log {
             Placement::Duplicate(info) => return Ok(info),
             Placement::New(placed) => placed,
         };
-        let written =
-            active_segment_mut(&mut self.segments).write(&self.dir, &placed.buffers(&batch), &self.config, now);
+        let written = self.active().write(&self.dir, &placed.buffers(&batch));
         self.finish_append(placed, written, now)
     }
 
@@ -214,12 +213,7 @@ impl Log {
 
             let result = match &written {
                 Some(ahead) if ahead.is_at_end(self.active(), group_bytes) => Ok(()),
-                _ => active_segment_mut(&mut self.segments).write(
-                    &self.dir,
-                    &[IoSlice::new(group_bytes)],
-                    &self.config,
-                    now,
-                ),
+                _ => self.active().write(&self.dir, &[IoSlice::new(group_bytes)]),
             };
             self.record_write(result, group)?;
 

@@ -26,11 +26,13 @@ pub type DeleteFailure = (Box<Log>, LogError);
 /// Renames a partition's directory within its log directory. Returns the new path.
 pub(crate) fn rename(
     fs: &dyn Fs,
+    dir: &LogDir,
     from: &Path,
     partition: &TopicPartition,
     unique: &str,
     suffix: &str,
 ) -> io::Result<PathBuf> {
+    dir.leave_journal([from]).map_err(|error| io::Error::new(error.kind, error))?;
     let renamed = |bytes_max| {
         let to = from.with_file_name(suffixed_dir_name(partition, unique, suffix, bytes_max));
         if fs.exists(&to)? {
@@ -60,7 +62,7 @@ pub(crate) fn retire(fs: &dyn Fs, dir: &LogDir, partition: &TopicPartition) -> R
     // An earlier `-delete` directory of this partition may still exist, so names are tried until one is free.
     let mut uniques = (0_u128..).map(|count| hex(Uuid(count.to_be_bytes())));
     let renamed = loop {
-        match rename(fs, &from, partition, &uniques.next().unwrap_or_default(), DELETE_SUFFIX) {
+        match rename(fs, dir, &from, partition, &uniques.next().unwrap_or_default(), DELETE_SUFFIX) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => break result,
         }
@@ -81,7 +83,7 @@ pub(crate) fn set_aside(
     let mut uniques = (0..).map(|count| if count == 0 { topic_id.to_string() } else { format!("{topic_id}-{count}") });
     let renamed = loop {
         let unique = uniques.next().unwrap_or_default();
-        match rename(fs, &from, partition, &unique, STRAY_SUFFIX) {
+        match rename(fs, dir, &from, partition, &unique, STRAY_SUFFIX) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => break result,
         }
@@ -117,7 +119,7 @@ pub(crate) fn delete_unopened(
     if dir.guard("reading", path, checkpoints::read_topic_id(&*dir.fs, &dir.path))? != Some(topic_id) {
         return Ok(None);
     }
-    let renamed = rename(&*dir.fs, &dir.path, partition, &hex(unique), DELETE_SUFFIX);
+    let renamed = rename(&*dir.fs, &dir.log_dir, &dir.path, partition, &hex(unique), DELETE_SUFFIX);
     let renamed = Some(dir.guard("renaming", path, renamed)?);
     Ok(Some(DeferredDelete { dir: Arc::new(dir), files: Vec::new(), renamed, delay_ms }))
 }
@@ -180,7 +182,7 @@ impl Log {
                 return Ok(None);
             }
         }
-        match rename(&*dir.fs, &dir.path, &self.partition, &hex(unique), DELETE_SUFFIX) {
+        match rename(&*dir.fs, &dir.log_dir, &dir.path, &self.partition, &hex(unique), DELETE_SUFFIX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             result => dir.guard("renaming", || dir.path.clone(), result).map(Some),
         }

@@ -112,6 +112,9 @@ impl Log {
         let dir = Arc::new(PartitionDir::new(fs, path, log_dir));
         let path = || dir.path.clone();
 
+        // This process may have had the log open before, and recovery may change its segments.
+        dir.leave_journal()?;
+
         let is_new = found.is_none() && !dir.guard("opening", path, dir.fs.exists(&dir.path))?;
         if is_new {
             dir.guard("creating", path, dir.fs.create_dir_all(&dir.path))?;
@@ -204,6 +207,9 @@ impl Log {
             log_end,
             high_watermark: log_start,
             recovery_point,
+            durable_end: recovery_point,
+            opened_end: log_end,
+            journaled: None,
             last_flush: now,
             idle_end: Offset::NONE,
             names_unsynced: has_changed || is_new || !recovery.clean,
@@ -288,6 +294,6 @@ impl Log {
         if self.has_unstored_txn_checksums() {
             self.store_txn_checksums()?;
         }
-        self.flush_job_with_indexes(now)
+        self.closing_flush_job(now)
     }
 }

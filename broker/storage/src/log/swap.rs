@@ -57,6 +57,10 @@ impl SegmentSwap {
         // After a failure, these steps must not be repeated once the new files have the first source's names, because
         // the new segment would then be deleted.
         if self.moved_sources.is_none() {
+            if dir.journal_link().is_some_and(|link| self.sources.contains(&link.base)) {
+                dir.leave_journal()?;
+            }
+
             // Step 1: commit the swap.
             for suffix in SUFFIXES {
                 rename(format!("{suffix}{CLEANED_SUFFIX}"), format!("{suffix}{SWAP_SUFFIX}"))?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
 use crate::error::{LogError, StorageError};
@@ -119,7 +120,7 @@ impl Log {
         self.log_end = end;
         dir.unmark_from(end);
         self.log_start = self.log_start.min(end);
-        self.recovery_point = self.recovery_point.min(end);
+        self.lower_durable_offsets(end);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(end));
         self.high_watermark = self.high_watermark.clamp(self.log_start, end);
         self.assert_offset_order();
@@ -131,10 +132,20 @@ impl Log {
         Ok(true)
     }
 
-    /// Invalidates views, ends a segment removal and completes a pending swap, so that none of them interferes with a
-    /// truncation. See `PartitionDir::begin_truncation`.
+    fn lower_durable_offsets(&mut self, end: Offset) {
+        for offset in [&mut self.recovery_point, &mut self.durable_end, &mut self.opened_end] {
+            *offset = end.min(*offset);
+        }
+    }
+
+    /// Invalidates views and journal entries, ends a segment removal and completes a pending swap, so that none of them
+    /// interferes with a truncation. See `PartitionDir::begin_truncation`.
     fn stop_background_work(&mut self, step: &mut Option<Box<SegmentSwap>>) -> Result<(), StorageError> {
         self.changes += 1;
+        self.journaled = None;
+        if !active(Bug::EntriesOutliveTruncation) {
+            self.dir.leave_journal()?;
+        }
         self.end_removal();
         step.as_mut().map_or(Ok(()), |swap| swap.complete(&self.dir))
     }
@@ -214,7 +225,7 @@ impl Log {
         self.log_end = offset;
         dir.unmark_from(Offset::ZERO);
         self.high_watermark = offset;
-        self.recovery_point = self.recovery_point.min(offset);
+        self.lower_durable_offsets(offset);
         self.cleaned_to = self.cleaned_to.map(|cleaned_to| cleaned_to.min(offset));
         self.assert_offset_order();
 

@@ -173,8 +173,9 @@ impl LogDirs {
 
         let policy = if has_durable_default { DURABLE } else { CACHED };
         let line = format!("{policy} {}\n", self.format_time(dir).unwrap_or(0));
-        // An equal line is not written again, so that a power failure during the start cannot tear it.
-        if self.read_mark(dir).as_ref() != Some(&line) {
+        // An equal line is not written again, so that a power failure during the start cannot tear it. A copied
+        // file is, or the directory would count as a copy for good.
+        if self.read_mark(dir).as_ref() != Some(&line) || self.fs.is_copy(&dir.path.join(CACHE_MARK)).unwrap_or(false) {
             overwrite(&**file, line.as_bytes())?;
         }
         file.sync_data()?;

@@ -92,7 +92,7 @@ impl LogDirs {
                 self.sync_files(dir, &from, [OFFSETS])?;
             }
 
-            let rename = || departure::rename(&*self.fs, &from, partition, &hex(*topic_id), KEPT_SUFFIX);
+            let rename = || departure::rename(&*self.fs, dir, &from, partition, &hex(*topic_id), KEPT_SUFFIX);
             let renamed = rename().or_else(|error| {
                 // A kept log from an earlier deletion of the same topic may have the name. This log supersedes it.
                 let is_copy = |log: &KeptLog| log.dir.id == dir.id && log.id == id;

@@ -41,6 +41,7 @@ impl LoadRequest {
         });
         let guard = |operation, path: &PathBuf, result| dir.log_dir.guard(operation, || path.clone(), result);
 
+        dir.leave_journal()?;
         let source = dir.log_dir.guard(OPENING, || path.clone(), dir.fs.open(&path, OpenMode::Read))?;
         dir.remove(&cleaned)?;
         let copy = dir.log_dir.guard("creating", || cleaned.clone(), dir.fs.open(&cleaned, OpenMode::Create))?;

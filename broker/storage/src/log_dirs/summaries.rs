@@ -60,6 +60,7 @@ impl LogDirs {
 
     fn write_marker(&self, dir: &LogDir, broker_epoch: i64, summary_crc: Option<u32>) -> Result<(), StorageError> {
         dir.check()?;
+        dir.journal.as_ref().map_or(Ok(()), |journal| journal.close(dir))?;
         let written = checkpoints::write_clean_shutdown(&*self.fs, &dir.path, broker_epoch, summary_crc);
         dir.guard("writing", || dir.path.join(CLEAN_SHUTDOWN), written)
     }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use odradek_common::fs::{Advice, OpenMode, is_unreadable};
+use odradek_common::fs::{Advice, OpenMode, SECTOR_BYTES, is_unreadable};
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::BatchHeader;
 
@@ -179,8 +179,12 @@ impl LogLoader {
                 Ok(()) => {}
                 Err(ScanError::Batch(position, error)) => {
                     // Intact batches after the corrupt one may be committed even above the stored high watermark, which
-                    // lags. They count as committed, so that they are saved as a tail.
-                    while let Ok(Some((at, behind))) = scan.next()
+                    // lags. They count as committed, so that they are saved as a tail. After a torn write, they were
+                    // not durable either.
+                    let bytes = walk.read(position..position + header.size as u64);
+                    let is_torn = bytes.is_ok_and(|bytes| has_unwritten_sector(&bytes, position));
+                    while !is_torn
+                        && let Ok(Some((at, behind))) = scan.next()
                         && scan.check_crc(at, &behind).is_ok()
                         && behind.base_offset.0 > *expected
                     {
@@ -283,6 +287,14 @@ impl LogLoader {
         }
         Ok(damage)
     }
+}
+
+/// Returns true if a batch's part of some sector is all zeros, as a power failure leaves a sector that was not written.
+fn has_unwritten_sector(batch: &[u8], position: u64) -> bool {
+    let to_boundary = position.next_multiple_of(SECTOR_BYTES as u64) - position;
+    // The first part is left out, because a base offset begins with zeros, and the header after them was valid.
+    let rest = batch.get(to_boundary as usize..).unwrap_or_default();
+    rest.chunks(SECTOR_BYTES).any(|part| part.iter().all(|byte| *byte == 0))
 }
 
 /// Starts a walk over the segment with its own file handle, so that it can bypass the page cache at an unreadable

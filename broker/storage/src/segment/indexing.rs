@@ -190,7 +190,6 @@ impl Segment {
     ) -> Result<bool, LogError> {
         self.dirty = current.dirty;
         self.is_preallocated = current.is_preallocated;
-        self.padding = current.padding;
 
         let file = current.file(dir)?;
         let mut scan = Scan::new(&*file, self.size, current.size, LOOKUP_BUFFER_BYTES);

@@ -5,12 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use odradek_common::Offset;
+use odradek_common::seeded_bugs::{Bug, active};
 
 use super::location::SegmentLocation;
 use super::segment::{ChainState, SegmentScan};
 use super::{KnownOffsets, Problem, Verifier};
 use crate::checkpoints::{HIGH_WATERMARKS, LOG_STARTS, PARTITION_METADATA, RECOVERY_POINTS, read_topic_id};
 use crate::files::{self, FileKind};
+use crate::journal::link;
 use crate::leader_epochs::{EpochEntry, FILE as LEADER_EPOCHS};
 use crate::names::{ReplacedFile, parse_partition};
 use crate::recovery::leftover_suffix;
@@ -116,7 +118,11 @@ impl Verifier<'_> {
         for entry in self.fs.read_dir(dir)?.into_iter().filter(|entry| !entry.is_dir) {
             let path = dir.join(&entry.name);
             let leftover = leftover_suffix(&entry.name);
-            if let Some(leftover) = leftover {
+            if link::parse(&entry.name).is_some() {
+                if !active(Bug::JournalHiddenFromTools) {
+                    self.note(&path, files::JOURNALED.to_owned());
+                }
+            } else if let Some(leftover) = leftover {
                 let what = match leftover {
                     ".swap" => "is from an interrupted compaction; the next start completes it",
                     _ => "was being written or deleted when the broker stopped; the next start removes it",

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use odradek_broker_storage::{AppendOrigin, Log, LogConfig, LogDirs, LogDirsConfig, ProducerStateConfig};
+use odradek_broker_storage::{AppendOrigin, FlushJob, Log, LogConfig, LogDirs, LogDirsConfig, ProducerStateConfig};
 use odradek_common::meta_properties::format_all;
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::time::Timestamp;
@@ -75,7 +75,6 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let fs = MemFs::new();
-        fs.set_growth_step([0, 32, 100][seed as usize % 3]);
         let mut rng = SplitMix64::new(seed);
         let dirs = [PathBuf::from("/logs")];
         format_all(&fs, &dirs, "cluster", 1, false, &mut rng).expect("formatted");
@@ -223,8 +222,8 @@ impl World {
                 if self.rng.below(2) == 0 {
                     log.close(NOW)?;
                 } else if let Some(job) = log.begin_close(NOW)? {
-                    assert!(log.log_dir().sync_file_system()?, "it can be synced whole");
-                    log.complete_flush(job.complete_after_syncfs());
+                    let flushed = FlushJob::run_together(log.log_dir(), vec![job], 0).remove(0)?;
+                    log.complete_flush(flushed);
                 }
                 model.safe = log.log_end().0;
                 dirs.write_checkpoints(log.log_dir(), &[log.checkpoint()])?;

@@ -9,6 +9,7 @@ mod descriptors;
 mod disks;
 mod examples;
 mod indexes;
+mod journal;
 mod life;
 mod log_dirs;
 mod lookup;

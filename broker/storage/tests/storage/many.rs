@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use odradek_broker_storage::{Log, LogConfig, LogDirs, LogDirsConfig, ProducerStateConfig, Recovery, format_directory};
+use odradek_broker_storage::{
+    FlushJob, Log, LogConfig, LogDirs, LogDirsConfig, ProducerStateConfig, Recovery, format_directory,
+};
 use odradek_common::fs::{Fs, RealFs};
 use odradek_common::rng::SplitMix64;
 use odradek_common::{BrokerId, Offset, TopicPartition};
@@ -128,9 +130,11 @@ fn logs_closed_and_synced_together_survive_a_power_failure() {
     let jobs: Vec<_> = logs.iter_mut().map(|log| log.begin_close(NOW).expect("closed").expect("a job")).collect();
     let dir = logs[0].log_dir().clone();
     assert!(jobs.iter().map(|job| job.count()).sum::<usize>() > 100);
-    assert!(dir.sync_file_system().expect("synced"), "it can be synced whole");
-    for (log, job) in logs.iter_mut().zip(jobs) {
-        log.complete_flush(job.complete_after_syncfs());
+    let before = memory.mutations();
+    let results = FlushJob::run_together(&dir, jobs, 100);
+    assert_eq!(memory.mutations() - before, 1, "one sync for all");
+    for (log, flushed) in logs.iter_mut().zip(results) {
+        log.complete_flush(flushed.expect("synced"));
         assert_eq!(log.recovery_point(), log.log_end());
     }
     dirs.write_checkpoints(&dir, &logs.iter().map(Log::checkpoint).collect::<Vec<_>>()).expect("written");
@@ -212,45 +216,21 @@ fn zeros_behind_the_last_batch_are_no_damage_after_a_crash() {
 }
 
 #[test]
-fn the_padding_of_a_fast_log_ends_with_a_crash_a_pause_a_roll_and_a_stop() {
-    const STEP: u64 = 1024;
+fn the_padding_that_releases_up_to_0_6_left_at_a_crash_is_no_damage() {
     let config = LogConfig::default();
-    for end in ["crash", "pause", "roll", "stop"] {
-        let fs = MemFs::new();
-        fs.set_growth_step(STEP);
-        let home = Home::memory(&fs);
-        let len = || fs.len(&home.file("00000000000000000000.log")).expect("there");
-        let mut log = home.open(&config, Recovery::NEW);
-        for _ in 0..100 {
-            append(&mut log, &batch(2, 100, NOW)).expect("appended");
-        }
-        let size = log.size_bytes();
-        assert!(len() > size && len().is_multiple_of(STEP), "{} for {size}", len());
-        match end {
-            "crash" => log = home.reopen_after_crash(&config),
-            "pause" => (0..2).for_each(|_| log.release_idle_memory().expect("released")),
-            "roll" => log.roll(None, NOW).expect("rolled"),
-            _ => log.close(NOW).expect("closed"),
-        }
-        assert_eq!((len(), &log.recovery().damage), (size, &None), "{end}");
-        assert_eq!(offsets(&read_all(&log, Offset(0))), (0..200).collect::<Vec<_>>(), "{end}");
+    let fs = MemFs::new();
+    let home = Home::memory(&fs);
+    let path = home.file("00000000000000000000.log");
+    let mut log = home.open(&config, Recovery::NEW);
+    for _ in 0..100 {
+        append(&mut log, &batch(2, 100, NOW)).expect("appended");
     }
-}
+    let size = log.size_bytes();
+    fs.corrupt(&path, |bytes| bytes.resize(256 * 1024, 0)).expect("padded");
 
-#[test]
-fn a_log_with_a_flush_policy_is_not_padded() {
-    for config in
-        [LogConfig { flush_messages: 1, ..LogConfig::default() }, LogConfig { flush_ms: 100, ..LogConfig::default() }]
-    {
-        let fs = MemFs::new();
-        fs.set_growth_step(1024);
-        let home = Home::memory(&fs);
-        let mut log = home.open(&config, Recovery::NEW);
-        for _ in 0..100 {
-            append(&mut log, &batch(2, 100, NOW)).expect("appended");
-        }
-        assert_eq!(fs.len(&home.file("00000000000000000000.log")).expect("there"), log.size_bytes());
-    }
+    let log = home.reopen_after_crash(&config);
+    assert_eq!((fs.len(&path).expect("there"), &log.recovery().damage), (size, &None));
+    assert_eq!(offsets(&read_all(&log, Offset(0))), (0..200).collect::<Vec<_>>());
 }
 
 #[test]

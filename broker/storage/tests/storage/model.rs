@@ -223,7 +223,6 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let fs = MemFs::new();
-        fs.set_growth_step([0, 32, 100][seed as usize % 3]);
         let mut rng = SplitMix64::new(seed);
         format_all(&fs, &[PathBuf::from(DIR)], "cluster", 1, false, &mut rng).expect("formatted");
         let policy = rng.below(4);

@@ -38,7 +38,13 @@ pub fn execute(context: &Context, command: &LogDumpArgs) -> Result<(), ClientErr
             dump.object(path, *kind)?;
         }
         if objects.is_empty() {
-            for (path, kind) in dump.files(path)? {
+            let found = dump.files(path)?;
+            if let Some((segment, _)) = found.iter().find(|(_, kind)| matches!(kind, FileKind::Log { .. }))
+                && let Ok(Some(link)) = files::journal_link(fs, &segment.with_file_name("."))
+            {
+                eprintln!("odradek: {} {}", link.display(), files::JOURNALED);
+            }
+            for (path, kind) in found {
                 dump.file(&path, kind)?;
             }
         }

@@ -99,6 +99,9 @@ pub trait Clock: Send + Sync {
     }
     /// Completes at or after `deadline`.
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<()>;
+    /// Blocks a thread of the blocking pool until `deadline`, more precisely than a timer. It may return earlier, and
+    /// does so at once in the simulation.
+    fn block_until(&self, _deadline: Instant) {}
 }
 
 /// A source of random bits for IDs, replica placement and jitter.

@@ -94,6 +94,10 @@ impl Clock for RealClock {
         Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
+    fn block_until(&self, deadline: Instant) {
+        std::thread::sleep(deadline.saturating_since(self.instant()));
+    }
+
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<()> {
         // Cap the deadline at a century, which means for ever but is still within the timer's range.
         let nanos = deadline.0.min(100 * 365 * 86_400 * 1_000_000_000);

@@ -156,30 +156,6 @@ impl FetcherTask {
         self.fetchers.apply_metadata(partition);
     }
 
-    /// Flushes the logs of these partitions, in one round per log directory, and then lets them fetch again.
-    pub(super) async fn sync(&self, syncing: Vec<(Arc<Partition>, Following)>) {
-        let partitions: Vec<_> = syncing.iter().map(|(partition, _)| partition.clone()).collect();
-        self.context.flusher.flush_and_wait(&partitions).await;
-        for (partition, following) in syncing {
-            match partition.following() {
-                Some((now, position)) if now == following => {
-                    let may_fetch = self.fetcher.followed.lock().on_synced(partition.id, following, position);
-                    if !may_fetch {
-                        // The flush was abandoned, or has failed because the disk is full.
-                        self.pause_partition(partition.id, following);
-                        self.context.directories.leave_isr_without_room(&partition);
-                    }
-                }
-                // The replica has a new role or leader epoch, is being truncated, or is offline. That change calls
-                // `update_assignment` too, but possibly later.
-                _ => {
-                    self.pause_partition(partition.id, following);
-                    self.fetchers.update_assignment(&partition);
-                }
-            }
-        }
-    }
-
     async fn apply_partition(&mut self, id: TopicIdPartition, data: &PartitionData) -> FollowUp {
         // Ignore a response to a request that was sent in an earlier state of the partition.
         let unreached_horizon = tagged_offset(data, own::UNREACHED_HORIZON);

@@ -47,6 +47,7 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
         window: FetchWindow::default(),
         load,
         timer,
+        sync_timer: ReusableTimer::default(),
         contact: None,
         is_refused: false,
         sent_topics: Vec::new(),
@@ -88,6 +89,7 @@ pub(super) struct FetcherTask {
     pub(super) load: FetcherLoad,
     /// The timer that enforces `replica.socket.timeout.ms`.
     timer: ReusableTimer,
+    pub(super) sync_timer: ReusableTimer,
     /// The topic list of the last request, if it was small, reused to avoid allocations.
     sent_topics: Vec<FetchTopic>,
 }

@@ -4,6 +4,7 @@ use odradek_broker_core::fetch_window::BACKLOG_BYTES;
 use odradek_broker_core::partition::{Reader, follower};
 use odradek_broker_core::reconcile::{TruncationCause, Upstream};
 use odradek_broker_storage::{AppendError, Log, ReplicatedBatches, Room, UpstreamLog, WrittenAhead};
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Now;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition, bulk};
 use odradek_records::{BatchHeader, HEADER_BYTES};
@@ -26,7 +27,7 @@ impl Partition {
         let inner = self.inner.lock();
         let following = inner.following().filter(|following| matches!(following.upstream, Upstream::Leader(_)))?;
         let log = inner.log.as_ref().filter(|_| !inner.is_truncating())?;
-        Some((following, fetch_position(log, inner.config.is_durable())))
+        Some((following, fetch_position(log, inner.must_flush_to_fetch(log.log_end()))))
     }
 
     /// Returns the stored header of the first batch at or after `offset`. Returns `None` if the batch fails its
@@ -179,7 +180,6 @@ impl PartitionState {
         context: PartitionContext<'_>,
     ) -> Result<(FetchPosition, PartitionEffects), FollowError> {
         let is_owed = self.checkpoint_owed;
-        let is_durable = self.config.is_durable();
         let (log, _) = self.follower_log(following)?;
         let mut effects = PartitionEffects::default();
         let mut appended_bytes = 0;
@@ -220,7 +220,15 @@ impl PartitionState {
             effects.has_new_start = true;
         }
 
-        let (log, _) = self.follower_log(following)?;
-        Ok((fetch_position(log, is_durable), effects))
+        let log_end = self.follower_log(following)?.0.log_end();
+        let must_flush = self.must_flush_to_fetch(log_end);
+        Ok((fetch_position(self.follower_log(following)?.0, must_flush), effects))
+    }
+
+    /// Returns true if a fetch from `log_end` would acknowledge records, which must then be on disk. Below its high
+    /// watermark, the leader neither counts a follower's position nor admits it to the ISR.
+    fn must_flush_to_fetch(&self, log_end: Offset) -> bool {
+        let is_catching_up = matches!(&self.role, Role::Follower(follower) if log_end < follower.leader_high_watermark);
+        self.config.is_durable() && !is_catching_up && !active(Bug::AcknowledgedBeforeSync)
     }
 }

@@ -73,7 +73,7 @@ impl Partition {
     /// Appends one batch as the leader. A batch of more than `in_place_max` bytes is written outside the lock, so the
     /// calling thread must be allowed to block.
     ///
-    /// The result may have to wait for the high watermark (`acks=all`) or for a flush (`acks=1` in a durable topic).
+    /// The result may have to wait for the high watermark (`acks=all`) or for a flush (`acks=1` with `flush.messages=1`).
     /// The waiter is registered before the lock is released, so it cannot miss its event.
     pub fn append(
         &self,
@@ -299,7 +299,11 @@ impl PartitionState {
 
         let acknowledged = match (&self.role, &self.log) {
             (Role::Leader(leader), _) if acks == ALL => leader.state.acknowledged(result.next_offset),
-            (_, Some(log)) if acks == 1 && self.config.acknowledged_end(log) < result.next_offset => None,
+            (_, Some(log))
+                if acks == 1 && self.config.flushes_each_record() && log.durable_end() < result.next_offset =>
+            {
+                None
+            }
             _ => Some(Ok(())),
         };
         let outcome = match acknowledged {

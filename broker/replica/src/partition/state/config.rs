@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use odradek_broker_storage::{Log, LogConfig};
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, ErrorCode, Offset};
 
 use super::role::Role;
@@ -26,16 +27,21 @@ pub(crate) struct PartitionConfig {
 }
 
 impl PartitionConfig {
-    /// Returns true if records count as written only once they are on disk. That is the case with `flush.messages=1`,
-    /// with which Kafka flushes inside the append.
+    /// Returns true if a replica has a record only once it is on its disk.
     pub fn is_durable(&self) -> bool {
+        !self.log.write_caching || self.flushes_each_record()
+    }
+
+    /// Returns true if `acks=1` waits for the disk too. That is the case with `flush.messages=1`, with which Kafka
+    /// flushes inside the append.
+    pub(in crate::partition) fn flushes_each_record(&self) -> bool {
         self.log.flush_messages <= 1
     }
 
-    /// Returns the offset up to which this replica may acknowledge records: the flushed end in a durable topic, and
-    /// otherwise the log end offset.
+    /// Returns the offset up to which this replica counts as having the records: the durable end, or with write caching
+    /// the log end offset.
     pub(in crate::partition) fn acknowledged_end(&self, log: &Log) -> Offset {
-        if self.is_durable() { log.recovery_point() } else { log.log_end() }
+        if self.is_durable() && !active(Bug::AcknowledgedBeforeSync) { log.durable_end() } else { log.log_end() }
     }
 
     pub(in crate::partition) fn has_throttle(&self) -> bool {
@@ -79,7 +85,7 @@ impl Partition {
         let was_durable = inner.config.is_durable();
         inner.config = config;
         let is_durable = inner.config.is_durable();
-        let ends = inner.log.as_ref().map(|log| (log.recovery_point(), log.log_end()));
+        let ends = inner.log.as_ref().map(|log| (log.durable_end(), log.log_end()));
         // If the topic stops being durable, unflushed records count as written from now on.
         let counted = ends.filter(|_| was_durable && !is_durable).map(|(_, log_end)| log_end);
         let mut effects = inner.step_leader(|leader| {
@@ -92,7 +98,7 @@ impl Partition {
             effects
         });
 
-        if counted.is_some() {
+        if !inner.config.flushes_each_record() {
             let waiting = inner.flushes.drain();
             effects.wake.produces.extend(waiting.into_iter().map(|waiter| (waiter, ErrorCode::None)));
         }

@@ -27,8 +27,8 @@ pub(crate) struct FetchPosition {
     pub log_end: Offset,
     /// The leader epoch of the last record, or -1 if there is none. For a mirror, that record may be in tiered storage.
     pub last_epoch: LeaderEpoch,
-    /// True if the leader may count `log_end` as replicated. In a durable topic, that requires the whole log to be on
-    /// disk.
+    /// True if the leader may be told `log_end`. In a durable topic, that requires the whole log to be on disk, unless
+    /// it ends below the leader's high watermark.
     pub is_flushed: bool,
     /// True if the log is compacted and the segment files of its first offsets are missing.
     pub lacks_start: bool,
@@ -40,7 +40,7 @@ pub fn fetch_position(log: &Log, is_durable: bool) -> FetchPosition {
     let log_end = log.log_end();
     // The log's latest epoch would be wrong here, because this replica may have led an epoch without appending.
     let last_epoch = if log_end > log_start { log.epoch_at(log_end.plus(-1)) } else { None };
-    let is_flushed = !is_durable || log.recovery_point() >= log_end;
+    let is_flushed = !is_durable || log.durable_end() >= log_end;
     let lacks_start = log.missing_start().is_some() && log.was_compacted();
     FetchPosition { log_start, log_end, last_epoch: last_epoch.unwrap_or(LeaderEpoch::NONE), is_flushed, lacks_start }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use odradek_broker_storage::{FlushJob, Log};
+use odradek_broker_storage::{FlushJob, FlushMethod, Log, LogDir};
 use odradek_common::ErrorCode;
 use odradek_common::time::{Now, Timestamp};
 
@@ -23,9 +23,21 @@ impl Partition {
     /// may be waiting.
     pub fn owes_flush(&self) -> bool {
         let inner = self.inner.lock();
-        let has_unflushed = inner.log.as_ref().is_some_and(|log| log.recovery_point() < log.log_end());
+        let has_unflushed = inner.log.as_ref().is_some_and(|log| log.durable_end() < log.log_end());
         let serves = matches!(inner.role, Role::Leader(_) | Role::Follower(_));
         serves && inner.config.is_durable() && has_unflushed
+    }
+
+    /// Decides how a round of `dir` flushes the log. It never waits for a large write or a truncation.
+    pub fn flush_method(&self, dir: &LogDir, now: Timestamp) -> FlushMethod {
+        let mut inner = self.inner.lock();
+        let is_truncating = inner.is_truncating();
+        match &mut inner.log {
+            None => FlushMethod::Nothing,
+            // The log may have moved to another directory since it was queued.
+            Some(log) if is_truncating || log.log_dir().id != dir.id => FlushMethod::Files,
+            Some(log) => log.flush_method(now),
+        }
     }
 
     /// Starts a flush, and returns the files to sync.
@@ -33,8 +45,8 @@ impl Partition {
         self.with_log(|log| log.flush_job(now.wall)).flatten()
     }
 
-    /// Records a successful flush. In a durable topic, this advances the leader's own position and completes produce
-    /// requests with `acks=1`.
+    /// Records a successful flush. In a durable topic, this advances the leader's own position. It also completes the
+    /// produce requests with `acks=1` that wait for it.
     pub fn on_flushed(
         &self,
         flushed: odradek_broker_storage::CompletedFlush,
@@ -47,10 +59,11 @@ impl Partition {
         log.complete_flush(flushed);
         self.cache_checkpoint(log);
 
-        let position = log.recovery_point();
+        let position = log.durable_end();
+        let acknowledged_end = inner.config.acknowledged_end(log);
         let flush_within = flush_within(log, context.now.wall);
         let mut effects = if inner.config.is_durable() {
-            inner.step_leader(|leader| leader.on_appended(position, context.image, context.now.instant))
+            inner.step_leader(|leader| leader.on_appended(acknowledged_end, context.image, context.now.instant))
         } else {
             PartitionEffects::default()
         };

@@ -57,6 +57,7 @@ const TOPICS_IN_CHINESE: &[(&str, &str)] = &[
     ("confluent.value.subject.name.strategy", "校验值时确定 Subject 的方式：按主题、按记录类型，或两者结合。"),
     ("delete.retention.ms", "压缩日志保留墓碑记录的时长。"),
     ("odradek.balance.enable", "是否允许自动均衡迁移此主题的副本。设为 false 时只替换丢失的副本。"),
+    ("odradek.write.caching", "是否在记录落盘之前就确认写入。设为 true 时，所有副本同时断电会丢失已确认的记录。"),
     ("errors.deadletterqueue.group.enable", "是否允许共享组把被拒绝的记录写入此主题。"),
     ("file.delete.delay.ms", "日志段被删除后，到其文件被移除的间隔。"),
     ("flush.messages", "每写入多少条记录就刷盘一次。"),
