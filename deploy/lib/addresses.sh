@@ -55,7 +55,7 @@ set_property() { # FILE NAME=VALUE: replaces the file's lines for NAME
     cp -p -- "$file" "$file.new"
     without_properties "$file" "${name//./\\.}" >"$file.new"
     printf '%s\n' "$2" >>"$file.new"
-    mv -f -- "$file.new" "$file"
+    replace_file "$file"
 }
 
 property() { # FILE NAME: prints the last value

@@ -19,7 +19,7 @@ random_secret() {
 write_private() { # FILE LINE...
     rm -f "$1.new"
     (umask 077 && printf '%s\n' "${@:2}" >"$1.new")
-    mv -f "$1.new" "$1"
+    replace_file "$1"
 }
 
 # Prints the flag with admin's settings, if the cluster needs it.

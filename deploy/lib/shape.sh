@@ -60,7 +60,7 @@ write_env() {
         printf 'COMMAND_CONFIG=%s\n' "$file" >>"$dir/env.new"
     fi
     [[ -z $console_url ]] || printf 'CONSOLE=%q\n' "$console_url" >>"$dir/env.new"
-    mv -f "$dir/env.new" "$dir/env"
+    replace_file "$dir/env"
 }
 
 voters() {
@@ -75,7 +75,7 @@ save_shape() {
     ((!secure)) || printf 'secure=true\n' >>"$dir/cluster.new"
     ((!registry)) || printf 'registry=true\n' >>"$dir/cluster.new"
     # A full disk must not leave the file empty.
-    mv -f "$dir/cluster.new" "$dir/cluster"
+    replace_file "$dir/cluster"
 }
 
 # Any controller may become the active one, so a further one takes the settings and secrets of this file.
@@ -121,5 +121,5 @@ write_properties() { # NODE
         ((!secure)) || security_lines "$1"
     )
     # A file without its last lines would start a node without an authorizer.
-    mv -f "$at/server.properties.new" "$at/server.properties"
+    replace_file "$at/server.properties"
 }
