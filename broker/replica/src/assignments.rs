@@ -291,8 +291,11 @@ impl Assignments {
 
     /// Flags as missing the logs that the first metadata assigns to this broker, but that no log directory contains.
     fn suspect_missing(&self, partitions: &[Arc<Partition>]) {
+        let used = self.found.used_before_power_failure.get();
         for partition in partitions.iter().filter(|partition| !self.found.has(partition)) {
-            self.found.suspect_missing(partition.id);
+            if used.is_none_or(|used| used.contains(&partition.name)) {
+                self.found.suspect_missing(partition.id);
+            }
         }
     }
 }

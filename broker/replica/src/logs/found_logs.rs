@@ -6,6 +6,7 @@
 //! as its original.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_broker_core::log_source::{ClosedLog, Suspicion};
@@ -30,6 +31,9 @@ pub struct FoundLogs {
     adopted: Mutex<BTreeSet<TopicIdPartition>>,
     /// Counts the changes of [`FoundLogs::checkpoints`] after which the checkpoint files must be rebuilt from all logs.
     line_changes: AtomicU64,
+    /// After a power failure, the partitions that are known to have had committed records. Other logs may be missing
+    /// because their creation had not reached the disk.
+    pub used_before_power_failure: OnceLock<BTreeSet<TopicPartition>>,
 }
 
 fn is_of(request: &LoadRequest, topic_id: TopicId) -> bool {

@@ -27,6 +27,12 @@ impl LogStore {
             self.partition_map.note_last_run(written);
         }
 
+        let dirs = self.dirs.clone();
+        if let Some(used) = self.world.spawn_blocking_on(DiskWork::Open, move || dirs.used_before_power_failure()).await
+        {
+            self.found.used_before_power_failure.get_or_init(|| used);
+        }
+
         // List the directories' contents, and find out which partition each log belongs to.
         let dirs = self.dirs.clone();
         let list = move || {

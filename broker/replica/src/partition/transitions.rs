@@ -179,7 +179,7 @@ impl PartitionState {
 
         // In a durable topic, records that this replica had not flushed as a follower would hold back the high
         // watermark until the next append.
-        let flush = self.config.acknowledged_end(log) < log.log_end();
+        let flush = self.config.is_durable() && log.durable_end() < log.log_end();
         let mut effects = PartitionEffects { flush, ..self.apply_effects(effects) };
         if is_new_epoch {
             // Wake the fetches that wait with the previous epoch, so that they learn the new one. The high watermark

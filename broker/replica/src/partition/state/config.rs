@@ -39,9 +39,14 @@ impl PartitionConfig {
     }
 
     /// Returns the offset up to which this replica counts as having the records: the durable end, or with write caching
-    /// the log end offset.
+    /// the log end offset. Committed records always count, although a reopened log does not know yet that they are
+    /// durable.
     pub(in crate::partition) fn acknowledged_end(&self, log: &Log) -> Offset {
-        if self.is_durable() && !active(Bug::AcknowledgedBeforeSync) { log.durable_end() } else { log.log_end() }
+        if self.is_durable() && !active(Bug::AcknowledgedBeforeSync) {
+            log.durable_end().max(log.high_watermark())
+        } else {
+            log.log_end()
+        }
     }
 
     pub(in crate::partition) fn has_throttle(&self) -> bool {
