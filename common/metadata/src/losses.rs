@@ -73,8 +73,8 @@ pub struct Loss {
     /// Places where the records may still exist: brokers' logs, or truncated tails that they have kept.
     pub copies: Vec<LossCopy>,
     pub is_acknowledged: bool,
-    /// The replicas that can prove that nothing was lost. They had every committed record at the unclean election, or
-    /// on disk at the reboot, and have lost no files since.
+    /// The replicas that can prove that nothing was lost. They had every committed record at the unclean election, and
+    /// have lost no files since.
     pub complete_replicas: Vec<BrokerId>,
 }
 
