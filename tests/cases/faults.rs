@@ -15,6 +15,7 @@ mod loss;
 mod many_partitions;
 mod mistakes;
 mod outages;
+mod power;
 mod refused_starts;
 mod restart;
 mod returning;

@@ -58,6 +58,11 @@ pub fn first_release_bin_dir() -> Option<PathBuf> {
     built_release("0.1.0")
 }
 
+/// The directory with the programs of release 0.6.0, the last one that ignores the journal. Otherwise as [`first_release_bin_dir`].
+pub fn release_without_journal_bin_dir() -> Option<PathBuf> {
+    built_release("0.6.0")
+}
+
 fn built_release(version: &str) -> Option<PathBuf> {
     let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {

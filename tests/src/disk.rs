@@ -1,7 +1,11 @@
-//! A disk small enough to be filled, one that can be mounted again, and copies of files.
+//! A disk small enough to be filled, one that can be shut down and mounted again, and copies of files.
 
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
@@ -53,7 +57,7 @@ impl SmallDisk {
     /// Leaves no page free: shrinks the disk to the size of its files, which takes no memory, however large they are.
     pub fn fill(&self) -> anyhow::Result<()> {
         // A concurrent write makes the computed size too small.
-        crate::wait_for("the disk is full", std::time::Duration::from_secs(10), || {
+        crate::wait_for("the disk is full", Duration::from_secs(10), || {
             let used = rustix::fs::statvfs(&self.path)?;
             let pages = used.f_blocks - used.f_bfree;
             self.remount(&format!("size={}", pages * used.f_frsize)).map(Some)
@@ -88,24 +92,32 @@ impl Drop for SmallDisk {
     }
 }
 
-/// An ext4 file system in a file, mounted until this is dropped.
+/// A file system in a file, mounted on a loop device until this is dropped.
 #[derive(Debug)]
 pub struct ImageDisk {
     dir: tempfile::TempDir,
+    mount_options: &'static str,
 }
 
 impl ImageDisk {
-    /// `options` are those of `mkfs.ext4`. `None`, reported as skipped, if mounting is not permitted.
+    /// An ext4 file system. `options` are those of `mkfs.ext4`. `None`, reported as skipped, if mounting is not permitted.
     pub fn new(options: &[&str]) -> Option<Self> {
+        let options = [options, &["-J", "size=4", "-N", "4096"]].concat();
         let mut disk = None;
-        let is_mounted = is_permitted(|| {
-            let disk = disk.insert(Self { dir: tempfile::tempdir()? });
-            std::fs::create_dir(disk.path())?;
-            std::fs::File::create(disk.dir.path().join("image"))?.set_len(4 << 30)?;
-            disk.run("mkfs.ext4", &[options, &["-q", "-J", "size=4", "-N", "4096", "image"]].concat())?;
-            disk.run("mount", &["-o", "loop", "image", "mounted"])
-        });
-        disk.filter(|_| is_mounted)
+        is_permitted(|| Self::create(4 << 30, Path::new("mkfs.ext4"), &options).map(|mounted| disk = Some(mounted)));
+        disk
+    }
+
+    /// Formats a sparse image with the program `mkfs`, and mounts it.
+    pub fn create(bytes: u64, mkfs: &Path, options: &[&str]) -> anyhow::Result<Self> {
+        // XFS would refuse the copy that `mount_after_shutdown` may make, because the original has the same UUID.
+        let mount_options = if mkfs.ends_with("mkfs.xfs") { "loop,nouuid" } else { "loop" };
+        let disk = Self { dir: tempfile::tempdir()?, mount_options };
+        std::fs::create_dir(disk.path())?;
+        File::create(disk.dir.path().join("image"))?.set_len(bytes)?;
+        disk.run(mkfs, &[options, &["-q", "image"]].concat())?;
+        disk.mount()?;
+        Ok(disk)
     }
 
     pub fn path(&self) -> PathBuf {
@@ -115,14 +127,51 @@ impl ImageDisk {
     /// Unmounts the file system, and mounts it again.
     pub fn remount(&self) -> anyhow::Result<()> {
         self.run("umount", &["mounted"])?;
-        self.run("mount", &["-o", "loop", "image", "mounted"])
+        self.mount()
     }
 
-    fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-        let output =
-            Command::new(program).args(arguments).current_dir(&self.dir).output().context(program.to_owned())?;
-        ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+    /// Shuts the file system down without a flush. What has not reached the device is lost, and all further I/O fails.
+    #[allow(unsafe_code)]
+    pub fn shut_down(&self) -> anyhow::Result<()> {
+        /// `EXT4_IOC_SHUTDOWN`, which is also `XFS_IOC_GOINGDOWN`.
+        const SHUTDOWN: libc::Ioctl = 0x8004_587D_u32 as libc::Ioctl;
+        const WITHOUT_FLUSH: u32 = 2;
+
+        let root = File::open(self.path())?;
+        // Without a mount, the call would shut down the machine's own file system.
+        ensure!(root.metadata()?.dev() != self.dir.path().metadata()?.dev(), "the image is not mounted");
+        let flags = WITHOUT_FLUSH;
+        // SAFETY: the call reads one `u32`, which outlives it.
+        let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &raw const flags) };
+        ensure!(result == 0, "the file system is not shut down: {}", std::io::Error::last_os_error());
         Ok(())
+    }
+
+    /// Mounts what [`Self::shut_down`] has left on the device, as soon as no process has files open there.
+    pub fn mount_after_shutdown(&self) -> anyhow::Result<()> {
+        crate::wait_for("the image is unmounted", Duration::from_secs(30), || {
+            self.run("umount", &["mounted"]).map(Some)
+        })?;
+        // A mount namespace that another case has created meanwhile keeps the dead file system and its loop device. `mount`
+        // would reuse both, so it gets a copy of the image.
+        if !self.run("losetup", &["--associated", "image"])?.is_empty() {
+            self.run("cp", &["--sparse=always", "image", "copy"])?;
+            self.run("mv", &["copy", "image"])?;
+        }
+        self.mount()
+    }
+
+    fn mount(&self) -> anyhow::Result<()> {
+        self.run("mount", &["-o", self.mount_options, "image", "mounted"]).map(drop)
+    }
+
+    /// Returns the standard output.
+    fn run(&self, program: impl AsRef<Path>, arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
+        let program = program.as_ref();
+        let output = Command::new(program).args(arguments).current_dir(&self.dir).output();
+        let output = output.with_context(|| program.display().to_string())?;
+        ensure!(output.status.success(), "{}: {}", program.display(), String::from_utf8_lossy(&output.stderr));
+        Ok(output.stdout)
     }
 }
 

@@ -26,6 +26,12 @@ pub fn value(producer: u32, sequence: u64, bytes: usize) -> Vec<u8> {
     text
 }
 
+/// The key of a record in a compacted topic. Every fourth record has a key of its own, so that no later record hides its loss. The
+/// others share one key.
+pub fn key(sequence: u64) -> u64 {
+    if sequence.is_multiple_of(4) { sequence } else { 1 }
+}
+
 /// The reverse of `value`.
 pub fn parse_value(value: &[u8]) -> anyhow::Result<(u32, u64)> {
     let text = std::str::from_utf8(value)?;
@@ -41,6 +47,7 @@ type Promises = HashMap<u32, Vec<(u64, i64)>>;
 #[derive(Debug, Default)]
 pub struct Ledger {
     partitions: Mutex<BTreeMap<i32, Promises>>,
+    is_compacted: bool,
 }
 
 /// Totals of one check.
@@ -51,6 +58,11 @@ pub struct HistorySummary {
 }
 
 impl Ledger {
+    /// For a compacted topic with one producer. A record may be missing if a later one has the same [`key`].
+    pub fn of_compacted_topic() -> Self {
+        Self { is_compacted: true, ..Self::default() }
+    }
+
     /// The broker said that the record has this offset.
     pub fn acknowledge(&self, partition: i32, producer: u32, sequence: u64, offset: i64) {
         let mut partitions = self.partitions.lock();
@@ -68,7 +80,8 @@ impl Ledger {
         let mut seen = HistorySummary::default();
         for partition in 0..partitions {
             let none = Promises::default();
-            let found = check_partition(client, topic, partition, promises.get(&partition).unwrap_or(&none));
+            let found =
+                check_partition(client, topic, partition, promises.get(&partition).unwrap_or(&none), self.is_compacted);
             let found = found.with_context(|| format!("{topic}-{partition}"))?;
             seen.records += found.records;
             seen.acknowledged += found.acknowledged;
@@ -82,13 +95,14 @@ fn check_partition(
     topic: &str,
     partition: i32,
     promised: &Promises,
+    is_compacted: bool,
 ) -> anyhow::Result<HistorySummary> {
     let mut problems = Vec::new();
     let mut found = Promises::new();
     let mut expected_offset = 0;
     let mut seen = HistorySummary::default();
     client.read_each(topic, partition, 0, |record| {
-        if record.offset != expected_offset {
+        if record.offset != expected_offset && !is_compacted {
             problems.push(format!("offset {expected_offset} is followed by {}", record.offset));
         }
         expected_offset = record.offset + 1;
@@ -106,9 +120,15 @@ fn check_partition(
     })?;
     for (producer, records) in promised {
         let stored = found.get(producer).map_or(&[][..], Vec::as_slice);
+        let last_of_key: HashMap<u64, u64> = if is_compacted {
+            stored.iter().map(|(sequence, _)| (key(*sequence), *sequence)).collect()
+        } else {
+            HashMap::new()
+        };
         seen.acknowledged += records.len() as u64;
         for (sequence, offset) in records {
             match stored.binary_search_by_key(sequence, |(sequence, _)| *sequence) {
+                Err(_) if last_of_key.get(&key(*sequence)).is_some_and(|last| last > sequence) => {}
                 Err(_) => problems.push(format!("{producer}:{sequence}, acknowledged at {offset}, is lost")),
                 // -1: librdkafka does not know the offset of a batch that was answered as a duplicate.
                 Ok(place) if stored[place].1 != *offset && *offset >= 0 => {

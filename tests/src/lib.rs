@@ -7,7 +7,8 @@
 //! it, `tool_shell` many of those tools in one virtual machine; `install` provides the libraries of all of them;
 //! `share` is a member of a share group; `secure` gives a cluster TLS, users and an authorizer; `faults` is a network that can be parted;
 //! `history` remembers what was acknowledged and compares it with what is stored, `writer` is a producer that tells it;
-//! `disk` is a disk that can be filled, `slow_disk` one that can stall; `console` runs the web console and reads its pages;
+//! `disk` is a disk that can be filled, `slow_disk` one that can stall; `power` cuts the power of all nodes;
+//! `console` runs the web console and reads its pages;
 //! `cli` runs `odradek`, and `http` sends requests to the console and to the nodes' metrics; `verdicts` reads their claims of health.
 //! `registry` is a client of schema registries, and `apicurio` runs another project's.
 //! `permit` bounds how many cases run at a time, `skips` reports those that cannot run, and `environment` cleans what programs inherit.
@@ -34,6 +35,7 @@ pub mod kafka;
 pub mod keycloak;
 mod permit;
 mod ports;
+pub mod power;
 pub mod preload;
 pub mod process;
 pub mod real;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
-use rdkafka::{ClientContext, Message};
+use rdkafka::{ClientConfig, ClientContext, Message};
 
-use crate::history::{Ledger, value};
+use crate::history::{Ledger, key, value};
 use crate::real;
 
 const RECORD_BYTES: usize = 200;
@@ -46,16 +46,37 @@ pub struct Writer {
     topic: String,
     /// Between a record to each partition and the next one to each.
     pub pause: Duration,
+    pub record_bytes: usize,
+    /// Whether records have a [`key`], as a compacted topic requires.
+    pub has_keys: bool,
 }
 
 impl Writer {
     pub fn new(bootstrap: &str, id: u32, partitions: i32, topic: &str, ledger: &Arc<Ledger>) -> anyhow::Result<Self> {
-        let mut config = real::config(bootstrap);
+        Self::with_config(real::config(bootstrap), id, partitions, topic, ledger)
+    }
+
+    /// As [`Self::new`], with further settings of librdkafka.
+    pub fn with_config(
+        mut config: ClientConfig,
+        id: u32,
+        partitions: i32,
+        topic: &str,
+        ledger: &Arc<Ledger>,
+    ) -> anyhow::Result<Self> {
         config.set("enable.idempotence", "true").set("acks", "all").set("linger.ms", "2");
         config.set("queue.buffering.max.messages", "20000");
         let context = Acknowledgements { producer: id, ledger: ledger.clone(), failed: AtomicU64::new(0) };
         let producer = config.create_with_context(context)?;
-        Ok(Self { producer, id, partitions, topic: topic.to_owned(), pause: Duration::ZERO })
+        Ok(Self {
+            producer,
+            id,
+            partitions,
+            topic: topic.to_owned(),
+            pause: Duration::ZERO,
+            record_bytes: RECORD_BYTES,
+            has_keys: false,
+        })
     }
 
     /// Writes until `stop`, then waits for what is under way.
@@ -63,10 +84,14 @@ impl Writer {
         let mut sequences = vec![0u64; self.partitions as usize];
         while !stop.load(Ordering::Relaxed) {
             for (partition, sequence) in sequences.iter_mut().enumerate() {
-                let payload = value(self.id, *sequence, RECORD_BYTES);
-                let record = BaseRecord::<(), [u8], _>::with_opaque_to(&self.topic, Box::new(*sequence))
+                let payload = value(self.id, *sequence, self.record_bytes);
+                let key = key(*sequence).to_be_bytes();
+                let mut record = BaseRecord::<[u8], [u8], _>::with_opaque_to(&self.topic, Box::new(*sequence))
                     .partition(partition as i32)
                     .payload(&payload);
+                if self.has_keys {
+                    record = record.key(&key);
+                }
                 match self.producer.send(record) {
                     Ok(()) => *sequence += 1,
                     Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => {
