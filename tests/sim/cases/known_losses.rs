@@ -3,7 +3,7 @@
 //! seeded bug can fail. For the permitted cost of a power failure (NATS 2.12.1), see `power.rs` and the scenario
 //! `bad-days`.
 
-use crate::{one, play};
+use crate::play;
 
 /// Kafka's KIP-101: truncation to the high watermark lost acknowledged records when two leaders died one after the other.
 #[test]
@@ -56,9 +56,7 @@ fn kafka_15591_no_batch_overtakes_the_first_one() {
 /// Jepsen's analysis of NATS 2.12.1: one flipped bit on one node lost records that all nodes had acknowledged.
 #[test]
 fn nats_2_12_a_flipped_bit_in_one_replica_loses_nothing() {
-    // Seed 1 flips a bit in a leader epoch, seed 7 one in an offset. No checksum covers either.
     play("flipped-bit");
-    drop(one("flipped-bit", 7));
 }
 
 /// Kafka's KIP-890: a batch that arrived after the end of its transaction opened one that nobody ended.

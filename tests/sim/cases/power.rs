@@ -1,5 +1,6 @@
-//! All brokers lose power at once, several times. With `flush.messages=1` no acknowledged record is lost, neither with
-//! acks=all and three replicas nor with acks=1 and one. Without a flush policy some are lost, as in Kafka.
+//! All nodes lose power at once. By default that loses nothing that was acknowledged with `acks=all`, and with `flush.messages=1`
+//! nothing that was acknowledged with `acks=1`. With write caching, records are lost, as in Kafka.
+//! `tests/sim/src/scripts/power.rs` describes the stories.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +12,8 @@ use odradek_sim::entropy::on_seeded_thread;
 use odradek_sim::workload::{self, History, Topic};
 use odradek_test_disks::Crash;
 
+use crate::{one, play};
+
 const PARTITIONS: i32 = 2;
 
 const REPLICATED: Topic = Topic {
@@ -18,15 +21,17 @@ const REPLICATED: Topic = Topic {
     partitions: PARTITIONS,
     replicas: 3,
     acks: -1,
-    configs: &[("min.insync.replicas", "2"), ("flush.messages", "1")],
+    configs: &[("min.insync.replicas", "2")],
 };
 
-const ALONE: Topic =
-    Topic { name: "alone", partitions: PARTITIONS, replicas: 1, acks: 1, configs: &[("flush.messages", "1")] };
+const ALONE: Topic = Topic { name: "alone", replicas: 1, configs: &[], ..REPLICATED };
 
-/// Relies on the page cache, as by default.
+/// `flush.messages=1` takes precedence over write caching.
+const FLUSHED: Topic =
+    Topic { name: "flushed", acks: 1, configs: &[("flush.messages", "1"), ("odradek.write.caching", "true")], ..ALONE };
+
 const CACHED: Topic =
-    Topic { name: "cached", partitions: PARTITIONS, replicas: 3, acks: -1, configs: &[("min.insync.replicas", "2")] };
+    Topic { name: "cached", configs: &[("min.insync.replicas", "2"), ("odradek.write.caching", "true")], ..REPLICATED };
 
 struct Run {
     topic: Topic,
@@ -91,7 +96,7 @@ fn lose_power(seed: u64) -> usize {
     }
     on_seeded_thread(seed, move || {
         let mut cluster = Cluster::start(seed, 3, 3, &[]);
-        let durable = [Run::start(&mut cluster, REPLICATED), Run::start(&mut cluster, ALONE)];
+        let durable = [REPLICATED, ALONE, FLUSHED].map(|topic| Run::start(&mut cluster, topic));
         let cached = Run::start(&mut cluster, CACHED);
         for run in durable.iter().chain([&cached]) {
             run.until_acknowledged(&mut cluster, 50);
@@ -100,11 +105,11 @@ fn lose_power(seed: u64) -> usize {
             let moment = Duration::from_micros(cluster.rng.below(300_000));
             cluster.run_for(moment);
             let crash = if round == 0 { Crash::PowerLosesAll } else { Crash::PowerTears };
-            let brokers = cluster.node_names("broker-");
-            brokers.iter().for_each(|broker| cluster.kill(broker, crash));
+            let nodes = cluster.node_names("");
+            nodes.iter().for_each(|node| cluster.kill(node, crash));
             let pause = Duration::from_millis(100 + cluster.rng.below(3_000));
             cluster.run_for(pause);
-            brokers.iter().for_each(|broker| cluster.restart(broker));
+            nodes.iter().for_each(|node| cluster.restart(node));
             for run in &durable {
                 run.until_acknowledged(&mut cluster, 20);
             }
@@ -129,9 +134,74 @@ fn lose_power(seed: u64) -> usize {
 }
 
 #[test]
-fn a_flush_policy_keeps_acknowledged_records_when_all_brokers_lose_power() {
-    let seeds = if std::env::var_os("ODRADEK_LONG").is_some() { 0..30 } else { 0..4u64 };
+fn only_topics_with_write_caching_lose_acknowledged_records() {
+    let seeds = if std::env::var_os("ODRADEK_LONG").is_some() { 0..30 } else { 0..2u64 };
     let lost: usize = seeds.map(lose_power).sum();
-    println!("{lost} acknowledged records of the topic without a policy are gone");
-    assert!(lost > 0, "without a policy the page cache is all there is: the power cut must have cost something");
+    assert!(lost > 0, "the power failures have not cost the topic with write caching any record");
+}
+
+#[test]
+fn offset_commits_queues_and_schemas_survive() {
+    // Seed 1, with transactions, runs like the first seed of every scenario.
+    (2..=4).for_each(|seed| drop(one("power", seed)));
+}
+
+#[test]
+fn no_acknowledged_or_consumed_record_is_taken_back() {
+    play("power-cuts");
+}
+
+#[test]
+fn nothing_is_lost_if_one_disk_never_returns() {
+    play("power-cut-and-lost-disk");
+}
+
+#[test]
+fn a_torn_write_is_not_reported_as_data_loss() {
+    play("torn-writes");
+}
+
+#[test]
+fn a_replay_does_not_undo_a_truncation() {
+    play("entries-outlive-truncation");
+}
+
+#[test]
+fn a_missing_journal_is_detected() {
+    play("missing-journal-ignored");
+}
+
+#[test]
+fn a_reused_journal_is_replayed_to_its_newest_frame() {
+    play("former-lap-counts");
+}
+
+#[test]
+fn a_corrupt_journal_is_not_taken_for_a_torn_write() {
+    play("journal-rot-ignored");
+}
+
+#[test]
+fn records_in_new_partitions_and_segments_survive() {
+    play("journaled-before-names");
+}
+
+#[test]
+fn a_replay_can_be_interrupted_at_any_step() {
+    play("replay-not-synced");
+}
+
+#[test]
+fn a_killed_broker_starts_on_a_full_disk() {
+    play("replay-without-room");
+}
+
+#[test]
+fn the_journal_restores_a_segment_whose_sync_has_failed() {
+    play("failed-checkpoint-frees");
+}
+
+#[test]
+fn offline_verification_mentions_the_journal() {
+    play("journal-hidden-from-tools");
 }

@@ -3,8 +3,7 @@
 //!
 //! The cost of a fault ([`FaultCost`]) determines where it is allowed. With three replicas and `min.insync.replicas=2`, an
 //! acknowledged record is in at least two page caches. One broker may therefore lose its unsynced records, and another one
-//! after all replicas are in sync again. A power failure of all brokers is allowed only if the topic and the topic of
-//! committed offsets are flushed.
+//! after all replicas are in sync again. A power failure of all brokers is allowed unless the topic has write caching.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,12 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
 use odradek_common::rng::Rng;
 
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
 use crate::mixes;
+use crate::oracle::power::PowerCutOracle;
 use crate::oracle::{liveness, replicas};
 use crate::workload::consumers::Consumers;
 use crate::workload::{self, Topic, Workload};
@@ -25,40 +24,27 @@ use crate::workload::{self, Topic, Workload};
 const PARTITIONS: i32 = 3;
 const PRODUCERS: usize = 3;
 const MEMBERS: usize = 2;
+const ROUNDS: usize = 3;
 
 /// Segments are closed every few seconds, so that faults find closed ones to damage. Indexes have an entry for every few
 /// batches.
-const CACHED: Topic = Topic {
-    name: "cached",
+const DURABLE: Topic = Topic {
+    name: "durable",
     partitions: PARTITIONS,
     replicas: 3,
     acks: -1,
     configs: &[("min.insync.replicas", "2"), ("segment.ms", "3000"), ("index.interval.bytes", "300")],
 };
 
-const FLUSHED: Topic = Topic {
-    name: "flushed",
+const CACHED: Topic = Topic {
+    name: "cached",
     configs: &[
         ("min.insync.replicas", "2"),
         ("segment.ms", "3000"),
         ("index.interval.bytes", "300"),
-        ("flush.messages", "1"),
+        ("odradek.write.caching", "true"),
     ],
-    ..CACHED
-};
-
-/// Created before the first member joins, so that it can have a flush policy. Its number of partitions equals
-/// `offsets.topic.num.partitions` of the brokers.
-const OFFSETS: Topic = Topic {
-    name: "__consumer_offsets",
-    partitions: 2,
-    configs: &[("min.insync.replicas", "2"), ("cleanup.policy", "compact")],
-    ..CACHED
-};
-
-const FLUSHED_OFFSETS: Topic = Topic {
-    configs: &[("min.insync.replicas", "2"), ("cleanup.policy", "compact"), ("flush.messages", "1")],
-    ..OFFSETS
+    ..DURABLE
 };
 
 /// Allows for a session timeout, a connection that lost a message, and elections, one after the other.
@@ -67,34 +53,30 @@ const SERVED_AGAIN_MAX: Duration = Duration::from_secs(90);
 pub fn run(cluster: &mut Cluster<'_>) {
     // The seed selects the first fault in turn, so that consecutive seeds cover all kinds.
     let in_turn = Fault::ALL[(cluster.seed() % Fault::ALL.len() as u64) as usize];
-    let is_flushed = in_turn.cost() == FaultCost::AllUnsynced || cluster.rng.below(2) == 0;
-    let (topic, offsets) = if is_flushed { (FLUSHED, FLUSHED_OFFSETS) } else { (CACHED, OFFSETS) };
+    let is_durable = in_turn.cost() == FaultCost::AllUnsynced || cluster.rng.below(3) > 0;
+    let topic = if is_durable { DURABLE } else { CACHED };
     start_work(cluster, topic);
     until_served(cluster, Duration::from_secs(30));
     let group = Consumers::new(topic, "consumers", MEMBERS);
     let work = group.clone();
-    let consumed = mixes::ask(cluster, move |place| {
-        let jobs = work.jobs(&place);
-        vec![Box::pin(async move {
-            workload::create_topic(place.world, place.bootstrap, offsets, place.history).await;
-            join_all(jobs).await;
-        })]
-    });
+    let consumed = mixes::ask(cluster, move |place| work.jobs(&place));
     let admissible: Vec<Fault> =
-        Fault::ALL.iter().copied().filter(|fault| is_flushed || fault.cost() != FaultCost::AllUnsynced).collect();
-    faults::inject(cluster, &[in_turn]);
-    heal(cluster);
-    for is_last in [false, true] {
-        if cluster.rng.below(2) == 0 {
+        Fault::ALL.iter().copied().filter(|fault| is_durable || fault.cost() != FaultCost::AllUnsynced).collect();
+    for round in 1..=ROUNDS {
+        let power_cuts = PowerCutOracle::begin(cluster);
+        if round == 1 {
+            faults::inject(cluster, &[in_turn]);
+        } else if cluster.rng.below(2) == 0 {
             faults::inject(cluster, &admissible);
         } else {
             let count = 2 + cluster.rng.below(2) as usize;
             faults::overlap(cluster, &admissible, count);
         }
-        if is_last {
+        if round == ROUNDS {
             liveness::check(cluster);
         }
         heal(cluster);
+        power_cuts.check(cluster, &[]);
     }
     finish(cluster, topic, (group, consumed));
 }

@@ -34,6 +34,7 @@ mod sites;
 pub(crate) const CONTROLLER_PORT: u16 = 9192;
 const BROKER_PORT: u16 = 9092;
 pub(crate) const CLUSTER_ID: &str = "c2ltdWxhdGVkLWNsdXN0ZQ";
+const WRITE_CACHING: &str = "odradek.write.caching=true";
 const TWIN_PREFIX: &str = "twin-";
 
 /// Bounds of the latency of a message, without faults.
@@ -142,6 +143,12 @@ impl<'a> Cluster<'a> {
     /// As `start`, for any shape.
     pub fn of_shape(seed: u64, shape: Shape, settings: &[&str]) -> Self {
         Self::build(seed, shape, settings, None)
+    }
+
+    /// As `of_shape`. With every fourth seed, write caching is the brokers' default.
+    pub fn sometimes_caching(seed: u64, shape: Shape, settings: &[&str]) -> Self {
+        let caching: &[&str] = if seed.is_multiple_of(4) { &[WRITE_CACHING] } else { &[] };
+        Self::of_shape(seed, shape, &[settings, caching].concat())
     }
 
     /// As `of_shape`, with tiered storage.
@@ -349,6 +356,11 @@ impl<'a> Cluster<'a> {
 
     pub fn count_fault(&mut self, name: &str) {
         *self.faults.entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// Whether write caching is the brokers' default.
+    pub fn caches_writes(&self) -> bool {
+        self.settings.iter().any(|setting| setting == WRITE_CACHING)
     }
 
     pub fn seed(&self) -> u64 {

@@ -3,7 +3,7 @@
 //!
 //! A fault begins and ends in separate steps, so that several can overlap. Its cost ([`FaultCost`]) determines when it is
 //! allowed, because the oracles never relax their rules: two faults that each take one replica's unsynced records must not
-//! overlap, and one that takes those of all replicas needs a topic that is flushed.
+//! overlap, and one that takes those of all replicas needs topics without write caching.
 
 mod clock;
 mod copies;
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use odradek_common::rng::Rng;
 
+pub(crate) use crash::interrupt_start;
 pub use damage::flip_bit;
 pub use network::{between_sites, part_sites};
 
@@ -39,7 +40,7 @@ pub enum FaultCost {
     /// has them. All other replicas must therefore be in sync before the fault, and no second broker may lose anything
     /// until they are again.
     OneReplica,
-    /// The unsynced records of all brokers. Only a topic with `flush.messages=1` keeps its records.
+    /// The unsynced records of all brokers. Only a topic with write caching can lose committed records.
     AllUnsynced,
 }
 
@@ -81,6 +82,7 @@ faults! {
     RemountAllBrokers = "file systems of all brokers mounted again",
     KillAllNodes = "kill all nodes",
     PowerOffAllNodes = "power off all nodes",
+    PowerOffDuringStart = "power off all nodes, and again during their start",
     LoseMinorityOfControllers = "lose minority of controllers",
     LoseMajorityOfControllers = "lose majority of controllers",
     RestartAllInTurn = "restart all in turn",
@@ -95,6 +97,7 @@ faults! {
     DamageTimeIndex = "flip bit in time index",
     DamageCheckpoint = "flip bit in checkpoint",
     DamageProducerSnapshot = "flip bit in producer snapshot",
+    DamageJournal = "power off broker and flip bit in journal",
     DamageControllerSnapshot = "flip bit in controller snapshot",
     DamageRaftLog = "flip bit in Raft log",
     FullDisk = "full disk",
@@ -145,7 +148,7 @@ faults! {
 
 impl Fault {
     /// Faults that end by themselves within seconds. One at a time, they cost no records of a topic with three replicas,
-    /// `min.insync.replicas=2` and no flush policy.
+    /// `min.insync.replicas=2` and write caching.
     pub const BRIEF: [Fault; 14] = [
         KillBroker,
         PowerOffBroker,
@@ -162,6 +165,9 @@ impl Fault {
         HoldMessages,
         PauseBroker,
     ];
+
+    /// Faults that take the page caches of all brokers.
+    pub const OF_POWER: [Fault; 4] = [PowerOffAllBrokers, RemountAllBrokers, PowerOffAllNodes, PowerOffDuringStart];
 
     /// Faults after which a broker returns to logs that were compacted or cut at their start.
     pub const OF_ABSENCE: [Fault; 3] = [LongAbsence, PauseBroker, MissingOldestSegment];
@@ -220,7 +226,7 @@ impl Fault {
 
     pub fn cost(self) -> FaultCost {
         match self {
-            PowerOffAllBrokers | RemountAllBrokers | PowerOffAllNodes => FaultCost::AllUnsynced,
+            _ if Self::OF_POWER.contains(&self) => FaultCost::AllUnsynced,
             // A failed write or sync takes the broker's directory offline, with all records in it.
             LoseUnsyncedOfBroker
             | PowerOffBroker
@@ -236,6 +242,7 @@ impl Fault {
             | DamageTimeIndex
             | DamageCheckpoint
             | DamageProducerSnapshot
+            | DamageJournal
             | FailedReads
             | FailedWrites
             | FailedSync
@@ -268,6 +275,7 @@ impl Fault {
                 | NewerFiles
                 | KillAllNodes
                 | PowerOffAllNodes
+                | PowerOffDuringStart
         )
     }
 
@@ -322,6 +330,7 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         | PowerOffAllBrokers
         | KillAllNodes
         | PowerOffAllNodes
+        | PowerOffDuringStart
         | LoseMinorityOfControllers
         | LoseMajorityOfControllers
         | RestartAllInTurn => crash::start(cluster, fault, victim),
@@ -332,6 +341,7 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         | DamageTimeIndex
         | DamageCheckpoint
         | DamageProducerSnapshot
+        | DamageJournal
         | DamageControllerSnapshot
         | DamageRaftLog => damage::start(cluster, fault, victim),
         FullDisk | FailedReads | FailedWrites | FailedSync | SlowDisk | SlowCalls | StalledDirectory | ReadOnlyDisk

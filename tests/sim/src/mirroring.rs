@@ -142,7 +142,8 @@ impl MirrorRun {
         meanwhile: impl FnOnce(&mut Cluster<'_>) -> T,
     ) -> T {
         let here = cluster.site();
-        let kinds = if count == 1 && cluster.rng.below(2) == 0 { Fault::BRIEF.into() } else { admissible(&TOPICS) };
+        let kinds =
+            if count == 1 && cluster.rng.below(2) == 0 { Fault::BRIEF.into() } else { admissible(cluster, &TOPICS) };
         let first = SITES[cluster.rng.below(2) as usize];
         let inner =
             |cluster: &mut Cluster<'_>| faults::overlap_with(cluster, &kinds, count, |it| it.at(here, meanwhile)).1;

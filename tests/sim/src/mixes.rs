@@ -11,6 +11,7 @@ use odradek_common::rng::Rng;
 
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
+use crate::oracle::power::PowerCutOracle;
 use crate::oracle::{balance, liveness, metadata::Metadata, replicas, restore, store};
 use crate::quorum_changes;
 use crate::workload::access::{self, AsUser};
@@ -32,6 +33,7 @@ use crate::workload::queues::{LETTERS, Queue, until_pruned};
 use crate::workload::recreated::Recreated;
 use crate::workload::relocations::Relocations;
 use crate::workload::restores::Restores;
+use crate::workload::schemas::Schemas;
 use crate::workload::settings::Settings;
 use crate::workload::steady::Steady;
 use crate::workload::store_faults::StoreFaults;
@@ -234,6 +236,31 @@ pub fn late_requests(cluster: &mut Cluster<'_>) {
     });
 }
 
+/// The seed selects the workloads. Seeds 1 to 4 have transactions, offset commits, queues and schemas.
+pub fn power(cluster: &mut Cluster<'_>) {
+    let mixes = [
+        mix_produce,
+        mix_transactions,
+        mix_groups,
+        mix_queues,
+        mix_schemas,
+        mix_storage,
+        mix_admin,
+        mix_people,
+        mix_tiered,
+    ];
+    play(cluster, |mix| {
+        mixes[mix.cluster.seed() as usize % mixes.len()](mix);
+        mix.usual = &Fault::OF_POWER;
+        mix.only = Some(&Fault::OF_POWER);
+    });
+}
+
+fn mix_schemas(mix: &mut Mix<'_, '_>) {
+    mix.produce(1, 100);
+    mix.with(&[], Rc::<Schemas>::default());
+}
+
 fn mix_produce(mix: &mut Mix<'_, '_>) {
     mix.produce(4, 5);
     for (topic, pace_ms) in [(PLAIN_ALL, 30), (PLAIN_ONE, 20), (PLAIN_NONE, 20)] {
@@ -370,9 +397,10 @@ fn mix_secure(mix: &mut Mix<'_, '_>) {
 }
 
 /// Faults that leave the certificates and the clocks intact, in addition to [`Fault::BRIEF`].
-const SECURE_FAULTS: [Fault; 8] = [
+const SECURE_FAULTS: [Fault; 9] = [
     Fault::KillAllBrokers,
     Fault::KillAllNodes,
+    Fault::PowerOffAllNodes,
     Fault::RestartAllInTurn,
     Fault::LoseMajorityOfControllers,
     Fault::LoseMessages,
@@ -546,9 +574,11 @@ fn play(cluster: &mut Cluster<'_>, draw: impl FnOnce(&mut Mix<'_, '_>)) {
     cluster.run_until("50 records are acknowledged", Duration::from_secs(60), |history| {
         history.acknowledged_count() >= 50
     });
-    let faults = only.map_or_else(|| admissible(&topics), <[Fault]>::to_vec);
+    let faults = only.map_or_else(|| admissible(cluster, &topics), <[Fault]>::to_vec);
     let mut recovered = Duration::MAX;
     for round in 1..=rounds {
+        // A scenario's own rounds include mistakes for which the ledger has entries.
+        let power_cuts = own_round.is_none().then(|| PowerCutOracle::begin(cluster));
         match (own_round, cluster.rng.below(4)) {
             (Some(own_round), _) => own_round(cluster, &faults),
             (None, 0 | 1) => drop(faults::inject(cluster, usual)),
@@ -571,6 +601,9 @@ fn play(cluster: &mut Cluster<'_>, draw: impl FnOnce(&mut Mix<'_, '_>)) {
         cluster.run_until("all replicas are in sync", Duration::from_secs(200), |_| done.load(Ordering::Relaxed));
         let rest = Duration::from_millis(cluster.rng.below(3_000));
         cluster.run_for(rest);
+        if let Some(oracle) = power_cuts {
+            oracle.check(cluster, &[UNRELIABLE.name]);
+        }
     }
     cluster.run_for(Duration::from_secs(3));
     cluster.history.stop.store(true, Ordering::Relaxed);
@@ -593,12 +626,13 @@ const ROUNDS: usize = 3;
 /// Covers session timeouts, connections that lost a message, and elections, one after the other.
 const SERVED_AGAIN_MAX: Duration = Duration::from_secs(90);
 
-/// The faults that these topics survive. No topic is flushed, so not all brokers may lose power at once. Retention and
+/// The faults that these topics survive. With write caching, not all brokers may lose power at once. Retention and
 /// delays depend on the brokers' clocks, so a topic with either excludes faults of clocks.
-pub(crate) fn admissible(topics: &[Topic]) -> Vec<Fault> {
+pub(crate) fn admissible(cluster: &Cluster<'_>, topics: &[Topic]) -> Vec<Fault> {
     let needs_clocks = [AGING, TIERED_AGING, DELAYED].iter().any(|topic| topics.contains(topic));
     let is_clock = |fault: &Fault| matches!(fault, Fault::ClockForward | Fault::ClockBackward | Fault::ClockDrift);
-    let all = Fault::ALL.iter().copied().filter(|fault| fault.cost() != FaultCost::AllUnsynced);
+    let all =
+        Fault::ALL.iter().copied().filter(|fault| !cluster.caches_writes() || fault.cost() != FaultCost::AllUnsynced);
     all.filter(|fault| !(needs_clocks && is_clock(fault))).collect()
 }
 

@@ -27,7 +27,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "produce",
         about: "producers of every acks, with and without identity",
         brokers: 3,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::produce,
     },
     Scenario {
@@ -41,7 +41,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "groups",
         about: "members of a group come, go and vanish",
         brokers: 3,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::groups,
     },
     Scenario {
@@ -55,7 +55,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "transactions",
         about: "transactional producers, and from topic to topic exactly once",
         brokers: 3,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::transactions,
     },
     Scenario {
@@ -66,10 +66,17 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::late_requests,
     },
     Scenario {
+        name: "power",
+        about: "all nodes lose power at once, also during their start, under one kind of workload for each seed",
+        brokers: 3,
+        start: crate::registry::tiered_cluster,
+        run: mixes::power,
+    },
+    Scenario {
         name: "storage",
         about: "compaction and retention of small segments, and brokers that stay away for long",
         brokers: 3,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::storage,
     },
     Scenario {
@@ -83,7 +90,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "moves",
         about: "reassignments, elections, a decommission",
         brokers: 4,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::moves,
     },
     Scenario {
@@ -97,7 +104,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "people",
         about: "operators at work: topics made again, configs of every level, logs moved, and files changed by hand",
         brokers: 3,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::people,
     },
     Scenario {
@@ -146,12 +153,12 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "all",
         about: "some of everything, as the seed draws it",
         brokers: 4,
-        start: Cluster::of_shape,
+        start: Cluster::sometimes_caching,
         run: mixes::all,
     },
     Scenario {
         name: "bad-days",
-        about: "faults of all kinds, up to three at once, with and without a flush policy",
+        about: "faults of all kinds, up to three at once, with and without write caching",
         brokers: 3,
         start: Cluster::of_shape,
         run: bad_days::run,

@@ -10,6 +10,12 @@ use crate::cluster::Cluster;
 
 /// Upper bound for a controlled shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Upper bound for the changes that a node makes to its disk before the power fails again.
+const START_STEPS_MAX: u64 = 150;
+/// A start that has not made the chosen number of changes by then is interrupted anyway.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Upper bound for the time between a restart and the next power failure, which may hit the elections.
+const RECOVERY_MS_MAX: u64 = 12_000;
 
 pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> Option<ActiveFault> {
     match fault {
@@ -22,10 +28,11 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::LoseUnsyncedOfController => one(cluster, "controller-", Crash::PowerLosesAll, victim),
         Fault::PowerOffController => one(cluster, "controller-", Crash::PowerTears, victim),
         Fault::KillAllBrokers => all(cluster, &["broker-"], Crash::Process),
-        Fault::PowerOffAllBrokers => all(cluster, &["broker-"], Crash::PowerTears),
+        Fault::PowerOffAllBrokers => power_off(cluster, &["broker-"]),
         Fault::RemountAllBrokers => all(cluster, &["broker-"], Crash::Remount),
         Fault::KillAllNodes => all(cluster, &["broker-", "controller-"], Crash::Process),
-        Fault::PowerOffAllNodes => all(cluster, &["broker-", "controller-"], Crash::PowerTears),
+        Fault::PowerOffAllNodes => power_off(cluster, &["broker-", "controller-"]),
+        Fault::PowerOffDuringStart => power_off_repeatedly(cluster),
         Fault::LoseMinorityOfControllers => controllers(cluster, false),
         Fault::LoseMajorityOfControllers => controllers(cluster, true),
         Fault::RestartAllInTurn => in_turn(),
@@ -83,6 +90,40 @@ fn kill_all(cluster: &mut Cluster<'_>, victims: Vec<String>, crash: Crash) -> Op
 fn all(cluster: &mut Cluster<'_>, prefixes: &[&str], crash: Crash) -> Option<ActiveFault> {
     let victims: Vec<String> = prefixes.iter().flat_map(|prefix| free(cluster, prefix)).collect();
     kill_all(cluster, victims, crash)
+}
+
+fn power_off(cluster: &mut Cluster<'_>, prefixes: &[&str]) -> Option<ActiveFault> {
+    let crash = if cluster.rng.below(3) == 0 { Crash::PowerLosesAll } else { Crash::PowerTears };
+    all(cluster, prefixes, crash)
+}
+
+/// Cuts the power of all nodes, then that of each one at a random step of its start, and then that of all again while the
+/// cluster recovers.
+fn power_off_repeatedly(cluster: &mut Cluster<'_>) -> Option<ActiveFault> {
+    const ALL: &[&str] = &["broker-", "controller-"];
+    let first = power_off(cluster, ALL)?;
+    for node in &first.victims {
+        let steps = cluster.rng.below(START_STEPS_MAX);
+        interrupt_start(cluster, node, steps, Crash::PowerTears);
+    }
+    first.end(cluster);
+    let pause = Duration::from_millis(cluster.rng.below(RECOVERY_MS_MAX));
+    cluster.run_for(pause);
+    power_off(cluster, ALL)
+}
+
+/// Starts a node, and cuts its power after `steps` changes to its disk. Returns false if the start made fewer.
+pub(crate) fn interrupt_start(cluster: &mut Cluster<'_>, node: &str, steps: u64, crash: Crash) -> bool {
+    let disk = cluster.disk(node);
+    let last = disk.mutations() + steps;
+    cluster.note(format_args!("the power of {node} fails after {steps} steps of its start"));
+    disk.power_off_after(steps);
+    cluster.allow_stop(node, true);
+    cluster.restart(node);
+    let is_reached = cluster.wait_for(START_TIMEOUT, |_| disk.mutations() > last);
+    cluster.kill(node, crash);
+    cluster.allow_stop(node, false);
+    is_reached
 }
 
 /// Kills a majority, which leaves no quorum until the end of the fault, or a minority, which must have no effect.

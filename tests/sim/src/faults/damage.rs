@@ -4,6 +4,7 @@
 //! - Indexes and producer snapshots are derived data. They are rebuilt, and all rules hold without exception.
 //! - Checkpoints are lines of numbers without a checksum, as Kafka's. A wrong number may make the replica copy its log again,
 //!   but costs the partition no record.
+//! - A damaged journal may cost its broker the last records of each log, which the other replicas have.
 //! - A controller with a damaged log or snapshot refuses to start, because it might have lost a vote or an acknowledged
 //!   entry. An operator replaces its disk.
 
@@ -26,6 +27,7 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         Fault::DamageAbortIndex => broker(cluster, victim, ".txnindex"),
         Fault::DamageCheckpoint => broker(cluster, victim, "-checkpoint"),
         Fault::DamageProducerSnapshot => broker(cluster, victim, ".snapshot"),
+        Fault::DamageJournal => journal(cluster, victim),
         Fault::DamageControllerSnapshot => controller(cluster, victim, ".snapshot"),
         Fault::DamageRaftLog => controller(cluster, victim, ".raftlog"),
         _ => None,
@@ -68,6 +70,16 @@ fn broker(cluster: &mut Cluster<'_>, victim: Option<&str>, suffix: &str) -> Opti
     let node = pick(cluster, "broker-", victim)?;
     super::crash::stop(cluster, &node);
     let flipped = flip(cluster, &node, suffix);
+    cluster.restart(&node);
+    flipped?;
+    Some(ActiveFault::new(vec![node], |_| ()))
+}
+
+fn journal(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
+    let node = pick(cluster, "broker-", victim)?;
+    cluster.kill(&node, Crash::PowerTears);
+    let half = format!("journal.{}", cluster.rng.below(2));
+    let flipped = flip(cluster, &node, &half);
     cluster.restart(&node);
     flipped?;
     Some(ActiveFault::new(vec![node], |_| ()))

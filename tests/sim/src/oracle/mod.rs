@@ -13,6 +13,7 @@
 //! - `erasures`: no log is erased unless a client has asked for that.
 //! - `healthy`: without damage, no replica is marked as corrupt, and no log is copied again without need.
 //! - `conservation`: a record that an operator's mistake destroys is in the ledger, and no other one is lost.
+//! - `power`: a power failure of all brokers adds no entry to the ledger.
 //! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
 //! - `balance`: the balancer's moves leave no fewer replicas in sync, and end.
@@ -28,6 +29,7 @@ pub mod linear;
 pub mod liveness;
 pub mod metadata;
 pub mod mirrored;
+pub mod power;
 pub mod quorum;
 pub mod readings;
 pub mod replicas;

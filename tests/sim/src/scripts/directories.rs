@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odradek_test_disks::Crash;
 
-use super::plain::{check_kept, create_assigned, found, insist, send};
+use super::plain::{WRITE_CACHING, check_kept, create_assigned, found, insist, send};
 use super::{PartitionWatcher, Script, broker, replicas_agree};
 use crate::cluster::Cluster;
 
@@ -166,7 +166,8 @@ fn empty_files(cluster: &mut Cluster<'_>, is_chosen: impl Fn(&str) -> bool) {
 /// A clean shutdown covers only logs that were open. A log that could not be opened on a full disk is recovered when there
 /// is space, and keeps its checkpoints. That holds whether the broker restarts in between or not.
 fn unopened_log(cluster: &mut Cluster<'_>) {
-    create_assigned(cluster, TOPIC, &[1], &[]);
+    // Without write caching, the journal's replay would meet the fault before the log is opened.
+    create_assigned(cluster, TOPIC, &[1], WRITE_CACHING);
     let acknowledged = send(cluster, TOPIC, -1, 20);
     insist(cluster, "records are deleted", TOPIC, async |client| client.delete_records(TOPIC, 0, 10).await);
     cluster.run_for(Duration::from_secs(3));

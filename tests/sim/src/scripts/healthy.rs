@@ -12,7 +12,7 @@ use super::keys::{
     COMPACTED, TOPIC, begin, check_values, contains, fill, fill_until, happens, has, keyed, lead, put, put_lasting,
     reassign, throttle, until,
 };
-use super::plain::{check_kept, create_assigned, send, send_each, send_padded};
+use super::plain::{WRITE_CACHING, check_kept, create_assigned, send, send_each, send_padded};
 use super::{LONG, Script, broker};
 use crate::cluster::Cluster;
 
@@ -158,7 +158,8 @@ fn tight_disk(cluster: &mut Cluster<'_>) {
 }
 
 fn refetched_tail(cluster: &mut Cluster<'_>) {
-    let watcher = begin(cluster, &[1, 2, 3], &[]);
+    // Without write caching, the journal's replay would overwrite the damage.
+    let watcher = begin(cluster, &[1, 2, 3], WRITE_CACHING);
     put_lasting(cluster, 20);
     cluster.kill(&broker(3), Crash::Process);
     let segment = Path::new("/data/story-0/00000000000000000000.log");

@@ -17,7 +17,7 @@ use odradek_wire::offset_for_leader_epoch_request::{OffsetForLeaderPartition, Of
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
 use odradek_wire::{FetchRequest, MessagePart, OffsetForLeaderEpochRequest, ProduceRequest, Records, Str};
 
-use super::plain::{create_assigned, elect, send};
+use super::plain::{WRITE_CACHING, create_assigned, elect, send};
 use super::{PartitionLoad, PartitionWatcher, Script, ask, broker, others, read_all, replicas_agree};
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -398,18 +398,23 @@ async fn break_off(world: &World) -> std::io::Result<()> {
 /// replica finds the damage when it starts, and truncates its log there. It joins the ISR only after it has copied all
 /// records from the others, and can then lead with all of them. (Rules 1, 2 and 12.)
 fn flipped_bit(cluster: &mut Cluster<'_>) {
-    let topic = Topic { name: TOPIC, partitions: 1, replicas: 3, acks: -1, configs: &[] };
+    // Without write caching, the journal's replay would overwrite the damage.
+    let topic = Topic { name: TOPIC, partitions: 1, replicas: 3, acks: -1, configs: WRITE_CACHING };
     let load = PartitionLoad::start(cluster, topic, 3);
     let watcher = PartitionWatcher::start(cluster, TOPIC);
-    for _ in 0..3 {
+    // The bytes of a batch's base offset and leader epoch, which no checksum covers, and then any byte of the log.
+    for field in [Some(0..8), Some(12..16), None] {
         watcher.until_in_sync(cluster, 3);
         load.until_acknowledged(cluster, 60);
         let victim = 1 + cluster.rng.below(3) as i32;
         cluster.kill(&broker(victim), Crash::Process);
         let path = PathBuf::from(format!("/data/{TOPIC}-0/{:020}.log", 0));
         let disk = cluster.disk(&broker(victim));
-        let bits = disk.content(&path).expect("the log is there").len() as u64 * 8;
-        let bit = cluster.rng.below(bits);
+        let log = disk.content(&path).expect("the log is there");
+        let sizes = Vec::from_iter(odradek_records::slices(&log).flatten().map(|batch| batch.bytes.len()));
+        let middle: usize = sizes[..sizes.len() / 2].iter().sum();
+        let bytes = field.map_or(0..log.len(), |field| middle + field.start..middle + field.end);
+        let bit = bytes.start as u64 * 8 + cluster.rng.below(bytes.len() as u64 * 8);
         flip_bit(cluster, &broker(victim), &path, bit);
         cluster.restart(&broker(victim));
         load.until_acknowledged(cluster, 20);

@@ -38,6 +38,7 @@ mod members;
 mod membership;
 mod mirrors;
 mod plain;
+mod power;
 mod quorums;
 mod recoveries;
 mod repairs;
@@ -86,6 +87,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
             returns::SCRIPTS,
             repairs::SCRIPTS,
             healthy::SCRIPTS,
+            power::SCRIPTS,
         ])
         .flatten()
 }

@@ -12,6 +12,9 @@ use crate::client::{BatchOptions, Client, FetchPosition, FetchedRecord, RecordTo
 use crate::cluster::Cluster;
 use crate::workload::RETRY_PAUSE;
 
+/// The configs of a topic whose records are neither synced nor journaled.
+pub(super) const WRITE_CACHING: &[(&str, &str)] = &[("odradek.write.caching", "true")];
+
 /// Sends this number of records to partition 0, each until it is acknowledged. Returns their offsets. A retry may store a
 /// record twice.
 pub(super) fn send(cluster: &mut Cluster<'_>, topic: &'static str, acks: i16, count: usize) -> Vec<i64> {
