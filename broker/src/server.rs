@@ -258,7 +258,7 @@ async fn join(
         share_states: share_states.clone(),
     };
 
-    let (files, image_writers) = ImageFiles::start(world, &dirs);
+    let (files, image_writers) = ImageFiles::start(world, &dirs, config.node_id);
     let follower = Follower::new(
         world.clone(),
         controller.clone(),
@@ -376,6 +376,7 @@ async fn open_logs(
 
     let on_disk = dirs.clone();
     let files = move || {
+        on_disk.sync_copied_files();
         if on_disk.epoch_of_last_stop().is_some() {
             on_disk.accept_copied_files();
         }

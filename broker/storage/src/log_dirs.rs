@@ -36,6 +36,7 @@ use crate::partition_dir::PartitionDir;
 use crate::recovery::Recovery;
 
 pub use found::{FutureLog, LoadReport, PartitionListing};
+pub(crate) use identity::has_cache_mark;
 pub use kept::KeptLog;
 pub(crate) use kept::parse_kept;
 pub use strays::StrayLog;

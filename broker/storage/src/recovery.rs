@@ -246,7 +246,7 @@ impl LogLoader {
         loader.replay(from, replay_to, !has_epochs)?;
         if let Some(first) = scan_from {
             loader.epochs.truncate_end(Offset(replay_to));
-            log_end = loader.scan_segments(first, stored.as_deref().unwrap_or_default())?;
+            log_end = loader.scan_segments(first, recovery.recovery_point, stored.as_deref().unwrap_or_default())?;
         }
 
         let log_end = loader.ensure_segment(log_end, recovery.log_start.0, is_new)?;

@@ -276,18 +276,18 @@ impl Decider {
 }
 
 impl Draft {
-    /// Returns true if this draft changes the flush policy of an existing topic or of the brokers. Topics that the
-    /// draft creates do not count, because they had no earlier policy.
+    /// Returns true if this draft may make an existing topic durable. Topics that the draft creates do not count, because
+    /// they had no earlier policy.
     pub(crate) fn changes_flush_policy(&self, before: &Image) -> bool {
-        self.records.iter().any(|record| match &record.kind {
-            Some(Kind::Config(config)) => match ResourceType::from_code(config.resource_type) {
-                Some(ResourceType::Topic) => {
-                    [FLUSH_MESSAGES, WRITE_CACHING].contains(&&*config.name)
-                        && before.topic_id(&config.resource_name).is_some()
-                }
-                _ => [BROKER_FLUSH_MESSAGES, WRITE_CACHING].contains(&&*config.name),
-            },
-            _ => false,
+        self.records.iter().any(|record| {
+            let Some(Kind::Config(config)) = &record.kind else { return false };
+            let is_of_topic = ResourceType::from_code(config.resource_type) == Some(ResourceType::Topic);
+            let flush_messages = if is_of_topic { FLUSH_MESSAGES } else { BROKER_FLUSH_MESSAGES };
+            // A deleted config may uncover a stricter default.
+            let may_be = |strict: &str| config.value.as_ref().is_none_or(|it| it.trim().eq_ignore_ascii_case(strict));
+            let is_stricter =
+                config.name == WRITE_CACHING && may_be("false") || config.name == flush_messages && may_be("1");
+            is_stricter && (!is_of_topic || before.topic_id(&config.resource_name).is_some())
         })
     }
 

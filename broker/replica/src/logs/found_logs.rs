@@ -31,8 +31,8 @@ pub struct FoundLogs {
     adopted: Mutex<BTreeSet<TopicIdPartition>>,
     /// Counts the changes of [`FoundLogs::checkpoints`] after which the checkpoint files must be rebuilt from all logs.
     line_changes: AtomicU64,
-    /// After a power failure, the partitions that are known to have had committed records. Other logs may be missing
-    /// because their creation had not reached the disk.
+    /// After a power failure, the partitions that have had committed records and have left no directory. Other logs may be
+    /// missing because their creation had not reached the disk.
     pub used_before_power_failure: OnceLock<BTreeSet<TopicPartition>>,
 }
 

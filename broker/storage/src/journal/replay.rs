@@ -8,9 +8,13 @@
 //!
 //! A link stays if its log may lack entries, because the journal is missing, corrupt or another run's, or because the
 //! segment ends before an entry. Log recovery reports such a log as incomplete.
+//!
+//! If a log's files are inaccessible, the journal may have the only copy of its records. The replay then fails and keeps
+//! the journal, unless the page cache has survived and can be synced instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use odradek_common::fs::{File, Fs, OpenMode, is_full};
@@ -21,6 +25,8 @@ use super::link::{self, JournalLink, LinkId};
 use super::{FILES, if_present, remove_files};
 use crate::error::{OPENING, READING, StorageError};
 use crate::log_dir::LogDir;
+use crate::log_dirs::has_cache_mark;
+use crate::names::parse_partition;
 
 /// Adjacent entries are written together up to this size.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -58,7 +64,7 @@ pub(crate) fn replay(fs: &dyn Fs, dir: &LogDir, was_clean: bool) -> Result<(), S
     for path in FILES.map(|name| dir.path.join(name)) {
         halves.extend(dir.guard(OPENING, || path.clone(), if_present(fs.open(&path, OpenMode::Read)))?);
     }
-    let links = if was_clean { Vec::new() } else { list_links(fs, dir)? };
+    let links = if was_clean { Vec::new() } else { list_links(fs, dir, !halves.is_empty())? };
     if !links.is_empty() {
         let stored = dir.guard(READING, || dir.path.join(FILES[0]), StoredJournal::read(halves, &links))?;
         write_back(fs, dir, &stored, links)?;
@@ -66,16 +72,32 @@ pub(crate) fn replay(fs: &dyn Fs, dir: &LogDir, was_clean: bool) -> Result<(), S
     remove_files(fs, dir)
 }
 
-fn list_links(fs: &dyn Fs, dir: &LogDir) -> Result<Vec<JournalLink>, StorageError> {
+fn list_links(fs: &dyn Fs, dir: &LogDir, has_journal: bool) -> Result<Vec<JournalLink>, StorageError> {
     let mut links = Vec::new();
     let entries = dir.guard("listing", || dir.path.clone(), fs.read_dir(&dir.path))?;
-    for path in entries.into_iter().filter(|entry| entry.is_dir).map(|entry| dir.path.join(entry.name)) {
-        // A directory that cannot be listed keeps its link, and its log fails to open.
-        let files = fs.read_dir(&path).unwrap_or_default();
-        let found = files.iter().filter_map(|file| link::parse(&file.name));
-        links.extend(found.map(|(base, id)| JournalLink::new(&path, base, id)));
+    for entry in entries.iter().filter(|entry| entry.is_dir) {
+        let path = dir.path.join(&entry.name);
+        match fs.read_dir(&path) {
+            Ok(files) => {
+                let found = files.iter().filter_map(|file| link::parse(&file.name));
+                links.extend(found.map(|(base, id)| JournalLink::new(&path, base, id)));
+            }
+            Err(error) if has_journal && parse_partition(&entry.name).is_some() => {
+                skip_inaccessible(fs, dir, path, &error)?;
+            }
+            Err(_) => {}
+        }
     }
     Ok(links)
+}
+
+/// Fails unless the records of the log at `path` can be made durable without access to its files.
+fn skip_inaccessible(fs: &dyn Fs, dir: &LogDir, path: PathBuf, error: &io::Error) -> Result<(), StorageError> {
+    if !is_full(error) && has_cache_mark(fs, dir) && dir.sync_file_system()? {
+        return Ok(());
+    }
+    let remedy = "its last records may be only in the journal, which is kept until this is repaired or moved away";
+    Err(dir.error("replaying the journal into", path, &io::Error::new(error.kind(), format!("{error}; {remedy}"))))
 }
 
 fn write_back(fs: &dyn Fs, dir: &LogDir, stored: &StoredJournal, links: Vec<JournalLink>) -> Result<(), StorageError> {
@@ -83,18 +105,18 @@ fn write_back(fs: &dyn Fs, dir: &LogDir, stored: &StoredJournal, links: Vec<Jour
     let mut complete = Vec::new();
     let mut bytes = 0;
     for link in links {
-        let written = match stored.write_entries(fs, &link) {
-            Err(error) if is_full(&error) => return Err(dir.error("writing", link.segment_path(), &error)),
-            written => written,
-        };
-        let reason = match written {
-            Ok(written) if intact.contains(&link.id.run) => {
+        let reason = match stored.write_entries(fs, &link) {
+            Ok(Some(written)) if intact.contains(&link.id.run) => {
                 bytes += written;
                 complete.push(Arc::new(link));
                 continue;
             }
-            Ok(_) => "the journal is missing or corrupt, or does not belong to it".to_owned(),
-            Err(error) => error.to_string(),
+            Ok(Some(_)) => "the journal is missing or corrupt, or does not belong to it".to_owned(),
+            Ok(None) => "it ends before the point where the journal continues".to_owned(),
+            Err(error) => {
+                skip_inaccessible(fs, dir, link.segment_path(), &error)?;
+                error.to_string()
+            }
         };
         tracing::error!(
             event = "journal.not_replayed", recurring = %dir.path.display(),
@@ -163,16 +185,17 @@ impl StoredJournal {
         (self.is_readable && has_all) || active(Bug::JournalRotIgnored)
     }
 
-    /// Writes the link's entries to its segment, unless retention has deleted it. Returns the number of bytes.
-    fn write_entries(&self, fs: &dyn Fs, link: &JournalLink) -> io::Result<u64> {
-        let Some(segment) = if_present(fs.open(&link.segment_path(), OpenMode::ReadWrite))? else { return Ok(0) };
+    /// Writes the link's entries to its segment, unless retention has deleted it. Returns the number of bytes, or
+    /// `None` if the segment ends before an entry.
+    fn write_entries(&self, fs: &dyn Fs, link: &JournalLink) -> io::Result<Option<u64>> {
+        let Some(segment) = if_present(fs.open(&link.segment_path(), OpenMode::ReadWrite))? else { return Ok(Some(0)) };
         let mut len = segment.len()?;
         let mut entries = self.entries.get(&link.id).into_iter().flatten().peekable();
         let mut total = 0;
         let mut bytes = Vec::new();
         while let Some(start) = entries.peek().map(|entry| entry.segment_position) {
             if start > len {
-                return Err(io::Error::other(format!("it ends at byte {len}, and the journal continues at {start}")));
+                return Ok(None);
             }
             bytes.clear();
             while bytes.len() < WRITE_BYTES_MAX
@@ -191,7 +214,7 @@ impl StoredJournal {
             len = len.max(start + bytes.len() as u64);
             total += bytes.len() as u64;
         }
-        Ok(total)
+        Ok(Some(total))
     }
 }
 

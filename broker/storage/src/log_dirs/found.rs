@@ -418,7 +418,7 @@ fn handle_manual_move(request: &mut LoadRequest, checkpoints: &[(&OpenedDir, Dir
     request.recovery = Recovery { clean: false, recovery_point: Offset::default(), ..request.recovery };
 }
 
-fn is_deleted(name: &str) -> bool {
+pub(super) fn is_deleted(name: &str) -> bool {
     name.ends_with(DELETE_SUFFIX) && name.contains('.')
 }
 

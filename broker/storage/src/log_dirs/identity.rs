@@ -7,15 +7,18 @@ use std::io;
 use std::sync::Arc;
 
 use odradek_common::TopicPartition;
-use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
+use odradek_common::fs::{Fs, OpenMode, read_file, write_file_atomically};
 
-use super::LogDirs;
+use super::found::is_deleted;
+use super::{LogDirs, parse_kept};
 use crate::checkpoints::{overwrite, read_offsets};
 use crate::log_dir::LogDir;
+use crate::names::parse_partition;
 
 /// A file that carries a mark in kernel memory for as long as the page cache holds all writes since the last
-/// registration. Its content describes that registration in two words: [`DURABLE`] or [`CACHED`], and the modification
-/// time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID as the first word.
+/// registration. Its content describes that registration as [`DURABLE`] or [`CACHED`], `=`, and the
+/// modification time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID and a space before the time.
+/// It must not understand today's line, because it would claim to have all synced records while it ignores the journal.
 const CACHE_MARK: &str = "page-cache-mark";
 const CACHE_MARK_BYTES_MAX: u64 = 128;
 const DURABLE: &str = "durable";
@@ -39,6 +42,17 @@ impl LogDirs {
         let mut files =
             self.online().flat_map(|dir| [crate::checkpoints::HIGH_WATERMARKS, name].map(|name| dir.path.join(name)));
         files.any(|file| self.fs.is_copy(&file).unwrap_or(false))
+    }
+
+    /// Syncs used directories that another program may have written, such as a copy or Kafka's. Records that are appended
+    /// to them are durable only if the older files are. A failure takes the directory offline.
+    pub fn sync_copied_files(&self) {
+        if self.has_copied_files(CACHE_MARK) || self.last_run().is_none() {
+            let is_used = |dir: &&Arc<LogDir>| {
+                self.fs.exists(&dir.path.join(crate::checkpoints::HIGH_WATERMARKS)).unwrap_or(true)
+            };
+            self.online().filter(is_used).for_each(|dir| drop(dir.sync_file_system()));
+        }
     }
 
     /// Rewrites high watermark checkpoints that were restored from a copy. Call it after a clean shutdown, when such a
@@ -68,8 +82,7 @@ impl LogDirs {
     /// unchanged [`LogDirs::files_id`] does not prove that, because a file system can fail and be mounted again without
     /// a reboot.
     pub fn has_kept_page_cache(&self) -> bool {
-        let mut files = self.online().map(|dir| self.fs.open(&dir.path.join(CACHE_MARK), OpenMode::Read));
-        files.all(|file| file.is_ok_and(|file| file.has_cache_mark()))
+        self.online().all(|dir| has_cache_mark(&*self.fs, dir))
     }
 
     /// Returns what the last registered process has stored about itself. Returns `None` if a directory lacks that, or is
@@ -79,7 +92,7 @@ impl LogDirs {
         let mut had_durable_default = true;
         for dir in self.online() {
             let line = self.read_mark(dir)?;
-            let (policy, modified) = line.trim_end().split_once(' ')?;
+            let (policy, modified) = line.trim_end().split_once(['=', ' '])?;
             if modified.parse() != Ok(self.format_time(dir)?) {
                 return None;
             }
@@ -88,8 +101,9 @@ impl LogDirs {
         Some(LastRun { had_durable_default })
     }
 
-    /// Returns the partitions that are known to have had committed records, if the directories have been through a power
-    /// failure and are no copy. Call it before the registration, and before any checkpoint is written.
+    /// Returns the partitions that have had committed records and have left no directory, if the log directories have
+    /// been through a power failure and are no copy. Call it before the registration, and before any checkpoint is
+    /// written.
     ///
     /// The log of any other partition may be missing because its creation had not reached the disk. If its topic is
     /// durable, that has lost no committed record.
@@ -101,7 +115,14 @@ impl LogDirs {
         let mut used = BTreeSet::new();
         for dir in self.online() {
             let high_watermarks = read_offsets(&*self.fs, &dir.path.join(crate::checkpoints::HIGH_WATERMARKS)).ok()?;
-            used.extend(high_watermarks.into_iter().filter(|(_, offset)| offset.0 > 0).map(|(name, _)| name));
+            // Checkpoints have no topic IDs, so a line may belong to a deleted topic whose directory is still there.
+            let entries = self.fs.read_dir(&dir.path).ok()?;
+            let present = BTreeSet::from_iter(entries.iter().filter(|entry| entry.is_dir).filter_map(|entry| {
+                let has_departed = is_deleted(&entry.name) || parse_kept(&entry.name).is_some();
+                parse_partition(if has_departed { entry.name.rsplit_once('.')?.0 } else { &entry.name })
+            }));
+            let lines = high_watermarks.into_iter().filter(|(name, offset)| offset.0 > 0 && !present.contains(name));
+            used.extend(lines.map(|(name, _)| name));
         }
         Some(used)
     }
@@ -172,7 +193,7 @@ impl LogDirs {
         let marked = file.set_cache_mark(true);
 
         let policy = if has_durable_default { DURABLE } else { CACHED };
-        let line = format!("{policy} {}\n", self.format_time(dir).unwrap_or(0));
+        let line = format!("{policy}={}\n", self.format_time(dir).unwrap_or(0));
         // An equal line is not written again, so that a power failure during the start cannot tear it. A copied
         // file is, or the directory would count as a copy for good.
         if self.read_mark(dir).as_ref() != Some(&line) || self.fs.is_copy(&dir.path.join(CACHE_MARK)).unwrap_or(false) {
@@ -182,6 +203,11 @@ impl LogDirs {
         self.fs.sync_dir(&dir.path)?;
         marked
     }
+}
+
+/// Returns true if the page cache has kept all writes to `dir` since the last registration.
+pub(crate) fn has_cache_mark(fs: &dyn Fs, dir: &LogDir) -> bool {
+    fs.open(&dir.path.join(CACHE_MARK), OpenMode::Read).is_ok_and(|file| file.has_cache_mark())
 }
 
 fn warn_unmarked(dir: &LogDir, name: &str, error: &io::Error) {

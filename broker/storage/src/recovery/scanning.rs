@@ -29,7 +29,12 @@ const PROGRESS_BYTES: u64 = 8 << 20;
 impl LogLoader {
     /// Verifies all batches from the segment at index `first` on, and truncates the log at the first corrupt one.
     /// Returns the log end offset.
-    pub(super) fn scan_segments(&mut self, first: usize, stored_epochs: &[EpochEntry]) -> Result<i64, LogError> {
+    pub(super) fn scan_segments(
+        &mut self,
+        first: usize,
+        recovery_point: Offset,
+        stored_epochs: &[EpochEntry],
+    ) -> Result<i64, LogError> {
         let mut expected = self.segments.get(first).map_or(0, |segment| segment.base);
         let mut index = first;
         while index < self.segments.len() {
@@ -49,6 +54,17 @@ impl LogLoader {
                         damage.file.display(),
                         damage.position,
                         damage.offset,
+                        damage.reason
+                    );
+                } else if damage.offset >= recovery_point {
+                    // Segments that were not synced yet reach the disk in any order.
+                    tracing::warn!(
+                        event = "log.truncated",
+                        "truncated {} at byte {} (offset {}), and dropped {} later segments: {}",
+                        damage.file.display(),
+                        damage.position,
+                        damage.offset,
+                        damage.segments_dropped,
                         damage.reason
                     );
                 } else {

@@ -10,7 +10,7 @@ use odradek_broker_storage::verify::{self, Finding};
 use odradek_broker_storage::{
     AppendOrigin, FlushMethod, Log, LogConfig, LogDirs, LogDirsConfig, ProducerStateConfig, files, format_directory,
 };
-use odradek_common::fs::{Fs, RealFs, write_file_atomically};
+use odradek_common::fs::{Fs, OpenMode, RealFs, write_file_atomically};
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicPartition, Uuid};
 use odradek_records::RecordBatchBuilder;
@@ -322,6 +322,64 @@ fn a_full_disk_stops_no_flush_and_no_start() {
     })));
     broker.start().expect("started");
     fs.set_fault(None);
+    broker.cut_power(&fs);
+    broker.check();
+}
+
+#[test]
+fn the_journal_is_kept_while_a_log_is_inaccessible_after_a_power_failure() {
+    for locked in ["/logs/t-0", "/logs/t-0/00000000000000000000.log"] {
+        let fs = MemFs::new();
+        let mut broker = Broker::linked(&fs, 2);
+        broker.dirs().record_registration(true);
+        broker.write_rounds(3, 10);
+        fs.crash(Crash::PowerLosesAll, &mut SplitMix64::new(1));
+        fs.set_fault(Some(Box::new(move |_, path| {
+            (path == Path::new(locked)).then(|| io::ErrorKind::PermissionDenied.into())
+        })));
+        let error = broker.start().expect_err("refused").to_string();
+        assert!(error.contains(locked) && error.contains("only in the journal"), "{error}");
+
+        fs.set_fault(None);
+        broker.cut_power(&fs);
+        broker.check();
+    }
+}
+
+#[test]
+fn a_checkpoint_line_proves_a_loss_only_if_no_directory_of_that_name_is_left() {
+    let fs = MemFs::new();
+    let mut broker = Broker::linked(&fs, 3);
+    broker.dirs().record_registration(true);
+    let dir = broker.logs[0].log_dir().clone();
+    broker.write_rounds(1, 10);
+    broker.dirs().write_checkpoints(&dir, &Vec::from_iter(broker.logs.iter().map(Log::checkpoint))).expect("written");
+    fs.rename(Path::new("/logs/t-1"), Path::new(&format!("/logs/t-1.{:032x}-delete", 1))).expect("deleted");
+    fs.rename(Path::new("/logs/t-2"), Path::new("/logs/elsewhere")).expect("lost");
+    fs.sync_dir(&broker.path).expect("synced");
+
+    fs.crash(Crash::PowerLosesAll, &mut SplitMix64::new(1));
+    let config =
+        LogDirsConfig { dirs: vec![broker.path.clone()], node_id: BrokerId(1), cluster_id: None, open_files_max: 3 };
+    drop((broker, dir));
+    let dirs = LogDirs::open(Arc::new(fs), &config, &mut SplitMix64::new(2)).expect("opened");
+    assert_eq!(dirs.used_before_power_failure(), Some([TopicPartition::new("t", 2)].into()));
+}
+
+#[test]
+fn a_copied_directory_is_synced_before_it_takes_records() {
+    let fs = MemFs::new();
+    let mut broker = Broker::linked(&fs, 1);
+    broker.stop().expect("stopped");
+    let path = Path::new("/logs/meta.properties");
+    let content = fs.content(path).expect("there");
+    fs.remove_file(path).and_then(|()| fs.sync_dir(&broker.path)).expect("removed");
+    let copy = fs.open(path, OpenMode::Create).expect("created");
+    copy.write_all_at(&[io::IoSlice::new(&content)], 0).expect("copied");
+
+    broker.start().expect("started");
+    broker.dirs().sync_copied_files();
+    broker.write_rounds(3, 10);
     broker.cut_power(&fs);
     broker.check();
 }

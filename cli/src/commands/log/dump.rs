@@ -239,10 +239,7 @@ impl FileDumper<'_> {
                 Err(FileDamage::Batch { position, .. })
                     if !self.has_successor(path) && file.is_unwritten_from(position).map_err(failed)? =>
                 {
-                    output::note(&format!(
-                        "{}: only zeros follow byte {position}, as in an active segment",
-                        path.display()
-                    ));
+                    output::note(&format!("{}: only zeros follow byte {position}", path.display()));
                     break;
                 }
                 Err(FileDamage::Batch { position, .. }) if self.was_being_written(path, position) => break,

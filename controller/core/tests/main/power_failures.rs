@@ -140,6 +140,7 @@ fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy
         ("an earlier life", &[], 1),
         ("late configs", &[(&topic, WRITE_CACHING, "false")], 1),
         ("late configs", &[(&cluster, WRITE_CACHING, "false")], 1),
+        ("late configs", &[(&topic, "flush.messages", "1000")], 0),
     ] {
         let mut site = Site::new(1);
         if story == "release 0.6.0" {

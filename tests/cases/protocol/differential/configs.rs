@@ -32,10 +32,12 @@ pub(super) fn level(answer: &mut DescribeConfigsResponse) {
             // See `level_min_insync_replicas`.
             result.configs.retain(|config| config.name != *"min.insync.replicas");
         }
-        // Apache Kafka has no delays and no balancer, and validates no schemas.
+        // Apache Kafka has no delays, no balancer and no journal, and validates no schemas.
         result.configs.retain(|config| !config.name.starts_with("confluent."));
         result.configs.retain(|config| !config.name.starts_with("odradek.share."));
-        result.configs.retain(|config| config.name != *"odradek.balance.enable");
+        result
+            .configs
+            .retain(|config| !["odradek.balance.enable", "odradek.write.caching"].contains(&config.name.as_str()));
         result.configs.sort_by(|a, b| a.name.cmp(&b.name));
         for config in &mut result.configs {
             config.documentation = None;

@@ -31,9 +31,10 @@ pub(super) fn level_created(answer: &mut CreateTopicsResponse) {
             *message = told.replace("[nonsense]", "nonsense").as_str().into();
         }
         if let Some(configs) = &mut topic.configs {
-            // Apache Kafka has no balancer, and validates no schemas.
+            // Apache Kafka has no balancer and no journal, and validates no schemas.
             configs.retain(|config| !config.name.starts_with("confluent."));
-            configs.retain(|config| config.name != *"odradek.balance.enable");
+            configs
+                .retain(|config| !["odradek.balance.enable", "odradek.write.caching"].contains(&config.name.as_str()));
             configs.sort_by(|a, b| a.name.cmp(&b.name));
             level_min_insync_replicas(
                 configs.iter_mut().map(|config| (config.name.as_str(), &mut config.config_source)),

@@ -33,12 +33,11 @@ pub struct TopicCommits {
     pub partitions: Vec<PartitionCommit>,
 }
 
-/// The parts of a committed offset that lag and loss detection need.
+/// The parts of a committed offset that the lag needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PartitionCommit {
     pub partition: PartitionIndex,
     pub offset: i64,
-    pub leader_epoch: i32,
     pub commit_timestamp: i64,
     pub is_mirrored: bool,
     pub first_due: Option<i64>,
@@ -103,7 +102,6 @@ impl Offsets {
             commits.push(PartitionCommit {
                 partition: PartitionIndex(packed.partition),
                 offset: packed.offset,
-                leader_epoch: packed.leader_epoch,
                 commit_timestamp: packed.commit_timestamp,
                 is_mirrored: packed.is_mirrored(),
                 first_due: packed.first_due(),
