@@ -82,11 +82,7 @@ async fn retention_takes_segments_away_while_the_partition_serves() {
     // Segments on their way out are not read any more, and a flush leaves them alone.
     let gone = cluster.fetch(1, vec![entry(partition, 0)], 0, 1).wait().await.remove(0);
     assert_eq!(gone.error, ErrorCode::OffsetOutOfRange);
-    cluster
-        .world
-        .timeout(LIMIT, manager.flusher.flush_and_wait(std::slice::from_ref(&replica)))
-        .await
-        .expect("flushed");
+    cluster.world.timeout(LIMIT, manager.flusher.flush(&replica)).await.expect("in time").expect("flushed");
     gate.open_gate();
     let deferred = retention.await.expect("no panic").expect("something is deleted");
     deferred.run().expect("removed");
@@ -156,7 +152,7 @@ async fn a_damaged_index_is_made_anew_while_the_partition_serves() {
     assert_eq!(cluster.produced(1, partition, keyed(1000, "late"), -1).await.error, ErrorCode::None);
     let manager = cluster.manager(1);
     let replica = manager.partition_map.get(partition).expect("there");
-    manager.flusher.flush_and_wait(std::slice::from_ref(&replica)).await;
+    manager.flusher.flush(&replica).await.expect("flushed");
     let dir = manager.describe_partition(partition).expect("open").log_dir.join("t-0");
     let path = dir.join("00000000000000000000.index");
     let index = cluster.world.fs.open(&path, OpenMode::ReadWrite).expect("there");

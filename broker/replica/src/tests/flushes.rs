@@ -52,7 +52,7 @@ fn dir_of(cluster: &Cluster, broker: i32, partition: TopicIdPartition) -> String
 async fn by_default_only_acks_all_and_consumers_wait_for_the_disk() {
     // A flush policy other than `flush.messages=1` changes nothing.
     for configs in [&[][..], &[("flush.messages", "1000"), ("flush.ms", "60000")]] {
-        let (mut cluster, _, gate, all) = cluster(&[&[1]], configs, "").await;
+        let (cluster, _, gate, all) = cluster(&[&[1]], configs, "").await;
         assert_eq!(cluster.produced(1, all[0], batch(&["first"]), -1).await.error, ErrorCode::None);
         gate.close("/1");
         for acks in [0, 1] {
