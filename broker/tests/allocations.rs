@@ -75,6 +75,9 @@ const BATCHES: usize = 50;
 const PRODUCE_MAX: (f64, f64) = (6.5, BATCH_BYTES as f64 + 8_192.0);
 const FETCH_MAX: (f64, f64) = (14.0, 16_384.0);
 const REPLICATE_MAX: (f64, f64) = (20.5, BATCH_BYTES as f64 + 32_768.0);
+/// Without write caching, a produce also waits for a job on the disk pool, and so does each follower.
+const DURABLE_PRODUCE_MAX: (f64, f64) = (16.5, PRODUCE_MAX.1);
+const DURABLE_REPLICATE_MAX: (f64, f64) = (26.5, REPLICATE_MAX.1);
 
 /// A connection that owns its buffers.
 struct Raw {
@@ -220,11 +223,16 @@ fn check(what: &str, (count, bytes): (f64, f64), (count_max, bytes_max): (f64, f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_costs_few_allocations_and_its_bytes_are_not_copied() {
+    check_cluster("odradek.write.caching=true", PRODUCE_MAX, REPLICATE_MAX).await;
+    check_cluster("", DURABLE_PRODUCE_MAX, DURABLE_REPLICATE_MAX).await;
+}
+
+async fn check_cluster(config: &str, produce_max: (f64, f64), replicate_max: (f64, f64)) {
     let world = World::real();
     let solo = Solo::start(&world, CLUSTER).await;
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(Node::start(&world, &solo, id, "").await);
+        nodes.push(Node::start(&world, &solo, id, config).await);
     }
     let mut admin = nodes[0].connect().await;
     let alone = create_topic(&mut admin, "alone", 1, 1).await;
@@ -238,9 +246,9 @@ async fn a_batch_costs_few_allocations_and_its_bytes_are_not_copied() {
     // The allocations beyond those of a batch without copies are for two followers, and for the wait for them.
     let replicate = ((copies.0 - produce.0) / 2.0, (copies.1 - produce.1) / 2.0);
 
-    check("produce", produce, PRODUCE_MAX);
+    check("produce", produce, produce_max);
     check("fetch", fetch, FETCH_MAX);
-    check("replicate to one follower", replicate, REPLICATE_MAX);
+    check("replicate to one follower", replicate, replicate_max);
     for node in nodes {
         node.stop().await;
     }

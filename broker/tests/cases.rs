@@ -146,7 +146,9 @@ async fn records_go_in_and_come_out() {
     }
     // acks=0: no answer, and the connection goes on.
     connection.send(9, &produce_request("t", id, 0, 0, batch(&["silent"]))).await.expect("sent");
-    expected.push("silent".to_owned());
+    // Consumers see it once it is on disk, which this produce waits for.
+    produce(&mut connection, 9, "t", id, -1, batch(&["last"])).await;
+    expected.extend(["silent".to_owned(), "last".to_owned()]);
     for version in 4..=18 {
         let data = fetch(&mut connection, version, "t", id, 0).await;
         assert_eq!(code(data.error_code), ErrorCode::None, "{version}");

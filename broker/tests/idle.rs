@@ -29,6 +29,8 @@ const BYTES_MAX: isize = 2048;
 const STARTING_BYTES_MAX: isize = (200 << 20) / 100_000;
 const PARTITIONS: i32 = 2_000;
 const OPEN_FILES_MAX: usize = 50;
+/// Each thread that syncs keeps one file open, which the cache may have closed meanwhile.
+const SYNCED_FILES_MAX: usize = 8;
 const LIMIT: Duration = Duration::from_secs(60);
 
 struct Counting;
@@ -175,7 +177,7 @@ async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
         let entry = AppendEntry::new(partition, batch.clone());
         let results = manager.append(vec![entry], 1, LIMIT).wait().await;
         assert_eq!(results[0].error, ErrorCode::None, "{:?}", results[0].message);
-        assert!(open_files(&dir) <= OPEN_FILES_MAX);
+        assert!(open_files(&dir) <= OPEN_FILES_MAX + SYNCED_FILES_MAX);
     }
     manager.shut_down(None).await;
     drop(manager);

@@ -59,6 +59,8 @@ impl Cluster {
             if is_secured { security(world, stores.path()).await } else { (String::new(), Dialer::default()) };
         // Near these limits each write is subtracted from the room at once.
         let settings = format!("{settings}\nodradek.disk.free.soft.bytes=0\nodradek.disk.free.hard.bytes=0");
+        // The partitions of a log directory share its journal on purpose.
+        let settings = settings + "\nodradek.write.caching=true";
         // A follower whose fetch times out works in the other side's turn, and its thread could then count for that side.
         let waits = ["replica.fetch.wait.max.ms", "replica.lag.time.max.ms", "replica.socket.timeout.ms"];
         let settings = settings + &waits.map(|name| format!("\n{name}={WAIT_MS}")).concat();

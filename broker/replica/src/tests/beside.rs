@@ -214,7 +214,7 @@ async fn a_large_batch_is_written_while_others_read_and_the_next_one_follows_it(
         ends.push((result.error, result.base_offset));
     }
     assert_eq!(ends, [(ErrorCode::None, Offset(2)), (ErrorCode::None, Offset(3))]);
-    assert_eq!(offsets(&cluster, partition), [0, 1, 2, 3]);
+    cluster.until("both are committed", || offsets(&cluster, partition) == [0, 1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

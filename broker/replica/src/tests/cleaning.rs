@@ -96,7 +96,8 @@ async fn a_log_is_compacted_and_the_checkpoint_goes_with_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_is_marked_and_compacted_once_its_file_is_restored() {
-    let (mut cluster, topic) = one("log.cleaner.threads=2", COMPACTED).await;
+    // With waits for the disk, the repair would give the record up before the test has seen the mark.
+    let (mut cluster, topic) = one("log.cleaner.threads=2\nodradek.write.caching=true", COMPACTED).await;
     let other = cluster.create_topic("other", &[&[1]], COMPACTED);
     cluster.until_leads(1, tp(other, 0)).await;
     let found = cluster.manager(1).describe_partition(tp(topic, 0)).expect("open");

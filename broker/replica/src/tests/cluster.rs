@@ -33,6 +33,8 @@ use super::follower_server::FollowerServer;
 
 /// All that a test waits for is there within this, even where a disk or another program holds the machine up.
 pub const LIMIT: Duration = Duration::from_secs(30);
+/// The broker config for tests that need an append to be committed at once, or that damage a log's last records.
+pub const WRITE_CACHING: &str = "odradek.write.caching=true";
 
 struct ClusterNode {
     /// Removed at the end; `None`: the files are in memory.

@@ -54,7 +54,7 @@ async fn by_default_only_acks_all_and_consumers_wait_for_the_disk() {
     for configs in [&[][..], &[("flush.messages", "1000"), ("flush.ms", "60000")]] {
         let (cluster, _, gate, all) = cluster(&[&[1]], configs, "").await;
         assert_eq!(cluster.produced(1, all[0], batch(&["first"]), -1).await.error, ErrorCode::None);
-        gate.close("/1");
+        gate.close(JOURNAL);
         for acks in [0, 1] {
             assert!(cluster.produce(1, all[0], batch(&["a"]), acks).is_done(), "acks={acks}");
         }

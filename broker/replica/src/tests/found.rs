@@ -50,6 +50,8 @@ async fn a_log_that_found_no_room_is_opened_later_with_its_records() {
         let fs = MemFs::new();
         let (mut cluster, partition) = one_broker(&fs).await;
         let dir = place(&cluster, 1, partition);
+        // The journal would restore the last batch.
+        cluster.set_topic_config("t", "odradek.write.caching", Some("true"));
         cluster.stop_broker(1, true).await;
         cluster.start_broker(1).await;
         cluster.until_leads(1, partition).await;

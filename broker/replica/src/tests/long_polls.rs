@@ -106,7 +106,7 @@ async fn records_that_do_not_stay_in_the_page_cache_cause_an_error_instead_of_an
     cluster.until_leads(1, at).await;
     let records = batch(&[&"x".repeat(400)]);
     for _ in 0..3 {
-        cluster.produced(1, at, records.clone(), 1).await;
+        cluster.produced(1, at, records.clone(), -1).await;
     }
     for (is_uncached, expected) in
         [(true, (ErrorCode::KafkaStorageError, 0)), (false, (ErrorCode::None, records.len()))]

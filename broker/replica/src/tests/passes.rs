@@ -68,7 +68,9 @@ async fn passes_look_only_at_the_partition_that_has_changed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checkpoints_keep_a_line_for_each_idle_log_and_follow_every_change() {
     let mut cluster = Cluster::start(1, QUICK_CHECKPOINTS).await;
-    let topic = cluster.create_topic("t", &[&[1][..]; PARTITIONS], &[("flush.messages", "1")]);
+    // A flush through the journal would not move the recovery point.
+    let configs = [("flush.messages", "1"), ("odradek.write.caching", "true")];
+    let topic = cluster.create_topic("t", &[&[1][..]; PARTITIONS], &configs);
     let manager = cluster.manager(1);
     cluster.until("all are open", || !manager.is_opening()).await;
     let dir = manager.describe_partition(tp(topic, 0)).expect("open").log_dir;

@@ -219,7 +219,8 @@ async fn a_topic_that_is_made_while_fetches_wait_is_replicated_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_topics_join_the_fetch_sessions_that_are_open() {
-    let mut cluster = Cluster::start(2, "replica.fetch.wait.max.ms=25000").await;
+    // A follower breaks off its poll after a slow sync too.
+    let mut cluster = Cluster::start(2, "replica.fetch.wait.max.ms=25000\nodradek.write.caching=true").await;
     let at_rest = cluster.create_topic("at-rest", &[&[1, 2][..]; 500], &[]);
     for partition in 0..500 {
         cluster.until_leads(1, tp(at_rest, partition)).await;

@@ -9,10 +9,10 @@ use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Offset, TopicId, TopicIdPartition};
 
 use super::super::{FetchEntry, FetchParams, FetchSet, Outcome, Reader, SessionResult};
-use super::cluster::{Cluster, LIMIT, batch, entry, params, tp};
+use super::cluster::{Cluster, LIMIT, WRITE_CACHING, batch, entry, params, tp};
 
 async fn led_by_one(partitions: i32) -> (Cluster, TopicId) {
-    let mut cluster = Cluster::start(1, "").await;
+    let mut cluster = Cluster::start(1, WRITE_CACHING).await;
     let topic = cluster.create_topic("t", &vec![&[1][..]; partitions as usize], &[]);
     for partition in 0..partitions {
         cluster.until_leads(1, tp(topic, partition)).await;
@@ -117,7 +117,7 @@ async fn other_news_is_told_with_the_next_answer_and_a_lost_partition_at_once() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_hears_of_the_high_watermark_later_and_of_another_epoch_at_once() {
-    let mut cluster = Cluster::start(1, "").await;
+    let mut cluster = Cluster::start(1, WRITE_CACHING).await;
     // Broker 2 does not run: this test speaks for it.
     let topic = cluster.create_topic("t", &[&[1, 2]], &[]);
     let tp = tp(topic, 0);

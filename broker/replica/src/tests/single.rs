@@ -9,12 +9,12 @@ use odradek_node::World;
 use odradek_node::world::{BoxFuture, Clock};
 
 use super::super::{AppendEntry, EpochEnd, FetchEntry, FetchResult, Isolation, Outcome, Reader, timestamp};
-use super::cluster::{Cluster, LIMIT, batch, entry, idempotent_batch, params, read, tp};
+use super::cluster::{Cluster, LIMIT, WRITE_CACHING, batch, entry, idempotent_batch, params, read, tp};
 
 const CLIENT: Reader = Reader::Client(Isolation::ReadUncommitted);
 
 async fn one(partitions: i32) -> (Cluster, TopicId) {
-    let mut cluster = Cluster::start(1, "").await;
+    let mut cluster = Cluster::start(1, WRITE_CACHING).await;
     let topic = cluster.create_topic("t", &vec![&[1][..]; partitions as usize], &[]);
     for partition in 0..partitions {
         cluster.until_leads(1, tp(topic, partition)).await;

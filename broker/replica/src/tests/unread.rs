@@ -26,7 +26,7 @@ fn filled(mut builder: RecordBatchBuilder, times: &[i64]) -> Bytes {
 
 async fn write(cluster: &Cluster, to: TopicIdPartition, origin: AppendOrigin, batch: Bytes) {
     let entries = vec![AppendEntry::new(to, batch)];
-    let written = cluster.manager(1).append_as(origin, entries, 1, LIMIT).wait().await;
+    let written = cluster.manager(1).append_as(origin, entries, -1, LIMIT).wait().await;
     assert_eq!(written[0].error, ErrorCode::None, "{:?}", written[0].message);
 }
 

@@ -13,7 +13,7 @@ use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
 use super::*;
 use crate::coordinators::counters::CoordinatorPhase;
 use crate::coordinators::driver::Driver;
-use crate::replica_tests::cluster::{Cluster, tp};
+use crate::replica_tests::cluster::{Cluster, WRITE_CACHING, tp};
 
 struct GroupBench {
     cluster: Cluster,
@@ -144,7 +144,7 @@ async fn topics_deleted_during_a_load_are_handled_after_it() {
 async fn a_coordinator_is_loaded_once_its_disk_has_room() {
     for is_new in [true, false] {
         let fs = MemFs::new();
-        let mut cluster = Cluster::start_in_memory(&fs, 1, "").await;
+        let mut cluster = Cluster::start_in_memory(&fs, 1, WRITE_CACHING).await;
         let fill = || {
             // Every file except the one that identifies the log's topic.
             fs.set_fault(Some(Box::new(|_, path| {
