@@ -88,6 +88,22 @@ impl Ledger {
         }
         Ok(seen)
     }
+
+    /// Checks only that each record is at its offset. A producer without idempotence is promised no order.
+    pub fn check_offsets(&self, client: &mut Client, topic: &str) -> anyhow::Result<()> {
+        for (partition, promised) in self.partitions.lock().iter() {
+            let mut stored = HashMap::new();
+            for record in client.read_all(topic, *partition, 0)? {
+                stored.insert(record.offset, parse_value(&record.value)?);
+            }
+            for (producer, records) in promised {
+                for (sequence, offset) in records {
+                    ensure_eq!(stored.get(offset), Some(&(*producer, *sequence)), "{topic}-{partition} at {offset}");
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 fn check_partition(

@@ -15,11 +15,11 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use odradek_tests::cli::Cli;
 use odradek_tests::client::{Client, NewTopic};
-use odradek_tests::cluster::{Node, format_storage, repository};
+use odradek_tests::cluster::{Node, Permit, format_storage, repository};
 use odradek_tests::power::{FileSystem, Machines};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
-use self::load::{Flow, Load, check_orders, commit_order, write_records};
+use self::load::{Flow, Load, OrderOutcome, check_orders, commit_order, write_records};
 use self::promises::Promises;
 use crate::protocol::transactions::{LIMIT, producer};
 
@@ -27,8 +27,14 @@ fn one_broker() -> Spec {
     Spec::new(1, 1).small_internal_topics().with_registry()
 }
 
+/// Also marks the calling case as heavy. The 150 partitions that the internal topics have by default would only make it slower.
 fn three_brokers() -> Spec {
-    Spec::new(3, 3).with_registry()
+    Permit::count_as_heavy();
+    Spec::new(3, 3)
+        .with_registry()
+        .set("offsets.topic.num.partitions", 3)
+        .set("transaction.state.log.num.partitions", 3)
+        .set("share.coordinator.state.topic.num.partitions", 3)
 }
 
 /// A client that waits for a cluster which is still recovering.
@@ -126,15 +132,20 @@ fn check_cut_under_load(machines: &Machines, restart: fn(&Cluster) -> anyhow::Re
     promises.check()?;
     load.await_progress()?;
     load.finish()?;
-    check_no_damage_logged(cluster)?;
     check_no_loss_reported(&cluster.cli())
+}
+
+/// As [`check_cut_under_load`], where all nodes return with their disks.
+fn check_cut_of_all(machines: &Machines) -> anyhow::Result<()> {
+    check_cut_under_load(machines, start)?;
+    check_no_damage_logged(machines.cluster)
 }
 
 #[test]
 fn one_broker_loses_nothing() {
     let Some(ext4) = FileSystem::ext4() else { return };
     Machines::run(one_broker(), &ext4, |machines| {
-        check_cut_under_load(machines, start)?;
+        check_cut_of_all(machines)?;
         stop(machines.cluster)?;
         check_stopped_directories(machines.cluster)
     });
@@ -143,13 +154,13 @@ fn one_broker_loses_nothing() {
 #[test]
 fn one_broker_loses_nothing_on_xfs() {
     let Some(xfs) = FileSystem::xfs() else { return };
-    Machines::run(one_broker(), &xfs, |machines| check_cut_under_load(machines, start));
+    Machines::run(one_broker(), &xfs, check_cut_of_all);
 }
 
 #[test]
 fn three_brokers_lose_nothing() {
     let Some(ext4) = FileSystem::ext4() else { return };
-    Machines::run(three_brokers(), &ext4, |machines| check_cut_under_load(machines, start));
+    Machines::run(three_brokers(), &ext4, check_cut_of_all);
 }
 
 #[test]
@@ -203,9 +214,9 @@ fn the_configs_of_the_debian_package_keep_each_order_with_its_payment() {
             cluster.client().create_topic(&NewTopic::new(&topic, 1, 1))?;
         }
         let producer = producer(cluster, "shop")?;
-        let orders = Vec::from_iter(0..150);
-        for order in &orders {
-            ensure!(commit_order(&producer, "shop", *order)?, "order {order} was aborted");
+        let orders = [OrderOutcome::Committed; 150];
+        for (order, outcome) in orders.iter().enumerate() {
+            ensure_eq!(commit_order(&producer, "shop", order)?, *outcome, "order {order}");
         }
 
         machines.cut_power()?;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, Producer};
-use rdkafka::{Message, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 
 use super::patient_client;
 use crate::protocol::transactions::{LIMIT, send};
@@ -28,6 +28,8 @@ const SMALL_RECORD_INTERVAL: Duration = Duration::from_millis(20);
 /// With this many unsynced bytes, a log syncs its own segment instead of using the journal.
 const LARGE_RECORD_BYTES: usize = 270 << 10;
 const LARGE_RECORD_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time, an application gives up a step of a transaction, and replaces its producer.
+const TRANSACTION_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FlowKind {
@@ -79,7 +81,7 @@ impl Flow {
     }
 
     fn writer(&self, bootstrap: &str, id: u32, record_bytes: usize, pause: Duration) -> anyhow::Result<Writer> {
-        let mut config = real::config(bootstrap);
+        let mut config = client_config(bootstrap);
         // A batch of all records that have piled up during a cut would exceed the size of a small segment.
         config.set("batch.num.messages", "60");
         let mut writer = Writer::with_config(config, id, self.partitions(), &self.topic.name, &self.acknowledged)?;
@@ -90,13 +92,13 @@ impl Flow {
     }
 
     fn produce_with_acks_of_one(&self, bootstrap: &str, stop: &AtomicBool) -> anyhow::Result<()> {
-        let mut config = real::config(bootstrap);
+        let mut config = client_config(bootstrap);
         config.set("acks", "1").set("retries", "0").set("max.in.flight", "1").set("linger.ms", "0");
         let producer: BaseProducer = config.create()?;
         for sequence in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let text = String::from_utf8(value(0, sequence, SMALL_RECORD_BYTES))?;
             (0..self.partitions()).try_for_each(|partition| send(&producer, &self.topic.name, partition, &text))?;
-            producer.poll(SMALL_RECORD_INTERVAL);
+            serve_deliveries(&producer, SMALL_RECORD_INTERVAL);
         }
         Ok(producer.flush(LIMIT)?)
     }
@@ -118,6 +120,9 @@ impl Flow {
 
     fn check(&self, bootstrap: &str) -> anyhow::Result<()> {
         let mut client = patient_client(bootstrap);
+        if self.kind == FlowKind::AcksOfOne {
+            return self.consumed.check_offsets(&mut client, &self.topic.name).context("consumed records");
+        }
         self.acknowledged.check(&mut client, &self.topic.name, self.partitions()).context("acknowledged records")?;
         self.consumed.check(&mut client, &self.topic.name, self.partitions()).context("consumed records")?;
         Ok(())
@@ -130,7 +135,7 @@ pub struct Load {
     pub flows: Vec<Flow>,
     /// The transactional ID, and the prefix of the [`order_topics`].
     shop: String,
-    committed_orders: Arc<Mutex<Vec<u64>>>,
+    orders: Arc<Mutex<Vec<OrderOutcome>>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     /// The errors that have ended clients.
@@ -148,17 +153,15 @@ impl Load {
             bootstrap: bootstrap.to_owned(),
             flows: flows.clone(),
             shop: shop.to_owned(),
-            committed_orders: Arc::default(),
+            orders: Arc::default(),
             stop: Arc::default(),
             threads: Vec::new(),
             failures: Arc::default(),
         };
         flows.into_iter().try_for_each(|flow| load.start_flow(flow))?;
         let shop = load.shop.clone();
-        let committed = load.committed_orders.clone();
-        load.spawn("the transactional producer", move |bootstrap, stop| {
-            take_orders(bootstrap, &shop, &committed, stop)
-        });
+        let orders = load.orders.clone();
+        load.spawn("the transactional producer", move |bootstrap, stop| take_orders(bootstrap, &shop, &orders, stop));
         Ok(load)
     }
 
@@ -202,7 +205,9 @@ impl Load {
         for flow in &self.flows {
             self.await_growth(&format!("records of {} are consumed", flow.topic.name), || flow.consumed.count())?;
         }
-        self.await_growth("a transaction is committed", || self.committed_orders.lock().len() as u64)
+        let committed =
+            || self.orders.lock().iter().filter(|outcome| **outcome == OrderOutcome::Committed).count() as u64;
+        self.await_growth("a transaction is committed", committed)
     }
 
     fn await_growth(&self, what: &str, count: impl Fn() -> u64) -> anyhow::Result<()> {
@@ -223,7 +228,7 @@ impl Load {
         self.threads.drain(..).for_each(|thread| thread.join().expect("a client does not panic"));
         self.flows.iter().try_for_each(|flow| flow.check(&self.bootstrap))?;
         self.check_clients()?;
-        check_orders(&self.bootstrap, &self.shop, &self.committed_orders.lock())
+        check_orders(&self.bootstrap, &self.shop, &self.orders.lock())
     }
 }
 
@@ -249,9 +254,28 @@ pub fn write_records(bootstrap: &str, topic: &str, partitions: i32, producer: u3
     Ok(ledger)
 }
 
+/// After a cut, brokers name a leader that never returns until its session has expired. librdkafka then keeps trying that broker until
+/// its next periodic refresh of the metadata, which by default takes five minutes. With sparse connections, it may also be left without a
+/// connection for that refresh.
+pub fn client_config(bootstrap: &str) -> ClientConfig {
+    let mut config = real::config(bootstrap);
+    config.set("topic.metadata.refresh.interval.ms", "1000").set("metadata.max.age.ms", "900000");
+    config.set("enable.sparse.connections", "false");
+    config
+}
+
+/// Waits, and then takes the producer's delivery reports. A poll with a timeout would spin during its last millisecond.
+fn serve_deliveries(producer: &BaseProducer, pause: Duration) {
+    std::thread::sleep(pause);
+    // Such a poll takes one report at most.
+    for _ in 0..producer.in_flight_count().min(16) {
+        producer.poll(Duration::ZERO);
+    }
+}
+
 /// A `read_committed` consumer from the beginning. It reports an offset that is no longer in the log, instead of resetting it.
 fn consumer(bootstrap: &str, topic: &str, partitions: i32, reports_end: bool) -> anyhow::Result<BaseConsumer> {
-    let mut config = real::config(bootstrap);
+    let mut config = client_config(bootstrap);
     config.set("group.id", "unused").set("enable.auto.commit", "false").set("auto.offset.reset", "error");
     config.set("isolation.level", "read_committed").set("check.crcs", "true");
     config.set("fetch.wait.max.ms", "100").set("fetch.error.backoff.ms", "50");
@@ -279,52 +303,89 @@ pub fn order_topics(shop: &str) -> [String; 2] {
     ["orders", "payments"].map(|kind| format!("{shop}-{kind}"))
 }
 
-fn take_orders(bootstrap: &str, shop: &str, committed: &Mutex<Vec<u64>>, stop: &AtomicBool) -> anyhow::Result<()> {
-    let producer: BaseProducer = real::config(bootstrap).set("transactional.id", shop).create()?;
-    producer.init_transactions(LIMIT)?;
+/// What a producer knows about its transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OrderOutcome {
+    Committed,
+    Aborted,
+    TimedOut,
+}
+
+/// Appends the outcome of each order, so that its index is its number.
+fn take_orders(
+    bootstrap: &str,
+    shop: &str,
+    outcomes: &Mutex<Vec<OrderOutcome>>,
+    stop: &AtomicBool,
+) -> anyhow::Result<()> {
+    let mut producer = transactional_producer(bootstrap, shop)?;
     for order in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-        if commit_order(&producer, shop, order).with_context(|| format!("order {order}"))? {
-            committed.lock().push(order);
+        let outcome = commit_order(&producer, shop, order).with_context(|| format!("order {order}"))?;
+        outcomes.lock().push(outcome);
+        // librdkafka stops looking for a new coordinator if a broker has named the old one again, which may never return.
+        if outcome == OrderOutcome::TimedOut {
+            producer = transactional_producer(bootstrap, shop)?;
         }
+        std::thread::sleep(SMALL_RECORD_INTERVAL);
     }
     Ok(())
 }
 
-/// Writes an order and its payment in one transaction. Returns whether that was committed, and not aborted.
-pub fn commit_order(producer: &BaseProducer, shop: &str, order: u64) -> anyhow::Result<bool> {
+fn transactional_producer(bootstrap: &str, id: &str) -> anyhow::Result<BaseProducer> {
+    wait_for("the producer has an epoch", LIMIT, || {
+        let producer: BaseProducer = client_config(bootstrap).set("transactional.id", id).create()?;
+        producer.init_transactions(TRANSACTION_STEP_TIMEOUT)?;
+        Ok(Some(producer))
+    })
+}
+
+/// Writes an order and its payment in one transaction.
+pub fn commit_order(producer: &BaseProducer, shop: &str, order: usize) -> anyhow::Result<OrderOutcome> {
     producer.begin_transaction()?;
     order_topics(shop).iter().try_for_each(|topic| send(producer, topic, 0, &order.to_string()))?;
     // The flush of the commit would poll in steps of 100 ms.
-    let deadline = Instant::now() + LIMIT;
-    while producer.in_flight_count() > 0 && Instant::now() < deadline {
-        producer.poll(Duration::from_millis(2));
-    }
-
-    match producer.commit_transaction(LIMIT) {
-        Ok(()) => Ok(true),
-        Err(KafkaError::Transaction(error)) if error.txn_requires_abort() => {
-            producer.abort_transaction(LIMIT).with_context(|| format!("the abort after {error}"))?;
-            Ok(false)
+    let deadline = Instant::now() + TRANSACTION_STEP_TIMEOUT;
+    while producer.in_flight_count() > 0 {
+        if Instant::now() > deadline {
+            return Ok(OrderOutcome::TimedOut);
         }
-        Err(error) => Err(error.into()),
+        serve_deliveries(producer, Duration::from_millis(2));
+    }
+
+    let ended = match producer.commit_transaction(TRANSACTION_STEP_TIMEOUT) {
+        Err(KafkaError::Transaction(error)) if error.txn_requires_abort() => {
+            producer.abort_transaction(TRANSACTION_STEP_TIMEOUT).map(|()| OrderOutcome::Aborted)
+        }
+        committed => committed.map(|()| OrderOutcome::Committed),
+    };
+    match ended {
+        Err(KafkaError::Transaction(error)) if error.is_retriable() => Ok(OrderOutcome::TimedOut),
+        ended => Ok(ended?),
     }
 }
 
-/// Checks that a `read_committed` consumer finds exactly these orders, and their payments.
-pub fn check_orders(bootstrap: &str, shop: &str, committed: &[u64]) -> anyhow::Result<()> {
-    for topic in order_topics(shop) {
-        // A commit is acknowledged before its markers are written, and after a cut the coordinator must write them again.
-        wait_for(&format!("{topic} has the committed transactions"), LIMIT, || {
-            let found = read_orders(bootstrap, &topic)?;
-            let equal = found.iter().zip(committed).take_while(|(found, committed)| found == committed).count();
-            ensure_eq!(&found[equal..], &committed[equal..], "after {equal} equal records");
-            Ok(Some(()))
-        })?;
-    }
-    Ok(())
+/// Checks that a `read_committed` consumer finds each committed order once, no aborted one, and the payments of exactly those that it
+/// finds. `outcomes` has one entry for each order, by its number.
+pub fn check_orders(bootstrap: &str, shop: &str, outcomes: &[OrderOutcome]) -> anyhow::Result<()> {
+    // A commit is acknowledged before its markers are written, and after a cut the coordinator must write them again.
+    wait_for("the committed transactions are visible", LIMIT, || {
+        let [orders, payments] = order_topics(shop).map(|topic| read_orders(bootstrap, &topic));
+        let orders = orders?;
+        let is_expected = |order: &usize| match outcomes[*order] {
+            OrderOutcome::Committed => true,
+            OrderOutcome::Aborted => false,
+            OrderOutcome::TimedOut => orders.contains(order),
+        };
+        let expected = Vec::from_iter((0..outcomes.len()).filter(is_expected));
+        for (kind, found) in [("orders", &orders), ("payments", &payments?)] {
+            let equal = found.iter().zip(&expected).take_while(|(found, expected)| found == expected).count();
+            ensure_eq!(&found[equal..], &expected[equal..], "the {kind} after {equal} expected ones");
+        }
+        Ok(Some(()))
+    })
 }
 
-fn read_orders(bootstrap: &str, topic: &str) -> anyhow::Result<Vec<u64>> {
+fn read_orders(bootstrap: &str, topic: &str) -> anyhow::Result<Vec<usize>> {
     let consumer = consumer(bootstrap, topic, 1, true)?;
     let mut orders = Vec::new();
     loop {

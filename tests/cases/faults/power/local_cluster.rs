@@ -49,6 +49,7 @@ impl Drop for LocalCluster {
 #[test]
 fn up_brings_the_cluster_back_with_all_records() -> anyhow::Result<()> {
     let Some(ext4) = FileSystem::ext4() else { return Ok(()) };
+    Permit::count_as_heavy();
     let _permit = Permit::take();
     let disks = [ext4.new_disk()?];
     let cluster = LocalCluster { dir: disks[0].path().join("cluster") };

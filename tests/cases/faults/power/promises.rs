@@ -3,17 +3,19 @@
 //! These clients are idle from the cut until their check, because a later request would hide the loss of an earlier one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_common::ErrorCode;
 use odradek_tests::client::NewTopic;
 use odradek_tests::registry::RegistryClient;
 use odradek_tests::share::{ACCEPT, ShareMember, configure_group};
-use odradek_tests::{Cluster, ensure_eq, real, wait_for};
+use odradek_tests::{Cluster, ensure_eq, wait_for};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::json;
 
+use super::load::client_config;
 use super::patient_client;
 use crate::protocol::transactions::LIMIT;
 use crate::values;
@@ -21,12 +23,13 @@ use crate::values;
 /// The topic of the queue and of the offset commits.
 const TOPIC: &str = "jobs";
 const SHARE_GROUP: &str = "workers";
+/// A request may be addressed to a coordinator that never returns, so it is repeated after this time.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Promises<'a> {
     cluster: &'a Cluster,
     /// The number of calls of [`Self::obtain`], which is also the last committed offset.
     round: i64,
-    committer: BaseConsumer,
     worker: ShareMember,
     accepted_offsets: BTreeSet<i64>,
     /// The ID of the last schema.
@@ -38,9 +41,7 @@ impl<'a> Promises<'a> {
         cluster.client().create_topic(&NewTopic::new(TOPIC, 1, replication))?;
         configure_group(cluster.bootstrap(), SHARE_GROUP, &[("share.auto.offset.reset", "earliest")])?;
         let worker = ShareMember::join(cluster.bootstrap(), SHARE_GROUP, "worker", TOPIC)?;
-        let mut config = real::config(cluster.bootstrap());
-        let committer = config.set("group.id", "readers").set("enable.auto.commit", "false").create()?;
-        Ok(Self { cluster, round: 0, committer, worker, accepted_offsets: BTreeSet::new(), schema_id: 0 })
+        Ok(Self { cluster, round: 0, worker, accepted_offsets: BTreeSet::new(), schema_id: 0 })
     }
 
     /// Obtains one acknowledgement of each kind. The kinds take turns at being the last.
@@ -54,7 +55,7 @@ impl<'a> Promises<'a> {
     /// Checks that the acknowledgements of the last [`Self::obtain`] still hold.
     pub fn check(&mut self) -> anyhow::Result<()> {
         let committed = wait_for("the committed offset is read", LIMIT, || {
-            let list = self.committer.committed_offsets(self.offsets()?, LIMIT)?;
+            let list = self.consumer()?.committed_offsets(self.offsets()?, ATTEMPT_TIMEOUT)?;
             let partition = list.find_partition(TOPIC, 0).context("the partition is answered")?;
             partition.error()?;
             Ok(Some(partition.offset()))
@@ -67,6 +68,12 @@ impl<'a> Promises<'a> {
         self.work_off_queue()
     }
 
+    /// A new consumer, because one that has known a coordinator which never returns may not find its successor.
+    fn consumer(&self) -> anyhow::Result<BaseConsumer> {
+        let mut config = client_config(self.cluster.bootstrap());
+        Ok(config.set("group.id", "readers").set("enable.auto.commit", "false").create()?)
+    }
+
     fn offsets(&self) -> anyhow::Result<TopicPartitionList> {
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(TOPIC, 0, Offset::Offset(self.round))?;
@@ -75,7 +82,7 @@ impl<'a> Promises<'a> {
 
     fn commit_offset(&mut self) -> anyhow::Result<()> {
         let offsets = self.offsets()?;
-        wait_for("the offset is committed", LIMIT, || Ok(Some(self.committer.commit(&offsets, CommitMode::Sync)?)))
+        wait_for("the offset is committed", LIMIT, || Ok(Some(self.consumer()?.commit(&offsets, CommitMode::Sync)?)))
     }
 
     fn registry(&self) -> anyhow::Result<RegistryClient> {

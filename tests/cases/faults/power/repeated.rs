@@ -179,10 +179,17 @@ impl CutRun<'_> {
     }
 
     fn recover(&mut self, load: &Load) -> anyhow::Result<()> {
+        let began = Instant::now();
         start(self.cluster)?;
+        let served = began.elapsed();
         self.promises.check()?;
         self.check_remade()?;
+        let checked = began.elapsed();
         load.await_progress()?;
+        report(&format!(
+            "served after {served:.1?}, checked after {checked:.1?}, resumed after {:.1?}",
+            began.elapsed()
+        ));
         check_no_damage_logged(self.cluster)?;
         check_no_loss_reported(&self.cluster.cli())
     }
