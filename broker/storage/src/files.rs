@@ -340,7 +340,7 @@ pub fn list(fs: &dyn Fs, dir: &Path) -> io::Result<Vec<(PathBuf, FileKind)>> {
 
 /// Returns the journal link in a partition's directory, if it has one. See [`JOURNALED`].
 pub fn journal_link(fs: &dyn Fs, dir: &Path) -> io::Result<Option<PathBuf>> {
-    let link = fs.read_dir(dir)?.into_iter().find(|entry| crate::journal::link::parse(&entry.name).is_some());
+    let link = fs.read_dir(dir)?.into_iter().find(|entry| crate::log_dir::journal::link::parse(&entry.name).is_some());
     Ok(link.map(|entry| dir.join(entry.name)))
 }
 

@@ -36,7 +36,6 @@ mod error;
 pub mod files;
 mod gaps;
 mod index_file;
-mod journal;
 mod leader_epochs;
 mod log;
 mod log_dir;
@@ -71,7 +70,6 @@ pub use cleaner::{CleanError, CleanProgress, CleanStats, Cleanable, CleanerConfi
 pub use config::{LogConfig, ProducerStateConfig, Recompression};
 pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, StorageError};
-pub use journal::{JournalEntry, JournalRound, check_journal};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
     AppendInfo, AppendStart, CheckScope, CheckedBatch, ClosedSegments, CompletedFlush, CopyCheck, CopyMark,
@@ -80,6 +78,7 @@ pub use log::{
     RepairedSegment, ReplicatedBatches, RetentionLimits, RewriteProgress, SegmentCheck, SegmentExport, SegmentRemoval,
     SegmentRewrite, UpstreamLog, WrittenAhead,
 };
+pub use log_dir::journal::{JournalEntry, JournalRound, check_journal};
 pub use log_dir::{LogDir, LogFindings, NoRoomForCopy, Room};
 pub use log_dirs::{
     DirFailure, FutureLog, IdentityError, KeptLog, LOCK, LoadReport, LogDirs, LogDirsConfig, PartitionListing,

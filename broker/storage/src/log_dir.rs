@@ -9,6 +9,7 @@
 
 mod copies;
 mod findings;
+pub(crate) mod journal;
 mod probes;
 
 use std::collections::BTreeMap;
@@ -28,11 +29,12 @@ use thread_local::ThreadLocal;
 use self::copies::CopyReservation;
 pub use self::copies::NoRoomForCopy;
 pub use self::findings::LogFindings;
+use self::journal::Journal;
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
 use crate::error::{READING, SYNCING, StorageError};
-use crate::journal::Journal;
+use crate::names::CACHE_MARK;
 use crate::open_files::OpenFiles;
 use crate::write_back::WriteBackQueue;
 
@@ -176,6 +178,11 @@ impl LogDir {
 
     pub(crate) fn count_scanned(&self, bytes: u64) {
         self.scanned.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns true if the page cache has kept all writes to this directory since the last registration.
+    pub(crate) fn has_cache_mark(&self, fs: &dyn Fs) -> bool {
+        fs.open(&self.path.join(CACHE_MARK), OpenMode::Read).is_ok_and(|file| file.has_cache_mark())
     }
 
     pub fn can_sync_file_system(&self) -> bool {

@@ -27,16 +27,15 @@ use crate::checkpoints;
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::descriptors::DescriptorRetryFs;
 use crate::error::{LogError, SYNCING, StorageError};
-use crate::journal::{self, Journal};
 use crate::log::{DeferredDelete, Log, LogLocation, departure};
 use crate::log_dir::LogDir;
+use crate::log_dir::journal::{self, Journal};
 use crate::names::parse_partition;
 use crate::open_files::OpenFiles;
 use crate::partition_dir::PartitionDir;
 use crate::recovery::Recovery;
 
 pub use found::{FutureLog, LoadReport, PartitionListing};
-pub(crate) use identity::has_cache_mark;
 pub use kept::KeptLog;
 pub(crate) use kept::parse_kept;
 pub use strays::StrayLog;

@@ -9,11 +9,16 @@ pub const KAFKAS_METADATA_DIR: &str = "__cluster_metadata-0";
 
 pub(crate) const ACKNOWLEDGED_FILE: &str = "acknowledged-offset";
 
+/// A file that carries a mark in kernel memory for as long as the page cache holds all writes since the last
+/// registration.
+pub(crate) const CACHE_MARK: &str = "page-cache-mark";
+
 pub(crate) const DELETE_SUFFIX: &str = "-delete";
 pub(crate) const KEPT_SUFFIX: &str = "-kept";
 pub(crate) const STRAY_SUFFIX: &str = "-stray";
 pub const FUTURE_SUFFIX: &str = "-future";
 
+pub(crate) const LOG_SUFFIX: &str = ".log";
 pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
 pub(crate) const SWAP_SUFFIX: &str = ".swap";
 

@@ -18,8 +18,8 @@ use crate::checkpoints::has_unreadable_end;
 use crate::descriptors::retry_until_descriptor_is_free;
 use crate::error::{Corruption, LogError, OPENING, READING, SYNCING, StorageError};
 use crate::gaps::{self, LogGaps};
-use crate::journal::link::JournalLink;
 use crate::log_dir::LogDir;
+use crate::log_dir::journal::link::JournalLink;
 use crate::marks::DamageMarks;
 use crate::names::{CLEANED_SUFFIX, SWAP_SUFFIX};
 

@@ -23,13 +23,12 @@ use parking_lot::Mutex;
 
 use crate::error::{LogError, StorageError};
 use crate::log_file::{LazyFile, LogFile};
+pub(crate) use crate::names::LOG_SUFFIX;
 use crate::offset_index::OffsetIndex;
 use crate::partition_dir::{PartitionDir, UnsyncedFile};
 use crate::scan::{LOOKUP_BUFFER_BYTES, Scan, ScanError};
 use crate::time_index::TimeIndex;
 use crate::txn_index::{self, TxnIndex};
-
-pub(crate) const LOG_SUFFIX: &str = ".log";
 
 /// Position and offsets of a batch in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -222,7 +222,8 @@ fn damage_and_a_copy_in_place_are_in_the_ledger_and_a_killed_process_is_not() {
             node.start()?;
             wait_for("it leads", LIMIT, || cluster.client().end_offset("t", 0).map(Some))
         };
-        cluster.client().create_topic(&NewTopic::new("t", 1, 1))?;
+        // The journal would repair the damage.
+        cluster.client().create_topic(&NewTopic::new("t", 1, 1).config("odradek.write.caching", true))?;
         write(cluster, "first", 10)?;
         ensure_eq!(restart(&|| Ok(()))?, 10);
         await_ledger(cluster, &json!([]))?;

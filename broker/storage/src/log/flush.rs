@@ -22,10 +22,10 @@ use odradek_common::{Offset, optional_assert, time::Timestamp};
 
 use crate::checkpoints::PARTITION_METADATA;
 use crate::error::{LogError, SYNCING, StorageError};
-use crate::journal::link::JournalLink;
 use crate::log::Log;
 use crate::log::journaling::JournaledEnd;
 use crate::log_dir::LogDir;
+use crate::log_dir::journal::link::JournalLink;
 use crate::partition_dir::{PartitionDir, UnsyncedFile};
 use crate::{gaps, producer_snapshot};
 

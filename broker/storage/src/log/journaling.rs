@@ -1,4 +1,4 @@
-//! Flushing through the log directory's journal (`crate::journal`), which needs no fsync of the log's own files.
+//! Flushing through the log directory's journal (`crate::log_dir::journal`), which needs no fsync of the log's own files.
 //!
 //! The journal covers only bytes at the end of the active segment. Crash recovery scans that segment, and rebuilds the
 //! indexes, the leader epochs and the producer state from it. Everything else must be synced already, so the first
@@ -9,9 +9,9 @@ use std::sync::Arc;
 use odradek_common::time::Timestamp;
 
 use crate::error::LogError;
-use crate::journal::JournalEntry;
-use crate::journal::link::{self, JournalLink};
-use crate::log::Log;
+use crate::log::{CompletedFlush, Log};
+use crate::log_dir::journal::JournalEntry;
+use crate::log_dir::journal::link::{self, JournalLink};
 
 /// How far a linked segment is durable.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(super) struct JournaledEnd {
 #[derive(Debug)]
 pub enum FlushMethod {
     Nothing,
-    Journal(JournalEntry),
+    Journal(JournalEntry<CompletedFlush>),
     /// Call [`Log::flush_job`].
     Files,
 }

@@ -7,19 +7,17 @@ use std::io;
 use std::sync::Arc;
 
 use odradek_common::TopicPartition;
-use odradek_common::fs::{Fs, OpenMode, read_file, write_file_atomically};
+use odradek_common::fs::{OpenMode, read_file, write_file_atomically};
 
 use super::found::is_deleted;
 use super::{LogDirs, parse_kept};
 use crate::checkpoints::{overwrite, read_offsets};
 use crate::log_dir::LogDir;
-use crate::names::parse_partition;
+use crate::names::{CACHE_MARK, parse_partition};
 
-/// A file that carries a mark in kernel memory for as long as the page cache holds all writes since the last
-/// registration. Its content describes that registration as [`DURABLE`] or [`CACHED`], `=`, and the
-/// modification time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID and a space before the time.
-/// It must not understand today's line, because it would claim to have all synced records while it ignores the journal.
-const CACHE_MARK: &str = "page-cache-mark";
+/// The content of [`CACHE_MARK`] describes the last registration as [`DURABLE`] or [`CACHED`], `=`, and the modification
+/// time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID and a space before the time. It must not
+/// understand today's line, because it would claim to have all synced records while it ignores the journal.
 const CACHE_MARK_BYTES_MAX: u64 = 128;
 const DURABLE: &str = "durable";
 const CACHED: &str = "cached";
@@ -82,7 +80,7 @@ impl LogDirs {
     /// unchanged [`LogDirs::files_id`] does not prove that, because a file system can fail and be mounted again without
     /// a reboot.
     pub fn has_kept_page_cache(&self) -> bool {
-        self.online().all(|dir| has_cache_mark(&*self.fs, dir))
+        self.online().all(|dir| dir.has_cache_mark(&*self.fs))
     }
 
     /// Returns what the last registered process has stored about itself. Returns `None` if a directory lacks that, or is
@@ -203,11 +201,6 @@ impl LogDirs {
         self.fs.sync_dir(&dir.path)?;
         marked
     }
-}
-
-/// Returns true if the page cache has kept all writes to `dir` since the last registration.
-pub(crate) fn has_cache_mark(fs: &dyn Fs, dir: &LogDir) -> bool {
-    fs.open(&dir.path.join(CACHE_MARK), OpenMode::Read).is_ok_and(|file| file.has_cache_mark())
 }
 
 fn warn_unmarked(dir: &LogDir, name: &str, error: &io::Error) {

@@ -25,7 +25,6 @@ use super::link::{self, JournalLink, LinkId};
 use super::{FILES, if_present, remove_files};
 use crate::error::{OPENING, READING, StorageError};
 use crate::log_dir::LogDir;
-use crate::log_dirs::has_cache_mark;
 use crate::names::parse_partition;
 
 /// Adjacent entries are written together up to this size.
@@ -93,7 +92,7 @@ fn list_links(fs: &dyn Fs, dir: &LogDir, has_journal: bool) -> Result<Vec<Journa
 
 /// Fails unless the records of the log at `path` can be made durable without access to its files.
 fn skip_inaccessible(fs: &dyn Fs, dir: &LogDir, path: PathBuf, error: &io::Error) -> Result<(), StorageError> {
-    if !is_full(error) && has_cache_mark(fs, dir) && dir.sync_file_system()? {
+    if !is_full(error) && dir.has_cache_mark(fs) && dir.sync_file_system()? {
         return Ok(());
     }
     let remedy = "its last records may be only in the journal, which is kept until this is repaired or moved away";

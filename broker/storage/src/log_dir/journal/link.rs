@@ -20,7 +20,7 @@ use super::if_present;
 use crate::descriptors::retry_until_descriptor_is_free;
 use crate::error::{OPENING, SYNCING, StorageError};
 use crate::log_dir::LogDir;
-use crate::segment::LOG_SUFFIX;
+use crate::names::LOG_SUFFIX;
 
 const SUFFIX: &str = ".journal.tmp";
 

@@ -17,7 +17,6 @@ use super::frame::{ENTRY_HEADER_BYTES, FrameHeader, HEADER_BYTES, put_entry_head
 use super::link::JournalLink;
 use super::{FILES, Journal};
 use crate::error::{SYNCING, StorageError};
-use crate::log::CompletedFlush;
 use crate::log_dir::LogDir;
 
 /// A half is full at this many bytes for each segment that it covers, so that a checkpoint's fsyncs are a small part of
@@ -31,14 +30,15 @@ const LARGE_ENTRIES_PER_FRAME: usize = 4;
 /// The bytes at the end of a log's active segment that are not durable yet.
 #[must_use = "nothing is durable before it is added to a round"]
 #[derive(Debug)]
-pub struct JournalEntry {
+pub struct JournalEntry<T> {
     pub(crate) link: Arc<JournalLink>,
     pub(crate) file: Arc<dyn File>,
     pub(crate) bytes: Range<u64>,
-    pub(crate) completed: CompletedFlush,
+    /// What holds once the bytes are durable.
+    pub(crate) completed: T,
 }
 
-impl JournalEntry {
+impl<T> JournalEntry<T> {
     pub fn size_bytes(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -156,7 +156,7 @@ impl JournalRound<'_> {
 
     /// Copies the entry's bytes from its segment into the frame. The result holds once [`JournalRound::commit`] has
     /// succeeded. Returns `None` if the frame is full or the bytes cannot be read, as after a truncation.
-    pub fn add(&mut self, entry: JournalEntry) -> Option<CompletedFlush> {
+    pub fn add<T>(&mut self, entry: JournalEntry<T>) -> Option<T> {
         let JournalEntry { link, file, bytes, completed } = entry;
         let end = self.len + ENTRY_HEADER_BYTES + (bytes.end - bytes.start) as usize;
         if end > self.journal.frame_bytes_max() {
