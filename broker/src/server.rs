@@ -258,7 +258,7 @@ async fn join(
         share_states: share_states.clone(),
     };
 
-    let (files, image_writers) = ImageFiles::start(world, &dirs, config.node_id);
+    let (files, image_writers) = ImageFiles::start(world, &dirs);
     let follower = Follower::new(
         world.clone(),
         controller.clone(),
@@ -404,6 +404,7 @@ async fn open_logs(
         may_lack_writes,
         has_synced_writes: last_run.is_some(),
         had_durable_default: last_run.is_some_and(|run| run.had_durable_default),
+        was_leaving: last_run.is_some_and(|run| run.was_leaving),
         stored_offset,
     };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })

@@ -194,6 +194,7 @@ impl BrokerService for Service {
             may_lack_writes: request.has_copied_files,
             has_synced_writes: request.has_synced_writes,
             had_durable_default: request.had_durable_default,
+            was_leaving: request.was_leaving,
             stored_offset: request.stored_offset,
             is_old_address_served: false,
         };

@@ -381,7 +381,7 @@ impl Node {
         process.wait(limit).with_context(|| self.name.clone())
     }
 
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         match self.process.lock().as_mut() {
             Some(process) => process.signal(signal),
             None => self.signal_stranger(signal),

@@ -21,6 +21,9 @@ use odradek_broker_services::metadata::{ControllerClient, ImageWriters, Metadata
 /// How long the broker waits for the metadata to show why the controller has ended its registration.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a stalled disk may delay the start of a controlled shutdown.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A stopping broker abandons the controlled shutdown if no active controller has responded for this long. The time
 /// covers a controller election, and leaves half of Docker's default grace period for closing the logs.
 const CONTROLLER_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -217,6 +220,8 @@ impl RunningBroker {
         }
 
         tracing::info!(event = "broker.stopping", broker = %self.config.node_id, "controlled shutdown");
+        let dirs = self.dirs.clone();
+        let _ = self.world.timeout(MARK_TIMEOUT, self.world.spawn_blocking(move || dirs.record_leaving())).await;
         self.liveness.ask_for_shutdown();
         let mut status = self.liveness.status();
         let is_permitted = status.wait_for(|status| status.should_shut_down || status.replaced.is_some());

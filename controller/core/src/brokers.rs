@@ -42,6 +42,8 @@ pub struct RegisterBroker {
     pub has_synced_writes: bool,
     /// True if the last process synced the records of every topic for which no dynamic config enables write caching.
     pub had_durable_default: bool,
+    /// True if the last process had stored that it was about to ask for its controlled shutdown.
+    pub was_leaving: bool,
     /// The offset of the metadata that was stored in the log directories when the process started.
     pub stored_offset: i64,
     /// True if the request may come from a copy of the registered broker at another address, and some process still

@@ -60,7 +60,8 @@ impl RegisterBroker {
         existing.log_dirs.iter().all(|dir| self.log_dirs.contains(dir))
             && self.stored_offset >= offset_min
             && self.has_synced_writes
-            && !self.predates_stop_of(existing)
+            // A power failure during the shutdown leaves older metadata too.
+            && (self.was_leaving || !self.predates_stop_of(existing))
     }
 
     /// Returns true if the registered process was shut down gracefully, and these directories hold metadata from before

@@ -91,7 +91,10 @@ fn the_last_process_decides_whether_writes_were_cached() {
             // Release 0.6.0 writes a boot ID into this file.
             if let Some(boot_id) = mark {
                 let path = broker.data().join("page-cache-mark");
-                std::fs::write(&path, std::fs::read_to_string(&path)?.replace("durable=", &format!("{boot_id} ")))?;
+                std::fs::write(
+                    &path,
+                    std::fs::read_to_string(&path)?.replace("durable", boot_id).replace(" running", ""),
+                )?;
             }
             reboot(&broker.data())?;
             broker.start()?;

@@ -18,6 +18,7 @@ use odradek_tests::client::{Client, NewTopic};
 use odradek_tests::cluster::{Node, Permit, format_storage, repository};
 use odradek_tests::power::{FileSystem, Machines};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
+use rustix::process::Signal;
 
 use self::load::{Flow, Load, OrderOutcome, check_orders, commit_order, write_records};
 use self::promises::Promises;
@@ -155,6 +156,31 @@ fn one_broker_loses_nothing() {
 fn one_broker_loses_nothing_on_xfs() {
     let Some(xfs) = FileSystem::xfs() else { return };
     Machines::run(one_broker(), &xfs, check_cut_of_all);
+}
+
+#[test]
+fn a_cut_during_a_graceful_shutdown_is_not_reported_as_a_loss() {
+    let Some(ext4) = FileSystem::ext4() else { return };
+    Machines::run(one_broker(), &ext4, |machines| {
+        let cluster = machines.cluster;
+        cluster.client().create_topic(&NewTopic::new("t", 1, 1))?;
+        let ledger = write_records(cluster.bootstrap(), "t", 1, 0)?;
+
+        // The nodes take turns, so that the controller grants a shutdown of which the broker learns nothing.
+        let broker = cluster.broker(1);
+        cluster.controllers().try_for_each(Node::pause)?;
+        broker.signal(Signal::TERM)?;
+        wait_for("the broker is stopping", LIMIT, || Ok(broker.log_text().contains("broker.stopping").then_some(())))?;
+        std::thread::sleep(std::time::Duration::from_millis(300));
+        broker.pause()?;
+        cluster.controllers().try_for_each(Node::resume)?;
+        wait_for("it is fenced", LIMIT, || Ok((cluster.controllers_logged("broker 1 is fenced") > 0).then_some(())))?;
+
+        machines.cut_power()?;
+        start(cluster)?;
+        ledger.check_offsets(&mut patient_client(cluster.bootstrap()), "t")?;
+        check_no_loss_reported(&cluster.cli())
+    });
 }
 
 #[test]

@@ -131,6 +131,8 @@ pub struct LastStop {
     pub has_synced_writes: bool,
     /// True if that run synced the records of every topic for which no dynamic config enables write caching.
     pub had_durable_default: bool,
+    /// True if that run had begun its graceful shutdown.
+    pub was_leaving: bool,
     pub stored_offset: i64,
 }
 
@@ -166,6 +168,7 @@ pub fn request(
         has_copied_files: previous.may_lack_writes,
         has_synced_writes: previous.has_synced_writes,
         had_durable_default: previous.had_durable_default,
+        was_leaving: previous.was_leaving,
         stored_offset: previous.stored_offset,
         // An older controller, which does not support loss reports for single logs, reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_broker_storage::{LogDir, LogDirs};
+use odradek_common::TopicPartition;
 use odradek_common::fs::{FileCursor, replace_private_file};
-use odradek_common::{BrokerId, TopicPartition};
 use odradek_metadata::broker_copy::FILE_NAME;
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
 use odradek_metadata::{LogPosition, MetadataCopy, broker_copy};
@@ -110,7 +110,7 @@ struct ImageFile {
 }
 
 impl ImageFiles {
-    pub fn start(world: &World, dirs: &Arc<LogDirs>, local: BrokerId) -> (Self, ImageWriters) {
+    pub fn start(world: &World, dirs: &Arc<LogDirs>) -> (Self, ImageWriters) {
         let stop = Shutdown::new();
         let (alive, running) = mpsc::channel(1);
         let mut backlogs = Vec::new();
@@ -118,7 +118,7 @@ impl ImageFiles {
         for dir in dirs.online() {
             let backlog = Arc::<ImageBacklog>::default();
             backlogs.push(backlog.clone());
-            let writer = ImageWriter { world: world.clone(), dirs: dirs.clone(), dir: dir.clone(), local, backlog };
+            let writer = ImageWriter { world: world.clone(), dirs: dirs.clone(), dir: dir.clone(), backlog };
             tasks.push(world.spawn("metadata image", writer.run(stop.clone(), alive.clone())));
         }
         (Self(backlogs.into()), ImageWriters { world: world.clone(), tasks, stop, running })
@@ -168,7 +168,6 @@ struct ImageWriter {
     /// Keeps the directory locked.
     dirs: Arc<LogDirs>,
     dir: Arc<LogDir>,
-    local: BrokerId,
     backlog: Arc<ImageBacklog>,
 }
 
@@ -191,6 +190,7 @@ impl ImageWriter {
 
             let now = self.world.instant();
             is_last = stop.is_triggered();
+            let is_due = is_last || due.is_some_and(|due| due <= now);
             let entries = match self.backlog.change.lock().take() {
                 Some(change) => {
                     newest = Some(change.copy);
@@ -201,9 +201,6 @@ impl ImageWriter {
             };
 
             let Some(copy) = newest.clone().filter(|_| self.dir.failure().is_none()) else { return };
-            // After a power failure, metadata from before a graceful shutdown would count as a sign of a restored snapshot.
-            let is_stopping = copy.image.broker(self.local).is_some_and(|broker| broker.in_controlled_shutdown);
-            let is_due = is_last || is_stopping || due.is_some_and(|due| due <= now);
             file = self.write(file.take(), copy, entries, is_due).await;
             self.backlog.has_written.send_replace(true);
 

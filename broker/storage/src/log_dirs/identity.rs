@@ -15,12 +15,15 @@ use crate::checkpoints::{overwrite, read_offsets};
 use crate::log_dir::LogDir;
 use crate::names::{CACHE_MARK, parse_partition};
 
-/// The content of [`CACHE_MARK`] describes the last registration as [`DURABLE`] or [`CACHED`], `=`, and the modification
-/// time of `meta.properties` in milliseconds. Release 0.6.0 writes a boot ID and a space before the time. It must not
-/// understand today's line, because it would claim to have all synced records while it ignores the journal.
+/// [`CACHE_MARK`] describes the last registered process in three words: [`DURABLE`] or [`CACHED`], the modification time
+/// of `meta.properties` in milliseconds, and [`RUNNING`] or [`LEAVING`]. Release 0.6.0 writes a boot ID and the time. It
+/// must not understand today's line, because it would claim to have all synced records while it ignores the journal.
 const CACHE_MARK_BYTES_MAX: u64 = 128;
 const DURABLE: &str = "durable";
 const CACHED: &str = "cached";
+const RUNNING: &str = "running";
+/// As long as [`RUNNING`], so that a power failure cannot leave the file with a wrong length.
+const LEAVING: &str = "leaving";
 /// A file with the `files_id` under which the controller first rejected this broker as a duplicate since its last
 /// successful registration, as 16 hexadecimal digits and a line feed.
 const REFUSAL: &str = "registration-refused";
@@ -31,6 +34,8 @@ const REFUSAL_BYTES_MAX: u64 = 64;
 pub struct LastRun {
     /// True if the process synced the records of every topic for which no dynamic config enables write caching.
     pub had_durable_default: bool,
+    /// True if the process had begun its graceful shutdown.
+    pub was_leaving: bool,
 }
 
 impl LogDirs {
@@ -87,16 +92,29 @@ impl LogDirs {
     /// a copy with new modification times, such as `cp -r` makes. [`LogDirs::has_copied_files`] detects copies that
     /// preserve the times.
     pub fn last_run(&self) -> Option<LastRun> {
-        let mut had_durable_default = true;
+        let mut run = LastRun { had_durable_default: true, was_leaving: true };
         for dir in self.online() {
             let line = self.read_mark(dir)?;
-            let (policy, modified) = line.trim_end().split_once(['=', ' '])?;
-            if modified.parse() != Ok(self.format_time(dir)?) {
+            let mut words = line.split_whitespace();
+            run.had_durable_default &= words.next()? == DURABLE;
+            if words.next()?.parse() != Ok(self.format_time(dir)?) {
                 return None;
             }
-            had_durable_default &= policy == DURABLE;
+            run.was_leaving &= words.next() == Some(LEAVING);
         }
-        Some(LastRun { had_durable_default })
+        Some(run)
+    }
+
+    /// Stores [`LastRun::was_leaving`]. Call it before asking for a controlled shutdown, because the controller takes
+    /// directories from before a shutdown for a restored snapshot.
+    pub fn record_leaving(&self) {
+        for dir in self.online() {
+            let (Some(file), Some(line)) = (dir.cache_mark.get(), self.read_mark(dir)) else { continue };
+            let line = line.replace(RUNNING, LEAVING);
+            if let Err(error) = overwrite(&**file, line.as_bytes()).and_then(|()| file.sync_data()) {
+                warn_unmarked(dir, CACHE_MARK, &error);
+            }
+        }
     }
 
     /// Returns the partitions that have had committed records and have left no directory, if the log directories have
@@ -191,9 +209,9 @@ impl LogDirs {
         let marked = file.set_cache_mark(true);
 
         let policy = if has_durable_default { DURABLE } else { CACHED };
-        let line = format!("{policy}={}\n", self.format_time(dir).unwrap_or(0));
-        // An equal line is not written again, so that a power failure during the start cannot tear it. A copied
-        // file is, or the directory would count as a copy for good.
+        let line = format!("{policy} {} {RUNNING}\n", self.format_time(dir).unwrap_or(0));
+        // An equal line is not written again, which saves a write after a crash. A copied file is, or the directory
+        // would count as a copy for good.
         if self.read_mark(dir).as_ref() != Some(&line) || self.fs.is_copy(&dir.path.join(CACHE_MARK)).unwrap_or(false) {
             overwrite(&**file, line.as_bytes())?;
         }

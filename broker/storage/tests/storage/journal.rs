@@ -367,6 +367,21 @@ fn a_checkpoint_line_proves_a_loss_only_if_no_directory_of_that_name_is_left() {
 }
 
 #[test]
+fn the_start_of_a_shutdown_survives_a_power_failure_until_the_next_registration() {
+    let fs = MemFs::new();
+    let mut broker = Broker::linked(&fs, 1);
+    for is_leaving in [true, false] {
+        broker.dirs().record_registration(true);
+        if is_leaving {
+            broker.dirs().record_leaving();
+        }
+        broker.cut_power(&fs);
+        let run = broker.dirs().last_run().expect("stored");
+        assert_eq!((run.had_durable_default, run.was_leaving), (true, is_leaving));
+    }
+}
+
+#[test]
 fn a_copied_directory_is_synced_before_it_takes_records() {
     let fs = MemFs::new();
     let mut broker = Broker::linked(&fs, 1);

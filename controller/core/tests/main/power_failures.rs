@@ -175,6 +175,21 @@ fn a_power_failure_before_a_broker_has_stored_its_registration_is_no_rollback() 
 }
 
 #[test]
+fn a_power_failure_during_a_graceful_shutdown_is_no_rollback() {
+    for (was_leaving, doubts) in [(true, 0), (false, 1)] {
+        let mut site = Site::new(1);
+        let stored_offset = site.cluster.image.offset();
+        assert!((0..2).any(|_| site.cluster.ask_to_shut_down(&site.running[0].0).should_shut_down));
+        site.cut_power();
+        site.start_with(1, 7, |request| {
+            request.stored_offset = stored_offset;
+            request.was_leaving = was_leaving;
+        });
+        assert_eq!(site.outcome(), (1, vec![[None, None]; doubts]), "{was_leaving}");
+    }
+}
+
+#[test]
 fn a_log_that_ends_before_the_reported_high_watermark_has_lost_records() {
     for (brokers, high_watermark, losses) in [(1, 7, 0), (1, 9, 1), (3, 7, 0), (3, 9, 1)] {
         let mut site = Site::new(brokers);
