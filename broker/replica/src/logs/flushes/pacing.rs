@@ -5,8 +5,9 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 
 /// The average time between two rounds under load. A cloud volume allows only a few thousand writes a second, and on a
-/// fast disk a write for each request would waste CPU time.
-const ROUND_INTERVAL: Duration = Duration::from_micros(1250);
+/// fast disk a write for each request would waste CPU time. This keeps a disk below 1,000 requests a second, even if
+/// each write needs a flush.
+const ROUND_INTERVAL: Duration = Duration::from_micros(2100);
 /// After a pause, this many rounds may follow each other without waiting.
 const BURST_ROUNDS: u32 = 16;
 

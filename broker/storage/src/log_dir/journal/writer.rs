@@ -22,8 +22,12 @@ use crate::log_dir::LogDir;
 /// A half is full at this many bytes for each segment that it covers, so that a checkpoint's fsyncs are a small part of
 /// the disk's work for any number of partitions.
 const BYTES_PER_SEGMENT: u64 = 128 << 10;
-/// Unless the disk is small, a half takes at least this much.
-const HALF_BYTES_USUAL: u64 = 16 << 20;
+/// Unless the disk is small, a half takes at least this much. With more, the checkpoint of a few busy segments would
+/// write so much at once that it stalls the rounds.
+const HALF_BYTES_USUAL: u64 = 4 << 20;
+/// A half doubles until it grows by this much. Each step commits the file system's own journal, with the inodes of all
+/// active segments, so smaller steps would stall more rounds, and larger ones stall a round for longer.
+const GROWTH_BYTES_MAX: u64 = 4 << 20;
 /// A frame has room for this many entries of the largest size.
 const LARGE_ENTRIES_PER_FRAME: usize = 4;
 
@@ -101,7 +105,7 @@ impl Journal {
         });
         let (current, other) = (current?, other?);
         let unit = current.file.begin_direct_writes().max(other.file.begin_direct_writes());
-        let capacity = self.frame_bytes_max() + self.growth_bytes() + 2 * DIRECT_ALIGNMENT;
+        let capacity = self.frame_bytes_max() + 2 * DIRECT_ALIGNMENT;
         let mut writer = JournalWriter {
             current,
             other,
@@ -121,11 +125,6 @@ impl Journal {
 
     fn frame_bytes_max(&self) -> usize {
         HEADER_BYTES + LARGE_ENTRIES_PER_FRAME * (ENTRY_HEADER_BYTES + self.entry_bytes_max() as usize)
-    }
-
-    /// Returns the step in which a half grows.
-    fn growth_bytes(&self) -> usize {
-        (self.entry_bytes_max() as usize).next_multiple_of(DIRECT_ALIGNMENT)
     }
 }
 
@@ -198,8 +197,7 @@ impl JournalRound<'_> {
 
 impl JournalWriter {
     fn frame(&mut self) -> &mut [u8] {
-        let start = self.buffer.as_ptr().addr().wrapping_neg() % DIRECT_ALIGNMENT;
-        self.buffer.split_at_mut(start).1
+        aligned(&mut self.buffer)
     }
 
     /// Returns the position at which the current half is full. The last frames may end after it.
@@ -220,20 +218,38 @@ impl JournalWriter {
     fn write(&mut self, journal: &Journal, dir: &LogDir, len: usize, first_needed: u64) -> io::Result<()> {
         let position = self.position;
         let end = position + len.next_multiple_of(self.unit) as u64;
-        let written_end =
-            if end > self.current.len { end.next_multiple_of(journal.growth_bytes() as u64) } else { end };
+        if end > self.current.len {
+            self.grow(journal, dir, end)?;
+        }
 
         let header = FrameHeader { run: journal.run, sequence: self.sequence, first_needed };
         let file = self.current.file.clone();
-        let bytes = self.frame().split_at_mut((written_end - position) as usize).0;
+        let bytes = self.frame().split_at_mut((end - position) as usize).0;
         let (frame, zeros) = bytes.split_at_mut(len);
         header.seal(frame);
         zeros.fill(0);
         dir.calls.syncs.count(|| file.write_durably(bytes, position))?;
 
-        self.current.len = self.current.len.max(written_end);
         self.position = end;
         self.sequence += 1;
         Ok(())
     }
+
+    /// Extends the current half with zeros, at least up to `end`.
+    fn grow(&mut self, journal: &Journal, dir: &LogDir, end: u64) -> io::Result<()> {
+        let len = self.current.len;
+        let wanted = len + len.min(GROWTH_BYTES_MAX).max(journal.entry_bytes_max());
+        let new_len = wanted.min(self.half_bytes(journal)).max(end).next_multiple_of(DIRECT_ALIGNMENT as u64);
+        let step = (new_len - len) as usize;
+        let mut zeros = vec![0; step + DIRECT_ALIGNMENT];
+        dir.calls.syncs.count(|| self.current.file.write_durably(aligned(&mut zeros).split_at(step).0, len))?;
+        self.current.len = new_len;
+        Ok(())
+    }
+}
+
+/// Returns the part of `buffer` from its first address that suits a direct write.
+fn aligned(buffer: &mut [u8]) -> &mut [u8] {
+    let start = buffer.as_ptr().addr().wrapping_neg() % DIRECT_ALIGNMENT;
+    buffer.split_at_mut(start).1
 }
