@@ -75,9 +75,10 @@ const BATCHES: usize = 50;
 const PRODUCE_MAX: (f64, f64) = (6.5, BATCH_BYTES as f64 + 8_192.0);
 const FETCH_MAX: (f64, f64) = (14.0, 16_384.0);
 const REPLICATE_MAX: (f64, f64) = (20.5, BATCH_BYTES as f64 + 32_768.0);
-/// Without write caching, a produce also waits for a job on the disk pool, and so does each follower.
-const DURABLE_PRODUCE_MAX: (f64, f64) = (16.5, PRODUCE_MAX.1);
-const DURABLE_REPLICATE_MAX: (f64, f64) = (26.5, REPLICATE_MAX.1);
+/// Without write caching, the leader and each follower also wait for a flush. It takes 9 allocations through the journal, and 20
+/// through the segment, which a fast disk causes by making this a large flow.
+const DURABLE_PRODUCE_MAX: (f64, f64) = (PRODUCE_MAX.0 + 24.0, PRODUCE_MAX.1);
+const DURABLE_REPLICATE_MAX: (f64, f64) = (REPLICATE_MAX.0 + 32.0, REPLICATE_MAX.1);
 
 /// A connection that owns its buffers.
 struct Raw {

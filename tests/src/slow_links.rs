@@ -90,8 +90,9 @@ pub fn fill(client: &mut Client, address: &str, topic: &str, mebibytes: usize) -
     client.create_topic(&NewTopic::assigned(topic, &[&[1]]))?;
     let mut connection = Connection::open(address)?;
     let batch = Batch::of(&vec![vec![b'.'; 64 << 10]; 4]).encode();
-    for _ in 0..4 * mebibytes {
-        let error = connection.produce(topic, 0, &batch, 1)?.error;
+    for remaining in (0..4 * mebibytes).rev() {
+        // The last batch waits until all are on disk, so that the end offset is final.
+        let error = connection.produce(topic, 0, &batch, if remaining == 0 { -1 } else { 1 })?.error;
         ensure!(error == 0, "a batch is refused with error {error}");
     }
     Ok(())

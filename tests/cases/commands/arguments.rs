@@ -278,8 +278,11 @@ fn measuring(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(output.status.success() && progress.contains("records/s"), "{progress}");
     let summary = String::from_utf8_lossy(&output.stdout);
     ensure!(summary.starts_with("300 records in ") && summary.contains("p99.9"), "{summary}");
-    let values = ok(cluster, "consume copy --exit-at-end --partition 1 --from 2", b"")?;
-    ensure!(values.lines().count() == 300 && values.starts_with("one\ntwo\nthree\none\n"), "{values}");
+    wait_for("the records are committed", LIMIT, || {
+        let values = ok(cluster, "consume copy --exit-at-end --partition 1 --from 2", b"")?;
+        ensure!(values.lines().count() == 300 && values.starts_with("one\ntwo\nthree\none\n"), "{values}");
+        Ok(Some(()))
+    })?;
 
     let unacknowledged = json(cluster, "perf produce forms --records 500 --record-bytes 10 --acks 0 --partition 0")?;
     ensure!(unacknowledged["records"] == 500, "{unacknowledged}");

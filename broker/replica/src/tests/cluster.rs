@@ -331,6 +331,12 @@ impl Cluster {
         let manager = self.manager(id);
         let what = format!("broker {id} leads {partition}");
         self.until(&what, || manager.describe_partition(partition).is_some_and(|found| found.is_leader)).await;
+        // After a crash, a sole replica's records are committed again only once it has synced them.
+        let image = self.controller.image();
+        if image.partition(partition.topic_id, partition.partition).is_some_and(|found| found.replicas.len() == 1) {
+            let is_synced = || manager.describe_partition(partition).is_some_and(|it| it.high_watermark == it.log_end);
+            self.until(&format!("{partition} is synced"), is_synced).await;
+        }
     }
 
     /// Waits until a broker's log ends at `log_end`.

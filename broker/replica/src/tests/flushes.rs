@@ -107,7 +107,7 @@ async fn with_flush_messages_1_a_produce_is_answered_when_it_is_on_disk_and_many
         let result = end(&cluster, waiting).await;
         assert_eq!((result.error, result.base_offset), (ErrorCode::None, Offset(at as i64 + 1)));
     }
-    assert_eq!(gate.take_synced(JOURNAL).len(), 2, "one for the first, one for all that came meanwhile");
+    assert_eq!(gate.take_synced(JOURNAL).len(), 3, "for the first, for the journal's growth, and for all others");
     // A duplicate of a batch that is on disk does not wait.
     let record = idempotent_batch("x", 7, 0);
     assert_eq!(cluster.produced(1, partition, record.clone(), 1).await.base_offset, Offset(51));

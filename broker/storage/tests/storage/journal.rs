@@ -279,6 +279,9 @@ fn a_round_is_one_write_and_one_sync_for_any_number_of_logs() {
     for partitions in [1, 80] {
         let fs = MemFs::new();
         let mut broker = Broker::linked(&fs, partitions);
+        // The journal grows during its first lap.
+        broker.write_rounds(20 + 200 / partitions, 10);
+        broker.entries = 0;
         (0..partitions).for_each(|index| broker.append(index, 10).expect("appended"));
         let before = fs.mutations();
         broker.flush().expect("flushed");

@@ -24,9 +24,13 @@ fn described_member(address: &str, group: &str) -> anyhow::Result<String> {
         join.string(group).i32(60_000).string("").string("test").i32(1).string("any").bytes(&[]);
         Ok((Reader(&connection.call(join)?).i16()? == 0).then_some(()))
     })?;
-    let mut describe = connection.request(15, 0);
-    describe.i32(1).string(group);
-    Ok(String::from_utf8_lossy(&connection.call(describe)?).into_owned())
+    // As in Kafka, a new group is described only once its first record is committed.
+    wait_for("the group exists", LIMIT, || {
+        let mut describe = connection.request(15, 0);
+        describe.i32(1).string(group);
+        let description = String::from_utf8_lossy(&connection.call(describe)?).into_owned();
+        Ok(Some(description).filter(|description| !description.contains("Dead")))
+    })
 }
 
 #[test]
