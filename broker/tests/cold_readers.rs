@@ -43,7 +43,8 @@ async fn filled_with(settings: &str) -> Filled {
     for n in 0..BATCHES {
         let mut builder = RecordBatchBuilder::new();
         builder.append(Timestamp(1_000 + n), None, Some(&vec![n as u8; BATCH_BYTES]));
-        let answer = produce(&mut connection, 12, "t", topic, 1, builder.build().expect("a batch")).await;
+        let acks = if n + 1 == BATCHES { -1 } else { 1 };
+        let answer = produce(&mut connection, 12, "t", topic, acks, builder.build().expect("a batch")).await;
         assert_eq!((ErrorCode::from_code(answer.error_code), answer.base_offset), (ErrorCode::None, n));
     }
     Filled { cache, world, solo, node, topic }

@@ -219,8 +219,9 @@ async fn a_topic_that_is_made_while_fetches_wait_is_replicated_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_topics_join_the_fetch_sessions_that_are_open() {
-    // A follower breaks off its poll after a slow sync too.
-    let mut cluster = Cluster::start(2, "replica.fetch.wait.max.ms=25000\nodradek.write.caching=true").await;
+    // On a busy disk, the fetcher would split, which opens a session too.
+    let fs = odradek_test_disks::MemFs::new();
+    let mut cluster = Cluster::start_in_memory(&fs, 2, "replica.fetch.wait.max.ms=25000").await;
     let at_rest = cluster.create_topic("at-rest", &[&[1, 2][..]; 500], &[]);
     for partition in 0..500 {
         cluster.until_leads(1, tp(at_rest, partition)).await;

@@ -100,7 +100,7 @@ impl MemberConnection {
         let records = Records::Bytes(Batch::of(&[b"value".to_vec()]).encode().into());
         let partition_data = vec![message!(PartitionProduceData { records })];
         let topic_data = vec![message!(TopicProduceData { name: topic, partition_data })];
-        let response = self.call(9, message!(ProduceRequest { acks: 1_i16, timeout_ms: 30_000, topic_data }))?;
+        let response = self.call(9, message!(ProduceRequest { acks: -1_i16, timeout_ms: 30_000, topic_data }))?;
         Ok(ErrorCode::from_code(response.responses[0].partition_responses[0].error_code))
     }
 
