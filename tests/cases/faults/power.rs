@@ -112,9 +112,8 @@ fn check_stopped_directories(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cuts the power under every kind of client. `restart` starts the nodes that return.
-fn check_cut_under_load(machines: &Machines, restart: fn(&Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let cluster = machines.cluster;
+/// Starts every kind of client, and waits until each has been acknowledged something.
+fn start_clients(cluster: &Cluster) -> anyhow::Result<(Load, Promises<'_>)> {
     let replication = cluster.brokers().count() as i16;
     let mut promises = Promises::new(cluster, replication)?;
     let flows = vec![
@@ -127,19 +126,34 @@ fn check_cut_under_load(machines: &Machines, restart: fn(&Cluster) -> anyhow::Re
     promises.obtain()?;
     load.await_progress()?;
     promises.obtain()?;
+    Ok((load, promises))
+}
 
+/// Cuts the power under load. All nodes return with their disks, and the clients continue.
+fn check_cut_of_all(machines: &Machines) -> anyhow::Result<()> {
+    let cluster = machines.cluster;
+    let (load, mut promises) = start_clients(cluster)?;
     machines.cut_power()?;
-    restart(cluster)?;
+    start(cluster)?;
     promises.check()?;
     load.await_progress()?;
     load.finish()?;
+    check_no_damage_logged(cluster)?;
     check_no_loss_reported(&cluster.cli())
 }
 
-/// As [`check_cut_under_load`], where all nodes return with their disks.
-fn check_cut_of_all(machines: &Machines) -> anyhow::Result<()> {
-    check_cut_under_load(machines, start)?;
-    check_no_damage_logged(machines.cluster)
+/// Cuts the power right after the load, and loses a disk. `restart` starts the nodes that return.
+///
+/// The clients end first, because librdkafka 2.16 sometimes never resumes a partition whose leader it has dropped from its brokers.
+fn check_cut_and_lost_disk(machines: &Machines, restart: fn(&Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let cluster = machines.cluster;
+    let (mut load, mut promises) = start_clients(cluster)?;
+    load.stop_clients();
+    machines.cut_power()?;
+    restart(cluster)?;
+    promises.check()?;
+    load.finish()?;
+    check_no_loss_reported(&cluster.cli())
 }
 
 #[test]
@@ -193,7 +207,7 @@ fn three_brokers_lose_nothing() {
 fn three_brokers_lose_nothing_if_one_machine_never_returns() {
     let Some(ext4) = FileSystem::ext4() else { return };
     Machines::run(three_brokers().set("min.insync.replicas", 2), &ext4, |machines| {
-        check_cut_under_load(machines, |cluster| {
+        check_cut_and_lost_disk(machines, |cluster| {
             cluster.nodes().iter().filter(|node| !node.name.ends_with("-1")).try_for_each(Node::start)
         })
     });
@@ -203,7 +217,7 @@ fn three_brokers_lose_nothing_if_one_machine_never_returns() {
 fn three_brokers_lose_nothing_if_one_returns_with_an_empty_disk() {
     let Some(ext4) = FileSystem::ext4() else { return };
     Machines::run(three_brokers().set("min.insync.replicas", 2), &ext4, |machines| {
-        check_cut_under_load(machines, |cluster| {
+        check_cut_and_lost_disk(machines, |cluster| {
             let emptied = cluster.broker(1);
             let data = fs::canonicalize(emptied.data())?;
             fs::remove_dir_all(&data)?;

@@ -222,10 +222,14 @@ impl Load {
         Ok(())
     }
 
-    /// Stops the clients, and compares the topics with what was acknowledged and consumed.
-    pub fn finish(mut self) -> anyhow::Result<()> {
+    pub fn stop_clients(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| thread.join().expect("a client does not panic"));
+    }
+
+    /// Stops the clients, and compares the topics with what was acknowledged and consumed.
+    pub fn finish(mut self) -> anyhow::Result<()> {
+        self.stop_clients();
         self.flows.iter().try_for_each(|flow| flow.check(&self.bootstrap))?;
         self.check_clients()?;
         check_orders(&self.bootstrap, &self.shop, &self.orders.lock())
