@@ -142,16 +142,17 @@ fn check_cut_of_all(machines: &Machines) -> anyhow::Result<()> {
     check_no_loss_reported(&cluster.cli())
 }
 
-/// Cuts the power right after the load, and loses a disk. `restart` starts the nodes that return.
+/// Cuts the power under load, and loses a disk. `restart` starts the nodes that return.
 ///
-/// The clients end first, because librdkafka 2.16 sometimes never resumes a partition whose leader it has dropped from its brokers.
+/// Only the producers continue, because a consumer of librdkafka 2.16 may deadlock when it drops a leader from its brokers.
 fn check_cut_and_lost_disk(machines: &Machines, restart: fn(&Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let cluster = machines.cluster;
-    let (mut load, mut promises) = start_clients(cluster)?;
-    load.stop_clients();
+    let (load, mut promises) = start_clients(cluster)?;
     machines.cut_power()?;
+    load.stop_consumers();
     restart(cluster)?;
     promises.check()?;
+    load.await_commit()?;
     load.finish()?;
     check_no_loss_reported(&cluster.cli())
 }

@@ -137,6 +137,7 @@ pub struct Load {
     shop: String,
     orders: Arc<Mutex<Vec<OrderOutcome>>>,
     stop: Arc<AtomicBool>,
+    stop_consumers: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     /// The errors that have ended clients.
     failures: Arc<Mutex<Vec<String>>>,
@@ -155,6 +156,7 @@ impl Load {
             shop: shop.to_owned(),
             orders: Arc::default(),
             stop: Arc::default(),
+            stop_consumers: Arc::default(),
             threads: Vec::new(),
             failures: Arc::default(),
         };
@@ -178,9 +180,8 @@ impl Load {
             let writer = flow.writer(&self.bootstrap, 1, LARGE_RECORD_BYTES, LARGE_RECORD_INTERVAL)?;
             self.spawn(&name, move |_, stop| writer.run(stop));
         }
-        self.spawn(&format!("the consumer of {}", flow.topic.name), move |bootstrap, stop| {
-            flow.consume(bootstrap, stop)
-        });
+        let stop = self.stop_consumers.clone();
+        self.spawn(&format!("the consumer of {}", flow.topic.name), move |bootstrap, _| flow.consume(bootstrap, &stop));
         Ok(())
     }
 
@@ -205,6 +206,10 @@ impl Load {
         for flow in &self.flows {
             self.await_growth(&format!("records of {} are consumed", flow.topic.name), || flow.consumed.count())?;
         }
+        self.await_commit()
+    }
+
+    pub fn await_commit(&self) -> anyhow::Result<()> {
         let committed =
             || self.orders.lock().iter().filter(|outcome| **outcome == OrderOutcome::Committed).count() as u64;
         self.await_growth("a transaction is committed", committed)
@@ -222,14 +227,15 @@ impl Load {
         Ok(())
     }
 
-    pub fn stop_clients(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.threads.drain(..).for_each(|thread| thread.join().expect("a client does not panic"));
+    pub fn stop_consumers(&self) {
+        self.stop_consumers.store(true, Ordering::Relaxed);
     }
 
     /// Stops the clients, and compares the topics with what was acknowledged and consumed.
     pub fn finish(mut self) -> anyhow::Result<()> {
-        self.stop_clients();
+        self.stop_consumers();
+        self.stop.store(true, Ordering::Relaxed);
+        self.threads.drain(..).for_each(|thread| thread.join().expect("a client does not panic"));
         self.flows.iter().try_for_each(|flow| flow.check(&self.bootstrap))?;
         self.check_clients()?;
         check_orders(&self.bootstrap, &self.shop, &self.orders.lock())
@@ -238,6 +244,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
+        self.stop_consumers();
         self.stop.store(true, Ordering::Relaxed);
     }
 }
