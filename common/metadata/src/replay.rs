@@ -258,6 +258,11 @@ impl Image {
                 stored_offset: record.stored_offset,
                 fenced_offset: record.fenced_offset,
                 flush_changed_offset: record.flush_changed_offset,
+                caching_ends: record
+                    .caching_ends
+                    .iter()
+                    .map(|end| Ok((uuid("topic_id", &end.topic_id)?, end.metadata_offset)))
+                    .collect::<Result<_, ReplayError>>()?,
             },
         };
         self.brokers.insert(registration.id, Arc::new(registration));
@@ -285,6 +290,9 @@ impl Image {
             }
         };
 
+        let uncached =
+            record.caching_ended.iter().map(|id| uuid("caching_ended", id)).collect::<Result<Vec<_>, _>>()?;
+
         let broker = self.broker_at_epoch(BrokerId(record.broker_id), BrokerEpoch(record.broker_epoch))?;
         let broker = Arc::make_mut(broker);
         if record.fenced == Some(true) {
@@ -293,6 +301,7 @@ impl Image {
         if record.flush_changed {
             broker.past.flush_changed_offset = offset;
         }
+        broker.past.caching_ends.extend(uncached.into_iter().map(|topic_id| (topic_id, offset)));
         broker.past.twins.extend(record.twin);
         broker.fenced = record.fenced.unwrap_or(broker.fenced);
         broker.in_controlled_shutdown = record.in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);

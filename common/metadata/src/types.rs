@@ -3,6 +3,7 @@
 //! Lists of up to four replicas and three directories are stored inline, because every partition has such lists, and
 //! few have longer ones.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -257,6 +258,9 @@ pub struct BrokerPast {
     /// The metadata offset at which a flush policy last changed, or 0 if no change is known. Directories with older
     /// metadata may have been written under the previous policy.
     pub flush_changed_offset: i64,
+    /// The metadata offsets at which a dynamic config stopped enabling write caching, by topic. The zero ID stands for
+    /// the broker's default.
+    pub caching_ends: BTreeMap<TopicId, i64>,
 }
 
 impl BrokerRegistration {

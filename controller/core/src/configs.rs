@@ -16,10 +16,7 @@ use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_proto::admin::ExpectedConfigs;
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
-use crate::effective::{
-    BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE, WRITE_CACHING,
-};
-use crate::heartbeat::change_of;
+use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
 use crate::schema_registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
 use crate::tiering::LOG_CLEANUP_POLICY;
@@ -276,31 +273,6 @@ impl Decider {
 }
 
 impl Draft {
-    /// Returns true if this draft may make an existing topic durable. Topics that the draft creates do not count, because
-    /// they had no earlier policy.
-    pub(crate) fn changes_flush_policy(&self, before: &Image) -> bool {
-        self.records.iter().any(|record| {
-            let Some(Kind::Config(config)) = &record.kind else { return false };
-            let is_of_topic = ResourceType::from_code(config.resource_type) == Some(ResourceType::Topic);
-            let flush_messages = if is_of_topic { FLUSH_MESSAGES } else { BROKER_FLUSH_MESSAGES };
-            // A deleted config may uncover a stricter default.
-            let may_be = |strict: &str| config.value.as_ref().is_none_or(|it| it.trim().eq_ignore_ascii_case(strict));
-            let is_stricter =
-                config.name == WRITE_CACHING && may_be("false") || config.name == flush_messages && may_be("1");
-            is_stricter && (!is_of_topic || before.topic_id(&config.resource_name).is_some())
-        })
-    }
-
-    /// Records this draft's offset as the last change of a flush policy in each broker's registration. A broker that
-    /// stopped before this offset has not applied the change, and may return under another active controller.
-    pub(crate) fn record_flush_change(&mut self) {
-        let changes = Vec::from_iter(self.image.brokers().map(|broker| change_of(broker)));
-        for mut change in changes {
-            change.flush_changed = true;
-            self.push(Kind::BrokerRegistrationChange(change));
-        }
-    }
-
     /// Updates ELRs and runs elections if this draft changes `min.insync.replicas` or `unclean.leader.election.enable`.
     pub(crate) fn elect_by_changed_configs(&mut self, settings: &Settings) {
         let changes = |name: &str| {

@@ -418,9 +418,7 @@ impl Decider {
         if draft.end_outdated_reliefs(&self.overlay) {
             self.balancer.departures.clear();
         }
-        if draft.changes_flush_policy(&self.overlay) {
-            draft.record_flush_change();
-        }
+        draft.record_flush_changes(&self.overlay);
         self.intact = draft.intact;
         self.balancer.reports.high_watermarks = draft.high_watermarks;
         if !draft.records.is_empty() {

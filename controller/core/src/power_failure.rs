@@ -6,30 +6,35 @@
 //!
 //! A topic is durable if `odradek.write.caching` is false or `flush.messages` is 1. What counts is the behaviour of the
 //! process that crashed, and the new one may have another release or config file.
+//!
+//! A broker may not have applied a config change that it has not stored. Such a change casts doubt on the topics that
+//! may have cached their writes before it.
 
-use odradek_common::{BrokerId, TopicIdPartition};
-use odradek_metadata::{BrokerRegistration, ConfigResource, Configs, Image};
+use odradek_common::{BrokerId, TopicId, TopicIdPartition};
+use odradek_metadata::proto::{ConfigRecord, record::Kind};
+use odradek_metadata::{BrokerRegistration, ConfigResource, Configs, Image, ResourceType};
 
 use crate::brokers::RegisterBroker;
 use crate::decider::Draft;
 use crate::effective::{BROKER_FLUSH_MESSAGES, FLUSH_MESSAGES, WRITE_CACHING};
+use crate::heartbeat::change_of;
 
 /// A broker that has lost its page cache, but has everything that its last process had synced.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PowerFailure {
     broker: BrokerId,
+    stored_offset: i64,
     /// False if the last process belonged to a release that ignores `odradek.write.caching`, and always caches writes.
     knew_write_caching: bool,
     had_durable_default: bool,
 }
 
 impl PowerFailure {
-    /// Returns `None` if the directories of the registering process may be an older copy, or may have been written
-    /// under another flush policy than today's.
+    /// Returns `None` if the directories of the registering process may be an older copy.
     pub(crate) fn of(existing: &BrokerRegistration, request: &RegisterBroker) -> Option<Self> {
-        let is_trusted = request.has_disks_of(existing) && request.stored_offset >= existing.past.flush_changed_offset;
-        is_trusted.then(|| Self {
+        request.has_disks_of(existing).then(|| Self {
             broker: existing.id,
+            stored_offset: request.stored_offset,
             // A broker that supports the config registers a feature with the same name.
             knew_write_caching: existing.has_feature(WRITE_CACHING),
             had_durable_default: request.had_durable_default,
@@ -38,19 +43,53 @@ impl PowerFailure {
 
     /// Returns true if the last process synced every record of a topic with these configs. A `flush.messages=1` in the
     /// broker's file does not count, because the controller does not know of it.
-    fn has_synced(self, topic: Option<&Configs>, image: &Image) -> bool {
+    fn has_synced(self, topic_id: TopicId, configs: Option<&Configs>, image: &Image) -> bool {
+        let Some(past) = image.broker(self.broker).map(|broker| &broker.past) else { return false };
         let dynamic = |topic_name: &str, broker_name: &str| {
-            let own = topic.and_then(|configs| configs.get(topic_name)).map(|value| &**value);
-            own.or_else(|| image.config(&ConfigResource::broker(self.broker), broker_name))
-                .or_else(|| image.config(&ConfigResource::cluster(), broker_name))
-                .map(str::trim)
+            let own = configs.and_then(|configs| configs.get(topic_name)).map(|value| &**value);
+            own.or_else(|| image.broker_config(self.broker, broker_name))
         };
         let is_uncached = match dynamic(WRITE_CACHING, WRITE_CACHING) {
-            Some(value) => self.knew_write_caching && value.eq_ignore_ascii_case("false"),
+            Some(value) => self.knew_write_caching && is(value, "false"),
             None => self.had_durable_default,
         };
-        is_uncached || dynamic(FLUSH_MESSAGES, BROKER_FLUSH_MESSAGES) == Some("1")
+        if self.stored_offset >= past.flush_changed_offset {
+            return is_uncached || dynamic(FLUSH_MESSAGES, BROKER_FLUSH_MESSAGES).is_some_and(|value| is(value, "1"));
+        }
+
+        let has_cached = |id| past.caching_ends.get(id).is_some_and(|offset| *offset > self.stored_offset);
+        is_uncached && self.had_durable_default && !has_cached(&topic_id) && !has_cached(&TopicId::ZERO)
     }
+}
+
+fn is(value: &str, wanted: &str) -> bool {
+    value.trim().eq_ignore_ascii_case(wanted)
+}
+
+fn is_of_topic(config: &ConfigRecord) -> bool {
+    ResourceType::from_code(config.resource_type) == Some(ResourceType::Topic)
+}
+
+/// Returns true if the change may make an existing topic durable. A new topic had no earlier policy.
+fn may_end_caching(config: &ConfigRecord, before: &Image) -> bool {
+    let flush_messages = if is_of_topic(config) { FLUSH_MESSAGES } else { BROKER_FLUSH_MESSAGES };
+    // A deleted config may uncover a stricter default.
+    let may_be = |strict: &str| config.value.as_ref().is_none_or(|value| is(value, strict));
+    let is_stricter = config.name == WRITE_CACHING && may_be("false") || config.name == flush_messages && may_be("1");
+    is_stricter && (!is_of_topic(config) || before.topic_id(&config.resource_name).is_some())
+}
+
+/// If the change overrides a dynamic config that enabled write caching on `broker`, returns the ID of its topic, or
+/// the zero ID for the broker's default.
+fn overridden_caching(config: &ConfigRecord, broker: BrokerId, before: &Image) -> Option<TopicId> {
+    let default = before.broker_config(broker, WRITE_CACHING);
+    let name = config.resource_name.as_str();
+    let (id, value) = if is_of_topic(config) {
+        (before.topic_id(name)?, before.topic_config(name, WRITE_CACHING).or(default))
+    } else {
+        (TopicId::ZERO, default.filter(|_| name.is_empty() || name.parse() == Ok(broker.0)))
+    };
+    (config.name == WRITE_CACHING && is(value?, "true")).then_some(id)
 }
 
 impl Draft {
@@ -62,6 +101,25 @@ impl Draft {
             (None, Some(kept)) => Some(&kept.configs),
             (None, None) => return false,
         };
-        failure.has_synced(configs.map(|configs| &**configs), &self.image)
+        failure.has_synced(at.topic_id, configs.map(|configs| &**configs), &self.image)
+    }
+
+    /// Records in each broker's registration that this draft may make topics durable, if it does. A broker that has
+    /// stopped before it may return under another active controller.
+    pub(crate) fn record_flush_changes(&mut self, before: &Image) {
+        let stricter = Vec::from_iter(self.records.iter().filter_map(|record| match &record.kind {
+            Some(Kind::Config(config)) if may_end_caching(config, before) => Some(config.clone()),
+            _ => None,
+        }));
+        if stricter.is_empty() {
+            return;
+        }
+        for mut change in Vec::from_iter(self.image.brokers().map(|broker| change_of(broker))) {
+            let broker = BrokerId(change.broker_id);
+            let ended = stricter.iter().filter_map(|config| overridden_caching(config, broker, before));
+            change.caching_ended = ended.map(|id| id.0.to_vec()).collect();
+            change.flush_changed = true;
+            self.push(Kind::BrokerRegistrationChange(change));
+        }
     }
 }

@@ -113,9 +113,9 @@ impl Site {
         alter(&mut self.cluster, resource, &[(name, set(value))]).expect("valid");
     }
 
-    /// The leader, and the two offsets of each entry of the ledger.
+    /// The leader of `t`, and the two offsets of each of its entries in the ledger.
     fn outcome(&self) -> (i32, Vec<[Option<i64>; 2]>) {
-        let losses = self.cluster.image.losses().all();
+        let losses = self.cluster.image.losses().of_partition(self.at());
         let offsets = losses.map(|loss| [loss.from, loss.to].map(|offset| offset.map(|offset| offset.0)));
         (self.cluster.partition("t").leader.0, offsets.collect())
     }
@@ -124,6 +124,7 @@ impl Site {
 #[test]
 fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy() {
     let topic = ConfigResource::topic("t");
+    let other = ConfigResource::topic("other");
     let cluster = ConfigResource::cluster();
     let broker = ConfigResource::broker(BrokerId(1));
     for (story, configs, doubts) in [
@@ -138,8 +139,15 @@ fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy
         ("release 0.6.0", &[(&topic, "flush.messages", "1")], 0),
         ("a copy", &[], 1),
         ("an earlier life", &[], 1),
-        ("late configs", &[(&topic, WRITE_CACHING, "false")], 1),
-        ("late configs", &[(&cluster, WRITE_CACHING, "false")], 1),
+        ("late configs", &[(&topic, WRITE_CACHING, "false")], 0),
+        ("late configs", &[(&cluster, WRITE_CACHING, "false"), (&cluster, "log.flush.interval.messages", "1")], 0),
+        ("late configs", &[(&topic, WRITE_CACHING, "true"), (&topic, WRITE_CACHING, "false")], 1),
+        ("late configs", &[(&topic, WRITE_CACHING, "true"), (&topic, "flush.messages", "1")], 1),
+        ("late configs", &[(&other, WRITE_CACHING, "true"), (&other, WRITE_CACHING, "false")], 0),
+        ("late configs", &[(&cluster, WRITE_CACHING, "true"), (&topic, WRITE_CACHING, "false")], 1),
+        ("late configs", &[(&cluster, WRITE_CACHING, "true"), (&broker, WRITE_CACHING, "false")], 1),
+        ("late configs", &[(&broker, WRITE_CACHING, "true"), (&broker, WRITE_CACHING, "false")], 1),
+        ("late configs and caching in the file", &[(&topic, WRITE_CACHING, "false")], 1),
         ("late configs", &[(&topic, "flush.messages", "1000")], 0),
     ] {
         let mut site = Site::new(1);
@@ -148,6 +156,7 @@ fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy
             site.start_with(1, 7, |request| _ = request.features.pop());
         }
         let epoch = site.running[0].0.epoch;
+        site.cluster.create_on("other", &[1]);
         configs.iter().for_each(|(resource, name, value)| site.configure(resource, name, value));
         site.cut_power();
         site.start_with(1, 7, |request| match story {
@@ -155,6 +164,9 @@ fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy
             "a copy" => request.has_synced_writes = false,
             "an earlier life" => request.stored_offset = epoch.0 - 1,
             "late configs" => request.stored_offset = epoch.0,
+            "late configs and caching in the file" => {
+                (request.stored_offset, request.had_durable_default) = (epoch.0, false)
+            }
             _ => {}
         });
         assert_eq!(site.outcome(), (1, vec![[None, None]; doubts]), "{story} {configs:?}");
