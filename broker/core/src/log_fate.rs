@@ -109,8 +109,7 @@ pub fn may_delete_recovery_tail(id: TopicIdPartition, end: Offset, in_sync_to: O
     let ledger = image.losses();
     let may_be_lost =
         |loss: &Loss| loss.cause != LossCause::Unread && !loss.is_resolved() && loss.from.is_none_or(|from| from < end);
-    let is_in_doubt =
-        !image.has_loss_ledger() || ledger.overflow().is_some() || ledger.of_partition(id).any(may_be_lost);
+    let is_in_doubt = ledger.overflow().is_some() || ledger.of_partition(id).any(may_be_lost);
     let has_peer = image.partition(id.topic_id, id.partition).is_some_and(|partition| partition.isr.len() > 1);
     in_sync_to >= Some(end) && has_peer && !is_in_doubt
 }

@@ -490,7 +490,6 @@ pub fn is_in_ledger(image: &Image, id: TopicIdPartition, offsets: &Range<Offset>
     known.sort_by_key(|range| range.start);
     crate::tiering::evidence::missing_ranges(offsets.clone(), known).is_empty()
         || ledger.overflow().is_some()
-        || !image.has_loss_ledger()
         || active(Bug::SkippedBeforeLedger)
 }
 

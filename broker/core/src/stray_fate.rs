@@ -59,7 +59,7 @@ pub fn has_expired(stray: MovedStray, local: BrokerId, image: &Image) -> bool {
     };
     let ledger = image.losses();
     // A ledger that has ever been full may have evicted acknowledged entries, or dropped new ones.
-    let is_complete = image.has_loss_ledger() && usize::try_from(ledger.next_id()).is_ok_and(|id| id < LOSSES_MAX);
+    let is_complete = usize::try_from(ledger.next_id()).is_ok_and(|id| id < LOSSES_MAX);
     let is_in_doubt = !is_complete || ledger.of_partition(id).chain(ledger.overflow()).any(may_have_lost);
 
     // Once tiered storage is disabled for the topic, the object store no longer counts as another copy.
@@ -74,7 +74,6 @@ pub fn has_expired(stray: MovedStray, local: BrokerId, image: &Image) -> bool {
 #[cfg(test)]
 mod tests {
     use odradek_common::{PartitionIndex, Uuid};
-    use odradek_metadata::features::{RECORD_LEVEL, RECORDS};
     use odradek_metadata::proto::{self, PartitionRecord, Record, record::Kind};
 
     use super::*;
@@ -93,7 +92,6 @@ mod tests {
         };
         change(&mut partition);
         let kinds = [
-            Kind::FeatureLevel(proto::FeatureLevelRecord { name: RECORDS.to_owned(), level: RECORD_LEVEL.into() }),
             Kind::Topic(proto::TopicRecord { name: "t".to_owned(), topic_id: vec![7; 16] }),
             Kind::Partition(partition),
         ];

@@ -57,7 +57,7 @@ pub struct RemoteCommit {
     /// The metadata offset of the oldest backup in the store, or 0 to leave it unchanged.
     pub oldest_backup_offset: i64,
     /// The sequence number to reserve for the next metadata backup, and the time of the last completed one. 0 leaves
-    /// either unchanged. Both are ignored below record level 4.
+    /// either unchanged.
     pub backup_sequence: u32,
     pub backup_timestamp_ms: i64,
 }

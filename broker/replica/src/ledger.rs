@@ -92,10 +92,6 @@ impl LedgerReporter {
             }
 
             let image = self.partition_map.image();
-            if !image.has_loss_ledger() {
-                continue;
-            }
-
             // The controller ignores a tail of uploaded records until their objects are known to be lost, so all tails
             // are reported again whenever the lost objects change.
             let mut open = Vec::from_iter(image.losses().all().filter(|loss| loss.cause == LossCause::LostObject));

@@ -57,7 +57,7 @@ impl Api {
     fn open_losses(&self, group: &str) -> Option<i32> {
         let image = self.cache.image();
         let ledger = image.losses();
-        if !image.has_loss_ledger() || self.config.groups.lag_interval.is_zero() || ledger.overflow().is_some() {
+        if self.config.groups.lag_interval.is_zero() || ledger.overflow().is_some() {
             return None;
         }
         let open = ledger.all().rev().filter(|loss| !loss.is_acknowledged).take(ledger.open_count());

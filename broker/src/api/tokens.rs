@@ -35,7 +35,7 @@ impl Api {
         };
 
         let image = self.cache.image();
-        let has_groups = image.are_groups_active() && !context.identity.groups.is_empty();
+        let has_groups = !context.identity.groups.is_empty();
         if !context.is_authenticated || context.identity.is_by_token {
             return refusal(ErrorCode::DelegationTokenRequestNotAllowed);
         }

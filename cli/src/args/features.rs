@@ -30,7 +30,7 @@ Examples:
   odradek quorum features upgrade
   odradek quorum features upgrade --execute
 
-Without --execute, the command checks all nodes and shows what each level enables.")]
+Without --execute, the command only shows what each level enables.")]
     Upgrade(FeaturesUpgradeArgs),
 }
 

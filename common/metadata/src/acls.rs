@@ -35,7 +35,7 @@ const ANY_PRINCIPAL: &str = "User:*";
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct AclIndex {
     kinds: OrdMap<ResourceKind, Arc<KindAcls>>,
-    /// True if ACLs can match a caller by its user groups, which requires `features::GROUP_ACL_RECORD_LEVEL`.
+    /// True if ACLs can match a caller by its user groups, which they cannot in Apache Kafka.
     pub are_groups_active: bool,
 }
 

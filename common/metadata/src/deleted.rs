@@ -41,7 +41,7 @@ impl KeptTopic {
     }
 
     /// Returns true if the broker had a complete replica, and has been unregistered, or has restarted with replaced
-    /// files or after a power failure, since the deletion. This is recorded only if [`Image::has_loss_ledger`] is true.
+    /// files or after a power failure, since the deletion.
     pub fn is_doubtful(&self, broker: BrokerId) -> bool {
         self.doubtful.contains(&broker)
     }

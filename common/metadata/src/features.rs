@@ -23,27 +23,8 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 /// at a record type that it does not know, so each new type needs a new level. Kafka's clients and tools do not see
 /// this feature.
 pub const RECORDS: &str = "odradek.metadata.records";
-/// The level that adds ACLs, SCRAM credentials, delegation tokens and quotas.
-pub const SECURITY_RECORD_LEVEL: i16 = 1;
-/// The record level that adds restorable deleted topics. Controllers that support it also support `kraft.version` 1.
-pub const UNDELETE_RECORD_LEVEL: i16 = 2;
-/// The record level that adds tiered storage: partitions' remote offsets, the claim on the object store, and the
-/// purging of removed topics.
-pub const REMOTE_RECORD_LEVEL: i16 = 3;
-/// The record level that adds mirrors.
-pub const MIRROR_RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
-/// The record level that adds the data loss ledger.
-pub const LOSS_RECORD_LEVEL: i16 = 4;
-/// The record level that adds the balancer's holds and the goals of its moves.
-pub const BALANCE_RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
-/// The record level from which ACLs can match a caller's user groups. It adds no record type, but older nodes would
-/// ignore a group's DENY.
-pub const GROUP_ACL_RECORD_LEVEL: i16 = 5;
-/// The highest record level that this version can read.
-pub const RECORD_LEVEL: i16 = GROUP_ACL_RECORD_LEVEL;
-
-/// The only level of `metadata.version` that release 0.1.0 supports.
-pub const FIRST_METADATA_VERSION: i16 = 30;
+/// The only record level at which a cluster runs. The active controller raises the level of older metadata to it.
+pub const RECORD_LEVEL: i16 = 5;
 
 /// A feature as this version knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +43,7 @@ pub const SUPPORTED: &[SupportedFeature] = &[
     SupportedFeature { name: GROUP_VERSION, min_level: 0, max_level: 1 },
     SupportedFeature { name: KRAFT_VERSION, min_level: 0, max_level: 1 },
     SupportedFeature { name: METADATA_VERSION, min_level: 7, max_level: 33 },
-    SupportedFeature { name: RECORDS, min_level: 0, max_level: RECORD_LEVEL },
+    SupportedFeature { name: RECORDS, min_level: RECORD_LEVEL, max_level: RECORD_LEVEL },
     SupportedFeature { name: SHARE_VERSION, min_level: 0, max_level: 2 },
     SupportedFeature { name: STREAMS_VERSION, min_level: 0, max_level: 1 },
     SupportedFeature { name: TRANSACTION_VERSION, min_level: 0, max_level: 2 },
@@ -77,14 +58,6 @@ pub const ACL_RANGE_LEVEL: i16 = 32;
 /// The levels of `metadata.version` that changed Kafka's metadata records. Kafka refuses a downgrade across one of
 /// them.
 const METADATA_CHANGES: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
-
-impl Image {
-    /// Returns the highest level of metadata records that may be written, which every node of the cluster can read.
-    pub fn record_level(&self) -> i16 {
-        let in_use = if self.has_security_records() { SECURITY_RECORD_LEVEL } else { 0 };
-        self.feature_level(RECORDS).max(in_use)
-    }
-}
 
 /// The feature of this name; `None` when this version does not support it.
 pub fn supported(name: &str) -> Option<&'static SupportedFeature> {
@@ -101,27 +74,9 @@ pub fn supported_ranges() -> Vec<FeatureRange> {
     ranges.collect()
 }
 
-/// The highest level of records that a broker with these ranges reads.
-pub fn record_level(ranges: &[FeatureRange]) -> i16 {
-    ranges.iter().find(|range| range.name == RECORDS).map_or(0, |range| range.max_level)
-}
-
-/// Returns true if the feature changes the format of the metadata log. Every controller must support such a feature's
-/// level, and it can never be lowered.
+/// Returns true if the feature changes the format of the metadata log. Its level can never be lowered.
 pub fn changes_log(name: &str) -> bool {
     name == RECORDS || name == KRAFT_VERSION
-}
-
-/// Returns the highest level of a feature that a controller supports, inferred from its `record_level`, which is all
-/// that controllers report.
-pub fn max_level_of_controller(feature: &SupportedFeature, record_level: i16) -> i16 {
-    match feature.name {
-        RECORDS => record_level.min(feature.max_level),
-        KRAFT_VERSION if record_level < UNDELETE_RECORD_LEVEL => 0,
-        SHARE_VERSION | STREAMS_VERSION if record_level < REMOTE_RECORD_LEVEL => 0,
-        METADATA_VERSION if record_level == 0 => FIRST_METADATA_VERSION,
-        _ => feature.max_level,
-    }
 }
 
 /// The level of `metadata.version` that a feature's level depends on in Kafka; `None` where it depends on none.

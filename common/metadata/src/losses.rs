@@ -260,9 +260,4 @@ impl Image {
     pub fn losses(&self) -> &LossLedger {
         &self.losses
     }
-
-    /// Returns true if the cluster's record level is high enough for the data loss ledger.
-    pub fn has_loss_ledger(&self) -> bool {
-        self.record_level() >= crate::features::LOSS_RECORD_LEVEL
-    }
 }

@@ -108,7 +108,7 @@ impl Image {
             Kind::DelegationToken(record) => self.change_security(|tables| tables.replay_token(record))?,
             Kind::RemoveDelegationToken(record) => self.change_security(|tables| tables.replay_remove_token(record))?,
             Kind::ClientQuota(record) => self.change_security(|tables| tables.replay_quota(record))?,
-            Kind::SecurityInUse(_) => self.change_security(|_| Ok(()))?,
+            Kind::SecurityInUse(_) => {}
             Kind::KeepTopic(record) => self.replay_keep_topic(record)?,
             Kind::KeptReplicas(record) => self.replay_kept_replicas(record)?,
             Kind::RestoreTopic(record) => self.replay_restore_topic(record)?,
@@ -343,7 +343,7 @@ impl Image {
             features.insert(record.name.clone(), level);
         }
         if record.name == crate::features::RECORDS {
-            self.set_groups_active(level >= crate::features::GROUP_ACL_RECORD_LEVEL);
+            self.set_groups_active(level >= crate::features::RECORD_LEVEL);
         }
         Ok(())
     }

@@ -69,9 +69,6 @@ impl UserCredentials {
 /// The ACLs, SCRAM credentials, delegation tokens and quotas of an image.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct SecurityTables {
-    /// True if the log has ever had a security record. It is never reset, because a broker that replays the log from
-    /// the start also reads the records of entries that were removed later.
-    is_in_use: bool,
     /// Invariant: `acls`, `acl_ids` and `acl_index` hold the same ACLs.
     acls: OrdMap<AclId, Arc<AclBinding>>,
     acl_ids: OrdMap<Arc<AclBinding>, AclId>,
@@ -94,12 +91,6 @@ impl SecurityTables {
 }
 
 impl Image {
-    /// Whether the log has ever contained an ACL, a credential, a token or a quota. Nodes of record level 0 cannot read
-    /// such a log.
-    pub fn has_security_records(&self) -> bool {
-        self.security.is_in_use
-    }
-
     pub fn acl_index(&self) -> &AclIndex {
         &self.security.acl_index
     }

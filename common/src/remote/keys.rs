@@ -86,8 +86,8 @@ pub struct BackupKey {
 /// The current position of a cluster's metadata, against which its backups are compared to detect a rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackupHorizon {
-    /// The highest backup sequence number reserved in the metadata, or 0 if there is none. At a record level with the
-    /// data loss ledger, a number is reserved before its backup is written. Below that level, none is.
+    /// The highest backup sequence number reserved in the metadata, or 0 if there is none. A number is reserved
+    /// before its backup is written.
     pub sequence: u32,
     pub metadata_offset: i64,
 }

@@ -27,7 +27,6 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, TopicIdPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
-use odradek_metadata::features::BALANCE_RECORD_LEVEL;
 use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove, StalledReplicas, Takers};
 use odradek_metadata::{BrokerRegistration, ConfigResource, Image};
 
@@ -131,7 +130,6 @@ pub struct Situation {
     is_settled: bool,
     awaits_unregistered: bool,
     awaits_reports: bool,
-    has_level: bool,
 }
 
 /// A snapshot of the cluster, which is the input of one planning round of the balancer.
@@ -314,7 +312,6 @@ impl Decider {
             is_settled: now.instant.saturating_since(self.balancer.calm_since) >= config.settle,
             awaits_unregistered: now.instant.saturating_since(self.balancer.began) < config.absence,
             awaits_reports: self.awaits_reports(now.instant),
-            has_level: image.record_level() >= BALANCE_RECORD_LEVEL,
             brokers,
             holds,
             config,

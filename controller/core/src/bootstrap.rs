@@ -25,9 +25,7 @@ impl Decider {
     /// their partitions and configs, the brokers' last registrations, producer IDs, ACLs, credentials and quotas. For a
     /// new cluster, it holds only the initial users, and no feature levels.
     ///
-    /// A new cluster starts at the highest feature levels that its controllers support (see
-    /// [`Decider::set_voter_levels`]). A controller that has not reported its levels is assumed to be current, because
-    /// a quorum of this version forms only after each member has shown that it is no older.
+    /// A new cluster starts at the highest feature levels. In metadata of an older release, the record level is raised.
     ///
     /// # Errors
     /// Returns [`WrongCluster`] if the cluster IDs differ. The controller must then stop.
@@ -49,11 +47,10 @@ impl Decider {
             draft.push(Kind::Cluster(proto::ClusterRecord { cluster_id: cluster_id.to_owned() }));
             let with_levels = bootstrap.filter(|image| odradek_metadata::bootstrap::is_adopted(image));
             for feature in features::SUPPORTED {
-                let max_level = self.max_level_of_voters(feature);
                 // Features that describe the format of the metadata log are not inherited from the old cluster's log.
                 let level = match with_levels.filter(|_| !features::changes_log(feature.name)) {
-                    Some(image) => image.feature_level(feature.name).clamp(feature.min_level, max_level),
-                    None => max_level,
+                    Some(image) => image.feature_level(feature.name).clamp(feature.min_level, feature.max_level),
+                    None => feature.max_level,
                 };
                 draft.push(Kind::FeatureLevel(proto::FeatureLevelRecord {
                     name: feature.name.to_owned(),
@@ -74,6 +71,10 @@ impl Decider {
             return self.answer(Err(WrongCluster { expected: cluster_id.to_owned(), found }));
         }
 
+        if draft.image.feature_level(features::RECORDS) < features::RECORD_LEVEL {
+            let name = features::RECORDS.to_owned();
+            draft.push(Kind::FeatureLevel(proto::FeatureLevelRecord { name, level: features::RECORD_LEVEL.into() }));
+        }
         draft.register_controllers(controllers);
         self.decide(draft, Ok(()))
     }

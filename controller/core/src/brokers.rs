@@ -189,7 +189,6 @@ impl Decider {
         }
 
         features::check_broker(id, &request.features, self.overlay.features())?;
-        self.check_record_level(id, &request.features)?;
         if !request.has_remote_storage {
             check_broker_without_store(&self.overlay, id)?;
         }

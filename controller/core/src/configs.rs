@@ -228,7 +228,7 @@ impl Decider {
                 if let Some(policy) = wanted.get(CLEANUP_POLICY) {
                     schema_registry::check_cleanup_policy(&draft.image, &resource.name, policy.as_deref())?;
                 }
-                self.check_config_readers(set.map(|(name, _)| name))?;
+                set.map(|(name, _)| name).try_for_each(|name| schema_registry::check_validators(&draft.image, name))?;
                 let after = after.iter().map(|(name, value)| (*name, *value));
                 let is_changed = |name: &str| wanted.contains_key(name);
                 self.settings.topics.check_change(after.clone(), is_changed).map_err(invalid_config)?;
@@ -345,7 +345,7 @@ impl Decider {
         configs.values().try_for_each(|value| check_value_size(value)).map_err(invalid_config)?;
         let pairs = configs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         self.settings.topics.resolve(pairs.clone()).map_err(invalid_config)?;
-        self.check_config_readers(configs.keys().map(String::as_str))?;
+        configs.keys().try_for_each(|name| schema_registry::check_validators(image, name))?;
         if !configs.is_empty() {
             self.check_tiering(image, name, pairs)?;
         }

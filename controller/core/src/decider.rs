@@ -278,8 +278,6 @@ pub struct Decider {
     pub(crate) marks: DamageReports,
     pub(crate) request_outcomes: RequestOutcomes,
     pub(crate) mutations: MutationQuotas,
-    /// The highest record level that each of the other controllers last reported to support.
-    pub(crate) voter_levels: BTreeMap<ControllerId, i16>,
     pub(crate) token_index: TokenIndex,
     pub(crate) token_check_due: Instant,
     pub(crate) kept_expiry: KeptTopicExpiry,
@@ -299,7 +297,6 @@ impl Decider {
         Self {
             intact: restarted_elr_members(&image, &settings),
             mutations: MutationQuotas::new(settings.mutation_windows),
-            voter_levels: BTreeMap::new(),
             token_index: TokenIndex::default(),
             token_check_due: now,
             brokers_due: now + BROKERS_START_TIMEOUT,
@@ -384,7 +381,6 @@ impl Decider {
             marks: self.marks.clone(),
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
             mutations: self.mutations.clone(),
-            voter_levels: self.voter_levels.clone(),
             token_index: TokenIndex::default(),
             kept_expiry: KeptTopicExpiry::default(),
             balancer: self.balancer.clone(),

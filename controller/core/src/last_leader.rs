@@ -23,8 +23,8 @@
 //! is known to be running. Followers that also stopped without a controller leave the ISR instead.
 //!
 //! Any sign of a failure removes the broker from the ISR as usual: a crash before step 3, a registration after an
-//! unclean shutdown, a lost log or directory, or its unregistration. An unclean election also ends the wait. From
-//! record level 4, each of these is recorded in the data loss ledger, except for a crash before step 3, when no sole
+//! unclean shutdown, a lost log or directory, or its unregistration. An unclean election also ends the wait. Each
+//! of these is recorded in the data loss ledger, except for a crash before step 3, when no sole
 //! copy is known yet.
 
 use std::time::Duration;

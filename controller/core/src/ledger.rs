@@ -41,7 +41,7 @@ impl Decider {
     /// Merges a broker's data loss reports into the ledger. Reports for unknown partitions are ignored.
     ///
     /// # Errors
-    /// STALE_BROKER_EPOCH, or UNSUPPORTED_VERSION if the cluster's record level is too low for the ledger.
+    /// STALE_BROKER_EPOCH.
     pub fn report_losses(
         &mut self,
         context: &mut Context<'_>,
@@ -49,8 +49,7 @@ impl Decider {
         epoch: BrokerEpoch,
         losses: Vec<Loss>,
     ) -> Decision<Result<(), ApiError>> {
-        if let Err(error) = self.check_broker_epoch(broker, epoch).and_then(|()| check_ledger_supported(&self.overlay))
-        {
+        if let Err(error) = self.check_broker_epoch(broker, epoch) {
             return self.answer(Err(error));
         }
         let mut draft = self.draft(context);
@@ -84,19 +83,6 @@ impl Decider {
         }
         self.decide(draft, Ok(acknowledged))
     }
-}
-
-/// Checks that the cluster's record level is high enough for the data loss ledger.
-///
-/// # Errors
-/// UNSUPPORTED_VERSION, with upgrade instructions, if it is not.
-pub fn check_ledger_supported(image: &Image) -> Result<(), ApiError> {
-    if image.has_loss_ledger() {
-        return Ok(());
-    }
-    let message =
-        "This cluster records no losses yet. Run `odradek quorum features upgrade` when all nodes are upgraded.";
-    Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
 }
 
 /// Creates the ledger entry, still without offsets, for a partition that continues without any replica known to be
@@ -214,14 +200,9 @@ impl Draft {
         })
     }
 
-    /// Records a loss in the ledger, merging it into an existing entry if it repeats one. Does nothing if the cluster's
-    /// record level is too low for the ledger.
+    /// Records a loss in the ledger, merging it into an existing entry if it repeats one.
     pub(crate) fn record_loss(&mut self, mut loss: Loss) {
         let Some(topic) = self.image.existing_or_kept_topic(loss.partition.topic_id) else { return };
-        if !self.image.has_loss_ledger() {
-            return;
-        }
-
         loss.topic = topic.name.to_string();
         loss.reader.truncate(loss.reader.floor_char_boundary(READER_BYTES_MAX));
 

@@ -19,7 +19,6 @@
 //! - [`damage`]: keeps elections and reassignments from relying on corrupt replicas
 //! - [`balance`]: automatic partition reassignment
 //! - [`access`], `mutations`: authorization and mutation quotas
-//! - `record_level`: prevents records that an older node cannot read
 //! - `tiering`, `schema_registry`: checks that protect tiered topics and the schema registry's topic
 //! - [`mirrors`]: topics, ACLs and quotas that are replicated from another cluster
 //! - [`formation`], [`starts`]: quorum formation, and detection of stale copies of a controller's directory
@@ -67,7 +66,6 @@ pub mod producer_ids;
 pub mod queries;
 pub mod quorum;
 pub mod reassignment;
-mod record_level;
 pub mod recovery;
 pub mod remote;
 mod replica_index;
@@ -91,6 +89,5 @@ pub use odradek_common::ApiError;
 pub use decider::{Context, Decider, Decision, Event, RECORDS_PER_REQUEST_MAX};
 pub use forwarded::{FORWARDED_APIS, ForwardError, ForwardedApi, ForwardedRequest, decode, encode, forwarded_api};
 pub use liveness::{FenceReason, StreamId, TICK_INTERVAL};
-pub use record_level::NEW_TOPIC_CONFIGS;
 pub use room::ROOM_HOLD;
 pub use settings::Settings;

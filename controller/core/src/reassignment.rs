@@ -237,7 +237,7 @@ impl Draft {
     ///
     /// Kafka's tools cannot name such brokers. If the balancer is in a mode that would refill them, a broker that loses
     /// its last replica is therefore marked too. The mark is removed when the broker is given a new replica, or when
-    /// the last move off it is cancelled. No broker is marked below `BALANCE_RECORD_LEVEL`.
+    /// the last move off it is cancelled.
     fn review_emptied<'a>(
         &mut self,
         before: &Image,

@@ -32,7 +32,7 @@ pub struct CommitRemote {
     /// The metadata offset of the oldest backup in the store. Ignored unless it is higher than the recorded one.
     pub oldest_backup_offset: i64,
     /// The sequence number of a backup that is about to be written. `backup_timestamp_ms` is the time of a completed
-    /// one. For both, 0 means no change, and both need record level 4.
+    /// one. For both, 0 means no change.
     pub backup_sequence: u32,
     pub backup_timestamp_ms: i64,
 }
@@ -52,7 +52,7 @@ impl Decider {
     /// already committed.
     ///
     /// # Errors
-    /// The whole request fails with STALE_BROKER_EPOCH, UNSUPPORTED_VERSION if the record level is too low, or
+    /// The whole request fails with STALE_BROKER_EPOCH, or
     /// INVALID_REQUEST for a zero claim. Each head, in request order, can fail with:
     /// - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION or INVALID_REQUEST.
     /// - FENCED_LEADER_EPOCH or INVALID_UPDATE_VERSION if the leader's metadata is stale.
@@ -92,7 +92,6 @@ impl Decider {
 
     fn check_commit(&self, request: &CommitRemote) -> Result<(), ApiError> {
         self.check_broker_epoch(request.broker_id, request.broker_epoch)?;
-        self.check_remote_readers(ErrorCode::UnsupportedVersion)?;
         if request.claimed_incarnation == Some(Uuid::ZERO) {
             return Err(ApiError::new(ErrorCode::InvalidRequest, "The claimed incarnation must not be zero."));
         }
@@ -101,15 +100,13 @@ impl Decider {
 }
 
 fn backup_news(image: &Image, request: &CommitRemote) -> Option<proto::RemoteBackupsRecord> {
-    let mut news = proto::RemoteBackupsRecord::default();
+    let mut news =
+        proto::RemoteBackupsRecord { timestamp_ms: request.backup_timestamp_ms.max(0), ..Default::default() };
     if (image.oldest_backup_offset() + 1..=image.offset()).contains(&request.oldest_backup_offset) {
         news.oldest_offset = request.oldest_backup_offset;
     }
-    if image.has_loss_ledger() {
-        news.timestamp_ms = request.backup_timestamp_ms.max(0);
-        if request.backup_sequence > image.backup_horizon().sequence {
-            news.sequence = request.backup_sequence;
-        }
+    if request.backup_sequence > image.backup_horizon().sequence {
+        news.sequence = request.backup_sequence;
     }
     (news != proto::RemoteBackupsRecord::default()).then_some(news)
 }

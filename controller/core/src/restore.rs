@@ -16,7 +16,7 @@ use odradek_common::api_error::ApiError;
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
-use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL, UNDELETE_RECORD_LEVEL};
+use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL};
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::proto::{KeepTopicRecord, ProducerIdsRecord, RestoreTopicRecord, TopicRecord, record::Kind};
 use odradek_metadata::remote::{claim_record, head_record};
@@ -178,9 +178,7 @@ impl Decider {
                 draft.record_loss(Loss { from, is_acknowledged: true, ..Loss::new(LossCause::Restore, at) });
                 // Missing objects get an entry of their own, so that they are not merged into one from an earlier
                 // restore.
-                if let Some(lost) = stored.lost.get(&partition).filter(|lost| !lost.is_empty())
-                    && draft.image.has_loss_ledger()
-                {
+                if let Some(lost) = stored.lost.get(&partition).filter(|lost| !lost.is_empty()) {
                     let loss = Loss::of_range(LossCause::LostObject, at, lost.clone());
                     draft.add_loss(Loss { topic: topic.name.clone(), ..loss });
                 }
@@ -204,8 +202,7 @@ impl Decider {
                 let message = "The current metadata.version does not support SCRAM";
                 return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
             }
-            credentials.iter().try_for_each(check_credential)?;
-            self.check_security_readers()
+            credentials.iter().try_for_each(check_credential)
         });
         if checked.is_err() {
             return self.answer(checked);
@@ -221,12 +218,12 @@ impl Decider {
     }
 }
 
-/// Adds the record that creates a topic. If the record level allows it, a topic with existing records is also marked as
+/// Adds the record that creates a topic. A topic with existing records is also marked as
 /// undeleted, so that its leaders abort the transactions that were open in its logs.
 fn push_topic(draft: &mut Draft, topic: &RestoredTopic, adopted_epoch: Option<LeaderEpoch>) {
     let topic_id = topic.id.0.to_vec();
     draft.push(Kind::Topic(TopicRecord { name: topic.name.clone(), topic_id: topic_id.clone() }));
-    if let Some(epoch) = adopted_epoch.filter(|_| draft.image.record_level() >= UNDELETE_RECORD_LEVEL) {
+    if let Some(epoch) = adopted_epoch {
         draft.push(Kind::KeepTopic(KeepTopicRecord { topic_id: topic_id.clone(), ..Default::default() }));
         draft.push(Kind::RestoreTopic(RestoreTopicRecord {
             topic_id,

@@ -110,7 +110,6 @@ impl Decider {
     }
 
     pub(crate) fn check_may_tier(&self, image: &Image, name: &str) -> Result<(), ApiError> {
-        self.check_remote_readers(ErrorCode::InvalidConfig)?;
         // If no broker has remote storage, return exactly Kafka's message.
         if !image.brokers().any(|broker| broker.has_remote_storage) {
             return Err(invalid_config(InvalidConfig::RemoteStorage));

@@ -96,7 +96,6 @@ impl Decider {
         }
 
         let key = self.token_key()?;
-        self.check_security_readers().map_err(|error| error.code)?;
         let bytes: usize = renewers.iter().chain([&owner, &requester]).map(|principal| principal.len()).sum();
         if bytes > PRINCIPALS_BYTES_MAX || self.overlay.delegation_token_count() >= TOKENS_MAX {
             return Err(ErrorCode::PolicyViolation);

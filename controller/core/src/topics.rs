@@ -26,7 +26,7 @@ use odradek_metadata::{
 
 pub use self::deletion::{DeletedTopic, TopicRef};
 pub(crate) use self::expiry::KeptTopicExpiry;
-pub use self::expiry::{check_undelete_level, undelete_period};
+pub use self::expiry::undelete_period;
 pub use self::kept_replicas::lost_partitions;
 pub use self::name_claims::ClaimedNames;
 pub use self::restoration::TopicRestoration;

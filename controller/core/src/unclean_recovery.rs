@@ -159,9 +159,7 @@ impl LogEnds {
         let has_all =
             partition.replicas.iter().filter(|id| is_awaited(id)).all(|id| self.end_of(at, *id, image).is_some());
 
-        // If the record level is too low for the ledger, a last known leader is elected without comparing logs.
-        let is_open = image.has_loss_ledger() || partition.last_known_elr.is_empty();
-        if has_all && is_open { self.longest(at, image, |_| true) } else { None }
+        if has_all { self.longest(at, image, |_| true) } else { None }
     }
 
     /// Returns the replica with the longest reported log among those that can lead now.
@@ -234,8 +232,7 @@ impl Draft {
     /// Returns true if the partition's last known leader, `last`, may be elected before any log end is reported.
     ///
     /// Its directories may have been restored from a snapshot. That is harmful if another replica can have more
-    /// records, and would go unnoticed if a known high watermark were not checked. Always true if the record level is
-    /// too low for the ledger, as some brokers may then be too old to send such reports.
+    /// records, and would go unnoticed if a known high watermark were not checked.
     pub(crate) fn can_elect_without_log_reports(
         &self,
         at: TopicIdPartition,
@@ -244,7 +241,7 @@ impl Draft {
     ) -> bool {
         let may_be_ahead = |id: &BrokerId| *id != last && !cannot_be_ahead_of(&self.image, *id, last);
         let needs_reports = self.high_watermarks.contains_key(&at) || partition.replicas.iter().any(may_be_ahead);
-        !needs_reports || !self.image.has_loss_ledger() || active(Bug::NameProvesLog)
+        !needs_reports || active(Bug::NameProvesLog)
     }
 
     /// Returns the partition's last reported high watermark if a log that ends at `end` falls short of it.
@@ -413,7 +410,7 @@ fn apply_log_report(
 
     // Elect the longest log. If its broker cannot lead yet, it will report again when it can.
     if let Some((furthest, end)) = ends.longest_if_all_reported(at, draft)
-        && (can_lead(&draft.image, &partition, furthest) || !draft.image.has_loss_ledger())
+        && can_lead(&draft.image, &partition, furthest)
     {
         if partition.elr.is_empty() || !topic_settings.elr_enabled {
             draft.change_partition(at, topic_settings, |change| change.nominate(furthest));

@@ -2,14 +2,12 @@
 //!
 //! The updates of a request are applied atomically. This controller and every registered broker must support a new
 //! level, and a lower level must be requested as a downgrade. A feature that changes the format of the metadata log
-//! also needs the support of every other controller, and can never be lowered. Below `REMOTE_RECORD_LEVEL`, share
-//! groups and streams groups need every controller too, because an older one rejects their topics and configs.
+//! can never be lowered.
 
 use odradek_common::api_error::ApiError;
 use odradek_common::{ControllerId, ErrorCode};
 use odradek_metadata::features::{
-    self, ELIGIBLE_LEADER_REPLICAS, METADATA_VERSION, REMOTE_RECORD_LEVEL, SHARE_VERSION, STREAMS_VERSION,
-    metadata_changed_between, required_metadata_version,
+    self, ELIGIBLE_LEADER_REPLICAS, METADATA_VERSION, metadata_changed_between, required_metadata_version,
 };
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{ConfigResource, Image, ResourceType};
@@ -82,9 +80,7 @@ impl Decider {
                 continue;
             }
 
-            let checked = self
-                .check_controllers(update)
-                .and_then(|()| check(&draft.image, self.settings.controller_id, metadata_version, update));
+            let checked = check(&draft.image, self.settings.controller_id, metadata_version, update);
             if checked.is_err() {
                 return self.answer(checked);
             }
@@ -106,31 +102,6 @@ impl Decider {
             return self.answer(Ok(()));
         }
         self.decide(draft, Ok(()))
-    }
-
-    /// Applies the extra rules for a feature that every controller must support. [`check`] applies the rules for all
-    /// features.
-    fn check_controllers(&self, update: &FeatureUpdate) -> Result<(), ApiError> {
-        let FeatureUpdate { name, level, upgrade_type } = update;
-        let changes_log = features::changes_log(name);
-        // From this record level on, every node is known to support share groups and streams groups.
-        let is_doubtful = [SHARE_VERSION, STREAMS_VERSION].contains(&name.as_str())
-            && self.overlay.record_level() < REMOTE_RECORD_LEVEL;
-        let feature = features::supported(name).filter(|_| changes_log || is_doubtful);
-        let Some(feature) = feature.filter(|feature| (feature.min_level..=feature.max_level).contains(level)) else {
-            return Ok(());
-        };
-
-        let current = self.overlay.feature_level(name);
-        match upgrade_type {
-            UpgradeType::Upgrade if *level > current => {
-                self.check_readers(feature, *level).map_err(|reader| update.refusal(reader))
-            }
-            UpgradeType::SafeDowngrade | UpgradeType::UnsafeDowngrade if *level < current && changes_log => {
-                Err(update.refusal("Can't downgrade the version of this feature."))
-            }
-            _ => Ok(()),
-        }
     }
 }
 
@@ -194,6 +165,9 @@ fn check(
         }
         UpgradeType::SafeDowngrade | UpgradeType::UnsafeDowngrade if *level > current => {
             return invalid("Can't downgrade to a newer version.");
+        }
+        _ if *level < current && features::changes_log(name) => {
+            return invalid("Can't downgrade the version of this feature.");
         }
         _ => {}
     }

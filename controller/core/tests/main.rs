@@ -58,8 +58,6 @@ mod power_failures;
 mod quorum;
 #[path = "main/reassignment.rs"]
 mod reassignment;
-#[path = "main/record_level.rs"]
-mod record_level;
 #[path = "main/recovery.rs"]
 mod recovery;
 #[path = "main/registration.rs"]

@@ -9,14 +9,12 @@ use std::collections::BTreeMap;
 
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::time::{Instant, Timestamp};
-use odradek_metadata::features::{GROUP_ACL_RECORD_LEVEL, RECORDS};
 use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
 use super::REPORT_AGE_MAX;
 
 const DIFFERS_EVENT: &str = "security.groups_claim_differs";
-const DORMANT_EVENT: &str = "security.groups_dormant";
 const CONFIG: &str = "sasl.oauthbearer.groups.claim.name";
 const LISTENERS_MAX: usize = 32;
 
@@ -56,16 +54,10 @@ impl ReportedClaims {
     /// Returns true if `condition` was raised by a controller's comparison of claims, and not reported by the node that
     /// it names.
     pub fn is_source_of(condition: &NodeCondition) -> bool {
-        [DIFFERS_EVENT, DORMANT_EVENT].contains(&condition.event.as_str())
+        condition.event == DIFFERS_EVENT
     }
 
-    pub fn conditions(
-        &self,
-        own_id: i32,
-        are_groups_active: bool,
-        now: Instant,
-        wall: Timestamp,
-    ) -> Vec<NodeCondition> {
+    pub fn conditions(&self, own_id: i32, now: Instant, wall: Timestamp) -> Vec<NodeCondition> {
         let own = self.own.lock().clone();
         self.report(NodeName { kind: NodeKind::Controller, id: own_id }, own, now, wall);
         let mut reports = self.reports.lock();
@@ -78,19 +70,8 @@ impl ReportedClaims {
             }
         }
 
-        if are_groups_active {
-            differing(&listeners)
-        } else {
-            Vec::from_iter(listeners.iter().find(|listener| !listener.claim.is_empty()).map(dormant))
-        }
+        differing(&listeners)
     }
-}
-
-fn dormant(listener: &TokenListener<'_>) -> NodeCondition {
-    let message = format!(
-        "{CONFIG} is set, but the ACLs of groups neither allow nor deny anything below level {GROUP_ACL_RECORD_LEVEL} of {RECORDS}"
-    );
-    listener.condition(DORMANT_EVENT, message, "upgrade all nodes, and then run `odradek quorum features upgrade`")
 }
 
 /// Returns a condition for each listener whose groups claim differs from the usual one.
@@ -116,7 +97,7 @@ fn differing(listeners: &[TokenListener<'_>]) -> Vec<NodeCondition> {
             other.source()
         );
         let remedy = format!("set the same {CONFIG} in the files of all brokers and controllers, and restart them");
-        (other.claim != listener.claim).then(|| listener.condition(DIFFERS_EVENT, message, &remedy))
+        (other.claim != listener.claim).then(|| listener.condition(message, &remedy))
     });
     odd.collect()
 }
@@ -146,10 +127,10 @@ impl TokenListener<'_> {
         }
     }
 
-    fn condition(&self, event: &str, message: String, remedy: &str) -> NodeCondition {
+    fn condition(&self, message: String, remedy: &str) -> NodeCondition {
         NodeCondition {
             node: self.node.to_string(),
-            event: event.to_owned(),
+            event: DIFFERS_EVENT.to_owned(),
             subject: self.name.to_owned(),
             message,
             remedy: remedy.to_owned(),
@@ -163,14 +144,14 @@ mod tests {
     use super::*;
 
     /// Each node is `NODE=LISTENER/CLAIM,...`.
-    fn named(nodes: &str, are_groups_active: bool, now: Instant) -> String {
+    fn named(nodes: &str, now: Instant) -> String {
         let reported = ReportedClaims::default();
         for (node, listeners) in nodes.split(' ').filter_map(|node| node.split_once('=')) {
             let claims = listeners.split(',').filter_map(|listener| listener.split_once('/'));
             let claims = claims.map(|(listener, claim)| GroupsClaim { listener: listener.into(), claim: claim.into() });
             reported.report(node.parse().expect("a node"), claims.collect(), Instant(0), Timestamp(0));
         }
-        let conditions = reported.conditions(101, are_groups_active, now, Timestamp(0));
+        let conditions = reported.conditions(101, now, Timestamp(0));
         Vec::from_iter(conditions.into_iter().map(|condition| condition.node)).join(" ")
     }
 
@@ -184,14 +165,8 @@ mod tests {
             ("broker:1=A/ controller:102=C/g", "controller:102"),
             ("controller:102=C/g controller:103=C/r", "controller:103"),
         ] {
-            assert_eq!(named(nodes, true, Instant(0)), expected, "{nodes}");
-            assert_eq!(named(nodes, true, Instant(0) + REPORT_AGE_MAX), "", "{nodes}");
+            assert_eq!(named(nodes, Instant(0)), expected, "{nodes}");
+            assert_eq!(named(nodes, Instant(0) + REPORT_AGE_MAX), "", "{nodes}");
         }
-    }
-
-    #[test]
-    fn a_claim_below_the_level_is_reported_once() {
-        assert_eq!(named("broker:1=A/ broker:2=A/g broker:3=A/g", false, Instant(0)), "broker:2");
-        assert_eq!(named("broker:1=A/", false, Instant(0)), "");
     }
 }

@@ -1,5 +1,4 @@
-//! The inputs of a forwarded request that the core cannot fetch: the record levels of the other controllers, and secure
-//! random numbers for a token's id.
+//! Supplies what the core cannot fetch for a forwarded request: secure random numbers for a token's id.
 
 use bytes::Bytes;
 use odradek_common::rng::Rng;
@@ -21,12 +20,7 @@ impl DeciderHandle {
         access: Access,
         notes: BatchNotes,
     ) -> Result<((Result<Bytes, ForwardError>, Access), i64), NotActive> {
-        let updates_features = request.api_key == ApiKey::UpdateFeatures.code();
-        let levels = if updates_features { Some(self.voter_levels().await) } else { None };
         self.decide_noted(move |decider, context| {
-            if let Some(levels) = levels {
-                decider.set_voter_levels(levels);
-            }
             let creates_token = request.api_key == ApiKey::CreateDelegationToken.code();
             let rng: &mut dyn Rng = if creates_token { &mut SecureRng } else { context.rng };
             let mut context = Context { now: context.now, next_offset: context.next_offset, rng, access };

@@ -24,7 +24,6 @@ mod handover;
 mod leadership;
 mod membership;
 mod task;
-mod voter_levels;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,11 +18,11 @@ use openraft::impls::ProgressResponder;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
+use super::DeciderOptions;
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
 use super::handover::{DecidedEntry, HandoverRoutes};
 use super::leadership::{EntryEvent, Leadership, Proposal, ProposalOutcome};
 use super::membership::MembershipRequest;
-use super::{DeciderOptions, voter_levels};
 use crate::raft::RaftNode;
 use crate::raft::activity::election;
 use crate::raft::types::{CommittedLeaderId, EncodedBatch, TypeConfig};
@@ -259,10 +259,7 @@ impl DeciderTask {
 
         let cluster_id = self.options.cluster_id.clone();
         let controllers = self.node.roster.registrations();
-        if leadership.decider.image().cluster_id().is_empty() {
-            let others = controllers.iter().filter(|voter| voter.id != self.options.settings.controller_id);
-            leadership.decider.set_voter_levels(voter_levels::ask(&self.world, &cluster_id, others.collect()).await);
-        } else {
+        if !leadership.decider.image().cluster_id().is_empty() {
             // The bootstrap metadata is needed only while the quorum's log is empty, so release its memory.
             self.options.bootstrap = None;
         }

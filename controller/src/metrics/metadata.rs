@@ -58,13 +58,15 @@ pub(super) fn of_image(image: &Image) -> Vec<Metric> {
     let counts = counts.map(|(name, help, count)| Metric::gauge(controller_name(name), help).of(count as f64));
     let losses =
         Metric::gauge("odradek_losses_unacknowledged", "Entries in the data loss ledger that nobody has acknowledged.");
-    // Omit the metric while the data loss ledger is not enabled, because 0 would claim that nothing was lost.
-    let losses = image.has_loss_ledger().then(|| losses.of(image.losses().open_count() as f64));
 
     counts
         .into_iter()
-        .chain(losses)
-        .chain([states, levels, version.of(image.feature_level(METADATA_VERSION).into())])
+        .chain([
+            losses.of(image.losses().open_count() as f64),
+            states,
+            levels,
+            version.of(image.feature_level(METADATA_VERSION).into()),
+        ])
         .collect()
 }
 

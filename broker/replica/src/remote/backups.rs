@@ -6,7 +6,7 @@
 //! two, so that a restore has time to read one while the cluster keeps running. The metadata holds the offset of the
 //! older one, and leaders delete only objects that were released before it.
 //!
-//! **Invariant:** from record level 4 on, a backup's sequence number is reserved in the metadata before the backup is
+//! **Invariant:** a backup's sequence number is reserved in the metadata before the backup is
 //! written. So a cluster that was restored to an earlier state finds backups that are newer than its metadata, however
 //! far its metadata offset has grown since.
 
@@ -22,7 +22,6 @@ use odradek_common::ApiError;
 use odradek_common::config::{TopicConfig, broker_synonym};
 use odradek_common::remote::StoreError;
 use odradek_metadata::Image;
-use odradek_metadata::features::REMOTE_RECORD_LEVEL;
 use odradek_node::log;
 use odradek_node::world::Backoff;
 use odradek_remote::{BackupKey, backups_prefix};
@@ -49,8 +48,6 @@ enum BackupError {
     Cluster(ApiError),
     #[error(transparent)]
     Encoding(#[from] serde_json::Error),
-    #[error("the cluster's metadata has the level of a release without tiered storage")]
-    RecordLevel,
 }
 
 impl RemoteTier {
@@ -94,10 +91,6 @@ impl RemoteTier {
         safe_offsets: &mut Option<SafeOffsets>,
         controller: &dyn ControllerChannel,
     ) -> Result<(), BackupError> {
-        if self.context.partition_map.image().record_level() < REMOTE_RECORD_LEVEL {
-            return Err(BackupError::RecordLevel);
-        }
-
         // Check that the store is still this cluster's, and reserve the next sequence number.
         let world = &self.context.world;
         let incarnation = self.bucket.claim.incarnation().await;
@@ -153,13 +146,9 @@ impl RemoteTier {
         Ok(())
     }
 
-    /// Reserves a backup's sequence number with the controller, and waits until this broker's metadata shows it. Does
-    /// nothing if the metadata's level has no data loss ledger.
+    /// Reserves a backup's sequence number with the controller, and waits until this broker's metadata shows it.
     async fn reserve(&self, sequence: u32, controller: &dyn ControllerChannel) -> Result<(), BackupError> {
-        let is_reserved = || {
-            let image = self.context.partition_map.image();
-            !image.has_loss_ledger() || image.backup_horizon().sequence >= sequence
-        };
+        let is_reserved = || self.context.partition_map.image().backup_horizon().sequence >= sequence;
         let mut applied = self.context.applied.clone();
         if !is_reserved() {
             let request = RemoteCommit { backup_sequence: sequence, ..RemoteCommit::default() };
@@ -197,7 +186,6 @@ impl RemoteTier {
 
 fn report(error: &BackupError, interval: Duration) {
     let remedy = match error {
-        BackupError::RecordLevel => "run `odradek quorum features upgrade --execute`",
         BackupError::Cluster(_) => {
             "all group coordinators must be available; with ACLs, brokers need node certificates or an entry in super.users"
         }

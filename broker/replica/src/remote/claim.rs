@@ -187,7 +187,7 @@ impl RemoteTier {
     }
 
     /// Checks that the store has this cluster's claim, and that its backups match the metadata. The check for newer
-    /// backups reads the metadata after the listing, because from record level 4 on, each backup is reserved there
+    /// backups reads the metadata after the listing, because each backup is reserved there
     /// before it is written.
     async fn confirm(&self, incarnation: Uuid) -> Result<(), ClaimError> {
         let key = owner_key(incarnation);

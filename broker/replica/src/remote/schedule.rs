@@ -16,7 +16,6 @@ use odradek_broker_core::tiering;
 use odradek_common::remote::RemoteObjectId;
 use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
-use odradek_metadata::features::REMOTE_RECORD_LEVEL;
 use odradek_node::world::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -158,10 +157,6 @@ impl RemoteTier {
     async fn scan(&self, queue: &Mutex<TurnQueue>) {
         let partition_map = &self.context.partition_map;
         let image = partition_map.image();
-        if image.record_level() < REMOTE_RECORD_LEVEL {
-            return;
-        }
-
         let scan = ScanFacts {
             now: self.context.world.instant(),
             wall: partition_map.deletion_time(),

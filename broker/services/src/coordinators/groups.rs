@@ -219,7 +219,7 @@ impl GroupCoordinators {
     /// keeps its offsets, because it may be adopted again.
     ///
     /// A deleted topic that can still be restored keeps its offsets under its ID. Offsets that were stored by name only
-    /// are given that ID now, because another topic may take the name. Below record level 3, they are removed instead.
+    /// are given that ID now, because another topic may take the name.
     fn remove_offsets_of_deleted(&self, delta: &Delta) {
         let is_gone = |id: &TopicId| delta.after.is_removed_topic(*id);
         let is_known = |id: &TopicId| is_gone(id) || delta.after.existing_or_kept_topic(*id).is_some();
@@ -236,7 +236,7 @@ impl GroupCoordinators {
         }
     }
 
-    /// Hides the offsets of deleted topics that can still be restored, from record level 3 on. The periodic offset
+    /// Hides the offsets of deleted topics that can still be restored. The periodic offset
     /// expiry catches up on deletions that no coordinator saw.
     fn hide_offsets_of_kept(&self, delta: &Delta, image: &Arc<Image>) {
         if delta.kept_topics.iter().any(|id| image.kept_topic(*id).is_some()) {

@@ -325,12 +325,10 @@ impl ShareTask<'_> {
         });
 
         let Some(offsets) = left.flatten() else { return false };
-        if image.has_loss_ledger() {
-            let loss = Loss::of_range(LossCause::Unread, *at, offsets.clone());
-            self.parts.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
-        }
-        // If the ledger is disabled or has overflowed, an entry may never appear, so log the loss and move on.
-        if !image.has_loss_ledger() || image.losses().overflow().is_some() {
+        let loss = Loss::of_range(LossCause::Unread, *at, offsets.clone());
+        self.parts.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
+        // If the ledger has overflowed, an entry may never appear, so log the loss and move on.
+        if image.losses().overflow().is_some() {
             tracing::error!(
                 event = "queue.records_lost", recurring = "",
                 reason = %format_args!("{} has lost offsets {} to {}", self.partition.describe(), offsets.start, offsets.end.plus(-1)),

@@ -227,7 +227,7 @@ mod tests {
         replay(&mut security, &quota("tenant", "request_percentage", 1.0));
         assert!(image(&security).expect_err("an unknown type").to_string().contains("tenant"));
         replay(&mut security, &wire::ClientQuotaRecord { remove: true, ..quota("tenant", "request_percentage", 0.0) });
-        assert!(security.counts().is_empty() && !image(&security).expect("empty").has_security_records());
+        assert!(security.counts().is_empty() && image(&security).expect("empty").to_records().count() == 0);
         replay(&mut security, &wire::AccessControlEntryRecord { operation: 99, ..acl(1, "*") });
         assert!(image(&security).expect_err("an unknown operation").to_string().contains("operation 99"));
     }

@@ -8,7 +8,7 @@
 //! 4. A resource that no ACL of any principal matches is accessible if `allow.everyone.if.no.acl.found` is set.
 //!    Everything else is denied.
 //!
-//! An ACL matches by the caller's own principal, by `User:*`, or, from record level 5, by one of its user groups. None
+//! An ACL matches by the caller's own principal, by `User:*`, or by one of its user groups. None
 //! of these takes precedence.
 //!
 //! The permissions of node certificates are applied before rule 2, so that no ACL can stop replication.

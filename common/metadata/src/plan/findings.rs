@@ -22,8 +22,6 @@ pub enum FindingKind {
     Outage,
     /// All brokers of a rack are down.
     RackSilent,
-    /// The record level is too low for moves of the balancer.
-    OldLevel,
     /// A lost replica cannot be replaced, because its partition has no leader to copy from, or is still being refilled
     /// from the object store.
     NoSource,

@@ -8,10 +8,8 @@ use odradek_proto::metadata::{self as proto, record::Kind};
 use super::{AclId, SecurityTables};
 
 impl SecurityTables {
-    /// Returns the snapshot records of these tables. There are none if the cluster has never used such records, so that
-    /// older versions can still read its snapshots.
+    /// Returns the snapshot records of these tables.
     pub(crate) fn to_records(&self) -> impl Iterator<Item = Kind> {
-        let in_use = self.is_in_use.then_some(Kind::SecurityInUse(proto::SecurityInUseRecord {}));
         let acls = self.acls.iter().map(|(id, binding)| acl_record(*id, binding));
         let credentials = self.users.iter().flat_map(|(user, credentials)| {
             let mechanisms = ScramMechanism::ALL.into_iter();
@@ -22,7 +20,7 @@ impl SecurityTables {
             .quotas
             .iter()
             .flat_map(|(entity, values)| values.iter().map(|(key, value)| quota_record(entity, key, Some(value))));
-        in_use.into_iter().chain(acls).chain(credentials).chain(tokens).chain(quotas)
+        acls.chain(credentials).chain(tokens).chain(quotas)
     }
 }
 

@@ -25,7 +25,6 @@ impl Image {
         let tables = Arc::make_mut(&mut self.security);
         change(tables)?;
         assert_eq!(tables.acls.len(), tables.acl_ids.len(), "each ACL has one id");
-        tables.is_in_use = true;
         Ok(())
     }
 

@@ -98,17 +98,9 @@ fn a_snapshot_with_every_kind_of_record_stays_readable() {
     let position = Position { last_offset: 12, last_term: 3, timestamp_ms: 1_700_000_000_000 };
     let mut written = Vec::new();
     snapshot::write(&image, position, &mut written).expect("memory");
-    crate::snapshots::check_golden("snapshot-v1-security.bin", &written);
-    assert_eq!(snapshot::read(&mut written.as_slice()).expect("readable"), (position, image));
-}
-
-#[test]
-fn the_use_of_security_outlasts_the_last_entry_and_a_snapshot() {
-    assert!(!Image::new().has_security_records());
-    let removal = Kind::RemoveAcl(proto::RemoveAclRecord { id: vec![1; 16] });
-    let emptied = image([acl_record(Uuid([1; 16]), &binding(0)), removal]);
-    assert_eq!((emptied.acl_count(), emptied.acls_version()), (0, 0));
-    assert!(image(emptied.to_records().filter_map(|record| record.kind)).has_security_records());
+    for mut bytes in [&written[..], include_bytes!("../golden/snapshot-v1-security.bin")] {
+        assert_eq!(snapshot::read(&mut bytes).expect("readable"), (position, image.clone()));
+    }
 }
 
 #[test]

@@ -130,11 +130,6 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
             let rack = finding.rack.as_deref().unwrap_or_default();
             ("rack_silent", format!("all of rack {rack} is down: {brokers}"), odradek("broker list"))
         }
-        FindingKind::OldLevel => (
-            "old_level",
-            "the balancer moves nothing until all nodes and the features are upgraded".to_owned(),
-            odradek("quorum features upgrade"),
-        ),
         FindingKind::NoSource => (
             "no_source",
             format!("{stays}: there is no leader to copy from; start a broker that was in sync"),

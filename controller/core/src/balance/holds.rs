@@ -9,7 +9,6 @@ use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{BrokerId, ErrorCode, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::balance::HoldSubject;
-use odradek_metadata::features::{BALANCE_RECORD_LEVEL, RECORDS};
 
 use super::BalanceState;
 use super::reliefs::RELIEF_MEMORY;
@@ -38,20 +37,13 @@ impl Decider {
     /// have been too full.
     ///
     /// # Errors
-    /// UNSUPPORTED_VERSION below record level 4; BROKER_ID_NOT_REGISTERED.
+    /// BROKER_ID_NOT_REGISTERED.
     pub fn hold_balancer(
         &mut self,
         context: &mut Context<'_>,
         subject: HoldSubject,
         duration: Option<Duration>,
     ) -> Decision<Result<Option<Timestamp>, ApiError>> {
-        if self.overlay.record_level() < BALANCE_RECORD_LEVEL {
-            let message = format!(
-                "The balancer moves nothing below level {BALANCE_RECORD_LEVEL} of {RECORDS}. Upgrade all nodes, and then run \
-                 `odradek quorum features upgrade`."
-            );
-            return self.answer(Err(ApiError::new(ErrorCode::UnsupportedVersion, message)));
-        }
         if let HoldSubject::Broker(id) = subject
             && let Err(error) = registered(&self.overlay, id)
         {
@@ -87,10 +79,9 @@ impl Draft {
     }
 
     /// Marks a broker as emptied until it is released. The balancer then moves no replicas to it, and new partitions
-    /// are placed on it only if there are too few other brokers. Does nothing below the balancer's record level, where
-    /// no automatic moves happen.
+    /// are placed on it only if there are too few other brokers.
     pub(crate) fn hold_emptied(&mut self, id: BrokerId) {
-        if self.image.record_level() >= BALANCE_RECORD_LEVEL && self.image.broker(id).is_some() {
+        if self.image.broker(id).is_some() {
             self.hold(HoldSubject::Emptied(id), HoldSubject::FOR_EVER);
         }
     }

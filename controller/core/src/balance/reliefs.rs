@@ -60,7 +60,7 @@ impl Survey {
     /// Returns the brokers whose full-disk cooldown begins or is renewed, each with its count of cooldowns including
     /// this one.
     pub(super) fn peaks(&self) -> Vec<(BrokerId, u32)> {
-        if self.situation.config.mode < BalanceMode::Repair || !self.situation.has_level {
+        if self.situation.config.mode < BalanceMode::Repair {
             return Vec::new();
         }
         self.situation.brokers_in(Standing::Serving).filter_map(|id| Some((id, self.peak(id)?))).collect()

@@ -238,7 +238,7 @@ impl Survey {
         findings
     }
 
-    /// Returns findings for the reasons to wait other than broker failures: holds, an old record level, decommissions,
+    /// Returns findings for the reasons to wait other than broker failures: holds, decommissions,
     /// missing usage reports and the settling period.
     fn waits(&self, holders: &BTreeSet<BrokerId>) -> Vec<Finding> {
         let situation = &self.situation;
@@ -256,8 +256,6 @@ impl Survey {
             findings.extend(finding.map(|finding| Finding { until, ..finding }));
         }
 
-        let is_old = !situation.has_level && situation.config.mode >= BalanceMode::Repair;
-        findings.extend(is_old.then(|| Finding::new(FindingKind::OldLevel)));
         let leaving = situation.brokers_in(Standing::Decommissioning).filter(|id| holders.contains(id));
         findings.extend(Finding::of_brokers(FindingKind::Decommission, leaving));
         let unmeasured = situation.brokers_in(Standing::Serving).filter(|id| !self.facts.has_sizes(*id));
@@ -413,7 +411,7 @@ fn goals_of(mode: BalanceMode) -> &'static [Goal] {
 /// Returns the goals that `mode` acts on and that no finding blocks.
 fn open_goals(mode: BalanceMode, findings: &[Finding]) -> Vec<Goal> {
     let holds_back = |finding: &Finding, goal: Goal| match finding.kind {
-        FindingKind::Outage | FindingKind::Paused | FindingKind::OldLevel => true,
+        FindingKind::Outage | FindingKind::Paused => true,
         FindingKind::Unmeasured => goal != Goal::Replicas,
         FindingKind::Absent | FindingKind::Settling | FindingKind::Decommission => {
             !matches!(goal, Goal::Replicas | Goal::Room)
@@ -443,7 +441,7 @@ fn progress(mode: BalanceMode, running: &[RunningMove<'_>], planned: &[PlannedMo
 fn needs_person(kind: FindingKind) -> bool {
     use FindingKind::*;
     matches!(kind, NoSource | NoBroker | NoRoom | EligibleLeader | NoTarget | RackFull | DiskFull)
-        || matches!(kind, Outage | OldLevel | Stalled | Blocked)
+        || matches!(kind, Outage | Stalled | Blocked)
 }
 
 /// Returns the severity of a finding. The balancer's own problems make the cluster unhealthy only in a mode that starts

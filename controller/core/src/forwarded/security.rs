@@ -25,12 +25,7 @@ impl Decider {
     ) -> Decision<Result<R, ApiError>> {
         let mut draft = self.draft(context);
         let allowed = context.access.authorize(&self.overlay, operation, Resource::Cluster);
-        let decided = allowed.and_then(|()| decide(&mut draft, context)).and_then(|response| {
-            if !draft.records.is_empty() {
-                self.check_security_readers()?;
-            }
-            Ok(response)
-        });
+        let decided = allowed.and_then(|()| decide(&mut draft, context));
         match decided {
             Ok(response) => self.decide(draft, Ok(response)),
             Err(error) => self.answer(Err(error)),

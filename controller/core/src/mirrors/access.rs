@@ -410,11 +410,7 @@ fn copied_groups(image: &Image, id: MirrorId) -> Option<MirrorNote> {
     let groups = BTreeSet::from_iter(copied.map(|acl| &*acl.principal).filter(|one| group_name(one).is_some()));
     let mut names = Vec::from_iter(groups.iter().take(GROUPS_NAMED_MAX).map(|group| format!("{group:.100}")));
     names.extend((groups.len() > names.len()).then(|| format!("and {} more", groups.len() - GROUPS_NAMED_MAX)));
-    let effect = if image.are_groups_active() {
-        "they apply to those whose tokens name these groups here"
-    } else {
-        "they neither allow nor deny anything here until `odradek quorum features upgrade`"
-    };
+    let effect = "they apply to those whose tokens name these groups here";
     (!groups.is_empty()).then(|| MirrorNoteKind::CopiedGroups.note(names.join(", "), effect))
 }
 

@@ -25,10 +25,9 @@ impl Decider {
     /// Validates a new mirror, as far as that is possible without contacting the source.
     ///
     /// # Errors
-    /// UNSUPPORTED_VERSION below the record level of mirrors; DUPLICATE_RESOURCE; POLICY_VIOLATION for too many
+    /// DUPLICATE_RESOURCE; POLICY_VIOLATION for too many
     /// mirrors; INVALID_REQUEST as [`check_mirror`], and if the source is this cluster.
     pub fn check_new_mirror(&self, mirror: &Mirror) -> Result<(), ApiError> {
-        self.check_mirror_readers()?;
         check_mirror(mirror)?;
         if self.overlay.mirror_by_name(&mirror.name).is_some() {
             return Err(ApiError::new(ErrorCode::DuplicateResource, format!("Mirror {} already exists.", mirror.name)));

@@ -11,7 +11,6 @@ use odradek_common::api_error::ApiError;
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Topic;
-use odradek_metadata::features::LOSS_RECORD_LEVEL;
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
 
@@ -88,12 +87,7 @@ impl Decider {
                 for finding in findings.into_iter().filter(|finding| finding.is_current(topic)) {
                     match &finding.kind {
                         MirrorFindingKind::Stop(kind, detail) if mirrored.stop().is_none() => {
-                            // Release 0.3.0 cannot resync a single partition, so the topic is stopped as diverged, and
-                            // has to be copied again as a whole.
-                            let is_too_new =
-                                *kind == MirrorStopKind::Compacted && draft.image.record_level() < LOSS_RECORD_LEVEL;
-                            let kind = if is_too_new { MirrorStopKind::Diverged } else { *kind };
-                            mirrored.state = MirroredState::Stopped(stop(kind, detail, context.now.wall));
+                            mirrored.state = MirroredState::Stopped(stop(*kind, detail, context.now.wall));
                         }
                         MirrorFindingKind::Gap(index, gap) if topic.partition(*index).is_some() && !gap.is_empty() => {
                             add_gap(&mut mirrored.partitions.entry(*index).or_default().gaps, gap.clone());

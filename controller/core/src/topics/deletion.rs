@@ -32,7 +32,7 @@ pub struct DeletedTopic {
 }
 
 impl Decider {
-    /// Deletes topics. If the record level allows it, they can be restored for `odradek.topic.undelete.ms`, except for
+    /// Deletes topics. They can be restored for `odradek.topic.undelete.ms`, except for
     /// internal topics, which brokers recreate.
     ///
     /// # Errors

@@ -11,7 +11,6 @@ use std::time::Duration;
 use odradek_common::api_error::ApiError;
 use odradek_common::time::{Instant, Now};
 use odradek_common::{ErrorCode, TopicId};
-use odradek_metadata::features::UNDELETE_RECORD_LEVEL;
 use odradek_metadata::proto::{PurgeTopicRecord, record::Kind};
 use odradek_metadata::{ConfigResource, Image, KeptTopic};
 
@@ -47,26 +46,12 @@ fn dynamic_period(image: &Image) -> Option<Duration> {
     image.config(&ConfigResource::cluster(), UNDELETE_MS)?.trim().parse().ok().map(Duration::from_millis)
 }
 
-/// Checks that the cluster's record level is high enough to keep deleted topics.
-///
-/// # Errors
-/// UNSUPPORTED_VERSION, with upgrade instructions, if it is not.
-pub fn check_undelete_level(image: &Image) -> Result<(), ApiError> {
-    if image.record_level() >= UNDELETE_RECORD_LEVEL {
-        return Ok(());
-    }
-    let message = "This cluster keeps no deleted topics yet. Run `odradek quorum features upgrade` when all nodes are \
-                   upgraded; topics that are deleted after that can be restored.";
-    Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
-}
-
 impl Decider {
     /// Checks that a topic deleted now would be restorable.
     ///
     /// # Errors
-    /// UNSUPPORTED_VERSION if the record level is too low, or INVALID_CONFIG if the undelete period is 0.
+    /// INVALID_CONFIG if the undelete period is 0.
     pub(super) fn check_keeps_topics(&self) -> Result<(), ApiError> {
-        check_undelete_level(&self.overlay)?;
         if dynamic_period(&self.overlay).unwrap_or(self.settings.undelete_period).is_zero() {
             let message = format!("This cluster keeps no deleted topics: {UNDELETE_MS} is 0.");
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));

@@ -48,8 +48,7 @@ impl Draft {
         let image = self.image.clone();
         for kept in image.kept_topics() {
             let first = TopicIdPartition { topic_id: kept.topic.id, partition: PartitionIndex(0) };
-            let is_intact = has_its_files || self.has_survived_power_failure(first, broker);
-            let is_doubtful = !is_intact && image.has_loss_ledger();
+            let is_doubtful = !has_its_files && !self.has_survived_power_failure(first, broker);
             let is_news = !kept.is_unclean(broker) || is_doubtful && !kept.is_doubtful(broker);
             if is_news && kept.topic.partitions().any(|(_, partition)| was_complete(partition, broker)) {
                 self.push(Kind::KeptReplicas(KeptReplicasRecord {

@@ -23,7 +23,6 @@ use odradek_controller_core::topics::{NewTopic, TopicRef};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, Settings};
 use odradek_metadata::ConfigResource;
 use odradek_metadata::balance::{Goal, HoldSubject};
-use odradek_metadata::features::RECORDS;
 use odradek_metadata::plan::{DiskUsage, FindingKind, Plan, PlanRequest, PlannedMove, ReplicaUsage, plan};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
@@ -917,19 +916,6 @@ fn a_topic_with_fewer_replicas_than_its_minimum_is_balanced_too() {
     it.create("single", &[&[1], &[1], &[1], &[1]], &[]);
     it.pass(LONG);
     assert_eq!((summary(&it.finish()), it.count_on(2)), ((Balanced, vec![]), 2), "min.insync.replicas is 2");
-}
-
-#[test]
-fn nothing_of_the_balancer_is_written_below_its_record_level() {
-    let mut it = Scene::new("repair", &[""; 4]);
-    let lower = Kind::FeatureLevel(FeatureLevelRecord { name: RECORDS.to_owned(), level: 3 });
-    let offset = it.cluster.image.offset();
-    it.cluster.image.replay(&Record { kind: Some(lower) }, offset).expect("it fits");
-    it.fail_over();
-    it.create("t", &[&[1, 2, 3]], &[]);
-    it.kill(&[2]);
-    assert_eq!((it.pass(LONG).findings[0].1.kind, it.moves), (FindingKind::OldLevel, 0));
-    assert_eq!(code(it.hold(HoldSubject::Cluster, None)), ErrorCode::UnsupportedVersion);
 }
 
 #[test]

@@ -165,10 +165,6 @@ fn a_mirror_that_cannot_work_is_refused_with_its_reason() {
         let error = site.cluster.run(|decider, context| decider.create_mirror(context, mirror, &[])).expect_err(words);
         assert!(error.message.contains(words) && site.cluster.records.is_empty(), "{error:?}");
     }
-    let level = Kind::FeatureLevel(FeatureLevelRecord { name: features::RECORDS.to_owned(), level: 2 });
-    site.cluster.image.replay(&Record { kind: Some(level) }, 99).expect("valid");
-    let older = Decider::new(Settings::default(), site.cluster.image, site.cluster.now);
-    assert_eq!(code(older.check_new_mirror(&other())), ErrorCode::UnsupportedVersion);
 }
 
 #[test]
@@ -293,16 +289,6 @@ fn a_topic_that_may_lack_tombstones_is_emptied_before_it_is_copied_or_promoted()
     assert_eq!(code(site.promote(MirrorPromotion::default())), ErrorCode::PolicyViolation);
     site.report(1_009, MirrorFindingKind::TruncationDone(FIRST));
     assert_eq!(site.promote(MirrorPromotion::default()), Ok(()));
-}
-
-#[test]
-fn release_0_3_0_meets_no_new_kind_of_stop() {
-    let mut site = MirroringCluster::new();
-    let level = Kind::FeatureLevel(FeatureLevelRecord { name: features::RECORDS.to_owned(), level: 3 });
-    site.cluster.image.replay(&Record { kind: Some(level) }, 99).expect("valid");
-    site.cluster.change_leader(Settings::default());
-    site.report(1_007, MirrorFindingKind::Stop(MirrorStopKind::Compacted, String::new()));
-    assert_eq!(site.topic().mirrored().and_then(|it| it.stop()).map(|it| it.kind()), Some(MirrorStopKind::Diverged));
 }
 
 #[test]

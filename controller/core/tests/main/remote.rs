@@ -17,14 +17,11 @@ use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
 use odradek_controller_core::restore::{RestoredTopic, StoredTopic};
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration};
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
-use odradek_controller_core::update_features::UpgradeType;
-use odradek_metadata::features::{RECORDS, REMOTE_RECORD_LEVEL, UNDELETE_RECORD_LEVEL};
 use odradek_metadata::remote::head_to_proto;
 use odradek_metadata::{ConfigResource, ControllerRegistration, MetadataCopy};
 
 use crate::cluster::{Broker, Cluster, code, settings};
 use crate::configs::{alter, set};
-use crate::features::update;
 
 const INCARNATION: Uuid = Uuid([0xaa; 16]);
 const ENABLE: &str = "remote.storage.enable";
@@ -315,29 +312,6 @@ fn a_tiered_topic_changes_its_other_configs_without_any_broker() {
     assert_eq!(code(configure(&mut cluster, &[(ENABLE, "false")])), ErrorCode::InvalidConfig, "without the deletion");
     let reset = alter(&mut cluster, &ConfigResource::topic("t"), &[(ENABLE, ConfigOperation::Delete)]);
     assert_eq!(code(reset), ErrorCode::InvalidConfig);
-}
-
-#[test]
-fn nothing_of_tiering_is_written_below_its_record_level() {
-    let (mut cluster, brokers) = with_stores(Cluster::beside_old_controller(None), 1);
-    update(&mut cluster, RECORDS, UNDELETE_RECORD_LEVEL, UpgradeType::Upgrade).expect("no older node");
-    for result in enable_on_every_door(&mut cluster, "t") {
-        check_refusal(result, ErrorCode::InvalidConfig, "`odradek quorum features upgrade`");
-    }
-    let claim = CommitRemote { claimed_incarnation: Some(INCARNATION), ..Default::default() };
-    check_refusal(commit(&mut cluster, &brokers[0], claim.clone()), ErrorCode::UnsupportedVersion, "features upgrade");
-
-    // A broker of 0.2.0 holds the level back, and cannot return afterwards.
-    let mut old = RegisterBroker { has_remote_storage: false, ..cluster.registration(7) };
-    old.features.iter_mut().find(|range| range.name == RECORDS).expect("a range").max_level = UNDELETE_RECORD_LEVEL;
-    cluster.register(&old).expect("it reads this level");
-    let raised = update(&mut cluster, RECORDS, REMOTE_RECORD_LEVEL, UpgradeType::Upgrade);
-    check_refusal(raised, ErrorCode::InvalidUpdateVersion, "Broker 7");
-    cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(7))).expect("registered");
-    update(&mut cluster, RECORDS, REMOTE_RECORD_LEVEL, UpgradeType::Upgrade).expect("no older node");
-    assert_eq!(code(cluster.register(&old)), ErrorCode::UnsupportedVersion);
-    assert_eq!(configure(&mut cluster, &[(ENABLE, "true")]), Ok(()));
-    assert_eq!(commit(&mut cluster, &brokers[0], claim), Ok(vec![]));
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use odradek_common::ErrorCode;
 use odradek_common::security::{Identity, QuotaEntity, QuotaKey, QuotaName, ScramMechanism};
 use odradek_controller_core::access::Access;
-use odradek_controller_core::update_features::UpgradeType;
 use odradek_metadata::acls::AclPolicy;
 use odradek_metadata::proto::{ClusterRecord, FeatureLevelRecord, Record, record::Kind};
 use odradek_metadata::{Image, features, scram_record};
@@ -116,7 +115,7 @@ fn a_refused_caller_changes_nothing() {
     assert_eq!(create(&mut cluster, Access::default(), vec![acl("a")])[0].0, ErrorCode::SecurityDisabled);
     let quota = ask(&mut cluster, user("alice"), &quota_request("user", "alice", &[("request_percentage", Some(1.0))]));
     assert_eq!(quota.entries[0].error_code, ErrorCode::ClusterAuthorizationFailed.code());
-    assert!(!cluster.image.has_security_records());
+    assert!(cluster.records.is_empty());
 }
 
 #[test]
@@ -178,7 +177,7 @@ fn the_quotas_of_an_entity_change_together_and_only_if_they_differ() {
         (quota_request("ip", "localhost", &[("connection_creation_rate", Some(5.0))]), ErrorCode::InvalidRequest),
     ] {
         assert_eq!(alter_quota(&mut cluster, &refused), expected);
-        assert!(!cluster.image.has_security_records());
+        assert!(cluster.records.is_empty());
     }
     for records in [2, 0] {
         assert_eq!((alter_quota(&mut cluster, &request), cluster.records.len()), (ErrorCode::None, records));
@@ -190,38 +189,6 @@ fn the_quotas_of_an_entity_change_together_and_only_if_they_differ() {
     assert_eq!(cluster.record_kinds(), ["quota"]);
     let quotas = cluster.image.quotas(&QuotaEntity::User(QuotaName::Named("alice".into()))).expect("one is left");
     assert_eq!(Vec::from_iter(quotas.iter()), [(QuotaKey::RequestPercentage, 0.5)]);
-}
-
-#[test]
-fn the_first_record_needs_record_level_1() {
-    let mut cluster = Cluster::beside_old_controller(None);
-    let (error, message) = create(&mut cluster, user("admin"), vec![acl("a")]).remove(0);
-    assert!(
-        error == ErrorCode::UnsupportedVersion && message.contains("`odradek quorum features upgrade`"),
-        "{message}"
-    );
-    let mut quota = quota_request("user", "alice", &[("request_percentage", Some(1.0))]);
-    for validate_only in [false, true] {
-        quota.validate_only = validate_only;
-        assert_eq!(alter_quota(&mut cluster, &quota), ErrorCode::UnsupportedVersion);
-    }
-    assert!(!cluster.image.has_security_records());
-
-    crate::features::update(&mut cluster, features::RECORDS, 1, UpgradeType::Upgrade).expect("no other node");
-    assert_eq!(create(&mut cluster, user("admin"), vec![acl("a")])[0].0, ErrorCode::None);
-    assert_eq!(delete(&mut cluster, &[None]), [(ErrorCode::None, 1)]);
-}
-
-#[test]
-fn a_cluster_that_has_such_records_keeps_them_without_the_level() {
-    let credential = scram::credential_of_salted(ScramMechanism::Sha512, b"salted", b"salt", 4096);
-    let bootstrap = image([scram_record("admin", ScramMechanism::Sha512, &credential)]);
-    let mut cluster = Cluster::beside_old_controller(Some(&bootstrap));
-    assert_eq!(cluster.image.feature_level(features::RECORDS), 0);
-    assert_eq!(create(&mut cluster, user("admin"), vec![acl("a")])[0].0, ErrorCode::None);
-    let old = cluster.old_registration(7);
-    assert_eq!(code(cluster.register(&old)), ErrorCode::UnsupportedVersion);
-    cluster.start(7);
 }
 
 #[test]

@@ -11,7 +11,6 @@ use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration, lost_partitions};
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
 use odradek_controller_core::{ApiError, Settings};
-use odradek_metadata::features::{RECORDS, UNDELETE_RECORD_LEVEL};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
 use crate::alter_partition::set_isr;
@@ -19,17 +18,10 @@ use crate::cluster::{Broker, Cluster, code, settings};
 
 const DAY_MS: i64 = 86_400_000;
 
-fn set_record_level(cluster: &mut Cluster, level: i16, settings: Settings) {
-    let kind = Kind::FeatureLevel(FeatureLevelRecord { name: RECORDS.to_owned(), level: level.into() });
-    let offset = cluster.image.offset();
-    cluster.image.apply_records(&[Record { kind: Some(kind) }], offset).expect("a record that fits");
-    cluster.change_leader(settings);
-}
-
 /// Four brokers, and the deleted topic `t` that was on the first three.
 fn deleted() -> (Cluster, Vec<Broker>, TopicId) {
     let (mut cluster, brokers) = Cluster::with_brokers(4);
-    set_record_level(&mut cluster, UNDELETE_RECORD_LEVEL, settings(&["min.insync.replicas=2"]));
+    cluster.change_leader(settings(&["min.insync.replicas=2"]));
     let id = cluster.create_on("t", &[1, 2, 3]).id;
     delete(&mut cluster, "t");
     (cluster, brokers, id)
@@ -184,15 +176,14 @@ fn a_partition_without_a_complete_replica_is_restored_only_by_force() {
 }
 
 #[test]
-fn nothing_is_kept_below_the_record_level_without_a_period_or_on_request() {
-    for (level, period_ms, name, purge, refusal) in [
-        (0, DAY_MS, "t", false, ErrorCode::UnsupportedVersion),
-        (UNDELETE_RECORD_LEVEL, 0, "t", false, ErrorCode::InvalidConfig),
-        (UNDELETE_RECORD_LEVEL, DAY_MS, "__consumer_offsets", false, ErrorCode::UnknownTopicOrPartition),
-        (UNDELETE_RECORD_LEVEL, DAY_MS, "t", true, ErrorCode::UnknownTopicOrPartition),
+fn nothing_is_kept_without_a_period_or_on_request() {
+    for (period_ms, name, purge, refusal) in [
+        (0, "t", false, ErrorCode::InvalidConfig),
+        (DAY_MS, "__consumer_offsets", false, ErrorCode::UnknownTopicOrPartition),
+        (DAY_MS, "t", true, ErrorCode::UnknownTopicOrPartition),
     ] {
         let (mut cluster, _) = Cluster::with_brokers(1);
-        set_record_level(&mut cluster, level, settings(&[&format!("odradek.topic.undelete.ms={period_ms}")]));
+        cluster.change_leader(settings(&[&format!("odradek.topic.undelete.ms={period_ms}")]));
         cluster.create_on(name, &[1]);
         let topics = [TopicRef::Name(name.to_owned())];
         let purged = BTreeSet::from_iter(topics.iter().filter(|_| purge).cloned());

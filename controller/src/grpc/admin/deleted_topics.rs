@@ -6,7 +6,7 @@ use odradek_client::relay::status::{status, status_at, status_of_state};
 use odradek_common::ErrorCode;
 use odradek_common::security::{Operation, Resource};
 use odradek_controller_core::ApiError;
-use odradek_controller_core::topics::{TopicRestoration, check_undelete_level, lost_partitions, undelete_period};
+use odradek_controller_core::topics::{TopicRestoration, lost_partitions, undelete_period};
 use odradek_metadata::{Image, KeptTopic};
 use odradek_proto::admin as proto;
 use tonic::Status;
@@ -17,7 +17,6 @@ pub async fn list(
     call: Call,
     request: proto::ListDeletedTopicsRequest,
 ) -> Result<proto::ListDeletedTopicsResponse, Status> {
-    check_undelete_level(&call.image).map_err(|error| status_of_state(&error))?;
     Ok(proto::ListDeletedTopicsResponse { topics: visible(&call, &request.name), ..Default::default() })
 }
 

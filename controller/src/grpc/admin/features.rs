@@ -33,9 +33,7 @@ pub async fn update(call: Call, request: proto::UpdateFeatureRequest) -> Result<
         other => i8::try_from(other).map_or(UpgradeType::Unknown, UpgradeType::from_code),
     };
 
-    let levels = call.api.decider.voter_levels().await;
     let decided = call.decide(request, move |decider, context, request| {
-        decider.set_voter_levels(levels);
         let update = FeatureUpdate { name: request.name, level, upgrade_type };
         let supported = features::SUPPORTED.iter().find(|feature| feature.name == update.name);
         let refusal = |error| match supported {

@@ -1,7 +1,6 @@
 //! The admin API's calls for the data loss ledger: listing and acknowledging its entries.
 
 use odradek_client::relay::status::{status, status_of_state};
-use odradek_controller_core::ledger::check_ledger_supported;
 use odradek_operations::cluster::losses::listing;
 use odradek_proto::admin as proto;
 use tonic::Status;
@@ -10,7 +9,6 @@ use super::Call;
 use super::lists::page;
 
 pub async fn list(call: Call, request: proto::ListLossesRequest) -> Result<proto::ListLossesResponse, Status> {
-    check_ledger_supported(&call.image).map_err(|error| status_of_state(&error))?;
     let older = call.image.losses().all().rev().filter(|loss| request.before_id == 0 || loss.id < request.before_id);
     let wanted = older.filter(|loss| request.include_acknowledged || !loss.is_acknowledged);
     let (losses, more) = page(wanted.map(listing), request.limit);

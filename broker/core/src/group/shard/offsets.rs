@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicId};
 use odradek_metadata::Image;
-use odradek_metadata::features::UNDELETE_RECORD_LEVEL;
 use odradek_metadata::mirrors::MirrorId;
 use odradek_wire::offset_commit_request::OffsetCommitRequestPartition;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
@@ -326,12 +325,12 @@ impl GroupShard {
     }
 
     /// Preserves offsets that were stored without a topic ID if their deleted topic can be restored, by copying them to
-    /// keys derived from its ID. Does nothing below record level 3.
+    /// keys derived from its ID.
     fn park_offsets_without_id(&self, topics: &[(TopicId, Arc<str>)], turn: &mut GroupTurn<'_>) {
         let image = self.topics.image();
         let without_id = topics.iter().filter(|(id, name)| id.is_zero() && self.offsets.may_have_topic(*id, name));
         let names = BTreeSet::from_iter(without_id.map(|(_, name)| name));
-        if names.is_empty() || image.record_level() <= UNDELETE_RECORD_LEVEL {
+        if names.is_empty() {
             return;
         }
         let mut kept = Vec::from_iter(image.kept_topics().filter(|kept| names.contains(&kept.topic.name)));
@@ -342,12 +341,11 @@ impl GroupShard {
 
     /// Moves the offsets of deleted but restorable topics to keys derived from their topic IDs, and writes tombstones
     /// for the original keys. Otherwise, monitoring tools that read the log would attribute them to the next topic of
-    /// that name. Does nothing below record level 3. Returns true if any were moved.
+    /// that name. Returns true if any were moved.
     pub(super) fn hide_offsets_of_kept_topics(&mut self, turn: &mut GroupTurn<'_>) -> bool {
         let image = self.topics.image();
         let has_offsets = image.kept_topics().any(|kept| self.offsets.may_have_topic(kept.topic.id, &kept.topic.name));
-        // Release 0.2.0 would not find the copies after a topic is restored.
-        if image.record_level() <= UNDELETE_RECORD_LEVEL || !has_offsets {
+        if !has_offsets {
             return false;
         }
         let keys = self.offsets.all_gone(|key, offset| !key.is_parked() && image.kept_topic(offset.topic_id).is_some());

@@ -80,7 +80,6 @@ fn line(v: &Reader, finding: &BalanceFinding, next: Html) -> Html {
     let headline = match finding.kind.as_str() {
         "outage" => v.t("Too many brokers are down for a repair", "离线的 Broker 过多，暂不修复"),
         "rack_silent" => v.t("A whole rack is down", "整个机架已离线"),
-        "old_level" => v.t("The features are not upgraded", "特性尚未升级"),
         "no_source" | "no_broker" | "no_room" | "eligible_leader" => {
             v.t("Lost replicas cannot be replaced", "无法替换丢失的副本")
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use odradek_metadata::features::{RECORD_LEVEL, RECORDS};
 use odradek_records::Batches;
 
 use super::*;
@@ -22,9 +21,8 @@ impl Bench {
     /// Tells the coordinator that the topic was deleted, and can be restored.
     fn keep_topic(&mut self, topic_id: TopicId) {
         let mut image = Image::clone(&image_of("t", topic_id));
-        let level = proto::FeatureLevelRecord { name: RECORDS.to_owned(), level: RECORD_LEVEL.into() };
         let keep = proto::KeepTopicRecord { topic_id: topic_id.0.to_vec(), ..Default::default() };
-        let records = [Kind::FeatureLevel(level), Kind::KeepTopic(keep)].map(|kind| proto::Record { kind: Some(kind) });
+        let records = [Kind::KeepTopic(keep)].map(|kind| proto::Record { kind: Some(kind) });
         image.apply_records(&records, 2).expect("good records");
         self.ask(GroupRequest::TopicsKept(Arc::new(image))).expect("written");
     }
