@@ -10,16 +10,12 @@ use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 const FILES: [&str; 4] =
     ["odradek/metadata.proto", "odradek/broker.proto", "odradek/raft.proto", "odradek/admin.proto"];
-/// Version 1 of the admin API. No code is generated for it, because the messages of version 2 read and write those of
-/// version 1.
-const ADMIN_V1: &str = "odradek/admin_v1.proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut descriptors = protox::compile(FILES.into_iter().chain([ADMIN_V1]), ["."])?;
+    let descriptors = protox::compile(FILES, ["."])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     std::fs::write(out.join("calls.rs"), calls(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?)?;
-    descriptors.file.retain(|file| file.name() != ADMIN_V1);
     tonic_prost_build::configure()
         .bytes(".odradek.raft.v1")
         .bytes(".odradek.metadata.v1.ForwardedOutcome")
@@ -115,14 +111,10 @@ fn calls(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         let request = method.input();
         let response = method.output();
         messages.extend([request.name().to_owned(), response.name().to_owned()]);
-        let former = pool.get_message_by_name(&format!("odradek.admin.v1.{}", request.name()));
         let is_change = request.get_field_by_name("request_id").is_some();
 
         writeln!(code, "impl AdminRequest for crate::admin::{} {{", request.name())?;
         writeln!(code, "fn method(&self) -> &'static str {{ Self::METHOD }}")?;
-        writeln!(code, "fn is_in_v1(&self) -> bool {{ {} }}", former.is_some())?;
-        let has_dry_run = former.is_some_and(|former| former.get_field_by_name("validate_only").is_some());
-        writeln!(code, "fn has_dry_run_in_v1(&self) -> bool {{ {has_dry_run} }}")?;
         for (_, accessor) in ACCESSORS.iter().filter(|(field, _)| request.get_field_by_name(field).is_some()) {
             writeln!(code, "{accessor}")?;
         }

@@ -1,4 +1,4 @@
-//! The calls of the admin API as types, for code that treats all calls alike: retries, request ids, versions.
+//! The calls of the admin API as types, for code that treats all calls alike: retries and request ids.
 
 use std::fmt::Display;
 
@@ -22,22 +22,8 @@ pub const CLIENT_ID_HEADER: &str = "odradek-client-id";
 /// Names the only cluster that may serve the call.
 pub const CLUSTER_ID_HEADER: &str = "odradek-cluster-id";
 
-/// A version of the admin API. Both share their encoding.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AdminVersion {
-    V1,
-    V2,
-}
-
-impl AdminVersion {
-    /// The full name of the service.
-    pub const fn service(self) -> &'static str {
-        match self {
-            Self::V1 => "odradek.admin.v1.AdminService",
-            Self::V2 => "odradek.admin.v2.AdminService",
-        }
-    }
-}
+/// The full name of the admin service.
+pub const ADMIN_SERVICE: &str = "odradek.admin.v2.AdminService";
 
 /// A request or a response. The build script implements this trait and the next two from `admin.proto`.
 ///
@@ -54,12 +40,6 @@ pub trait AdminMessage: Send + Sync + 'static {
 /// all calls.
 pub trait AdminRequest: AdminMessage {
     fn method(&self) -> &'static str;
-
-    fn is_in_v1(&self) -> bool;
-
-    /// Returns true if the request has `validate_only` in version 1. If the call exists there without that field, a
-    /// controller that knows only version 1 makes the change instead of a dry run.
-    fn has_dry_run_in_v1(&self) -> bool;
 
     /// Calls `found` with the name and the value of each field of a change that `SUBJECTS` in the build script lists,
     /// such as `topic`. None is a secret. Does nothing for a call that changes nothing.
@@ -101,11 +81,7 @@ fn undecodable(error: prost::DecodeError) -> Status {
 }
 
 /// Makes one attempt of a call with a single response.
-pub async fn send<R: AdminCall>(
-    channel: Channel,
-    version: AdminVersion,
-    request: Request<R>,
-) -> Result<R::Response, Status> {
+pub async fn send<R: AdminCall>(channel: Channel, request: Request<R>) -> Result<R::Response, Status> {
     let request = request.map(|message| message.encoded());
-    R::Response::decoded(&encoded::call(channel, version, R::METHOD, request).await?)
+    R::Response::decoded(&encoded::call(channel, R::METHOD, request).await?)
 }

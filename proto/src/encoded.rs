@@ -14,7 +14,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::call::AdminVersion;
+use crate::call::ADMIN_SERVICE;
 
 /// The limit is high because some responses are not paginated, such as a plan for every partition.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -22,15 +22,10 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 pub type CallFuture<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
 
 /// Makes one attempt of a call with a single response.
-pub fn call(
-    channel: Channel,
-    version: AdminVersion,
-    method: &'static str,
-    request: Request<Vec<u8>>,
-) -> CallFuture<Bytes> {
+pub fn call(channel: Channel, method: &'static str, request: Request<Vec<u8>>) -> CallFuture<Bytes> {
     Box::pin(async move {
         let mut client = ready(channel, RESPONSE_BYTES_MAX).await?;
-        Ok(client.unary(request, path(version, method)?, BytesCodec).await?.into_inner())
+        Ok(client.unary(request, path(method)?, BytesCodec).await?.into_inner())
     })
 }
 
@@ -38,7 +33,7 @@ pub fn call(
 pub fn open(channel: Channel, method: &'static str, request: Request<Vec<u8>>) -> CallFuture<BoxStream<Bytes>> {
     Box::pin(async move {
         let mut client = ready(channel, usize::MAX).await?;
-        let response = client.server_streaming(request, path(AdminVersion::V2, method)?, BytesCodec).await?;
+        let response = client.server_streaming(request, path(method)?, BytesCodec).await?;
         Ok(Box::pin(response.into_inner()) as BoxStream<Bytes>)
     })
 }
@@ -49,8 +44,8 @@ async fn ready(channel: Channel, response_bytes_max: usize) -> Result<Grpc<Chann
     Ok(client)
 }
 
-fn path(version: AdminVersion, method: &str) -> Result<PathAndQuery, Status> {
-    let path = PathAndQuery::try_from(format!("/{}/{method}", version.service()));
+fn path(method: &str) -> Result<PathAndQuery, Status> {
+    let path = PathAndQuery::try_from(format!("/{ADMIN_SERVICE}/{method}"));
     path.map_err(|error| Status::internal(error.to_string()))
 }
 

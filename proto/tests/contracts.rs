@@ -1,4 +1,4 @@
-//! The contracts stay compatible with those of all releases, and the admin API documents each of its parts.
+//! The contracts stay compatible with those of release 0.6.0 and later, and the admin API documents each of its parts.
 //!
 //! `released/VERSION.binpb` has the files of one release, as a `FileDescriptorSet` without comments.
 //!
@@ -109,10 +109,8 @@ fn a_descriptor_set_keeps_all_that_the_checks_need() {
 fn breaks(edit: (&'static str, &'static str)) -> Vec<String> {
     let present = facts(&compile(ROOT, edit));
     let released = releases().into_iter().flat_map(|release| facts(&release));
-    // The messages of version 2 serve version 1. They may detect a missing zero, which the service then accepts.
-    let of_v1 = present.iter().filter(|fact| fact.starts_with("odradek.admin.v1") && !fact.ends_with("zero: false"));
-    let served = of_v1.map(|fact| fact.replace("admin.v1", "admin.v2"));
-    released.chain(served).filter(|fact| !present.contains(fact)).collect()
+    // Release 0.6.0 was the last one to serve version 1 of the admin API.
+    released.filter(|fact| !fact.starts_with("odradek.admin.v1.") && !present.contains(fact)).collect()
 }
 
 #[test]

@@ -217,10 +217,6 @@ impl<'a> Nemesis<'a> {
     fn change_quorum(&mut self, fault: Fault) -> anyhow::Result<()> {
         let cluster = self.cluster;
         let history = self.history;
-        // The quorum of a cluster with an older version cannot change.
-        if self.bins[0] != self.bins[1] {
-            return Ok(());
-        }
         quorum::wait_whole(cluster, history)?;
         let controller = if self.random.random_bool(0.5) {
             cluster.active_controller()?
@@ -255,10 +251,6 @@ impl<'a> Nemesis<'a> {
     /// Makes a mistake with all controllers, and mends it. All controllers vote before and after that.
     fn recover_quorum(&mut self, fault: Fault) -> anyhow::Result<()> {
         let Self { cluster, history, .. } = *self;
-        // A broker of an older version follows any history.
-        if self.bins[0] != self.bins[1] {
-            return Ok(());
-        }
         quorum::wait_whole(cluster, history)?;
         let survivor = cluster.controllers().choose(&mut self.random).context("a controller")?;
         history.note(format_args!("{fault:?}, recovered on {}", survivor.name));

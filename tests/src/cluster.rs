@@ -44,26 +44,13 @@ pub fn bin_dir() -> PathBuf {
     std::env::var_os("ODRADEK_BIN_DIR").map_or_else(|| repository().join("target/release"), PathBuf::from)
 }
 
-/// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else as [`first_release_bin_dir`].
+/// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else those that `tests/compat/build` makes. A
+/// long run builds them. `None`, reported as skipped, if they do not exist.
 pub fn released_bin_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    built_release("0.5.0")
-}
-
-/// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`,
-/// reported as skipped, if they do not exist.
-pub fn first_release_bin_dir() -> Option<PathBuf> {
-    built_release("0.1.0")
-}
-
-/// The directory with the programs of release 0.6.0, the last one that ignores the journal. Otherwise as [`first_release_bin_dir`].
-pub fn release_without_journal_bin_dir() -> Option<PathBuf> {
-    built_release("0.6.0")
-}
-
-fn built_release(version: &str) -> Option<PathBuf> {
+    let version = "0.6.0";
     let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {
         let mut build = Command::new(repository().join("tests/compat/build"));

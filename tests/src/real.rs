@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use odradek_node::{Connection, World};
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
-use odradek_proto::call::{self, AdminVersion};
+use odradek_proto::call;
 use odradek_wire::DescribeClusterRequest;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
@@ -40,9 +40,8 @@ pub fn quorum_status(address: &str) -> anyhow::Result<QuorumStatusResponse> {
         .connect_timeout(Duration::from_secs(1))
         .timeout(Duration::from_secs(2));
     block_on(async {
-        // Controllers of every release serve version 1.
         let request = tonic::Request::new(QuorumStatusRequest { local: true });
-        Ok(call::send(endpoint.connect().await?, AdminVersion::V1, request).await?)
+        Ok(call::send(endpoint.connect().await?, request).await?)
     })
 }
 

@@ -91,12 +91,7 @@ impl ControllerChannel for ControllerRequests {
         };
         let client = self.client.clone();
         Box::pin(async move {
-            let response = client.report_logs(request, TIMEOUT).await.map_err(|error| match error {
-                ControllerError::Refused(status) if status.code() == tonic::Code::Unimplemented => {
-                    ErrorCode::UnsupportedVersion
-                }
-                error => failure_code(error),
-            })?;
+            let response = client.report_logs(request, TIMEOUT).await.map_err(failure_code)?;
             let result = |result: proto::LogReportResult| match error_code(result.error_code) {
                 ErrorCode::None => Ok(PartitionEpoch(result.partition_epoch)),
                 error => Err(error),
@@ -120,7 +115,7 @@ impl ControllerChannel for ControllerRequests {
             let result = response.results.first();
             match error_code(result.map_or(response.error_code, |result| result.error_code)) {
                 ErrorCode::None if result.is_some_and(|result| result.has_left) => Ok(()),
-                ErrorCode::None => Err(ErrorCode::UnsupportedVersion),
+                ErrorCode::None => Err(ErrorCode::UnknownServerError),
                 error => Err(error),
             }
         })
@@ -185,7 +180,7 @@ fn failure_code(error: ControllerError) -> ErrorCode {
         ControllerError::TimedOut { .. } | ControllerError::OtherHistory(_) | ControllerError::OutcomeUnknown => {
             ErrorCode::NetworkException
         }
-        ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
+        ControllerError::Refused(_) => ErrorCode::UnknownServerError,
     }
 }
 

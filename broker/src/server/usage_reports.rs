@@ -6,14 +6,11 @@
 use std::time::Duration;
 
 use odradek_broker_core::usage::{UsageChanges, UsageTracker};
-use odradek_broker_services::metadata::ControllerError;
 use odradek_proto::broker::{DiskReport, HighWatermarkReport, ReplicaReport, ReportUsageRequest};
 
 use super::running::RunningBroker;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The report interval after the controller has rejected the gRPC call itself, as controllers of release 0.3.0 do.
-const REFUSED_INTERVAL: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RunningBroker {
@@ -27,21 +24,15 @@ impl RunningBroker {
             self.replicas.mark_filling_directories(&tracker, &directories);
 
             let is_continued = changes.sequence > 0;
-            let mut interval = REPORT_INTERVAL;
             match self.controller.report_usage(self.request(changes, is_opening), TIMEOUT).await {
                 Ok(response) if response.error_code == 0 && !response.wants_all => {}
                 Ok(response) if response.wants_all && is_continued => {
                     tracker.begin_anew();
                     continue;
                 }
-                failure => {
-                    tracker.begin_anew();
-                    if let Err(ControllerError::Refused(_)) = failure {
-                        interval = REFUSED_INTERVAL;
-                    }
-                }
+                _ => tracker.begin_anew(),
             }
-            self.world.sleep_aligned(interval).await;
+            self.world.sleep_aligned(REPORT_INTERVAL).await;
         }
     }
 

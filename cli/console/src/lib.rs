@@ -131,7 +131,7 @@ async fn serve(args: ConsoleArgs, client: Client, dir: &Path) -> anyhow::Result<
         let message = "the identity provider must send users back to the console; name its address with --url";
         return Err(ClientError::usage(message).into());
     }
-    client.within(FIRST_PROBE_MAX).check_one_cluster(false).await?;
+    client.within(FIRST_PROBE_MAX).check_cluster(false).await?;
 
     let site = Site::new(&args, client.clone(), dir, address, shutdown)?;
     let watcher = watch::ClusterWatcher::start(&client, &args.watch)?;

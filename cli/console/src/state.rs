@@ -145,15 +145,14 @@ impl Site {
         })
     }
 
-    /// Returns a client for one series of reads. Fails if both broker and controller addresses are configured, and they
-    /// belong to different clusters.
+    /// Returns a client for one series of reads. Fails as [`Client::check_cluster`] does.
     pub async fn cluster(&self) -> Result<Client, ClientError> {
         let recent = self.identified.lock().clone().filter(|(at, _)| at.elapsed() < IDENTITY_AGE_MAX);
         if let Some((_, client)) = recent {
             return Ok(client);
         }
         let client = self.client.clone();
-        client.check_one_cluster(false).await?;
+        client.check_cluster(false).await?;
         *self.identified.lock() = Some((Instant::now(), client.clone()));
         Ok(client)
     }
@@ -161,7 +160,7 @@ impl Site {
     /// Like [`Self::cluster`], but always runs the stricter check that the command line makes before a change.
     pub async fn cluster_to_change(&self) -> Result<Client, ClientError> {
         let client = self.client.clone();
-        client.check_one_cluster(true).await?;
+        client.check_cluster(true).await?;
         Ok(client)
     }
 

@@ -99,7 +99,7 @@ impl ClusterAccess {
     async fn prepare(&self, context: &Context) -> Result<(), ClientError> {
         let is_change = self.effect >= CommandEffect::Changes;
         if is_change || !self.needs_only_brokers {
-            context.check_one_cluster(is_change).await?;
+            context.check_cluster(is_change).await?;
         }
         if self.is_verdict {
             Box::pin(separate::check(context)).await?;

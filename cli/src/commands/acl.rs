@@ -11,7 +11,7 @@ use odradek_client::access::selection::{AclSelection, applies_to};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{AclBinding, AclPermission, Operation, Resource};
 use odradek_operations::cluster::{BrokerClient, acls, users};
-use odradek_proto::admin::{AccessGains, AccessLoss, AlterAclsResponse};
+use odradek_proto::admin::{AccessLoss, AlterAclsResponse};
 use odradek_terminal::denials::word_for;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;
@@ -65,8 +65,7 @@ impl AclChangeReport {
             operations: loss.operations,
             host: loss.host,
         };
-        // Controllers up to release 0.5.0 report no gains, which must not read as a complete list.
-        let gains = outcome.gains.unwrap_or(AccessGains { gains: Vec::new(), more: true });
+        let gains = outcome.gains.unwrap_or_default();
         Self {
             executed,
             acls: AclEntry::sorted(acls),

@@ -75,8 +75,7 @@ struct PlanEntry {
     current: Vec<i32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
-    /// The balancer goal that this move serves. It is omitted from JSON, because `reassign run` of release 0.3.0 would
-    /// warn about an unknown field.
+    /// The balancer goal that this move serves. It is shown only in text, and is no part of a plan file.
     #[serde(skip)]
     goal: String,
     #[serde(flatten)]

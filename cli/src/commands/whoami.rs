@@ -20,9 +20,7 @@ pub async fn execute(context: &Context) -> Result<(), ClientError> {
     let Some(OwnPrincipals { identity, are_groups_active }) =
         acls::own_principals(&mut context.brokers().await?).await?
     else {
-        return Err(ClientError::failed(
-            "the broker does not name a client's principals: it is of Apache Kafka, or of Odradek 0.4.0 or older",
-        ));
+        return Err(ClientError::failed("the broker does not name a client's principals: it runs Apache Kafka"));
     };
     if !identity.groups.is_empty() && !are_groups_active {
         output::note(&format!("warning: {GROUPS_DORMANT}"));

@@ -18,8 +18,7 @@ use odradek_common::config::{HostPort, Voter};
 use odradek_node::{World, grpc};
 use odradek_proto::admin::{ExportMetadataRequest, ExportMetadataResponse, QuorumStatusRequest, ResetOffsetsRequest};
 use odradek_proto::call::{
-    AdminCall, AdminMessage, AdminRequest, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER,
-    LEADER_TRAILER,
+    AdminCall, AdminMessage, AdminRequest, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER, LEADER_TRAILER,
 };
 use odradek_proto::encoded;
 use tonic::transport::Channel;
@@ -143,9 +142,7 @@ impl<M: AdminMessage, P: Fn(&[M])> CallExchange for WholeStream<M, P> {
         let silent = |_| Status::deadline_exceeded("the controller sends nothing");
         // The request carries no gRPC deadline, because the controller would end the stream when it expires.
         let opening = encoded::open(channel, request.method(), admin.request(request));
-        let opened = admin.world.timeout(limit, opening).await.map_err(silent)?;
-        let mut stream =
-            opened.map_err(|status| if status.code() == Code::Unimplemented { too_old() } else { status })?;
+        let mut stream = admin.world.timeout(limit, opening).await.map_err(silent)??;
         let mut parts = Vec::new();
         while let Some(part) = admin.world.timeout(self.part_timeout, stream.try_next()).await.map_err(silent)?? {
             parts.push(M::decoded(&part)?);
@@ -153,10 +150,6 @@ impl<M: AdminMessage, P: Fn(&[M])> CallExchange for WholeStream<M, P> {
         }
         Ok(parts)
     }
-}
-
-fn too_old() -> Status {
-    Status::unimplemented("this controller is older than the command; upgrade the controllers")
 }
 
 impl Admin {
@@ -353,7 +346,7 @@ impl Admin {
             .clone()
     }
 
-    /// Makes one attempt of a call, using the newest API version that the controller supports.
+    /// Makes one attempt of a call.
     pub async fn attempt<R: AdminCall>(
         &self,
         channel: Channel,
@@ -369,19 +362,9 @@ impl Admin {
         message: &dyn AdminRequest,
         limit: Duration,
     ) -> Result<Bytes, Status> {
-        let send = |version| {
-            let mut request = self.request(message);
-            request.set_timeout(limit);
-            encoded::call(channel.clone(), version, message.method(), request)
-        };
-        match send(AdminVersion::V2).await {
-            Err(status) if status.code() == Code::Unimplemented => {}
-            result => return result,
-        }
-        if !message.is_in_v1() || message.is_dry_run() && !message.has_dry_run_in_v1() {
-            return Err(too_old());
-        }
-        send(AdminVersion::V1).await
+        let mut request = self.request(message);
+        request.set_timeout(limit);
+        encoded::call(channel, message.method(), request).await
     }
 
     fn request(&self, message: &dyn AdminRequest) -> Request<Vec<u8>> {
@@ -491,10 +474,7 @@ fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
         Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Aborted => {
             CallFailure::Later { reason, in_doubt: true }
         }
-        code => CallFailure::Final(ClientError {
-            code: (code == Code::Unimplemented).then_some(ErrorCode::UnsupportedVersion),
-            ..ClientError::failed(format!("{reason} ({code:?})"))
-        }),
+        code => CallFailure::Final(ClientError::failed(format!("{reason} ({code:?})"))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Diagnostic queries about a node's process, which `odradek report` sends to brokers and controllers alike.
 //!
 //! A query is JSON in the tagged field `own::DIAGNOSTICS` of a DescribeCluster request. The same field of the response
-//! holds the result, and the response's error code reports a failure. Older nodes and Apache Kafka omit the field.
+//! holds the result, and the response's error code reports a failure. Apache Kafka omits the field.
 //! These types are a contract between versions: variants and optional fields may be added.
 //!
 //! A query never contains a file path. Except for `NodeQuery::Metadata`, each kind of blocking work has a limited
@@ -98,7 +98,7 @@ pub struct NodePeer {
     pub node_id: Option<i32>,
     /// `HOST:PORT`.
     pub address: String,
-    /// The security protocol of a broker's listener, such as `SASL_SSL`. Controllers before release 0.3.0 omit it.
+    /// The security protocol of a broker's listener, such as `SASL_SSL`.
     pub protocol: Option<String>,
 }
 

@@ -14,9 +14,8 @@ pub struct UnservedLogs {
     /// The size in bytes of each deleted topic that can still be restored, keyed by topic ID.
     pub kept: BTreeMap<String, u64>,
     pub strays: Vec<StrayDescription>,
-    /// The size of the old segment files that log repairs have kept beside the replicas. `None` from brokers up to
-    /// release 0.5.0.
-    pub replaced_bytes: Option<u64>,
+    /// The size of the old segment files that log repairs have kept beside the replicas.
+    pub replaced_bytes: u64,
 }
 
 /// A stray: a log that the broker has set aside instead of deleting it.

@@ -6,6 +6,10 @@ use std::sync::OnceLock;
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
+/// The remedy for a node of release 0.5.0 or older, which cannot run in one cluster with this version.
+pub const UPGRADE_PATH: &str =
+    "upgrade all nodes to release 0.6.0 first, or stop the whole cluster and start it with the new version";
+
 static TEXT: OnceLock<String> = OnceLock::new();
 
 /// Records the commit hash. Call this before parsing the command line.
@@ -13,7 +17,7 @@ pub fn set_commit(commit: &str) {
     TEXT.get_or_init(|| format!("{RELEASE} (commit {commit})"));
 }
 
-/// Returns the version, such as `0.3.0 (commit 5671ae70c1d2)`.
+/// Returns the version, such as `0.6.0 (commit 6f8769a30414)`.
 pub fn text() -> &'static str {
     TEXT.get().map_or(RELEASE, String::as_str)
 }

@@ -19,7 +19,7 @@ use odradek_proto::admin::{ListBrokersRequest, QuorumStatusRequest};
 
 use crate::cluster::identity::configured_controllers;
 use crate::cluster::identity::reachable_controllers;
-use crate::cluster::identity::{NodeIdentity, identify, probe};
+use crate::cluster::identity::{NodeIdentity, check_release, identify, probe};
 use crate::cluster::{BrokerClient, ClusterAdmin, brokers};
 use crate::insight::ReaderClock;
 use crate::sign_in::{LoginFile, SignInSession};
@@ -215,6 +215,7 @@ impl Client {
                     "no broker of these controllers responds; `odradek broker list` shows their addresses",
                 ));
             }
+            check_release(&mut BrokerClient::new(&self.world, own.clone(), self.options.timeout)).await?;
             self.listed_brokers.get_or_init(|| own);
         }
         Ok(BrokerClient::new(&self.world, self.bootstrap()?, self.options.timeout))
@@ -286,16 +287,24 @@ impl Client {
         }))
     }
 
+    /// Fails if the given addresses lead to two different clusters, or to brokers that are too old for this version.
+    pub async fn check_cluster(&self, is_change: bool) -> Result<(), ClientError> {
+        let limit = self.options.timeout.min(if is_change { CHANGE_PROBE_MAX } else { READ_PROBE_MAX });
+        let mut brokers = BrokerClient::new(&self.world, self.target()?.addresses.brokers, limit);
+        let release = Box::pin(self.world.timeout(limit, check_release(&mut brokers)));
+        let (release, is_one) = tokio::join!(release, self.check_one_cluster(is_change, limit));
+        release.unwrap_or(Ok(())).and(is_one)
+    }
+
     /// Fails if the nodes that respond at the given addresses belong to two different clusters. A read-only command is
     /// checked only if it has both broker and controller addresses.
-    pub async fn check_one_cluster(&self, is_change: bool) -> Result<(), ClientError> {
+    async fn check_one_cluster(&self, is_change: bool, limit: Duration) -> Result<(), ClientError> {
         let ClusterTarget { addresses, source, .. } = self.target()?;
         let has_both = !addresses.brokers.is_empty() && !addresses.controllers.is_empty();
         if !(has_both || is_change && addresses.brokers.len() + addresses.controllers.len() > 1) {
             return Ok(());
         }
 
-        let limit = self.options.timeout.min(if is_change { CHANGE_PROBE_MAX } else { READ_PROBE_MAX });
         let ((brokers, of_brokers), (controllers, of_controllers)) = tokio::join!(
             probe(&self.world, NodeKind::Broker, &addresses.brokers, limit),
             probe(&self.world, NodeKind::Controller, &addresses.controllers, limit)

@@ -189,10 +189,6 @@ pub async fn reset_offsets(
         is_share,
         ..Default::default()
     };
-    // An older controller ignores `is_share` and would create a consumer group, so check with a dry run first.
-    if is_share && !admin.call(&subject, request(resets.clone(), true)).await?.is_share {
-        return Err(ClientError::failed("the controller does not know share groups; upgrade it"));
-    }
     if validate_only || resets.iter().all(|reset| reset.kind() != ResetKind::Shift) {
         return admin.call(&subject, request(resets, validate_only)).await;
     }

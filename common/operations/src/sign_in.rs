@@ -83,7 +83,7 @@ impl SignedInUser {
                 user: own.identity.name().to_owned(),
                 groups: own.identity.groups.names().map(str::to_owned).collect(),
             },
-            // Apache Kafka and older Odradek releases accept the token, but do not report its user.
+            // Apache Kafka accepts the token, but does not report its user.
             None => Self { user: TokenClaims::of(token.expose()).subject().to_owned(), groups: Vec::new() },
         })
     }

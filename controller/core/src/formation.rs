@@ -46,8 +46,6 @@ pub enum VoterResponse {
     Member(Members),
     /// The controller belongs to a quorum whose membership can change.
     Changeable,
-    /// The controller runs an older version, which forms its quorum at startup and does not report the members.
-    Unspecific,
     Empty(EmptyController),
     /// The node that responded is not the listed controller. The string explains the mismatch.
     Stranger(String),
@@ -151,7 +149,6 @@ pub fn step(id: NodeId, own: &EmptyController, answers: &BTreeMap<NodeId, VoterR
                 Err(wrong) => return FormationStep::Refuse(wrong),
             },
             VoterResponse::Changeable => return FormationStep::Join,
-            VoterResponse::Unspecific => is_formed = true,
             VoterResponse::Silent | VoterResponse::Empty(_) | VoterResponse::Stranger(_) => {}
         }
     }

@@ -35,8 +35,8 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::service::Routes;
 use tonic::{Extensions, Status};
 
-use super::permissions;
 use super::permissions::Permission;
+use super::{old_nodes, permissions};
 use crate::raft::stale_copy::StaleCopyDetector;
 use crate::security::{ControllerSecurity, ListenerConnection};
 
@@ -270,7 +270,13 @@ impl AccessControl {
         caller
             .grant
             .insert(CallGrant { rights, security: self.security.clone(), is_private, permission, login_end })
-            .check_first()
+            .check_first()?;
+        match permission {
+            Permission::Controller | Permission::Broker | Permission::Node => {
+                old_nodes::check_release(request.headers(), peer)
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn log_in(&self, connection: &ListenerConnection, header: &HeaderValue) -> Result<HeaderLogin, Status> {

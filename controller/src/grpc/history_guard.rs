@@ -74,8 +74,7 @@ impl HistoryGuard {
     }
 }
 
-/// Returns the broker's metadata position from a call's headers, or `None` if the broker has no metadata or runs an
-/// older release that does not send it.
+/// Returns the broker's metadata position from a call's headers, or `None` if the broker has no metadata.
 pub(super) fn named_position(headers: &MetadataMap) -> Result<Option<LogPosition>, Status> {
     let Some(value) = headers.get_bin(POSITION_HEADER) else { return Ok(None) };
     let position = value.to_bytes().ok().and_then(|bytes| proto::LogPosition::decode(bytes).ok());

@@ -3,7 +3,7 @@
 //! They run with Raft's tasks on a dedicated thread and runtime, and do no blocking disk I/O there. They reach Raft and
 //! the decider through channels.
 //!
-//! - [`access_control`]: authenticates every call, and checks it against the table in `permissions`
+//! - [`access_control`]: authenticates every call, and checks it against `permissions` and `old_nodes`
 //! - [`raft_service`]: the other controllers
 //! - [`broker_service`]: brokers, with `liveness_stream`, `port_probe` and `metadata_stream`
 //! - [`admin`]: operators, with a module for each subject
@@ -17,6 +17,7 @@ mod liveness_stream;
 pub mod membership_service;
 mod metadata_frames;
 mod metadata_stream;
+mod old_nodes;
 mod permissions;
 mod port_probe;
 pub mod raft_service;

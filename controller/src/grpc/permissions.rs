@@ -1,9 +1,10 @@
 //! The permission that each gRPC method requires. Access control rejects any method that is missing from this table.
 
 use odradek_common::security::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
-use odradek_proto::call::AdminVersion;
+use odradek_proto::call::ADMIN_SERVICE;
 
 use self::Permission::{Anybody, Broker, Controller, Login, Node, OnCluster, PerItem};
+use super::admin::v1;
 
 /// The condition that a caller has to meet before the handler runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +58,7 @@ const BROKERS: MethodTable = &[
     ("Forward", Node),
 ];
 
-/// The methods of both admin API versions. A method with a counterpart in Kafka's protocol requires the same permission
+/// The methods of the admin API. A method with a counterpart in Kafka's protocol requires the same permission
 /// as that request, except that `QuorumStatus` also accepts CLUSTER_ACTION and tells any caller the cluster ID.
 const ADMIN: MethodTable = &[
     ("CreateTopic", PerItem),
@@ -154,8 +155,8 @@ const SERVICES: &[(&str, MethodTable)] = &[
     ("odradek.raft.v1.RaftService", RAFT),
     ("odradek.raft.v1.MembershipService", MEMBERSHIP),
     ("odradek.broker.v1.BrokerService", BROKERS),
-    (AdminVersion::V2.service(), ADMIN),
-    (AdminVersion::V1.service(), ADMIN),
+    (ADMIN_SERVICE, ADMIN),
+    (v1::SERVICE, &[("QuorumStatus", PerItem)]),
     ("grpc.health.v1.Health", HEALTH),
     ("grpc.reflection.v1.ServerReflection", REFLECTION),
     ("grpc.reflection.v1alpha.ServerReflection", REFLECTION),
@@ -226,7 +227,7 @@ mod tests {
         let described = described_paths();
         let missing: Vec<_> = described.iter().filter(|path| of_path(path).is_none()).collect();
         assert!(missing.is_empty(), "add these methods to the table of permissions: {missing:?}");
-        for (service, methods) in SERVICES.iter().filter(|(service, _)| *service != AdminVersion::V1.service()) {
+        for (service, methods) in SERVICES.iter().filter(|(service, _)| *service != v1::SERVICE) {
             for (method, _) in *methods {
                 assert!(described.contains(&format!("/{service}/{method}")), "{service} has no method {method}");
             }

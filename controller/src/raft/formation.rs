@@ -309,7 +309,6 @@ impl Formation {
             members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, self.founder(id, member))));
             let answer = match response {
                 Ok(response) => answer(id, response),
-                Err(status) if status.code() == Code::Unimplemented => VoterResponse::Unspecific,
                 // The controller belongs to another cluster.
                 Err(status) if status.code() == Code::FailedPrecondition => {
                     VoterResponse::Stranger(status.message().to_owned())

@@ -204,8 +204,7 @@ impl QuorumIdentity {
     /// Handles an error from another controller. If a recovery has replaced this controller's quorum, makes
     /// [`Self::replaced`] complete, which stops the controller.
     pub fn on_refusal(&self, status: &Status) {
-        // Match the text too: tonic uses the same code for an oversized message, and release 0.2.0 marks this rejection
-        // in no other way.
+        // Match the text too: tonic uses the same code for an oversized message.
         if status.code() == Code::OutOfRange && status.message().ends_with("replaced by a recovery") {
             self.is_replaced.send_replace(true);
         }

@@ -368,10 +368,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
 
         let call = async {
-            start.position = match client.resume_snapshot(start.clone()).await {
-                Err(status) if status.code() == Code::Unimplemented => 0,
-                response => response?.into_inner().position,
-            };
+            start.position = client.resume_snapshot(start.clone()).await?.into_inner().position;
 
             let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot.clone(), chunks);
             let receive = client.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(queue));

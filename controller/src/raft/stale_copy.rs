@@ -165,7 +165,7 @@ impl StaleCopyDetector {
     }
 
     /// Checks and records the process that sent a message or response. `process` is `None` for a message that names no
-    /// receiver, and for a controller of release 0.2.0 or earlier.
+    /// receiver.
     ///
     /// # Errors
     /// ALREADY_EXISTS if that process runs on a stale copy, and this controller is a voter that does not.
@@ -309,7 +309,6 @@ impl StaleCopyDetector {
         let mut client = super::network::client(&self.world, &address);
         match client.greet(proto::GreetRequest { cluster_id: self.cluster_id.to_string(), receiver }).await {
             Ok(response) => self.meet(response.get_ref().responder.as_ref()).ok().map(|()| directory),
-            Err(status) if status.code() == Code::Unimplemented => Some(directory),
             Err(status) => {
                 self.on_refusal(&status);
                 network::log_failure(&self.identity, &address, &status);

@@ -17,7 +17,7 @@ use odradek_common::fs::RealFs;
 use odradek_common::meta_properties::MetaProperties;
 use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{Permit, bin_dir, first_release_bin_dir, format_storage_by, free_port, program};
+use odradek_tests::cluster::{Permit, free_port, program, repository};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::real::block_on;
@@ -284,22 +284,14 @@ fn fixed_quorum(mut quorum: TestedQuorum<'_>) -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_quorum_of_the_first_release_does_not_change() {
-    let Some(released) = first_release_bin_dir() else { return };
+fn a_quorum_that_the_first_release_has_formed_does_not_change() {
     let prepare = |cluster: &Cluster| {
-        cluster.nodes().iter().try_for_each(|node| {
-            node.set_bin(&released);
-            format_storage_by(Some(&released), &cluster.cluster_id, &node.config())
-        })
+        let top = cluster.broker(1).dir.parent().context("the cluster's directory")?;
+        crate::operations::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), top)
     };
-    Spec::new(1, 1).run_prepared(prepare, |cluster| {
-        for node in cluster.nodes() {
-            node.stop()?;
-            node.set_bin(&bin_dir());
-            node.start()?;
-        }
-        cluster.wait_served()?;
-        fixed_quorum(TestedQuorum::of_odradek(cluster)?)
+    Spec::new(1, 3).set("odradek.quorum.log.store", "sled").run_prepared(prepare, |cluster| {
+        let meta = MetaProperties::read(&RealFs, &cluster.broker(1).data())?.context("meta.properties")?;
+        fixed_quorum(TestedQuorum { cluster_id: meta.cluster_id.to_string(), ..TestedQuorum::of_odradek(cluster)? })
     });
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_proto::admin::admin_service_client::AdminServiceClient;
 use odradek_proto::admin::*;
-use odradek_proto::call::{self, AdminCall, AdminVersion};
+use odradek_proto::call::{self, AdminCall};
 use odradek_tests::cluster::Node;
 use odradek_tests::real::block_on;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
@@ -42,15 +42,13 @@ fn channel(node: &Node) -> Channel {
     Endpoint::from_shared(format!("http://{}", node.address)).expect("an address").connect_lazy()
 }
 
-fn send<R: AdminCall>(node: &Node, version: AdminVersion, request: Request<R>) -> Result<R::Response, Status> {
-    block_on(async {
-        tokio::time::timeout(LIMIT, call::send(channel(node), version, request)).await.expect("a response")
-    })
+fn send<R: AdminCall>(node: &Node, request: Request<R>) -> Result<R::Response, Status> {
+    block_on(async { tokio::time::timeout(LIMIT, call::send(channel(node), request)).await.expect("a response") })
 }
 
 /// One attempt at one controller.
 fn ask<R: AdminCall>(node: &Node, request: R) -> Result<R::Response, Status> {
-    send(node, AdminVersion::V2, Request::new(request))
+    send(node, Request::new(request))
 }
 
 /// Tries these controllers until one gives a final response, as a retry policy does.

@@ -5,19 +5,19 @@ mod load;
 mod mixed;
 mod remedies;
 mod replicas;
+mod too_old;
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use odradek_tests::Cli;
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{Node, bin_dir, first_release_bin_dir, format_storage_by, released_bin_dir, repository};
+use odradek_tests::cluster::{Node, bin_dir, format_storage_by, released_bin_dir};
 use odradek_tests::{Cluster, Spec, real, wait_for};
 
 use self::load::UpgradeLoad;
-use crate::operations::guide::{GuideDirectory, follow_with};
+use crate::operations::guide::follow_with;
 use crate::protocol::transactions::LIMIT;
 
 /// Restarts a node with other programs, and waits until it has caught up and every client has got further.
@@ -81,109 +81,22 @@ fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
 }
 
 #[test]
-fn a_cluster_of_the_first_release_goes_up_and_back_and_up_for_good() {
-    let Some(released) = first_release_bin_dir() else { return };
-    run_released(Spec::new(3, 3), &released, |cluster| {
-        UpgradeLoad::during(cluster, |load| {
-            let present = bin_dir();
-            let upgrade = "quorum features upgrade --execute";
-            let replace = |name, programs: &Path| replace(cluster, load, cluster.node(name), programs);
-            let replace_all =
-                |programs: &Path| cluster.nodes().iter().try_for_each(|node| replace(&node.name, programs));
-            cluster.cli().says(upgrade, 1, "is too old")?;
-            // Controllers first, in both directions: brokers of each version meet controllers of the other.
-            replace_all(&present)?;
-            cluster.cli().says("quorum features upgrade", 0, "This cannot be undone")?;
-            cluster.cli().says(
-                "quota set --user alice producer_byte_rate=1000000",
-                1,
-                "odradek quorum features upgrade",
-            )?;
-            cluster.cli().says(
-                "config set topic/plain max.decompressed.message.bytes=1000000",
-                1,
-                "features upgrade",
-            )?;
-            let create = "topic create new --config max.decompressed.message.bytes=1000000";
-            cluster.cli().says(create, 1, "features upgrade")?;
-            cluster.cli().ok("topic create deleted")?;
-            cluster.cli().ok("topic delete deleted --execute")?;
-            replace_all(&released)?;
-
-            for name in ["broker-1", "broker-2", "controller-1", "controller-2"] {
-                replace(name, &present)?;
-            }
-            if cluster.active_controller()?.id != 103 {
-                cluster.cli().says(upgrade, 1, "Broker 3 is too old")?;
-            }
-            replace("broker-3", &present)?;
-            cluster.cli().says(upgrade, 1, "Controller 103 is too old")?;
-            cluster.node("controller-3").stop()?;
-            cluster.cli().says(upgrade, 1, "Controller 103 does not answer")?;
-            cluster.node("controller-3").set_bin(&present);
-            cluster.node("controller-3").start()?;
-            wait_for("the upgrade of features", LIMIT, || {
-                cluster.cli().says(upgrade, 0, "The upgrade is complete").map(Some)
-            })?;
-            cluster.cli().ok("quota set --user alice producer_byte_rate=1000000")?;
-            cluster.cli().ok(create)?;
-            load.await_progress()
-        })?;
-        let broker = cluster.broker(3);
-        broker.stop()?;
-        broker.set_bin(&released);
-        broker.start()?;
-        ensure!(!broker.wait_exit(LIMIT)?.success(), "a broker of the release runs after the upgrade of features");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_new_quorum_with_a_controller_of_the_first_release_stays_at_its_levels() {
-    let Some(released) = first_release_bin_dir() else { return };
-    let prepare = |cluster: &Cluster| {
-        cluster.node("controller-3").set_bin(&released);
-        cluster.broker(1).set_bin(&released);
-        cluster
-            .nodes()
-            .iter()
-            .try_for_each(|node| format_storage_by(Some(&released), &cluster.cluster_id, &node.config()))
-    };
-    Spec::new(3, 1).run_prepared(prepare, |cluster| cluster.cli().says("quorum features upgrade", 1, "is too old"));
-}
-
-#[test]
 fn the_guide_runs_as_printed() -> anyhow::Result<()> {
-    follow_guide(None)
+    follow_guide(&bin_dir())
 }
 
 #[test]
-fn the_guide_runs_as_printed_from_the_first_release() -> anyhow::Result<()> {
-    first_release_bin_dir().map_or(Ok(()), |released| follow_guide(Some(&released)))
+fn the_guide_runs_as_printed_from_the_last_release() -> anyhow::Result<()> {
+    released_bin_dir().map_or(Ok(()), |released| follow_guide(&released))
 }
 
-/// Without the released programs, the present ones start on the directories that the release wrote for `compat`.
-fn follow_guide(released: Option<&std::path::Path>) -> anyhow::Result<()> {
+fn follow_guide(old: &Path) -> anyhow::Result<()> {
     let mut is_prepared = false;
-    follow_with("upgrading.md", |place, command| {
-        if released.is_none() && command.starts_with("restart=") {
-            // The archive's topic with one replica would stop the roll.
-            Cli::bootstrap(&format!("127.0.0.1:{}", place.port)).ok("topic delete compacted --execute")?;
+    follow_with("upgrading.md", |place, _| {
+        if !std::mem::replace(&mut is_prepared, true) {
+            symlink(fs::canonicalize(old)?, place.dir.path().join("old"))?;
+            symlink(fs::canonicalize(bin_dir())?, place.dir.path().join("new"))?;
         }
-        if std::mem::replace(&mut is_prepared, true) {
-            return Ok(());
-        }
-        symlink(fs::canonicalize(released.unwrap_or(&bin_dir()))?, place.dir.path().join("old"))?;
-        symlink(fs::canonicalize(bin_dir())?, place.dir.path().join("new"))?;
-        if released.is_some() { Ok(()) } else { unpack_cluster(place) }
+        Ok(())
     })
-}
-
-fn unpack_cluster(place: &GuideDirectory) -> anyhow::Result<()> {
-    let dir = place.dir.path().join(".odradek");
-    fs::create_dir(&dir)?;
-    crate::operations::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), &dir)?;
-    let properties = fs::read_to_string(dir.join("broker-1/data/meta.properties"))?;
-    let id = properties.lines().find(|line| line.starts_with("cluster.id=")).context("a cluster id")?;
-    Ok(fs::write(dir.join("cluster"), format!("{id}\ncontrollers=1\nbrokers=3\nport={}\n", place.port))?)
 }

@@ -19,7 +19,7 @@ use odradek_node::security::sasl::Dialer;
 use odradek_node::{World, grpc};
 use odradek_proto::admin::*;
 use odradek_proto::call;
-use odradek_proto::call::{AdminCall, AdminVersion};
+use odradek_proto::call::AdminCall;
 use odradek_tests::cluster::Node;
 use odradek_tests::real::block_on;
 use odradek_tests::secure::{Login, Security, password};
@@ -90,17 +90,17 @@ impl TestCaller {
     }
 
     /// One attempt. Of a stream it returns the first message.
-    fn ask_in<R: AdminCall>(&self, version: AdminVersion, message: R) -> Result<R::Response, Status> {
+    fn ask_once<R: AdminCall>(&self, message: R) -> Result<R::Response, Status> {
         let mut request = Request::new(message);
         if let Some(header) = &self.header {
             request.metadata_mut().insert("authorization", header.parse().expect("ASCII"));
         }
-        self.on_channel(async |channel| call::send(channel, version, request).await)
+        self.on_channel(async |channel| call::send(channel, request).await)
     }
 
     /// Repeats a call while the controller is unavailable.
     fn ask<R: AdminCall>(&self, message: R) -> Result<R::Response, Status> {
-        let outcome = wait_for(R::METHOD, LIMIT, || match self.ask_in(AdminVersion::V2, message.clone()) {
+        let outcome = wait_for(R::METHOD, LIMIT, || match self.ask_once(message.clone()) {
             Err(status) if status.code() == Code::Unavailable && grpc::refusal(&status).is_none() => Err(status.into()),
             result => Ok(Some(result)),
         });
@@ -149,7 +149,7 @@ fn create_topic(cluster: &Cluster, caller: impl Fn(&Node) -> TestCaller, name: &
     let request = message!(CreateTopicRequest { name, request_id: name });
     let mut running = Vec::from_iter(cluster.controllers().filter(|node| node.is_running())).into_iter().cycle();
     wait_for(name, LIMIT, || {
-        caller(running.next().context("a controller")?).ask_in(AdminVersion::V2, request.clone())?;
+        caller(running.next().context("a controller")?).ask_once(request.clone())?;
         Ok(Some(()))
     })
 }

@@ -55,7 +55,7 @@ def main(controllers: list[str]) -> None:
         stream = admin_pb2_grpc.AdminServiceStub(direct).DescribeTopics(request)
         assert [one.topic_id for part in stream for one in part.topics] == [one.topic_id for one in created.topics]
         reflection = ProtoReflectionDescriptorDatabase(direct)
-        assert {SERVICE, "odradek.admin.v1.AdminService"} <= set(reflection.get_services())
+        assert SERVICE in reflection.get_services()
         assert reflection.FindFileContainingSymbol(SERVICE).options.go_package == "odradek/admin/v2;adminv2"
         health = health_pb2_grpc.HealthStub(direct).Watch(health_pb2.HealthCheckRequest(service=SERVICE), timeout=30)
         assert any(response.status == response.SERVING for response in health)

@@ -10,7 +10,7 @@ use odradek_common::security::ScramMechanism;
 use odradek_node::security::sasl::Dialer;
 use odradek_node::{Connection, World, grpc};
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
-use odradek_proto::call::{self, AdminVersion};
+use odradek_proto::call;
 use odradek_tls::Holder;
 use odradek_wire::{DescribeClusterRequest, Request};
 
@@ -175,7 +175,7 @@ impl Secured {
         block_on(async {
             let world = self.world(&Login::certificate("admin")).await?;
             let request = tonic::Request::new(QuorumStatusRequest { local: true });
-            let response = call::send(grpc::channel(&world, host, port.parse()?), AdminVersion::V1, request);
+            let response = call::send(grpc::channel(&world, host, port.parse()?), request);
             Ok(world.timeout(Duration::from_secs(2), response).await??)
         })
     }

@@ -89,7 +89,6 @@ fn a_plain_log_fetches_from_the_isr_and_gives_up_only_what_all_deny() {
             Wait(AwaitsPeer),
         ),
         ("silence", &two, [Answer(LACKS), NoResponse], Wait(AwaitsPeer)),
-        ("an earlier release", &all, [Answer(LACKS), Unsupported], Wait(AwaitsPeer)),
         ("another history", &all, [Answer(LACKS), Disagrees], Wait(PeersDisagree)),
         (
             "all lack a part",

@@ -34,13 +34,13 @@ impl ReplicaManager {
         for dir in self.dirs.online() {
             kept.measure(dir.id, usize::MAX);
             let topics = kept.bytes_by_topic(dir.id).into_iter().map(|(id, bytes)| (id.to_string(), bytes));
-            let logs = UnservedLogs { kept: topics.collect(), strays: Vec::new(), replaced_bytes: Some(0) };
+            let logs = UnservedLogs { kept: topics.collect(), strays: Vec::new(), replaced_bytes: 0 };
             described.insert(dir.path.clone(), logs);
         }
 
         for partition in self.partition_map.all().iter() {
             if let Some(dir) = partition.saved_dir()
-                && let Some(UnservedLogs { replaced_bytes: Some(bytes), .. }) = described.get_mut(&dir.path)
+                && let Some(UnservedLogs { replaced_bytes: bytes, .. }) = described.get_mut(&dir.path)
             {
                 *bytes += partition.view().map_or(0, |log| log.replaced_bytes());
             }

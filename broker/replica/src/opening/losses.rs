@@ -3,8 +3,7 @@
 //!
 //! 1. Startup finds an incomplete log, or the first metadata assigns a partition that no directory contains
 //!    ([`Suspicion`]).
-//! 2. The opener holds the log back. The loss is reported, with retries until the report succeeds. If the controllers
-//!    are too old to take reports, the log is opened without one.
+//! 2. The opener holds the log back. The loss is reported, with retries until the report succeeds.
 //! 3. The log is opened once the partition's metadata has reached the partition epoch in the controller's response.
 //!
 //! The log ends of partitions without a leader are reported too, so that the most complete replica is elected
@@ -14,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::log_source::Suspicion;
-use odradek_common::{ErrorCode, PartitionEpoch, TopicIdPartition};
+use odradek_common::{PartitionEpoch, TopicIdPartition};
 use odradek_node::{Backoff, World};
 
 use super::LogOpener;
@@ -89,22 +88,12 @@ impl LogEndReporter {
     }
 
     /// Reports logs that have lost records. Returns the partitions that the controller has accepted, each with the
-    /// partition epoch that reflects the report. If the controllers are too old to take reports, returns all of them
-    /// with epoch -1.
+    /// partition epoch that reflects the report.
     async fn report(&self, lost: Vec<LostLog>, backoff: &mut Backoff) -> Vec<(Arc<Partition>, PartitionEpoch)> {
         match self.controller.report_logs(lost.iter().map(|(_, report)| *report).collect()).await {
             // An error for a single partition means that it has been reassigned or deleted in the meantime.
             Ok(results) => {
                 lost.into_iter().zip(results).filter_map(|((held, _), epoch)| Some((held, epoch.ok()?))).collect()
-            }
-            Err(ErrorCode::UnsupportedVersion) => {
-                let logs = lost.len();
-                tracing::error!(
-                    event = "replica.report_failed",
-                    logs,
-                    "the controllers are older than this broker and take no reports of lost records"
-                );
-                lost.into_iter().map(|(held, _)| (held, PartitionEpoch(-1))).collect()
             }
             Err(error) => {
                 tracing::warn!(

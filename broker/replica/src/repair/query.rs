@@ -1,5 +1,5 @@
 //! The query that one replica sends to another about damaged offsets. It is a tagged field in a Fetch request without
-//! topics, so a broker of an earlier release returns an empty response and changes nothing.
+//! topics.
 //!
 //! ```text
 //! request:  broker id | topic id, in two numbers | partition | leader epoch | first offset | end | bytes | flags
@@ -133,8 +133,7 @@ impl RepairResponse {
     /// Decodes a peer's response. The error classifies a peer that has given no usable answer.
     fn decode(response: &FetchResponse) -> Result<Self, PeerReply> {
         let field = |tag| own::field(&response.unknown_tagged_fields, tag);
-        let without = if response.error_code == 0 { PeerReply::Unsupported } else { PeerReply::NoResponse };
-        let numbers = Vec::from_iter(own::numbers(field(own::REPAIR_QUERY).ok_or(without)?).take(5));
+        let numbers = Vec::from_iter(own::numbers(field(own::REPAIR_QUERY).ok_or(PeerReply::NoResponse)?).take(5));
         let Some(&[0, flags, log_start, high_watermark, lacks_to]) = numbers.first_chunk() else {
             return Err(PeerReply::NoResponse);
         };
@@ -236,8 +235,6 @@ impl Repairs {
         for peer in peers(&image, partition, query.from_broker) {
             match links.query(context, peer, &query).await {
                 Ok(response) if response.answer.check != LogCheck::Damaged => {}
-                // The peer's release does not mark damage.
-                Err(PeerReply::Unsupported) => {}
                 Ok(_) | Err(_) => return false,
             }
         }
@@ -305,6 +302,6 @@ mod tests {
         assert_eq!(RepairResponse::decode(&RepairResponse::encode(Ok(response.clone()))), Ok(response));
         let refused = RepairResponse::encode(Err(ErrorCode::FencedLeaderEpoch));
         assert_eq!(RepairResponse::decode(&refused), Err(PeerReply::NoResponse));
-        assert_eq!(RepairResponse::decode(&FetchResponse::default()), Err(PeerReply::Unsupported));
+        assert_eq!(RepairResponse::decode(&FetchResponse::default()), Err(PeerReply::NoResponse));
     }
 }

@@ -170,7 +170,6 @@ pub fn request(
         had_durable_default: previous.had_durable_default,
         was_leaving: previous.was_leaving,
         stored_offset: previous.stored_offset,
-        // An older controller, which does not support loss reports for single logs, reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },
         previous_broker_epoch_but_for_losses: if previous.has_lost { epoch.0.max(0) } else { 0 },
     }

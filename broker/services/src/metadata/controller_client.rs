@@ -57,8 +57,6 @@ pub enum ControllerError {
     Refused(Status),
     #[error("{}", .0.message())]
     OtherHistory(Status),
-    #[error("the active controller at {0} is too old for this request: upgrade all controllers")]
-    TooOld(HostPort),
     #[error(
         "the controllers changed leaders while they had the request, and its outcome is not known: check whether it took \
          effect before you repeat it"
@@ -72,7 +70,6 @@ impl ControllerError {
         match self {
             Self::TimedOut { .. } | Self::OtherHistory(_) | Self::OutcomeUnknown => ErrorCode::RequestTimedOut,
             Self::Refused(_) => ErrorCode::UnknownServerError,
-            Self::TooOld(_) => ErrorCode::UnsupportedVersion,
         }
     }
 }
@@ -386,10 +383,6 @@ impl ControllerClient {
                     Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Aborted => {
                         self.active.clear(&controller);
                         (format!("{controller}: {}", grpc::cause(&status)), false)
-                    }
-                    // This is how released controllers reject an API that they do not know.
-                    Code::InvalidArgument if status.message().ends_with("is not served by a controller") => {
-                        return Err(ControllerError::TooOld(controller));
                     }
                     _ => return Err(ControllerError::Refused(status)),
                 },

@@ -93,8 +93,6 @@ pub(super) enum LogExtent {
 pub(super) enum CallError {
     #[error("broker {0} does not answer: {1}")]
     Network(BrokerId, io::Error),
-    #[error("broker {0} is too old for the registry; upgrade it")]
-    TooOld(BrokerId),
     #[error("broker {0} refuses: {1}")]
     Refused(BrokerId, String),
     #[error("{SCHEMAS_TOPIC} has no leader")]
@@ -273,9 +271,9 @@ async fn ask(peers: &Peers, broker: BrokerId, data: Bytes, timeout: Duration) ->
     if response.error_code != 0 {
         return Err(CallError::Refused(broker, response.error_message.as_deref().unwrap_or_default().to_owned()));
     }
-    let field = own::field(&response.unknown_tagged_fields, own::REGISTRY_CALL).ok_or(CallError::TooOld(broker))?;
     let unreadable =
         || CallError::Decided(Problem::StoreFailed.because(format!("Broker {broker} has sent no valid reply.")));
+    let field = own::field(&response.unknown_tagged_fields, own::REGISTRY_CALL).ok_or_else(unreadable)?;
     let (reply, payload): (Result<PeerReply, RegistryError>, _) = decode(field.clone()).ok_or_else(unreadable)?;
     Ok((reply.map_err(CallError::Decided)?, payload))
 }

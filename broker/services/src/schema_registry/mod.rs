@@ -26,7 +26,7 @@ use odradek_broker_replica::ReplicaManager;
 use odradek_common::security::{Identity, Operation, Resource};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition};
+use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
 use odradek_metadata::{ConfigResource, Delta, Image};
 use odradek_node::log::audit::AuditedChange;
@@ -333,10 +333,6 @@ impl SchemaRegistry {
     /// can supply the topic. It gets `offsets.topic.replication.factor` replicas, so this fails while there are fewer
     /// brokers.
     async fn create_topic(&self) -> Result<(), RegistryError> {
-        if let Some(broker) = self.parts.cache.image().broker_without_schema_registry() {
-            return Err(unavailable(format_args!("broker {broker} is too old to lead {SCHEMAS_TOPIC}; upgrade it")));
-        }
-
         let replication_factor = self.parts.live.file().offsets.topic_replication_factor;
         let configs = [
             ("cleanup.policy", "compact".to_owned()),
@@ -356,10 +352,7 @@ impl SchemaRegistry {
             return Err(unavailable(reason));
         }
         let created = self.parts.topics.create(None, vec![topic]).await.into_iter().try_for_each(|result| result);
-        created.map_err(|error| match error.code {
-            ErrorCode::TopicAuthorizationFailed => unavailable("the active controller is too old for it; upgrade it"),
-            _ => unavailable(format_args!("{SCHEMAS_TOPIC} cannot be created: {}", error.message)),
-        })
+        created.map_err(|error| unavailable(format_args!("{SCHEMAS_TOPIC} cannot be created: {}", error.message)))
     }
 
     fn deadline(&self) -> Instant {

@@ -45,8 +45,7 @@ pub struct AlarmChannel {
     pub heartbeat_ms: i64,
 }
 
-/// Returns true if serde should omit a field. Omitting defaults keeps files that use no newer feature in the format of
-/// release 0.2.0.
+/// Returns true if serde should omit a field, because it has its default value.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -101,7 +101,6 @@ impl RollRun<'_> {
         for doubt in call.doubts() {
             output::note(&format!("warning: {doubt}. The roll may spread that address to the other brokers."));
         }
-        self.warn_of_corrupt_replicas(&survey).await;
         if args.dry_run {
             return Ok(());
         }
@@ -151,25 +150,6 @@ impl RollRun<'_> {
             })
         };
         self.wait(None, depth, limit, lacks_quorum).await
-    }
-
-    /// Warns if any broker has corrupt replicas, which make a downgrade unsafe. The check runs before every rolling
-    /// restart, because it is unknown which version the user's command will start.
-    async fn warn_of_corrupt_replicas(&mut self, survey: &ClusterSurvey) {
-        let (dirs, gaps) = self.surveyor.log_dirs(survey).await.unwrap_or_else(|error| (Vec::new(), vec![error]));
-        let mut warnings =
-            Vec::from_iter(gaps.iter().map(|gap| format!("the check for corrupt replicas has failed: {gap}")));
-        warnings.extend(dirs.iter().filter_map(preflight::corruption));
-        for warning in &warnings {
-            output::note(&format!("warning: {warning}"));
-        }
-        if !warnings.is_empty() {
-            output::note(
-                "Do not downgrade to 0.5.0 or older until `odradek status` reports no corrupt replica. Version 0.5.0 \
-                 gives up unreadable records without asking. Older versions repair nothing, and can delete the intact \
-                 copies of the records.",
-            );
-        }
     }
 
     /// Checks that the caller is authorized to elect leaders, so that a missing permission stops the roll before the

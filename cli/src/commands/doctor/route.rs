@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use odradek_client::kafka::BrokerConnection;
 use odradek_common::config::HostPort;
-use odradek_common::security::NodeKind;
 use odradek_common::time::Instant;
 use odradek_doctor::client::{ConnectOutcome, Responder, Route, SessionFailure};
 use odradek_doctor::{Lookup, LookupFailure};
@@ -17,7 +16,7 @@ use odradek_node::World;
 use odradek_node::diagnostics::process::on_own_thread;
 use odradek_node::security::sasl::{DialRefusal, RefusalKind};
 use odradek_node::world::{BoxFuture, Listener, Net, Socket};
-use odradek_operations::cluster::identity::{identify, wrong_protocol};
+use odradek_operations::cluster::identity::wrong_protocol;
 use odradek_wire::{ApiKey, MetadataResponse};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -128,19 +127,13 @@ async fn explain(world: &World, address: &HostPort, failure: SessionFailure, dea
         let message = refusal.message.strip_prefix(&format!("{address}: ")).unwrap_or(&refusal.message);
         Some(SessionFailure::Protocol(message.to_owned()))
     };
-    // A controller of an older release speaks only gRPC, not Kafka's protocol.
-    let controller = async {
-        let nodes =
-            world.timeout(limit, Box::pin(identify(world, NodeKind::Controller, addresses, limit))).await.ok()?;
-        (!nodes.is_empty()).then_some(SessionFailure::Controller)
-    };
 
     let cause = match failure {
         SessionFailure::Protocol(_) => service.await,
         SessionFailure::Metadata(_) => protocol.await,
         SessionFailure::ApiVersions(_) => {
-            let (service, controller, protocol) = tokio::join!(service, controller, protocol);
-            service.or(controller).or(protocol)
+            let (service, protocol) = tokio::join!(service, protocol);
+            service.or(protocol)
         }
         _ => None,
     };

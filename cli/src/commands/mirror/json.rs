@@ -5,7 +5,7 @@
 //! names, numbers stay numbers, an absent field is null, and an enum value is the last word of its name in lower case.
 
 use odradek_client::error::ClientError;
-use odradek_proto::call::{AdminCall, AdminVersion};
+use odradek_proto::call::{ADMIN_SERVICE, AdminCall};
 use odradek_terminal::output::{self, OutputFormat, Page};
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, ReflectMessage, Value};
 use serde_json::Value as Json;
@@ -29,7 +29,7 @@ pub fn print<R: AdminCall>(
 
 fn of_response<R: AdminCall>(response: &R::Response) -> Json {
     let pool = DescriptorPool::decode(odradek_proto::DESCRIPTORS).expect("the build has checked the contracts");
-    let service = pool.get_service_by_name(AdminVersion::V2.service()).expect("the contracts have the admin service");
+    let service = pool.get_service_by_name(ADMIN_SERVICE).expect("the contracts have the admin service");
     let method = service.methods().find(|method| method.name() == R::METHOD).expect("a call is one of its methods");
     let mut message = DynamicMessage::new(method.output());
     message.transcode_from(response).expect("the type was generated from this descriptor");

@@ -21,7 +21,7 @@ use odradek_metadata::ControllerRegistration;
 use odradek_node::{World, grpc};
 use odradek_operations::cluster::identity::wrong_protocol;
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
-use odradek_proto::call::{AdminVersion, send};
+use odradek_proto::call::send;
 use odradek_terminal::output::{self, ids};
 use tonic::Code;
 
@@ -187,7 +187,7 @@ async fn check_others(
 async fn status_at(world: &World, address: &HostPort) -> Result<Option<QuorumStatusResponse>, ClientError> {
     let channel = grpc::channel(world, &address.host, address.port);
     let ask = async |local| {
-        let asked = send(channel.clone(), AdminVersion::V1, tonic::Request::new(QuorumStatusRequest { local }));
+        let asked = send(channel.clone(), tonic::Request::new(QuorumStatusRequest { local }));
         match world.timeout(world.with_handshake(ANSWER_MAX), asked).await {
             Ok(Ok(status)) => Ok(Some(status)),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Err(error_of("quorum", &status)),

@@ -134,9 +134,9 @@ async fn node_parts(
         let problem = match &node.version {
             Ok(Some(_)) => return None,
             Ok(None) if !client.world.dialers.brokers.is_plaintext() => ClientError::failed(
-                "returns no diagnostics: the user lacks ALTER on the cluster, or it runs an older version or Apache Kafka",
+                "returns no diagnostics: the user lacks ALTER on the cluster, or it runs Apache Kafka",
             ),
-            Ok(None) => ClientError::failed("has no diagnostics: it runs an older version, or Apache Kafka"),
+            Ok(None) => ClientError::failed("has no diagnostics: it runs Apache Kafka"),
             Err(problem) => problem.clone(),
         };
         let substitute = match local_of(&node.at) {

@@ -75,8 +75,7 @@ pub struct ReplicaEndQuery;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaEnd {
-    /// The leader epoch of the last record, or -1 in an empty log. Apache Kafka, and Odradek 0.5.0 and older, do not
-    /// report it.
+    /// The leader epoch of the last record, or -1 in an empty log. Apache Kafka does not report it.
     pub last_epoch: Option<i32>,
     pub offset: i64,
 }

@@ -48,8 +48,7 @@ impl BrokerOpener {
             await_metadata(&mut link.connection).await?;
         }
         if let Some(operator) = self.operator.as_ref().filter(|operator| must_name(world, operator)) {
-            let do_groups_count = self.route.as_ref().is_none_or(|(_, image)| image().are_groups_active());
-            name_operator(&mut link.connection, operator, do_groups_count).await?;
+            name_operator(&mut link.connection, operator).await?;
         }
         Ok(link)
     }
@@ -108,13 +107,8 @@ fn must_name(world: &World, operator: &CallRights) -> bool {
     !(is_controller || is_open && operator.identity.is_anonymous())
 }
 
-/// Makes the broker authorize all later requests on this connection as the operator. Unless `do_groups_count` is set,
-/// the broker need not confirm the operator's groups, since it may be too old to know them.
-async fn name_operator(
-    connection: &mut Connection,
-    operator: &CallRights,
-    do_groups_count: bool,
-) -> Result<(), AttemptFailure> {
+/// Makes the broker authorize all later requests on this connection as the operator.
+async fn name_operator(connection: &mut Connection, operator: &CallRights) -> Result<(), AttemptFailure> {
     let groups = &operator.identity.groups;
     let mut fields = vec![own::on_behalf_field(operator.address, &operator.identity.principal)];
     fields.extend((!groups.is_empty()).then(|| own::texts_field(own::ON_BEHALF_OF_GROUPS, groups.names())));
@@ -126,13 +120,11 @@ async fn name_operator(
     };
 
     let response = connection.call(TAGGED_API_VERSIONS, &request).await?;
-    let mut needed = fields.iter().filter(|field| field.tag == own::ON_BEHALF_OF || do_groups_count);
-    let is_confirmed = needed.all(|field| own::field(&response.unknown_tagged_fields, field.tag) == Some(&field.data));
+    let is_confirmed =
+        fields.iter().all(|field| own::field(&response.unknown_tagged_fields, field.tag) == Some(&field.data));
     match ErrorCode::from_code(response.error_code) {
-        // An older broker ignores the field and does not check the operator's rights, which is safe only for a super
-        // user.
-        ErrorCode::None if is_confirmed || operator.is_super_user() => Ok(()),
-        ErrorCode::None => Err(refusal("it cannot check an operator's rights; upgrade it".to_owned())),
+        ErrorCode::None if is_confirmed => Ok(()),
+        ErrorCode::None => Err(refusal("it does not confirm that it checks the operator's rights".to_owned())),
         ErrorCode::ClusterAuthorizationFailed => Err(no_super_user()),
         code => Err(refusal(format!("it refuses to act for {} with {code}", operator.identity.principal))),
     }

@@ -25,7 +25,7 @@ const IMAGE_AGE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct FoundControllers {
     pub addresses: Vec<HostPort>,
-    /// The controllers registered in the broker's metadata. Empty for brokers of release 0.2.0 and older.
+    /// The controllers registered in the broker's metadata.
     pub registered: Vec<HostPort>,
     pub cluster_id: String,
 }

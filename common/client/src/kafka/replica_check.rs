@@ -53,8 +53,7 @@ impl SegmentCheck {
 
 impl BrokerClient {
     /// Makes a broker check the segment that contains `offset`. The broker marks any corruption that it finds, and
-    /// repairs it if it can. Returns `None` if the broker does not support checks, like Apache Kafka and releases up to
-    /// 0.4.0.
+    /// repairs it if it can. Returns `None` if the broker does not support checks, like Apache Kafka.
     pub async fn check_segment(
         &self,
         broker: i32,

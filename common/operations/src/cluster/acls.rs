@@ -68,7 +68,7 @@ pub struct OwnPrincipals {
 }
 
 /// Returns the principals with which a broker has authenticated this client. Needs no permission. Returns `None` for
-/// Apache Kafka and for Odradek 0.4.0 and older.
+/// Apache Kafka.
 pub async fn own_principals(brokers: &mut BrokerClient) -> Result<Option<OwnPrincipals>, ClientError> {
     let question = own::texts_field(own::OWN_PRINCIPALS, []);
     let request = DescribeClusterRequest { unknown_tagged_fields: vec![question], ..Default::default() };
@@ -94,11 +94,7 @@ pub async fn dormant_groups_warning<'a>(
     }
     match own_principals(brokers).await.ok()? {
         Some(own) => (!own.are_groups_active).then(|| GROUPS_DORMANT.to_owned()),
-        None => Some(
-            "the ACLs of groups apply to nobody here: Odradek 0.4.0 and older ignore them, and Apache Kafka needs a custom \
-             authorizer"
-                .to_owned(),
-        ),
+        None => Some("the ACLs of groups apply to nobody here: Apache Kafka needs a custom authorizer".to_owned()),
     }
 }
 
@@ -135,8 +131,7 @@ pub async fn alter(
     let is_small = additions.len() + removals.len() <= CHANGED_MAX;
     let decided = if is_small { at_controllers(&mut brokers, "ACLs", &request, DETOUR_MAX).await? } else { None };
 
-    // Controllers up to release 0.5.0 report no gains, so their preview would be incomplete.
-    let judged = match decided.filter(|outcome| !validate_only || outcome.gains.is_some()) {
+    let judged = match decided {
         Some(mut outcome) => {
             // The brokers authorize reads and writes, so their setting counts too if the controller has another.
             if validate_only && is_open_differently(&mut brokers).await {

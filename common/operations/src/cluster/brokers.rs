@@ -30,7 +30,7 @@ pub fn dialed_protocol(world: &World) -> SecurityProtocol {
 /// node whose listeners have the protocols `all`.
 ///
 /// A listener with another protocol would reject the client and report that as a problem. Such a listener is tried only
-/// if none matches, because a proxy may terminate TLS, and older controllers do not report protocols.
+/// if none matches, because a proxy may terminate TLS.
 pub fn is_dialed<'a>(dialed: SecurityProtocol, own: Option<&str>, mut all: impl Iterator<Item = &'a str>) -> bool {
     own == Some(dialed.name()) || !all.any(|protocol| protocol == dialed.name())
 }

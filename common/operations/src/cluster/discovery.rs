@@ -201,7 +201,7 @@ impl NodeClient {
         let mut connection = self.in_time(BrokerConnection::open(&self.world, &node.address)).await?;
         let response = self.describe_cluster(&mut connection, node, WITH_FENCED, Some(query)).await?;
         let answer = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
-        answer.cloned().ok_or_else(|| ClientError::failed("the node's version has no diagnostics"))
+        answer.cloned().ok_or_else(|| ClientError::failed("the node has no diagnostics"))
     }
 
     /// Returns a node's log levels, by logger name.
@@ -255,16 +255,9 @@ impl NodeClient {
     }
 
     async fn introduce(&self, node: &NodeAddress) -> Result<DescribeClusterResponse, ClientError> {
-        let connection = self.in_time(BrokerConnection::open(&self.world, &node.address)).await.map_err(|error| {
-            use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
-            match (node.role, error.kind()) {
-                (NodeKind::Controller, ConnectionReset | InvalidData | UnexpectedEof) => ClientError::failed(
-                    "the port does not serve Kafka's protocol; the controller may be of an older version",
-                ),
-                _ => ClientError::of_refused(&error).unwrap_or_else(|| error.into()),
-            }
-        });
-        let connection = &mut connection?;
+        let connection = self.in_time(BrokerConnection::open(&self.world, &node.address)).await;
+        let connection =
+            &mut connection.map_err(|error| ClientError::of_refused(&error).unwrap_or_else(|| error.into()))?;
         let version = connection.version(ApiKey::DescribeCluster, 0, WITH_FENCED)?;
         match self.describe_cluster(connection, node, version, Some(NodeQuery::Identity)).await {
             Err(error) if error.lacks_permission() => self.describe_cluster(connection, node, version, None).await,

@@ -1,21 +1,20 @@
 //! Identifies the role and the cluster of the node at an address, and finds the controllers of a broker's cluster.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use odradek_client::access::rights::ResourcePattern;
 use odradek_client::admin::Admin;
 use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_client::kafka::BrokerConnection;
 use odradek_client::kafka::relaying::FoundControllers;
 use odradek_common::ErrorCode;
-use odradek_common::config::{HostPort, Voter};
-use odradek_common::security::{NodeKind, Operation, Resource};
+use odradek_common::config::HostPort;
+use odradek_common::security::NodeKind;
+use odradek_node::version::UPGRADE_PATH;
 use odradek_node::{World, grpc};
-use odradek_proto::admin::{ConfigResourceType, QuorumStatusRequest};
-use odradek_proto::call::{AdminCall, AdminVersion, send};
+use odradek_proto::admin::QuorumStatusRequest;
+use odradek_proto::call::{AdminCall, send};
 use odradek_wire::{ApiKey, DescribeClusterRequest, MetadataRequest, own};
 
 use super::BrokerClient;
@@ -25,11 +24,6 @@ const GRACE: Duration = Duration::from_millis(200);
 /// If a command is still running after this time, [`wrong_port`] checks whether it was given the wrong port.
 const SUSPICION_DELAY: Duration = Duration::from_millis(400);
 const PROBE_MAX: Duration = Duration::from_secs(5);
-/// A short timeout for DescribeQuorum, to which a broker does not respond while there is no active controller.
-const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// A config that identifies Odradek: all its brokers have a value for it, and Apache Kafka's never do.
-const OWN_CONFIG: &str = "odradek.disk.free.hard.bytes";
-const CONTROLLER_CONFIGS: [&str; 2] = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
 
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
@@ -83,11 +77,7 @@ async fn cluster_of_broker(world: &World, address: &HostPort, limit: Duration) -
 
 async fn cluster_of_controller(world: &World, address: &HostPort) -> Result<String, Option<ClientError>> {
     let channel = grpc::channel(world, &address.host, address.port);
-    let ask = |version| send(channel.clone(), version, tonic::Request::new(QuorumStatusRequest { local: true }));
-    let status = match ask(AdminVersion::V2).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => ask(AdminVersion::V1).await,
-        answer => answer,
-    };
+    let status = send(channel, tonic::Request::new(QuorumStatusRequest { local: true })).await;
     Ok(status.map_err(|status| odradek_client::admin::refused_connection(address, &status))?.cluster_id)
 }
 
@@ -141,26 +131,26 @@ pub async fn wrong_port(world: &World, role: NodeKind, addresses: &[HostPort]) -
     std::future::pending().await
 }
 
-/// Returns the controllers in the broker's configuration, which the broker can report even if the quorum has no
-/// majority. Returns `None` for Apache Kafka.
-pub async fn configured_controllers(brokers: &mut BrokerClient) -> Result<Option<FoundControllers>, ClientError> {
-    if let Some(found) = stated_controllers(brokers).await? {
-        return Ok(Some(found));
+/// Fails if the first broker that responds runs a release from 0.3.0 to 0.5.0. Those ignore some safety checks, and
+/// their previews are incomplete. Older ones count as Apache Kafka, on which no command relies for either.
+pub(crate) async fn check_release(brokers: &mut BrokerClient) -> Result<(), ClientError> {
+    // Both tags need no permission. The first one is answered since release 0.3.0, and the second one since 0.6.0.
+    let tags = [own::CONTROLLER_ADDRESSES, own::VISIBLE_REASSIGNMENTS];
+    let unknown_tagged_fields = tags.map(|tag| own::numbers_field(tag, [])).into();
+    let request = DescribeClusterRequest { unknown_tagged_fields, ..Default::default() };
+    // The command itself reports brokers that it needs and cannot reach.
+    let Ok(response) = brokers.call_any_once((0, 0), &request).await else { return Ok(()) };
+    match tags.map(|tag| own::field(&response.unknown_tagged_fields, tag)) {
+        [Some(_), None] => Err(ClientError::failed(format!(
+            "a broker of this cluster runs release 0.5.0 or older; {UPGRADE_PATH}. Until then, use the tools of its release"
+        ))),
+        _ => Ok(()),
     }
-    let configs = own_configs(brokers, &[&CONTROLLER_CONFIGS[..], &[OWN_CONFIG]].concat()).await;
-    let needed = (ResourcePattern::single(Resource::Cluster), Operation::DescribeConfigs);
-    let (cluster_id, own) = configs.map_err(|error| error.for_lack_of([needed]))?;
-    if !own.contains_key(OWN_CONFIG) {
-        return Ok(None);
-    }
-    let items = CONTROLLER_CONFIGS.iter().filter_map(|name| own.get(*name)).flat_map(|list| list.split(','));
-    let address = |item: &str| item.trim().parse().map(|voter: Voter| voter.address).or_else(|_| item.parse()).ok();
-    Ok(Some(FoundControllers { addresses: items.filter_map(address).collect(), registered: Vec::new(), cluster_id }))
 }
 
-/// Returns the controller addresses that a broker reveals to any user. Returns `None` for Apache Kafka, and for Odradek
-/// 0.2.0 and older.
-pub(super) async fn stated_controllers(brokers: &mut BrokerClient) -> Result<Option<FoundControllers>, ClientError> {
+/// Returns the controllers that a broker knows, which it reveals to any user even if the quorum has no majority.
+/// Returns `None` for Apache Kafka.
+pub async fn configured_controllers(brokers: &mut BrokerClient) -> Result<Option<FoundControllers>, ClientError> {
     if !brokers.serves(ApiKey::DescribeCluster, 0).await? {
         return Ok(None);
     }
@@ -180,8 +170,8 @@ pub(super) async fn stated_controllers(brokers: &mut BrokerClient) -> Result<Opt
 /// Sends a call that also exists in the Kafka protocol to the controllers, if any respond within `limit`.
 ///
 /// Returns `None` if nothing was changed and the caller should use the brokers instead. That includes a permission
-/// error, because a controller's listener may map the caller to another principal, and a controller that is too old or
-/// has no authorizer.
+/// error, because a controller's listener may map the caller to another principal, and a controller that has no
+/// authorizer.
 pub(crate) async fn at_controllers<R: AdminCall>(
     brokers: &mut BrokerClient,
     subject: &str,
@@ -189,40 +179,16 @@ pub(crate) async fn at_controllers<R: AdminCall>(
     limit: Duration,
 ) -> Result<Option<R::Response>, ClientError> {
     let Some(mut admin) = reachable_controllers(brokers, limit).await? else { return Ok(None) };
-    let is_unable = |code| matches!(code, Some(ErrorCode::UnsupportedVersion | ErrorCode::SecurityDisabled));
     let result = admin.call(subject, request.clone()).await;
     brokers.known.lacks_active_controller = admin.lacks_active;
     match result {
-        Err(error) if !admin.in_doubt && (error.lacks_permission() || is_unable(error.code)) => Ok(None),
+        Err(error)
+            if !admin.in_doubt && (error.lacks_permission() || error.code == Some(ErrorCode::SecurityDisabled)) =>
+        {
+            Ok(None)
+        }
         result => result.map(Some),
     }
-}
-
-/// Returns the cluster ID, and those of the configs `names` that the connected broker reveals.
-async fn own_configs(
-    brokers: &mut BrokerClient,
-    names: &[&str],
-) -> Result<(String, BTreeMap<String, String>), ClientError> {
-    let metadata = brokers.metadata(Some(&[])).await?;
-    // The connected broker's ID is unknown, so request all IDs. The broker describes itself and rejects the others.
-    let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));
-    let mut configs = BTreeMap::new();
-    for result in super::configs::describe(brokers, &ids.collect::<Vec<_>>(), names).await? {
-        if ErrorCode::from_code(result.error_code) == ErrorCode::ClusterAuthorizationFailed {
-            odradek_client::kafka::relaying::check("the brokers' configs", result.error_code, None)?;
-        }
-        configs.extend(result.configs.into_iter().filter_map(|one| Some((one.name.into(), one.value?.into()))));
-    }
-    Ok((metadata.cluster_id.map(String::from).unwrap_or_default(), configs))
-}
-
-/// Returns the addresses of the current voters, which may all have been replaced since the broker's config file was
-/// written.
-async fn quorum_addresses(brokers: &mut BrokerClient, limit: Duration) -> Vec<HostPort> {
-    let world = brokers.world.clone();
-    let status = world.timeout(limit.min(MEMBERS_TIMEOUT), super::nodes::describe_quorum(brokers)).await;
-    let voters = status.ok().and_then(Result::ok).into_iter().flat_map(|status| status.controllers);
-    voters.filter_map(|voter| Some(HostPort { port: voter.port.try_into().ok()?, host: voter.host })).collect()
 }
 
 /// Returns a client for the controllers that respond within `limit` and report the broker's cluster ID. The ID is
@@ -246,8 +212,7 @@ pub async fn reachable_controllers(brokers: &mut BrokerClient, limit: Duration) 
             let configured = std::mem::take(addresses);
             *addresses = responding(&configured).await;
             if addresses.is_empty() {
-                let mut members =
-                    if registered.is_empty() { quorum_addresses(brokers, limit).await } else { registered.clone() };
+                let mut members = registered.clone();
                 members.retain(|address| !configured.contains(address));
                 *addresses = responding(&members).await;
             }

@@ -126,11 +126,10 @@ pub async fn give_up(
     let response = response.map_err(|failure| brokers.error_for("loss give-up", failure))?;
 
     let result = response.results.first().and_then(|topic| topic.partitions.first());
-    let code = result.map_or(ErrorCode::UnsupportedVersion, |result| ErrorCode::from_code(result.error_code));
+    let code = result.map_or(ErrorCode::UnknownServerError, |result| ErrorCode::from_code(result.error_code));
     let reason = match code {
         ErrorCode::None => return Ok(()),
         ErrorCode::InvalidRequest => "the state of the replica has changed; run the command again",
-        ErrorCode::UnsupportedVersion => "upgrade this broker first",
         code => code.name(),
     };
     Err(ClientError::refused(code, format!("broker {broker_id}: {reason}")))

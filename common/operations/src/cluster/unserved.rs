@@ -28,7 +28,7 @@ pub struct UnservedSurvey {
     pub replaced: BTreeMap<(i32, String), u64>,
     /// The reasons why some brokers or log directories could not be read.
     pub gaps: Vec<String>,
-    /// The brokers that cannot list such logs, because they run Apache Kafka or an older release.
+    /// The brokers that cannot list such logs, because they run Apache Kafka.
     pub unaware: BTreeSet<i32>,
 }
 
@@ -70,7 +70,7 @@ impl UnservedSurvey {
     }
 
     fn add(&mut self, broker_id: i32, directory: &str, logs: UnservedLogs) {
-        self.replaced.extend(logs.replaced_bytes.map(|bytes| ((broker_id, directory.to_owned()), bytes)));
+        self.replaced.insert((broker_id, directory.to_owned()), logs.replaced_bytes);
         self.strays.extend(logs.strays.into_iter().map(|log| BrokerStray { broker_id, log }));
         for (topic_id, bytes) in logs.kept {
             *self.kept.entry(topic_id).or_default() += bytes;

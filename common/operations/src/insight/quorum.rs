@@ -26,14 +26,8 @@ impl QuorumHealth {
     pub fn of(status: &QuorumStatusResponse) -> Self {
         // Compare the fetch times with each other instead of with the local clock, which may be skewed.
         let latest = status.controllers.iter().map(|one| one.last_fetch_timestamp_ms).max().unwrap_or(-1);
-        // A follower running 0.1.0 reports no fetch time for any other controller, not even for its leader.
-        let lacks_times = status
-            .controllers
-            .iter()
-            .any(|one| one.controller_id == status.leader_id && one.last_fetch_timestamp_ms < 0);
         let is_silent = |one: &&ControllerStatus| match one.reachable {
             Some(reachable) => !reachable,
-            None if lacks_times => false,
             None => one.controller_id != status.leader_id && latest - one.last_fetch_timestamp_ms > SILENCE_MS,
         };
 

@@ -21,7 +21,7 @@ use crate::unclean_recovery::HighWatermarks;
 
 /// The maximum number of replica sizes that are tracked for one broker.
 const REPLICAS_MAX: usize = 1_000_000;
-/// How long a newly active controller waits for the first usage reports. Brokers of release 0.3.0 send none.
+/// How long a newly active controller waits for the first usage reports.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

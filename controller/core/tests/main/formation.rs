@@ -61,7 +61,6 @@ fn a_majority_of_empty_controllers_forms_nothing() {
     for (third, expected) in [
         (VoterResponse::Silent, FormationStep::Wait(WaitReason::Silent(ids(&[3])))),
         (VoterResponse::Changeable, FormationStep::Join),
-        (VoterResponse::Unspecific, FormationStep::Wait(WaitReason::QuorumExists)),
         (
             VoterResponse::Stranger("why".to_owned()),
             FormationStep::Wait(WaitReason::Stranger { id: 3, problem: "why".to_owned() }),

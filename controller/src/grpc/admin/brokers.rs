@@ -120,7 +120,6 @@ pub async fn describe_decommission(
     call: Call,
     request: proto::DescribeDecommissionRequest,
 ) -> Result<proto::DecommissionStatus, Status> {
-    call.require_active_in_v1().await?;
     let id = BrokerId(request.broker_id());
     decommission_status(id, decommission::progress(&call.image, id))
 }

@@ -11,7 +11,7 @@ use odradek_common::time::Instant;
 use odradek_controller_core::ApiError;
 use odradek_metadata::Image;
 use odradek_metadata::proto::Author;
-use odradek_proto::call::{AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER};
+use odradek_proto::call::{CLIENT_ID_HEADER, CLUSTER_ID_HEADER};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -26,9 +26,6 @@ use crate::history;
 const DEADLINE_MARGIN: Duration = Duration::from_millis(20);
 /// How long a call waits for this controller to reach a metadata offset.
 const OFFSET_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a call of admin API version 1 waits for a metadata offset. After that it reads the local state instead of
-/// failing.
-const V1_OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for requests to brokers, including retries. It is shortened for a call with a near deadline, so that the
 /// caller receives the error that names the unresponsive broker.
 pub(super) const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,7 +37,6 @@ const START_INTERVAL: Duration = Duration::from_millis(25);
 /// One call in progress.
 pub struct Call {
     pub api: AdminApi,
-    pub version: AdminVersion,
     pub grant: CallGrant,
     pub author: Author,
     pub deadline: Option<Instant>,
@@ -66,7 +62,6 @@ impl Call {
         let timeout = header("grpc-timeout").and_then(|text| timeout(&text));
         Ok(Self {
             api: api.clone(),
-            version: extensions.get().copied().unwrap_or(AdminVersion::V2),
             author: history::author(
                 &grant.rights.identity.principal,
                 &client_id,
@@ -105,7 +100,7 @@ impl Call {
     }
 
     /// Waits until this controller has applied `min_offset`, by default the active controller's offset, and refreshes
-    /// `image`. A call of admin API version 1 continues even if the wait fails.
+    /// `image`.
     pub async fn catch_up(&mut self, min_offset: Option<i64>) -> Result<(), Status> {
         let AdminApi { world, node, decider, peers, .. } = &self.api;
         let applied = async {
@@ -121,27 +116,17 @@ impl Call {
             reached.map(drop).map_err(|_| Status::unavailable("this controller is stopping"))
         };
 
-        match self.version {
-            AdminVersion::V1 => drop(world.timeout(V1_OFFSET_TIMEOUT, applied).await),
-            AdminVersion::V2 => world.timeout(OFFSET_TIMEOUT, applied).await.map_err(|_| {
-                let wanted = min_offset.map_or("the active controller's".to_owned(), |offset| offset.to_string());
-                let applied = node.view.progress().offset;
-                Status::unavailable(format!("this controller is at metadata offset {applied}, and has not reached {wanted}; try another controller"))
-            })??,
-        }
+        world.timeout(OFFSET_TIMEOUT, applied).await.map_err(|_| {
+            let wanted = min_offset.map_or("the active controller's".to_owned(), |offset| offset.to_string());
+            let applied = node.view.progress().offset;
+            Status::unavailable(format!(
+                "this controller is at metadata offset {applied}, and has not reached {wanted}; try another controller"
+            ))
+        })??;
 
-        self.accepts_stale = self.version == AdminVersion::V1 || min_offset == Some(0);
+        self.accepts_stale = min_offset == Some(0);
         self.image = node.view.image();
         Ok(())
-    }
-
-    /// Rejects a call of admin API version 1 unless this controller is active. That version guarantees that the
-    /// progress of reassignments comes from the active controller.
-    pub async fn require_active_in_v1(&self) -> Result<(), Status> {
-        match self.version {
-            AdminVersion::V1 => self.api.decider.decide(|decider, _| decider.answer(())).await.map_err(not_active),
-            AdminVersion::V2 => Ok(()),
-        }
     }
 
     /// If no broker can take new partitions yet but one is starting, waits for it. Gives up early enough to return an

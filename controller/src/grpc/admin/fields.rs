@@ -1,8 +1,5 @@
 //! Validates the fields of requests, as far as that is possible without the cluster's state, and names invalid fields
 //! by their paths.
-//!
-//! A call of admin API version 1 cannot distinguish zero from an absent field, and must keep the errors that its
-//! decision returns. Only its `request_id` and the one value that it must not omit are checked.
 
 mod rules;
 
@@ -10,7 +7,7 @@ use odradek_client::relay::status::status_with;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_controller_core::ApiError;
-use odradek_proto::call::{AdminRequest, AdminVersion};
+use odradek_proto::call::AdminRequest;
 use tonic::{Code, Status};
 use tonic_types::FieldViolation;
 
@@ -35,11 +32,10 @@ impl<R: AdminRequest + CheckedFields> CheckedRequest for R {}
 ///
 /// # Errors
 /// INVALID_ARGUMENT with `google.rpc.BadRequest`.
-pub fn check(request: &mut dyn CheckedRequest, version: AdminVersion) -> Result<(), Status> {
-    let mut fields = FieldChecker { version, path: String::new(), violations: Vec::new() };
-    if request.request_id_mut().is_some_and(|id| id.len() > REQUEST_ID_BYTES_MAX) {
-        fields.refuse("request_id", "is longer than 128 bytes");
-    }
+pub fn check(request: &mut dyn CheckedRequest) -> Result<(), Status> {
+    let mut fields = FieldChecker { path: String::new(), violations: Vec::new() };
+    let is_id_short = request.request_id_mut().is_none_or(|id| id.len() <= REQUEST_ID_BYTES_MAX);
+    fields.ensure("request_id", is_id_short, "is longer than 128 bytes");
     fields.at_least("min_metadata_offset", request.min_offset_mut().and_then(|offset| *offset), 0);
     request.check(&mut fields);
     fields.finish()
@@ -47,7 +43,6 @@ pub fn check(request: &mut dyn CheckedRequest, version: AdminVersion) -> Result<
 
 /// Collects the invalid fields of one request.
 pub struct FieldChecker {
-    version: AdminVersion,
     /// The path of the nested message that is being checked, such as `topics[2].`.
     path: String,
     violations: Vec<FieldViolation>,
@@ -66,16 +61,9 @@ impl FieldChecker {
         ))
     }
 
-    /// Records a violation, regardless of the API version.
-    fn refuse(&mut self, field: &str, problem: &str) {
-        if self.violations.len() < VIOLATIONS_MAX {
-            self.violations.push(FieldViolation::new(format!("{}{field}", self.path).trim_end_matches('.'), problem));
-        }
-    }
-
     fn ensure(&mut self, field: &str, holds: bool, problem: &str) -> &mut Self {
-        if !holds && self.version == AdminVersion::V2 {
-            self.refuse(field, problem);
+        if !holds && self.violations.len() < VIOLATIONS_MAX {
+            self.violations.push(FieldViolation::new(format!("{}{field}", self.path).trim_end_matches('.'), problem));
         }
         self
     }

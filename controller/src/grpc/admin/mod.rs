@@ -5,7 +5,7 @@
 //! - `once`: dry runs, and deduplication of changes by request ID
 //! - `lists`: pagination and streams
 //! - `visibility`: filters the history of changes by the caller's permissions
-//! - `v1`: the first version of the API, served by the same functions
+//! - `v1`: the one call that controllers of release 0.6.0 make under an older name
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -34,7 +34,7 @@ mod routing;
 mod serving;
 mod topics;
 mod users;
-mod v1;
+pub(super) mod v1;
 mod visibility;
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use odradek_node::World;
 use odradek_proto::admin as proto;
-use odradek_proto::call::{AdminCall, AdminVersion};
+use odradek_proto::call::{ADMIN_SERVICE, AdminCall};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
@@ -106,8 +106,7 @@ impl AdminApi {
         }
     }
 
-    /// Returns the routes for both versions of the admin API, gRPC health checks, and both versions of server
-    /// reflection.
+    /// Returns the routes for the admin API, gRPC health checks, and both versions of server reflection.
     pub fn routes(&self) -> anyhow::Result<Routes> {
         let reflection = || {
             tonic_reflection::server::Builder::configure()
@@ -116,11 +115,11 @@ impl AdminApi {
                 .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         };
 
-        let admin = |compresses_responses| AdminRouter { api: self.clone(), compresses_responses };
+        let admin = AdminRouter { api: self.clone() };
         // The health checks of gRPC's C core (Python, C++) offer gzip, and cannot read a compressed response.
         let health = HealthServer::new(HealthService::from_health_reporter(self.health.clone()));
-        Ok(Routes::new(admin(true))
-            .add_service(v1::FirstVersion(admin(false)))
+        Ok(Routes::new(admin.clone())
+            .add_service(v1::QuorumStatusV1(admin))
             .add_service(health.accept_compressed(Gzip).max_decoding_message_size(HEALTH_BYTES_MAX))
             .add_service(reflection().build_v1()?.accept_compressed(Gzip))
             .add_service(reflection().build_v1alpha()?.accept_compressed(Gzip)))
@@ -139,11 +138,7 @@ impl AdminApi {
                 self.node.hears_majority(self.world.instant()) && !self.node.view.image().cluster_id().is_empty();
             let is_active = has_quorum && self.node.raft.is_leader();
             if reported.replace((has_quorum, is_active)) != Some((has_quorum, is_active)) {
-                for (name, serves) in [
-                    (AdminVersion::V1.service(), has_quorum),
-                    (AdminVersion::V2.service(), has_quorum),
-                    (ACTIVE_CONTROLLER, is_active),
-                ] {
+                for (name, serves) in [(ADMIN_SERVICE, has_quorum), (ACTIVE_CONTROLLER, is_active)] {
                     let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
                     self.health.set_service_status(name, status).await;
                 }

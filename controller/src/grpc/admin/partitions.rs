@@ -132,7 +132,6 @@ pub async fn list_reassignments(
     call: Call,
     request: proto::ListReassignmentsRequest,
 ) -> Result<proto::ListReassignmentsResponse, Status> {
-    call.require_active_in_v1().await?;
     let after = request.after.unwrap_or_default();
     let topics = BTreeSet::from_iter(request.topics);
     let rest =

@@ -15,7 +15,7 @@ use odradek_node::{World, grpc};
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_proto::broker::ForwardRequest;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
-use odradek_proto::call::{self, AdminVersion};
+use odradek_proto::call;
 use odradek_wire::{ApiKey, Encoder, ListPartitionReassignmentsRequest, Message};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
@@ -91,9 +91,7 @@ impl PeerControllers {
     }
 
     async fn view_of(&self, id: i32, peer: &PeerController) -> Result<QuorumStatusResponse, Status> {
-        // Controllers of every release serve version 1.
-        let asked =
-            call::send(peer.channel.clone(), AdminVersion::V1, Request::new(QuorumStatusRequest { local: true }));
+        let asked = call::send(peer.channel.clone(), Request::new(QuorumStatusRequest { local: true }));
         let view = self
             .world
             .timeout(TIMEOUT, asked)
@@ -110,8 +108,8 @@ impl PeerControllers {
         Ok(view)
     }
 
-    /// Returns the metadata offset of the leader that `refusal` names, or `None` if it is unreachable or not active. In
-    /// every release the response to a forwarded request carries the offset, so the cheapest such request is sent.
+    /// Returns the metadata offset of the leader that `refusal` names, or `None` if it is unreachable or not active. The
+    /// response to a forwarded request carries the offset, so the cheapest such request is sent.
     pub async fn offset_of_leader(&self, refusal: &NotActive) -> Option<i64> {
         let leader = self.current().remove(&i32::try_from(refusal.leader.as_ref()?.0).ok()?)?;
         let mut body = Encoder::new();

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use odradek_proto::call::AdminVersion;
+use odradek_proto::call::ADMIN_SERVICE;
 use odradek_proto::encoded::{BytesCodec, CallFuture};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -31,11 +31,10 @@ pub(super) type MethodHandler = fn(&AdminApi, Request<Bytes>) -> Result<CallFutu
 #[derive(Clone)]
 pub(super) struct AdminRouter {
     pub api: AdminApi,
-    pub compresses_responses: bool,
 }
 
 impl NamedService for AdminRouter {
-    const NAME: &'static str = AdminVersion::V2.service();
+    const NAME: &'static str = ADMIN_SERVICE;
 }
 
 impl Service<http::Request<Body>> for AdminRouter {
@@ -48,15 +47,15 @@ impl Service<http::Request<Body>> for AdminRouter {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let Self { api, compresses_responses } = self.clone();
+        let api = self.api.clone();
         Box::pin(async move {
             let Some(handler) = handler_of(request.uri().path()) else {
                 return Ok(Status::unimplemented("").into_http());
             };
-            let mut grpc = Grpc::new(BytesCodec).accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            if compresses_responses {
-                grpc = grpc.send_compressed(Gzip);
-            }
+            let mut grpc = Grpc::new(BytesCodec)
+                .accept_compressed(Gzip)
+                .send_compressed(Gzip)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX);
             Ok(grpc.server_streaming(RoutedMethod { api, handler }, request).await)
         })
     }

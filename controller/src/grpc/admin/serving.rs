@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::{TryFutureExt, TryStreamExt, stream};
 use odradek_node::log::audit::AuditedChange;
-use odradek_proto::call::{AdminCall, AdminMessage, AdminRequest, AdminVersion, CLIENT_ID_HEADER};
+use odradek_proto::call::{AdminCall, AdminMessage, AdminRequest, CLIENT_ID_HEADER};
 use odradek_proto::encoded::CallFuture;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Status};
@@ -14,7 +14,7 @@ use tonic_types::StatusExt;
 use super::call::Call;
 use super::fields::{self, CheckedFields, CheckedRequest};
 use super::routing::EncodedResponses;
-use super::{AdminApi, lists, v1};
+use super::{AdminApi, lists};
 use crate::grpc::access_control::CallGrant;
 
 /// A handler bound to its decoded request. It is boxed so that the code that runs it is not compiled once per method.
@@ -90,11 +90,7 @@ impl AdminApi {
 
     fn admit(&self, request: &Request<Bytes>, message: &mut dyn CheckedRequest) -> Result<AdmittedCall, Status> {
         let call = Call::new(self, request.metadata(), request.extensions())?;
-        if call.version == AdminVersion::V1 && !message.is_in_v1() {
-            let method = message.method();
-            return Err(Status::unimplemented(format!("{method} is a call of {}", AdminVersion::V2.service())));
-        }
-        fields::check(message, call.version)?;
+        fields::check(message)?;
         Ok(AdmittedCall { call, min_offset: message.min_offset_mut().copied() })
     }
 }
@@ -102,7 +98,6 @@ impl AdminApi {
 impl AdmittedCall {
     async fn run<T>(self, work: CallWork<T>) -> Result<T, Status> {
         let Self { mut call, min_offset } = self;
-        let version = call.version;
         let expiry = call.expiry();
         let work = async {
             if let Some(min_offset) = min_offset {
@@ -113,12 +108,11 @@ impl AdmittedCall {
             work(call).await
         };
 
-        let result = tokio::select! {
+        tokio::select! {
             biased;
             expired = expiry => Err(expired),
             result = work => result,
-        };
-        result.map_err(|status| if version == AdminVersion::V1 { v1::status(status) } else { status })
+        }
     }
 }
 

@@ -16,7 +16,6 @@ use odradek_controller_core::{ApiError, Context, Decider, Decision, guards, quer
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
 use odradek_operations::cluster::record_loss::{KeptRecords, RecordLoss};
 use odradek_proto::admin as proto;
-use odradek_proto::call::AdminVersion;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
@@ -30,7 +29,7 @@ const PARTITIONS_PER_ENTRY: usize = 10_000;
 type TopicResults = BTreeMap<String, Result<String, ApiError>>;
 
 pub async fn create(call: Call, request: proto::CreateTopicRequest) -> Result<proto::CreateTopicResponse, Status> {
-    let topic = new_topic(&request, call.version)?;
+    let topic = new_topic(&request)?;
     call.await_broker().await;
     let decided = call.decide(request, move |decider, context, _| {
         let claims = ClaimedNames::new(decider.image()).claims(&topic.name);
@@ -49,7 +48,7 @@ pub async fn create(call: Call, request: proto::CreateTopicRequest) -> Result<pr
 }
 
 pub async fn create_all(call: Call, request: proto::BatchCreateTopicsRequest) -> Result<proto::TopicOutcomes, Status> {
-    let topics = request.topics.iter().map(|topic| new_topic(topic, call.version)).collect::<Result<Vec<_>, _>>()?;
+    let topics = request.topics.iter().map(new_topic).collect::<Result<Vec<_>, _>>()?;
     call.await_broker().await;
     let decided = call.decide(request, move |decider, context, request| {
         decider.create_topics(context, &topics, false).map(|outcomes| {
@@ -269,9 +268,8 @@ fn unknown_topic(name: &str) -> Status {
     ))
 }
 
-fn new_topic(request: &proto::CreateTopicRequest, version: AdminVersion) -> Result<NewTopic, Status> {
-    let absent = if version == AdminVersion::V1 { 0 } else { -1 };
-    let replicas = request.replication_factor.unwrap_or(absent);
+fn new_topic(request: &proto::CreateTopicRequest) -> Result<NewTopic, Status> {
+    let replicas = request.replication_factor.unwrap_or(-1);
     let replication_factor = i16::try_from(replicas).map_err(|_| {
         status(&ApiError::new(
             ErrorCode::InvalidReplicationFactor,
@@ -284,7 +282,7 @@ fn new_topic(request: &proto::CreateTopicRequest, version: AdminVersion) -> Resu
         .map(|one| (PartitionIndex(one.partition()), one.brokers.iter().copied().map(BrokerId).collect()));
     Ok(NewTopic {
         name: request.name.clone(),
-        partitions: request.partitions.unwrap_or(absent),
+        partitions: request.partitions.unwrap_or(-1),
         replication_factor,
         assignments: assignments.collect(),
         configs: request.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),

@@ -5,7 +5,6 @@ use std::fs;
 use anyhow::{Context, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
-use odradek_tests::cli::CliOutput;
 use odradek_tests::client::NewTopic;
 use odradek_tests::console::Console;
 use odradek_tests::secure::{Login, Security};
@@ -90,34 +89,6 @@ fn log_dirs_counts_the_segments_that_repairs_keep() {
         cluster.broker(1).start()?;
         wait_for("the files count after a restart", LIMIT, || {
             ensure_eq!(replaced_bytes()?, [Some(damaged_bytes), Some(0)]);
-            Ok(Some(()))
-        })
-    });
-}
-
-#[test]
-fn a_roll_warns_of_corrupt_replicas_until_they_are_repaired() {
-    without_scrub(2).set("odradek.repair.partitions.per.day", 0).run(|cluster| {
-        let state = cluster.scratch("roll")?;
-        let roll = |cli: &Cli| {
-            let mut command = cli.command("cluster roll --dry-run --command true");
-            command.env("XDG_STATE_HOME", &state);
-            CliOutput::of(command)
-        };
-        fill(cluster, "orders", &[1, 2])?;
-        Damage::FlippedBit.apply(&segments(cluster, 2, "orders", 0)?[3])?;
-        cluster.cli().says("topic verify orders", 1, "1 replica is corrupt")?;
-        let warning = format!("broker 2 has 1 corrupt replica in {} (orders-0)", cluster.broker(2).data().display());
-        for cli in [cluster.broker_cli(), Cli::admin(&cluster.admin())] {
-            let output = wait_for("a warning", LIMIT, || roll(&cli)?.expect(0, &warning).map(Some))?;
-            ensure!(output.contains("Do not downgrade to 0.5.0 or older"), "{output}");
-        }
-
-        cluster.cli().ok("config set brokers odradek.repair.partitions.per.day=10")?;
-        wait_whole(cluster, "orders", &[1, 2])?;
-        wait_for("no warning is left", LIMIT, || {
-            let output = roll(&cluster.cli())?;
-            ensure!(output.code == Some(0) && output.err.is_empty(), "{output}");
             Ok(Some(()))
         })
     });

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{bin_dir, release_without_journal_bin_dir};
+use odradek_tests::cluster::{bin_dir, released_bin_dir};
 use odradek_tests::power::{FileSystem, Machines};
 use odradek_tests::process::run_ok;
 use odradek_tests::wire::StoredRecord;
@@ -26,7 +26,7 @@ fn start_with(cluster: &Cluster, programs: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn the_release_opens_a_directory_after_a_clean_stop() {
-    let Some(released) = release_without_journal_bin_dir() else { return };
+    let Some(released) = released_bin_dir() else { return };
     let Some(ext4) = FileSystem::ext4() else { return };
     Machines::run(one_broker(), &ext4, |machines| {
         let cluster = machines.cluster;
@@ -57,7 +57,7 @@ fn the_release_opens_a_directory_after_a_clean_stop() {
 #[test]
 fn a_journal_that_the_release_has_ignored_is_not_replayed() {
     const PARTITIONS: i32 = 3;
-    let Some(released) = release_without_journal_bin_dir() else { return };
+    let Some(released) = released_bin_dir() else { return };
     let Some(ext4) = FileSystem::ext4() else { return };
     Machines::run(one_broker(), &ext4, |machines| {
         let cluster = machines.cluster;

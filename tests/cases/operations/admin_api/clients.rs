@@ -9,7 +9,7 @@ use odradek_tests::process::{Process, run_ok};
 use super::*;
 
 #[test]
-fn python_programs_of_the_present_and_the_released_files_work() {
+fn a_python_program_works() {
     let Some(programs) = install("grpc") else { return };
     spec(3, 1).run(|cluster| {
         let dir = cluster.scratch("broker-0")?;
@@ -34,12 +34,9 @@ fn python_programs_of_the_present_and_the_released_files_work() {
                 .find(|one| one.broker_id == 0 && !one.fenced))
         })?;
         let installed = repository().join("target/interop/grpc");
-        for files in ["present", "released"] {
-            let mut python = Command::new(installed.join("bin/python"));
-            python.arg(programs.join(format!("{files}.py"))).env("PYTHONPATH", installed.join(files));
-            python.args(cluster.controllers().map(|node| &node.address));
-            run_ok(python, LIMIT * 2)?;
-        }
-        Ok(())
+        let mut python = Command::new(installed.join("bin/python"));
+        python.arg(programs.join("present.py")).env("PYTHONPATH", installed.join("present"));
+        python.args(cluster.controllers().map(|node| &node.address));
+        run_ok(python, LIMIT * 2).map(drop)
     });
 }

@@ -13,7 +13,7 @@ fn changes_name_their_authors_and_survive_a_snapshot() {
             AlterConfigsRequest { request_id: "shorten".into(), ..set_config("orders", "retention.ms", "1000") };
         let mut named = Request::new(change.clone());
         named.metadata_mut().insert(call::CLIENT_ID_HEADER, "night-shift".parse()?);
-        let changed = send(node, AdminVersion::V2, named)?;
+        let changed = send(node, named)?;
 
         let list = || ask_any(cluster, message!(ListChangesRequest { requested_only: true })).map(|page| page.changes);
         let changes = list()?;

@@ -21,18 +21,14 @@ fn an_answered_change_is_visible_on_every_controller() {
         wait_for("the address of the active controller", LIMIT, || {
             let (active, others) = roles(cluster)?;
             let dry = CreateTopicRequest { validate_only: true, ..new_topic("elsewhere") };
-            let status = ask(others[0], dry.clone()).err().context("a refusal")?;
+            let status = ask(others[0], dry).err().context("a refusal")?;
             let info = status.get_details_error_info().context("details")?;
             ensure!(
                 status.code() == Code::Unavailable && info.metadata.get("leader_address") == Some(&active.address),
                 "{info:?}"
             );
-            let former = send(others[0], AdminVersion::V1, Request::new(dry)).err().context("a refusal")?;
-            let leader = former.metadata().get(call::LEADER_TRAILER).context("the trailer")?;
-            ensure!(
-                former.code() == Code::FailedPrecondition && *leader == format!("{}@{}", active.id, active.address),
-                "{former}"
-            );
+            let leader = status.metadata().get(call::LEADER_TRAILER).context("the trailer")?;
+            ensure!(*leader == format!("{}@{}", active.id, active.address), "{status}");
             Ok(Some(()))
         })
     });

@@ -54,11 +54,6 @@ fn a_missing_or_wrong_field_is_named_and_changes_nothing() {
         let mut unfinished = set_config("orders", "cleanup.policy", "");
         unfinished.changes[0].value = None;
         assert_names(node, unfinished.clone(), &["changes[0].value"]);
-        assert_fails(
-            send(node, AdminVersion::V1, Request::new(unfinished.clone())),
-            Code::InvalidArgument,
-            "INVALID_REQUEST",
-        );
         unfinished.resource = Some(message!(ConfigResource { r#type: ConfigResourceType::Broker }));
         assert_names(node, unfinished, &["resource.name", "changes[0].value"]);
 
@@ -99,7 +94,6 @@ fn guards_protect_every_caller_until_it_forces() {
     spec(1, 1).run(|cluster| {
         let node = cluster.active_controller()?;
         let unregister = message!(UnregisterBrokerRequest { broker_id: 1 });
-        assert_fails(send(node, AdminVersion::V1, Request::new(unregister.clone())), Code::InvalidArgument, "");
         assert_fails(ask(node, unregister.clone()), Code::FailedPrecondition, "INVALID_REQUEST");
 
         let former = ask(node, new_topic("orders"))?.topic_id;
@@ -117,7 +111,7 @@ fn guards_protect_every_caller_until_it_forces() {
 
         let mut elsewhere = Request::new(message!(DeleteTopicRequest { name: "orders" }));
         elsewhere.metadata_mut().insert(call::CLUSTER_ID_HEADER, "another".parse()?);
-        assert_fails(send(node, AdminVersion::V2, elsewhere), Code::FailedPrecondition, "INCONSISTENT_CLUSTER_ID");
+        assert_fails(send(node, elsewhere), Code::FailedPrecondition, "INCONSISTENT_CLUSTER_ID");
 
         ask_any(cluster, reset("billing", "orders", ResetKind::Earliest, 0))?;
         let internal = message!(DeleteTopicRequest { name: "__consumer_offsets" });
@@ -143,12 +137,12 @@ fn a_call_ends_at_its_deadline_and_an_expired_change_is_not_made() {
         wait_for("a response before the client's own timer", LIMIT, || {
             let mut request = Request::new(future.clone());
             request.set_timeout(Duration::from_millis(200));
-            let status = send(node, AdminVersion::V2, request).expect_err("no such offset");
+            let status = send(node, request).expect_err("no such offset");
             Ok((status.code() == Code::DeadlineExceeded).then_some(()))
         })?;
         let mut expired = Request::new(new_topic("late"));
         expired.set_timeout(Duration::from_nanos(1));
-        send(node, AdminVersion::V2, expired).expect_err("too late");
+        send(node, expired).expect_err("too late");
         assert_fails(ask(node, future), Code::Unavailable, "");
         assert_fails(ask(node, topic("late")), Code::NotFound, "UNKNOWN_TOPIC_OR_PARTITION");
         Ok(())

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use odradek_tests::cli::{Cli, CliOutput};
-use odradek_tests::cluster::{bin_dir, format_storage_by, released_bin_dir};
+use odradek_tests::cluster::format_storage_by;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
@@ -230,41 +230,6 @@ fn a_write_fails_if_another_run_has_changed_what_its_plan_saw() {
         }
         admin.ok(&["cluster apply carol-newer ANONYMOUS-newer --check"])?;
         admin.says("cluster apply carol-older", 1, "deletes older records").map(drop)
-    });
-}
-
-#[test]
-fn a_run_names_the_guards_that_an_older_controller_lacks() {
-    let Some(released) = released_bin_dir() else { return };
-    let prepare = |cluster: &Cluster| {
-        cluster.nodes().iter().try_for_each(|node| {
-            node.set_bin(&released);
-            format_storage_by(Some(&released), &cluster.cluster_id, &node.config())
-        })
-    };
-    secured(1).run_prepared(prepare, |cluster| {
-        let admin = Repository::of(cluster, cluster.broker_cli())?;
-        admin.ok(&["topic create t -p 1 -r 1", "acl grant carol --operation all --topic t*"])?;
-        let runs = [Repository::of_user(cluster, "carol")?, Repository::of(cluster, cluster.cli())?];
-        let file = "topics: [{name: t, partitions: 1, configs: {retention.ms: 30d}}, {name: t2, partitions: 1, replication-factor: 1}]";
-        admin.write("t.yaml", file)?;
-        for run in &runs {
-            let said = run.says("cluster apply t.yaml --dry-run", 0, "write configs unconditionally")?;
-            ensure!(said.contains("a deleted topic or a mirror"), "{said}");
-        }
-        admin.write("public.yaml", "acls: [{principal: '*', operations: read, topics: t}]")?;
-        admin.says("cluster apply public.yaml", 1, "opens topic t to everybody")?;
-        ensure_eq!(admin.json("acl grant dave --operation read --topic t", 0)?["more_gains"], json!(true));
-
-        // Both guards are in the controller, and the older broker forwards their fields.
-        let controller = cluster.controllers().next().context("a controller")?;
-        controller.stop()?;
-        controller.set_bin(&bin_dir());
-        controller.start()?;
-        for run in &runs {
-            ensure_eq!(run.json("cluster apply t.yaml --dry-run", 0)?["notes"], json!([]));
-        }
-        Ok(())
     });
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use odradek_proto::admin::{FenceBrokerRequest, UnfenceBrokerRequest};
-use odradek_proto::call::{self, AdminCall, AdminVersion};
+use odradek_proto::call::{self, AdminCall};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::Node;
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
@@ -47,7 +47,7 @@ fn ask<R: AdminCall + Clone>(cluster: &Cluster, request: &R) -> anyhow::Result<(
     wait_for("a response of the active controller", LIMIT, || {
         let endpoint = Endpoint::from_shared(format!("http://{}", cluster.active_controller()?.address))?;
         let request = tonic::Request::new(request.clone());
-        real::block_on(async { call::send(endpoint.timeout(LIMIT).connect_lazy(), AdminVersion::V2, request).await })?;
+        real::block_on(async { call::send(endpoint.timeout(LIMIT).connect_lazy(), request).await })?;
         Ok(Some(()))
     })
 }

@@ -5,9 +5,11 @@ use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{format_storage_by, free_port, released_bin_dir};
-use odradek_tests::{Cluster, Spec, ensure_eq, http, wait_for};
+use odradek_tests::cluster::free_port;
+use odradek_tests::kafka::{KafkaNode, KafkaTools};
+use odradek_tests::{Client, Cluster, Spec, ensure_eq, http, wait_for};
 
+use super::kafka::SMALL_KAFKA;
 use super::{LIMIT, ServedLog, await_equal, await_status, create, small, with_clusters};
 use crate::values;
 
@@ -63,25 +65,23 @@ fn leaders_follow_elections_and_outages_of_the_source_without_a_controller() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn a_damaged_batch_holds_only_its_partition_until_it_is_repaired() {
-    // Like Kafka, release 0.5.0 serves batches that have changed on its disk. Later ones detect that before the mirror can.
-    let Some(released) = released_bin_dir() else { return };
-    let prepare = |source: &Cluster| {
-        for node in source.nodes() {
-            node.set_bin(&released);
-            format_storage_by(Some(&released), &source.cluster_id, &node.config())?;
-        }
-        Ok(())
-    };
-    let check = |source: &Cluster, target: &Cluster| {
+    // The source is Apache Kafka, which serves batches that have changed on its disk.
+    let Some(tools) = KafkaTools::new() else { return };
+    small(1).run(|target| {
+        let source = KafkaNode::start(&tools, SMALL_KAFKA)?;
+        let mut client = Client::new(&source.bootstrap);
         // In each partition but the last, one byte of the second batch: of its records, its leader epoch, and its offset.
         let damaged = [100, 13, 3];
-        source.client().create_topic(&NewTopic::new(TOPIC, 4, 1))?;
-        (0..12).try_for_each(|batch| produce(source, batch % 4))?;
-        let batch_bytes = ServedLog::read(&mut source.client(), TOPIC, 0)?.batches[0].len() as u64;
+        client.create_topic(&NewTopic::new(TOPIC, 4, 1))?;
+        for batch in 0..12 {
+            client.produce(TOPIC, batch % 4, &values("order", 5, 100))?;
+        }
+        let batch_bytes = ServedLog::read(&mut client, TOPIC, 0)?.batches[0].len() as u64;
         let flip = || {
             damaged.iter().enumerate().try_for_each(|(partition, at)| {
-                let dir = source.broker(1).partition_dir(&format!("{TOPIC}-{partition}"));
+                let dir = source.data().join(format!("{TOPIC}-{partition}"));
                 let file = OpenOptions::new().read(true).write(true).open(dir.join(format!("{:020}.log", 0)))?;
                 let mut byte = [0];
                 file.read_exact_at(&mut byte, batch_bytes + at)?;
@@ -89,19 +89,18 @@ fn a_damaged_batch_holds_only_its_partition_until_it_is_repaired() {
             })
         };
         flip()?;
-        create(target, source.bootstrap(), TOPIC)?;
+        create(target, &source.bootstrap, TOPIC)?;
         await_status(target, "offsets 5 to 9 are not copied: the record batch is corrupt")?;
         await_status(target, "the batch claims leader epoch 65536")?;
-        produce(source, 3)?;
+        client.produce(TOPIC, 3, &values("order", 5, 100))?;
         wait_for("the good batches", LIMIT, || {
             let ends = (0..4).map(|partition| target.client().end_offset(TOPIC, partition));
             ensure_eq!(ends.collect::<anyhow::Result<Vec<_>>>()?, [5, 5, 5, 20]);
             Ok(Some(()))
         })?;
         flip()?;
-        await_copy(source, target).map(drop)
-    };
-    small(1).run_prepared(prepare, |source| small(1).run_beside(source, |target| check(source, target)));
+        await_equal(&source.bootstrap, target.bootstrap(), TOPIC).map(drop)
+    });
 }
 
 #[test]

@@ -4,8 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use odradek_proto::admin::QuorumStatusRequest;
+use odradek_proto::call;
 use odradek_tests::cluster::{Node, bin_dir, format_storage_by, released_bin_dir};
+use odradek_tests::real::block_on;
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
+use tonic::Request;
+use tonic::transport::Endpoint;
 
 use super::{LIMIT, fill, wait_members};
 
@@ -17,6 +22,25 @@ fn newest_snapshot(node: &Node) -> anyhow::Result<Option<String>> {
     let names =
         fs::read_dir(node.data().join("snapshots"))?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     Ok(names.filter(|name| name.ends_with(".snapshot")).max())
+}
+
+/// Each running controller gets the status of all others. Release 0.6.0 asks for it through admin API version 1.
+fn check_status(cluster: &Cluster, active: &Node) -> anyhow::Result<()> {
+    let running = || cluster.controllers().filter(|controller| controller.is_running());
+    running().try_for_each(|asked| {
+        wait_for("the status of the quorum", LIMIT, || {
+            let endpoint = Endpoint::from_shared(format!("http://{}", asked.address))?.timeout(LIMIT);
+            let request = Request::new(QuorumStatusRequest { local: false });
+            let status = block_on(async { call::send(endpoint.connect_lazy(), request).await })?;
+            let reached = status.controllers.iter().filter(|one| one.reachable == Some(true));
+            ensure_eq!(
+                Vec::from_iter(reached.map(|one| one.controller_id)),
+                Vec::from_iter(running().map(|one| one.id))
+            );
+            ensure_eq!(status.leader_id, active.id, "{}", asked.name);
+            Ok(Some(()))
+        })
+    })
 }
 
 /// Runs two controllers with the programs in `majority`, and the third with those in `minority`.
@@ -45,6 +69,7 @@ fn check_direction(cluster: &Cluster, majority: &Path, minority: &Path, name: &s
 
     // Only the single controller has the last entry, so the other version has to elect it.
     let leader = cluster.active_controller()?;
+    check_status(cluster, leader)?;
     let behind = cluster.controllers().find(|other| ![leader.id, single.id].contains(&other.id)).context("a third")?;
     behind.kill()?;
     fill(cluster, &format!("{name}-last"))?;
@@ -55,6 +80,7 @@ fn check_direction(cluster: &Cluster, majority: &Path, minority: &Path, name: &s
         LIMIT,
         || Ok((cluster.active_controller()?.id == single.id).then_some(())),
     )?;
+    check_status(cluster, single)?;
     let topics = Cli::admin(&single.address).ok("topic list")?;
     ensure_eq!(topics.matches(name).count(), 4, "{topics}");
 
@@ -68,7 +94,7 @@ fn check_direction(cluster: &Cluster, majority: &Path, minority: &Path, name: &s
 }
 
 #[test]
-fn each_version_elects_the_other_and_installs_its_snapshots() {
+fn each_version_elects_the_other_installs_its_snapshots_and_reads_its_status() {
     let Some(released) = released_bin_dir() else { return };
     let prepare = |cluster: &Cluster| {
         for node in cluster.nodes() {

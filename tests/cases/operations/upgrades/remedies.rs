@@ -52,8 +52,8 @@ fn describe_held_record(cluster: &Cluster, programs: &Path, [first, second]: [i3
     wait_for_words(programs, &cluster.cli(), "group delete workers --dry-run", "(1 held for dead letters)")
 }
 
-/// The first replica applies a DeleteRecords request, and is replaced by the second, which has not learnt of it. Only
-/// this version forwards the deletion, and only this version accepts it, so the operator has to repeat the request.
+/// The first replica applies a DeleteRecords request, and is replaced by the second, which has not learnt of it. The
+/// former leader then forwards the deletion to the new one.
 fn interrupt_deletion(cluster: &Cluster, topic: &str, [former, next]: [i32; 2]) -> Result<()> {
     let mut client = cluster.client();
     client.create_topic(&NewTopic::assigned(topic, &[&[former, next]]))?;
@@ -71,9 +71,10 @@ fn interrupt_deletion(cluster: &Cluster, topic: &str, [former, next]: [i32; 2]) 
     // The acknowledgement shows that the former leader has fetched from the new one.
     client.produce(topic, 0, &values("later", 1, 20))?;
     ensure_eq!(client.wait_isr(topic, 0, &[former, next])?.leader, next);
-    ensure_eq!(log_start(cluster.broker(next), topic)?, 0);
-    cluster.cli().ok(&format!("records delete {topic} --before 4 --execute"))?;
-    ensure_eq!(log_start(cluster.broker(next), topic)?, 4);
+    wait_for("the forwarded deletion", LIMIT, || {
+        ensure_eq!(log_start(cluster.broker(next), topic)?, 4);
+        Ok(Some(()))
+    })?;
     cluster.cli().says(&format!("topic verify {topic}"), 0, "all replicas are intact and equal")
 }
 

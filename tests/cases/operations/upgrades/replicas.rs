@@ -1,5 +1,4 @@
-//! Logs of a release that a later version might take for corrupt. Release 0.4.0 neither stored every log's start nor checked its
-//! closed segments.
+//! Logs of a release that a later version might take for corrupt.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::Cli;
 use odradek_tests::cli::odradek;
 use odradek_tests::client::{Client, NewTopic};
-use odradek_tests::cluster::{Permit, first_release_bin_dir, free_port_range};
+use odradek_tests::cluster::{Permit, free_port_range, repository};
 use odradek_tests::process::{run, run_ok};
 use serde_json::Value;
 
@@ -93,17 +93,16 @@ fn a_running_cluster_grows_and_outlives_its_first_controller() -> anyhow::Result
 }
 
 #[test]
-fn a_cluster_of_the_first_release_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
-    let Some(released) = first_release_bin_dir() else { return Ok(()) };
+fn a_stopped_cluster_of_the_first_release_starts_and_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
     let _permit = Permit::take();
     let dir = tempfile::tempdir()?;
     let cluster = Deployment { dir: dir.path().to_owned(), port: free_port_range(3) };
     let _down = ClusterGuard(&cluster.dir);
-    let words = format!("up --port {} {SMALL}", cluster.port);
-    let mut up = script(&cluster.dir, &words.split(' ').collect::<Vec<_>>());
-    up.env("ODRADEK_BIN_DIR", released);
-    run_ok(up, LIMIT)?;
-    cluster.ok("restart")?;
+    crate::operations::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), &cluster.dir)?;
+    let meta = fs::read_to_string(cluster.dir.join("broker-1/data/meta.properties"))?;
+    let id = meta.lines().find(|line| line.starts_with("cluster.id=")).context("a cluster id")?;
+    fs::write(cluster.dir.join("cluster"), format!("{id}\ncontrollers=1\nbrokers=3\nport={}\n", cluster.port))?;
+    cluster.ok("up --no-console")?;
     ensure!(cluster.refusal("up --controllers 3 --no-console")?.contains("odradek quorum features upgrade"));
     ensure!(!cluster.dir.join("controller-2").exists());
     cluster.odradek("quorum features upgrade --execute")?;

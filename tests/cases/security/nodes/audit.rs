@@ -73,7 +73,7 @@ fn logins(cluster: &Cluster) -> anyhow::Result<()> {
     )?;
     let mut without_certificate = TestCaller::anonymous(cluster, broker);
     without_certificate.address = cluster.secured().address(1, Login::certificate("").protocol).parse()?;
-    ensure!(without_certificate.ask_in(AdminVersion::V2, ListBrokersRequest::default()).is_err());
+    ensure!(without_certificate.ask_once(ListBrokersRequest::default()).is_err());
     wait_audited(broker, json!({"outcome": "refused", "mechanism": "TLS", "listener": "SSL"}))?;
 
     let controller = cluster.active_controller()?;

@@ -160,7 +160,7 @@ fn a_caller_needs_a_certificate_or_a_password(cluster: &Cluster, controller: &No
     wait_logged(controller, &["tls.handshake_failed", "peer=127.0.0.1:"])?;
 
     let plaintext = TestCaller { security: ClientSecurity::default(), ..anonymous() };
-    ensure!(plaintext.ask_in(AdminVersion::V2, DescribeFeaturesRequest::default()).is_err());
+    ensure!(plaintext.ask_once(DescribeFeaturesRequest::default()).is_err());
     ensure!(!controller.log_text().contains("-secret"), "a password is in the log");
     Ok(())
 }

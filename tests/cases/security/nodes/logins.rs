@@ -97,7 +97,7 @@ fn controllers_change_from_plaintext_to_tls_one_by_one() {
                 let request = message!(AlterConfigsRequest { resource: resource, changes: vec![change] });
                 let mut others = Vec::from_iter(cluster.controllers().filter(|other| other.id != node.id)).into_iter().cycle();
                 wait_for("a change by the other two", LIMIT, || {
-                    Ok(Some(caller(others.next().context("one")?, round > 0).ask_in(AdminVersion::V2, request.clone())?))
+                    Ok(Some(caller(others.next().context("one")?, round > 0).ask_once(request.clone())?))
                 })?;
                 let lines = lines
                     .replace("STORE", &secured.key_store(&node.name).to_string_lossy())
@@ -105,7 +105,7 @@ fn controllers_change_from_plaintext_to_tls_one_by_one() {
                 fs::write(node.config(), fs::read_to_string(node.config())? + &lines)?;
                 node.start()?;
                 caller(node, true).ask(ListConfigsRequest::default())?;
-                let plaintext = caller(node, false).ask_in(AdminVersion::V2, QuorumStatusRequest { local: true });
+                let plaintext = caller(node, false).ask_once(QuorumStatusRequest { local: true });
                 assert_eq!(plaintext.is_ok(), round < 2, "{plaintext:?}");
             }
         }

@@ -262,8 +262,6 @@ fn each_method_needs_its_whole_grant(cluster: &Cluster, user: &dyn Fn(&str) -> T
         problems.extend((!is_right).then(|| format!("{name}: {text}")));
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
-    let in_first_version = user("nobody").ask_in(AdminVersion::V1, message!(UnregisterBrokerRequest { broker_id: 1 }));
-    assert_eq!(code_of(in_first_version), Code::PermissionDenied);
     Ok(())
 }
 

@@ -24,12 +24,11 @@ use crate::partition::{FetchPosition, Partition, RestartPoint};
 use crate::partition_map::AppliedDeletion;
 use crate::requests::timestamp;
 
-/// The Fetch version that followers use. It carries topic IDs, and the replica's broker epoch and high watermark. Every
-/// release supports it, though those up to 0.2.0 ignore the high watermark.
+/// The Fetch version that followers use. It carries topic IDs, and the replica's broker epoch and high watermark.
 pub(super) const FETCH_VERSION: i16 = 18;
-/// The first ListOffsets version that can look up the earliest local offset. Every release supports it.
+/// The first ListOffsets version that can look up the earliest local offset.
 const LIST_OFFSETS_VERSION: i16 = 8;
-/// The first DeleteRecords version with tagged fields. Every release supports it.
+/// The first DeleteRecords version with tagged fields.
 const DELETE_RECORDS_VERSION: i16 = 2;
 
 /// The timeout for connecting, and for ListOffsets and DeleteRecords requests.
@@ -163,8 +162,7 @@ pub(super) async fn local_start(
     }))
 }
 
-/// The leader's batch header for each partition, or `None` if it has no such local batch, the batch is damaged, or it
-/// runs release 0.3.0 or older.
+/// The leader's batch header for each partition, or `None` if it has no such local batch, or the batch is damaged.
 pub(super) type LeaderHeaders = BTreeMap<TopicPartition, Result<Option<BatchHeader>, ErrorCode>>;
 
 /// Fetches the header of the leader's first local batch at or after one offset of each partition.
@@ -188,8 +186,6 @@ fn listed_headers(response: &ListOffsetsResponse) -> LeaderHeaders {
             let bytes = own::field(&listed.unknown_tagged_fields, own::BATCH_HEADER);
             let header = match ErrorCode::from_code(listed.error_code) {
                 ErrorCode::None => Ok(bytes.and_then(|bytes| BatchHeader::parse(bytes).ok())),
-                // Only releases up to 0.3.0 require DESCRIBE on the topic, which a broker may lack.
-                ErrorCode::TopicAuthorizationFailed => Ok(None),
                 error => Err(error),
             };
             headers.insert(TopicPartition::new(&*topic.name, listed.partition_index), header);
@@ -242,8 +238,7 @@ async fn query_offset(
     })
 }
 
-/// Sends the leader a DeleteRecords request that it has missed. The real offset is in a tagged field. Releases up to
-/// 0.5.0 ignore that field, and the regular offset of 0 deletes nothing there.
+/// Sends the leader a DeleteRecords request that it has missed. The real offset is in a tagged field.
 pub(super) async fn send_missed_deletion(
     context: &FetcherContext,
     connection: &mut Connection,

@@ -101,8 +101,7 @@ pub(crate) struct RestartPoint {
 #[derive(Clone, Debug)]
 pub(crate) struct RefusedFetch {
     pub from: FetchedFrom,
-    /// The start of the leader's local log. `None` if the leader runs an earlier release, or lacks the producer state
-    /// at that offset.
+    /// The start of the leader's local log. `None` if the leader lacks the producer state at that offset.
     pub leader_start: Option<RestartPoint>,
 }
 

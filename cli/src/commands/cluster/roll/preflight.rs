@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_proto::admin::{LogDir, Reassignment};
+use odradek_proto::admin::Reassignment;
 use odradek_terminal::output::{counted, some_of};
 use serde::Serialize;
 
@@ -174,14 +174,6 @@ pub fn arrears(survey: &ClusterSurvey, node: RollNode) -> Option<String> {
     let behind: Vec<String> = behind.map(SurveyedPartition::name).collect();
     (!behind.is_empty())
         .then(|| format!("{node} is out of sync in {} ({})", counted(behind.len(), "partition"), some_of(&behind)))
-}
-
-/// Describes the corrupt replicas of a log directory, if it has any.
-pub fn corruption(dir: &LogDir) -> Option<String> {
-    let integrity = dir.integrity.as_ref().filter(|integrity| integrity.marked_count > 0)?;
-    let count = counted(integrity.marked_count as usize, "corrupt replica");
-    let names = some_of(integrity.marked.iter().map(|replica| format!("{}-{}", replica.topic, replica.partition)));
-    Some(format!("broker {} has {count} in {} ({names})", dir.broker_id, dir.path))
 }
 
 /// Returns the partitions whose preferred leader is `broker`, and in which it is in sync but not the leader.

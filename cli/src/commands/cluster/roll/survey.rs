@@ -1,8 +1,8 @@
 //! Reads the state of all nodes and partitions (a "survey") for a rolling restart.
 //!
-//! Only admin calls that exist in release 0.1.0 are used, because a rolling restart is how that release is upgraded. A
-//! node that has just started may serve stale metadata. Broker registrations therefore come from the active controller,
-//! and partition states from a broker are only accepted if they agree with that controller's counts for each topic.
+//! A node that has just started may serve stale metadata. Broker registrations therefore come from the active
+//! controller, and partition states from a broker are only accepted if they agree with that controller's counts for
+//! each topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,9 +15,9 @@ use odradek_common::config::HostPort;
 use odradek_metadata::is_under_replicated;
 use odradek_node::{World, grpc};
 use odradek_operations::cluster::facts::MIN_ISR;
-use odradek_operations::cluster::{BrokerClient, brokers, configs, usage};
+use odradek_operations::cluster::{BrokerClient, brokers, configs};
 use odradek_proto::admin::{
-    BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest, LogDir,
+    BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest,
     QuorumStatusRequest, QuorumStatusResponse, TopicListing,
 };
 use odradek_proto::call::AdminCall;
@@ -176,15 +176,6 @@ impl ClusterSurveyor {
             self.brokers = Some(brokers);
         }
         Ok(survey)
-    }
-
-    /// Returns the log directories of the serving brokers, and an error for each broker that did not respond.
-    pub async fn log_dirs(&mut self, survey: &ClusterSurvey) -> Result<(Vec<LogDir>, Vec<ClientError>), ClientError> {
-        if !survey.brokers.keys().any(|id| survey.is_serving(*id)) {
-            return Ok(Default::default());
-        }
-        let mut brokers = self.broker_client(survey);
-        usage::log_dirs(&mut brokers, Vec::new()).await
     }
 
     /// Reads the state of the quorum by querying every controller directly. The active controller's view is not enough,
@@ -349,9 +340,7 @@ fn disputed_topic<'a>(partitions: &[SurveyedPartition], listed: &'a [TopicListin
     let differs = |topic: &&TopicListing| {
         let all = by_topic.get(&*topic.name).copied().unwrap_or_default();
         let short = all.iter().filter(|one| is_under_replicated(one.isr.len(), &one.replicas, &one.adding)).count();
-        // Controllers up to release 0.4.0 count the new replicas of a reassignment as missing.
-        let incomplete = all.iter().filter(|one| one.isr.len() < one.replicas.len()).count();
-        all.len() as i32 != topic.partitions || ![short as i32, incomplete as i32].contains(&topic.under_replicated)
+        all.len() as i32 != topic.partitions || short as i32 != topic.under_replicated
     };
     listed.iter().find(differs).map(|topic| topic.name.as_str())
 }

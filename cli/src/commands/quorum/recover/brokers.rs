@@ -116,7 +116,7 @@ impl RecoveryEvidence {
             let copy = answer.map_err(|error| {
                 error.into_failure().reworded(|cause| format!(
                     "{} runs and does not show its metadata ({cause}); the command needs ALTER and CLUSTER_ACTION on the \
-                     cluster, and a broker of version 0.1.0 must be stopped",
+                     cluster",
                     node.name()
                 ))
             })?;

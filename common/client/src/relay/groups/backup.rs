@@ -146,7 +146,7 @@ fn offsets_of(relay: &Relay, group: &str, fetched: &OffsetFetchResponseGroup) ->
 
     let image = relay.image();
     let topics = fetched.topics.iter().filter_map(|topic| {
-        // An older broker reports only topic names, so look up the ID.
+        // Before OffsetFetch version 10, a broker reports only topic names, so look up the ID.
         let topic_id = if topic.topic_id.is_zero() { image.topic_id(&topic.name)? } else { topic.topic_id };
         let committed = topic.partitions.iter().filter(|one| one.committed_offset >= 0).map(|one| {
             (one.partition_index, (one.committed_offset, one.metadata.as_ref().map(String::from).unwrap_or_default()))

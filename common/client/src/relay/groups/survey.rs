@@ -223,7 +223,7 @@ async fn ask_histories(relay: &Relay, coordinator: i32, mut groups: Vec<&mut Des
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogStart {
     pub offset: i64,
-    /// The deleted offsets that do not count as data loss. `None` for Apache Kafka, and for Odradek 0.4.0 and older.
+    /// The deleted offsets that do not count as data loss. `None` for Apache Kafka.
     pub harmless: Option<HarmlessDeletions>,
 }
 

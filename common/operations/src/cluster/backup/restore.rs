@@ -29,7 +29,6 @@ use serde::Serialize;
 
 use self::plan::RestorePlan;
 use crate::Client;
-use crate::cluster::strays::adoption::restore_topics;
 use crate::cluster::unserved::{StrayHolders, UnservedSurvey};
 use crate::cluster::{BrokerClient, acls, quotas};
 
@@ -285,7 +284,8 @@ impl ClusterRestorer {
                     validate_only,
                     ..Default::default()
                 };
-                restore_topics(&mut self.admin, request).await?;
+                self.admin.renew();
+                self.admin.call("topics", request).await?;
             }
         }
         Ok(())

@@ -33,7 +33,7 @@ impl ConfigAlteration<'_> {
     }
 
     /// Like [`Self::send`], but fails if a config on which the preview of one of the `previewed` topics depends has
-    /// changed since. Apache Kafka and controllers of Odradek 0.5.0 and older ignore this condition.
+    /// changed since. Apache Kafka ignores this condition.
     pub async fn send_as_previewed(
         self,
         admin: &mut ClusterAdmin,
@@ -127,8 +127,8 @@ pub(crate) async fn unconditional_warning(
     let impossible =
         ExpectedConfigs { values: [("odradek.probe".to_owned(), String::new())].into(), unset: Vec::new() };
     let probe = AlterConfigsRequest { expected: Some(impossible), ..first.clone() };
-    let warning = "Apache Kafka, and controllers of Odradek 0.5.0 and older, write configs unconditionally, so this run \
-                   can overwrite a change that was made after its plan";
+    let warning =
+        "Apache Kafka writes configs unconditionally, so this run can overwrite a change that was made after its plan";
     Ok(send_each(admin, &[probe], true).await?.is_empty().then(|| warning.to_owned()))
 }
 

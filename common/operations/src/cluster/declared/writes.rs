@@ -19,7 +19,7 @@ use crate::cluster::acls::{self, AccessEffects, on_cluster};
 use crate::cluster::backup::diff::{ItemKind, name_of_acl};
 use crate::cluster::configs::changes::{send_each, unconditional_warning};
 use crate::cluster::partitions::moves;
-use crate::cluster::topics::changes::{add_partitions, create_each, creation_risk, unchecked_names_warning};
+use crate::cluster::topics::changes::{add_partitions, create_each, creation_risk};
 use crate::cluster::{BrokerClient, ClusterAdmin, quotas};
 
 pub struct PlanWriter<'a> {
@@ -61,9 +61,6 @@ impl PlanWriter<'_> {
     ) -> Result<(), ClientError> {
         let created = self.create_topics(plan, true).await?;
         plan.add_risks(ItemKind::Topic, |name| creation_risk(name, created.get(name)?));
-        if created.values().any(|topic| topic.claims.is_none()) {
-            plan.warnings.extend(unchecked_names_warning(&mut self.brokers).await);
-        }
 
         let Some(acls) = &present.acls else { return Ok(()) };
         self.validate_acls(plan, acls, prune).await

@@ -138,7 +138,7 @@ pub async fn ongoing(admin: &mut ClusterAdmin, topics: &[String]) -> Result<Vec<
 }
 
 /// Returns the running reassignments of the topics that the caller may describe, which needs no permission on the
-/// cluster. Returns `None` for Apache Kafka, and for Odradek 0.5.0 and older.
+/// cluster. Returns `None` for Apache Kafka.
 pub(super) async fn visible(brokers: &mut BrokerClient) -> Option<Vec<OngoingReassignment>> {
     let unknown_tagged_fields = vec![own::numbers_field(own::VISIBLE_REASSIGNMENTS, [])];
     let request = DescribeClusterRequest { unknown_tagged_fields, ..Default::default() };

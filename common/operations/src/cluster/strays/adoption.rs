@@ -179,7 +179,8 @@ impl TopicAdoption {
                 validate_only,
                 ..Default::default()
             };
-            restore_topics(admin, request).await?;
+            admin.renew();
+            admin.call("topics", request).await?;
         }
         Ok(())
     }
@@ -204,25 +205,4 @@ impl TopicAdoption {
             ..Default::default()
         }
     }
-}
-
-/// Sends a `RestoreTopics` request.
-///
-/// # Errors
-///
-/// Also fails if the controller is too old and has ignored `stray_epochs` or `source_incarnation`. A dry run detects
-/// that before any empty logs are created.
-pub(crate) async fn restore_topics(admin: &mut Admin, request: RestoreTopicsRequest) -> Result<(), ClientError> {
-    let has_strays = !request.stray_epochs.is_empty();
-    let has_source = !request.source_incarnation.is_empty();
-    admin.renew();
-    let response = admin.call("topics", request).await?;
-    let lacking = if has_strays && response.adopted_topics == 0 {
-        "adopt stray logs"
-    } else if has_source && !response.has_source {
-        "restore from an object store"
-    } else {
-        return Ok(());
-    };
-    Err(ClientError::failed(format!("the active controller cannot {lacking}; upgrade the controllers first")))
 }

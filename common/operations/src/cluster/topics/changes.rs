@@ -13,7 +13,6 @@ use odradek_proto::admin::{
 use super::{await_partitions, create_batch};
 use crate::cluster::configs::ConfigOwnerKind;
 use crate::cluster::configs::changes::with_near_config;
-use crate::cluster::identity::stated_controllers;
 use crate::cluster::{BrokerClient, ClusterAdmin};
 
 const TOPICS_AT_ONCE: usize = 500;
@@ -45,11 +44,8 @@ pub(crate) fn check_not_internal(topic: &str, action: &str) -> Result<(), Client
 /// presumably created it.
 pub async fn create(
     admin: &mut ClusterAdmin,
-    mut request: CreateTopicRequest,
+    request: CreateTopicRequest,
 ) -> Result<Option<CreateTopicResponse>, ClientError> {
-    // Send -1 for the default explicitly, because controllers with API version 1 read an absent number as 0.
-    request.partitions.get_or_insert(-1);
-    request.replication_factor.get_or_insert(-1);
     match admin.call(&request.name, request.clone()).await {
         Ok(created) => Ok(Some(created)),
         Err(error) if error.kind == ErrorKind::Exists && admin.in_doubt() && !request.validate_only => Ok(None),
@@ -115,14 +111,6 @@ fn batch_length(topics: &[&CreateTopicRequest]) -> usize {
 /// Returns what else has a claim to a new topic's name, if anything has.
 pub fn name_claims(created: &CreateTopicResponse) -> Option<&TopicNameClaims> {
     created.claims.as_ref().filter(|claims| claims.has_deleted_topic || !claims.mirror.is_empty())
-}
-
-/// Returns the warning for a cluster whose brokers report no claims at all. Apache Kafka needs none, because it has
-/// neither restorable topics nor mirrors.
-pub(crate) async fn unchecked_names_warning(brokers: &mut BrokerClient) -> Option<String> {
-    let warning =
-        "Odradek 0.5.0 and older do not report whether a deleted topic or a mirror needs the name of a new topic";
-    stated_controllers(brokers).await.ok()?.map(|_| warning.to_owned())
 }
 
 /// Describes what a new topic prevents by taking its name, as a phrase such as "keeps mirror m from creating and

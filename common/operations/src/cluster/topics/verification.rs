@@ -154,9 +154,8 @@ impl TopicVerifier<'_> {
                     corrupt.extend(check.corrupt);
                     next = check.next.filter(|next| *next > offset);
                 }
-                Ok(None) => {
-                    replica.judge(ReplicaVerdict::Unverified, "the broker cannot check replicas; upgrade it".into())
-                }
+                Ok(None) => replica
+                    .judge(ReplicaVerdict::Unverified, "the broker cannot check replicas, as in Apache Kafka".into()),
                 Err(AttemptFailure::Refused(ErrorCode::TopicAuthorizationFailed)) => {
                     let grant = format!("odradek acl grant USER --operation read --topic {topic}");
                     let reason = format!("you may not read the topic; an administrator can allow it with `{grant}`");

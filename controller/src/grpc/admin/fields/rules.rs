@@ -123,13 +123,7 @@ rules! { |m, f|
     };
     ConfigChange => {
         f.name("name", &m.name).known::<ConfigOperation>("operation", m.operation.unwrap_or_default());
-        // An empty cleanup policy is valid, and silently keeps all records. So even API version 1 must not set it by
-        // omission.
-        if m.value.is_none() && m.operation() == ConfigOperation::Set && m.name.ends_with("cleanup.policy") {
-            f.refuse("value", "is required");
-        } else {
-            f.required("value", m.value.is_some() || m.operation() == ConfigOperation::Delete);
-        }
+        f.required("value", m.value.is_some() || m.operation() == ConfigOperation::Delete)
     };
     BatchAlterConfigsRequest => f.limited("resources", &m.resources);
     SetLogLevelsRequest => {
