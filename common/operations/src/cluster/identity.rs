@@ -132,7 +132,7 @@ pub async fn wrong_port(world: &World, role: NodeKind, addresses: &[HostPort]) -
 }
 
 /// Fails if the first broker that responds runs a release from 0.3.0 to 0.5.0. Those ignore some safety checks, and
-/// their previews are incomplete. Older ones count as Apache Kafka, on which no command relies for either.
+/// their previews are incomplete. Brokers of older releases are treated as Apache Kafka.
 pub(crate) async fn check_release(brokers: &mut BrokerClient) -> Result<(), ClientError> {
     // Both tags need no permission. The first one is answered since release 0.3.0, and the second one since 0.6.0.
     let tags = [own::CONTROLLER_ADDRESSES, own::VISIBLE_REASSIGNMENTS];
@@ -142,7 +142,8 @@ pub(crate) async fn check_release(brokers: &mut BrokerClient) -> Result<(), Clie
     let Ok(response) = brokers.call_any_once((0, 0), &request).await else { return Ok(()) };
     match tags.map(|tag| own::field(&response.unknown_tagged_fields, tag)) {
         [Some(_), None] => Err(ClientError::failed(format!(
-            "a broker of this cluster runs release 0.5.0 or older; {UPGRADE_PATH}. Until then, use the tools of its release"
+            "a broker of this cluster runs release 0.5.0 or older; {UPGRADE_PATH}. Until then, use the tools of its \
+             release"
         ))),
         _ => Ok(()),
     }

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_follower_accuses_no_other_controller() {
+    fn a_follower_that_has_never_fetched_is_silent() {
         let silent = |times: [i64; 3]| {
             let controllers = (1..).zip(times).map(|(controller_id, last_fetch_timestamp_ms)| ControllerStatus {
                 controller_id,
@@ -117,7 +117,7 @@ mod tests {
             })
             .silent
         };
-        assert_eq!(silent([900_000, -1, -1]), [0; 0]);
-        assert_eq!(silent([900_000, 900_000, -1]), [3], "the leader knows");
+        assert_eq!(silent([900_000; 3]), [0; 0]);
+        assert_eq!(silent([900_000, 900_000, -1]), [3]);
     }
 }

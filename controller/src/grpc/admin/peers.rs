@@ -108,8 +108,8 @@ impl PeerControllers {
         Ok(view)
     }
 
-    /// Returns the metadata offset of the leader that `refusal` names, or `None` if it is unreachable or not active. The
-    /// response to a forwarded request carries the offset, so the cheapest such request is sent.
+    /// Returns the metadata offset of the leader that `refusal` names, or `None` if it is unreachable or not active.
+    /// The response to a forwarded request carries the offset, so the cheapest such request is sent.
     pub async fn offset_of_leader(&self, refusal: &NotActive) -> Option<i64> {
         let leader = self.current().remove(&i32::try_from(refusal.leader.as_ref()?.0).ok()?)?;
         let mut body = Encoder::new();
