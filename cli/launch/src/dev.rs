@@ -42,7 +42,7 @@ use crate::{CommandFuture, failed};
 
 /// A log directive that enables the warning about full storage in quiet mode. Producers just retry, so without it they
 /// would seem to hang.
-const FULL_STORAGE: &str = "odradek_broker::replica::upkeep::disks=warn";
+const FULL_STORAGE: &str = "odradek_broker::replica::maintenance::disks=warn";
 
 /// The line that `--output json` prints once the cluster is ready. Scripts depend on its fields.
 #[derive(Serialize)]

@@ -223,24 +223,16 @@ fn the_limit_of_connections_is_logged_while_clients_wait() {
     });
 }
 
-/// `kafka-configs` and `odradek log-level` set only the loggers that a node lists.
 #[test]
-fn the_loggers_of_all_releases_are_listed_and_a_former_name_sets_a_level() {
-    let released = include_str!("../../../common/node/src/log/levels/released_names.txt");
+fn a_level_silences_its_module_until_it_is_reset() {
     Spec::new(1, 1).run(|cluster| {
-        let report = cluster.broker_cli().json("log-level --all")?;
-        let levels = report["levels"].as_array().context("a list")?;
-        let listed = BTreeSet::from_iter(levels.iter().filter_map(|level| level["logger"].as_str()));
-        let lost = Vec::from_iter(released.lines().filter(|name| !listed.contains(name.replace("::", ".").as_str())));
-        ensure!(lost.is_empty(), "add rows to former_names.txt: {lost:#?}");
-
-        // Release 0.2.0 had this name for the module that logs the change of a level.
-        let former = "odradek_node.telemetry.levels";
+        // This module logs the change of a level.
+        let logger = "odradek_node.log.levels";
         let set = |edit: &str| cluster.broker_cli().json(&format!("log-level {edit} --node 1"));
-        let report = set(&format!("{former}=warn"))?;
+        let report = set(&format!("{logger}=warn"))?;
         ensure!(report["levels"][0]["level"] == "WARN", "{report}");
         set("h2=error")?;
-        set(&format!("{former}=reset"))?;
+        set(&format!("{logger}=reset"))?;
         set("sled=error")?;
         wait_line(cluster.broker(1), "logging.level_changed", &["sled is set to ERROR"])?;
         ensure!(!cluster.broker(1).log_text().contains("h2 is set to"), "the level has not silenced its module");

@@ -54,8 +54,6 @@ pub struct SegmentCheck {
     epochs: Vec<EpochEntry>,
     contradicts_epochs: bool,
     marks: Vec<(DamageMark, Corruption)>,
-    /// The start offsets of those damage marks whose segment file is missing altogether.
-    missing_files: Vec<Offset>,
 
     has_damaged_indexes: bool,
     has_damaged_txn_index: bool,
@@ -92,7 +90,6 @@ impl LogView {
             epochs: Vec::new(),
             contradicts_epochs: false,
             marks: Vec::new(),
-            missing_files: Vec::new(),
             has_damaged_indexes: false,
             has_damaged_txn_index: false,
             has_damaged_snapshot: false,
@@ -108,7 +105,6 @@ impl LogView {
                 let kind =
                     if error.kind() == ErrorKind::NotFound { DamageKind::Corrupt } else { DamageKind::Inaccessible };
                 let offsets = Offset(segment.base)..check.offsets().end;
-                check.missing_files.extend((error.kind() == ErrorKind::NotFound).then_some(offsets.start));
                 check.add_mark(DamageMark { offsets, kind }, 0, format!("the file cannot be opened: {error}"));
                 return Ok(check);
             }
@@ -210,9 +206,6 @@ impl SegmentCheck {
         if !self.view.dir.is_unexplained(&offsets) {
             return;
         }
-        let is_truncated =
-            self.view.segments[self.index].base <= offsets.start.0 && self.view.is_truncated_into(self.index, &offsets);
-        self.missing_files.extend((!is_truncated).then_some(offsets.start));
         let reason = format!("the records from offset {} to {} are missing", offsets.start, offsets.end);
         self.add_mark(DamageMark { offsets, kind: DamageKind::Corrupt }, position, reason);
     }
@@ -272,10 +265,6 @@ impl Log {
                 continue;
             }
             tracing::error!(event = "log.damaged", "{damage}");
-            if check.missing_files.contains(&mark.offsets.start) {
-                let file = self.dir.file(mark.offsets.start.0, LOG_SUFFIX);
-                tracing::error!(event = "log.segment_missing", "{} is missing on this replica", file.display());
-            }
         }
 
         self.apply_marks(check, &before);

@@ -3,8 +3,6 @@
 //!
 //! A directive of `RUST_LOG` that is malformed or matches no logger silences nothing.
 
-mod former_names;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
@@ -105,10 +103,9 @@ pub fn level(name: &str) -> Option<LevelFilter> {
     })
 }
 
-/// Converts a logger name, which Kafka's tools write with dots, to a path with `::`. Former names of moved modules are
-/// translated.
+/// Converts a logger name, which Kafka's tools write with dots, to a path with `::`.
 pub(super) fn path(logger: &str) -> String {
-    former_names::resolve(logger.replace('.', "::"))
+    logger.replace('.', "::")
 }
 
 /// Returns the logger name for a module path. The two differ only for the modules in `SPLIT_OFF`.
@@ -129,15 +126,14 @@ pub fn is_logger(name: &str) -> bool {
     is_known(name) || LEVELS.get().is_some_and(|levels| levels.directives.lock().levels.contains_key(name))
 }
 
-/// Lists `root`, the modules of this binary and their former names, its libraries, and any other logger with its own
-/// level, each with its effective level.
+/// Lists `root`, the modules of this binary, its libraries, and any other logger with its own level, each with its
+/// effective level.
 pub fn loggers() -> Vec<(String, &'static str)> {
     let Some(levels) = LEVELS.get() else { return Vec::new() };
     let directives = levels.directives.lock();
     let mut names: BTreeSet<&str> = modules().chain(LIBRARIES.map(|(name, _)| name)).collect();
     names.extend(directives.levels.keys().map(String::as_str));
-    names.extend(former_names::released_aliases(&names));
-    names.into_iter().map(|name| (name.to_owned(), level_name(directives.effective(&path(name))))).collect()
+    names.into_iter().map(|name| (name.to_owned(), level_name(directives.effective(name)))).collect()
 }
 
 /// Changes log levels until the process exits.
@@ -271,14 +267,8 @@ mod tests {
     }
 
     #[test]
-    fn the_former_name_of_a_logger_sets_its_level() {
-        let directives = Directives::parse("odradek_node.telemetry.levels=debug", LevelFilter::INFO);
-        assert_eq!(directives.effective("odradek_node::log::levels"), LevelFilter::DEBUG);
-    }
-
-    #[test]
     fn a_logger_keeps_its_name_in_a_crate_of_its_own() {
-        let text = Directives::parse("odradek_broker.replica.upkeep=debug", LevelFilter::INFO).text();
+        let text = Directives::parse("odradek_broker.replica.maintenance=debug", LevelFilter::INFO).text();
         assert!(text.contains(",odradek_broker_replica::maintenance=debug,"), "{text}");
     }
 

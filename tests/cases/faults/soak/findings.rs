@@ -17,9 +17,8 @@ use super::report;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(15);
 /// The events, or their prefixes, that report corruption or data loss. A disk can only fill up if the broker leaks files.
-const FORBIDDEN_EVENTS: [&str; 14] = [
+const FORBIDDEN_EVENTS: [&str; 13] = [
     "log.damaged",
-    "log.segment_missing",
     "log.records_skipped",
     "index.damaged",
     "repair.",

@@ -211,7 +211,7 @@ fn check_no_findings(cluster: &Cluster, data: [&Path; 2]) -> anyhow::Result<()> 
 fn check_events(cluster: &Cluster) -> anyhow::Result<()> {
     for broker in cluster.brokers() {
         let log = broker.log_text();
-        let events = ["log.damaged", "log.segment_missing", "log.copied_again", "index.damaged", " repair."];
+        let events = ["log.damaged", "log.copied_again", "index.damaged", " repair."];
         let findings = Vec::from_iter(log.lines().filter(|line| events.iter().any(|event| line.contains(event))));
         ensure!(findings.is_empty(), "{}:\n{}", broker.name, findings.join("\n"));
     }
