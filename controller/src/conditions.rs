@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::time::Instant;
-use odradek_node::log::{self, NODE_CONDITIONS_MAX};
+use odradek_node::problems::{NodeProblems, PROBLEMS_MAX};
 use odradek_proto::admin::NodeCondition;
 use parking_lot::Mutex;
 
@@ -29,7 +29,7 @@ impl ReportedConditions {
     /// another.
     pub fn report(&self, node: NodeName, conditions: impl IntoIterator<Item = NodeCondition>, now: Instant) {
         let named = |condition| NodeCondition { node: node.to_string(), ..condition };
-        let conditions = Vec::from_iter(conditions.into_iter().take(NODE_CONDITIONS_MAX).map(named));
+        let conditions = Vec::from_iter(conditions.into_iter().take(PROBLEMS_MAX).map(named));
         let mut reports = self.0.lock();
         if conditions.is_empty() {
             reports.remove(&node);
@@ -39,8 +39,8 @@ impl ReportedConditions {
     }
 
     /// Returns the unexpired conditions of all nodes, including this controller's current ones.
-    pub fn all(&self, own_id: i32, now: Instant) -> Vec<NodeCondition> {
-        self.report(NodeName { kind: NodeKind::Controller, id: own_id }, log::node_conditions(), now);
+    pub fn all(&self, own_id: i32, own: &NodeProblems, now: Instant) -> Vec<NodeCondition> {
+        self.report(NodeName { kind: NodeKind::Controller, id: own_id }, own.list(now), now);
         let mut reports = self.0.lock();
         reports.retain(|_, (at, _)| now.saturating_since(*at) < REPORT_AGE_MAX);
         reports.values().flat_map(|(_, conditions)| conditions).cloned().collect()
@@ -56,7 +56,8 @@ mod tests {
         let reported = ReportedConditions::default();
         let broker = |id| NodeName { kind: NodeKind::Broker, id };
         let forged = NodeCondition { node: "broker:9".to_owned(), ..Default::default() };
-        let nodes_at = |now| Vec::from_iter(reported.all(101, now).into_iter().map(|condition| condition.node));
+        let own = NodeProblems::default();
+        let nodes_at = |now| Vec::from_iter(reported.all(101, &own, now).into_iter().map(|condition| condition.node));
         (1..=2).for_each(|id| reported.report(broker(id), [forged.clone()], Instant(0)));
         assert_eq!(nodes_at(Instant(0)), ["broker:1", "broker:2"]);
         reported.report(broker(1), [], Instant(0));

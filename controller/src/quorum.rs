@@ -76,7 +76,7 @@ pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
     let own_id = number(own_id).0;
     let activity = node.view.activity();
     let are_groups_active = node.view.image().are_groups_active();
-    let mut conditions = activity.node_conditions.all(own_id, world.instant());
+    let mut conditions = activity.node_conditions.all(own_id, &world.problems, world.instant());
     conditions.extend(activity.groups_claims.conditions(own_id, are_groups_active, world.instant(), world.timestamp()));
     conditions
 }

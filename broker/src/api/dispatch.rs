@@ -7,6 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_common::time::Instant;
 use odradek_node::log::audit;
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use odradek_wire::frame::RequestFrame;
 use odradek_wire::{ApiKey, Request};
 
@@ -50,7 +52,7 @@ impl Api {
                 let envelope = Envelope { version: 0, ..envelope };
                 return HandlerOutcome::Done(encode(envelope, &self.unsupported_version().into()));
             }
-            log_refused_write(&context, key, version);
+            report_refused_write(&self.world, &context, key, version);
             return refuse(client, &format_args!("{key} v{version} is not served"));
         };
 
@@ -181,9 +183,9 @@ fn log_invalid(client: &Client, cause: &dyn std::fmt::Display) {
     );
 }
 
-/// Logs a produce or offset commit request of an unsupported version, because some clients hide this failure from the
-/// application.
-fn log_refused_write(context: &RequestContext, key: ApiKey, version: i16) {
+/// Reports a produce or offset commit request of an unsupported version, because some clients hide this failure from
+/// the application.
+fn report_refused_write(world: &World, context: &RequestContext, key: ApiKey, version: i16) {
     let (writes, remedy) = match key {
         ApiKey::OffsetCommit => (
             "offset commits",
@@ -194,8 +196,15 @@ fn log_refused_write(context: &RequestContext, key: ApiKey, version: i16) {
         _ => return,
     };
     let RequestContext { peer, client_id, .. } = context;
-    tracing::warn!(
-        event = "request.version_refused", recurring = %key, grace_ms = 3_000, %peer, %client_id, remedy,
+    report_problem!(
+        world,
+        WARN,
+        ProblemKind::RequestVersionRefused,
+        recurring = key,
+        grace_ms = 3_000,
+        peer = *peer,
+        client_id = client_id,
+        remedy = remedy,
         "{writes} are refused, because {key} v{version} is not supported"
     );
 }

@@ -141,7 +141,14 @@ impl Api {
         let acl_changes = self.cache.acl_changes();
         let image = self.cache.image();
         if replica.is_none() {
-            racks::check(client, &request.rack_id, self.broker_id, self.config.replication.selector, &image);
+            racks::check(
+                &self.world,
+                client,
+                &request.rack_id,
+                self.broker_id,
+                self.config.replication.selector,
+                &image,
+            );
         }
         let session = session_request(
             version,

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context as _;
 use odradek_common::config::{ListenerSecurity, SaslMechanism, SecurityConfig};
 use odradek_common::security::Identity;
-use odradek_node::World;
 use odradek_node::log::audit::AuditedLogin;
+use odradek_node::problems::ProblemKind;
 use odradek_node::security::sasl::{AuthenticationCounters, ImageSource, SaslServer, SaslSession, SessionLease};
 use odradek_node::security::tls::{HANDSHAKE_TIMEOUT, HandshakeFailure, TlsAcceptor};
 use odradek_node::world::Socket;
+use odradek_node::{World, report_problem};
 
 use crate::api::{Api, Client};
 
@@ -145,9 +146,11 @@ impl ListenerAuthenticator {
             }
             Err(error) => {
                 self.counters().failed.increment();
-                tracing::warn!(
-                    event = "tls.handshake_failed", recurring = format_args!("{listener} {}", error.cause()), listener,
-                    %peer, reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(),
+                report_problem!(
+                    world, WARN, ProblemKind::TlsHandshakeFailed,
+                    recurring = format_args!("{listener} {}", error.cause()), grace_ms = error.grace_ms(), [listener],
+                    peer = peer, because reason = error,
+                    remedy = error.remedy(),
                     "TLS handshakes fail on the listener {listener}"
                 );
                 AuditedLogin { listener, peer, mechanism: AuditedLogin::CERTIFICATE }.refused("", error);

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use odradek_node::log::{self, LogWatch};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use odradek_wire::frame::FrameError;
 
 use super::limits::Connections;
@@ -60,14 +62,16 @@ fn other_protocol(first: [u8; 4]) -> Option<(&'static str, &'static str)> {
 /// Periodically logs the connection and memory limits that keep clients waiting, until the returned `LogWatch` is
 /// dropped.
 pub(super) fn watch(
+    world: &World,
     connections: Arc<Connections>,
     listeners: Vec<Arc<str>>,
     (requests, responses): (RequestMemory, ResponseMemory),
 ) -> LogWatch {
-    log::watch(move || {
+    let own = world.clone();
+    world.watch(move || {
         listeners.iter().for_each(|listener| check_listener(&connections, listener));
-        check_memory("requests", requests.waiting_frames() > 0);
-        check_memory("responses", responses.is_pressed());
+        check_memory(&own, "requests", requests.waiting_frames() > 0);
+        check_memory(&own, "responses", responses.is_pressed());
     })
 }
 
@@ -84,16 +88,22 @@ fn check_listener(connections: &Connections, listener: &Arc<str>) {
     }
 }
 
-fn check_memory(purpose: &str, is_full: bool) {
+fn check_memory(world: &World, purpose: &str, is_full: bool) {
     if is_full {
-        tracing::warn!(
-            event = "memory.full",
+        report_problem!(
+            world,
+            WARN,
+            ProblemKind::MemoryFull,
             ongoing = purpose,
             grace_ms = 5_000,
             remedy = "look for a slow disk or slow clients, or raise odradek.memory.request.bytes",
             "the memory for {purpose} is exhausted: clients wait"
         );
     } else {
-        log::ended("memory.full", purpose, format_args!("the memory for {purpose} is available again"));
+        world.problems.end(
+            ProblemKind::MemoryFull,
+            purpose,
+            format_args!("the memory for {purpose} is available again"),
+        );
     }
 }

@@ -94,7 +94,7 @@ impl Network {
             world.spawn("acceptor", acceptor.run())
         });
         let tasks = acceptors.chain([limits]).collect();
-        Self { tasks, _health: health::watch(connections.clone(), names, memory), connections }
+        Self { tasks, _health: health::watch(world, connections.clone(), names, memory), connections }
     }
 
     /// Starts the schema registry's HTTP server on `listener`.

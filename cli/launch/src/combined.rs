@@ -55,7 +55,8 @@ async fn run_both(
     let stop_controller = Shutdown::new();
     let controller = async {
         let options = ControllerOptions::default();
-        let result = odradek_controller::run(world.clone(), controller, options, stop_controller.clone()).await;
+        let result =
+            odradek_controller::run(world.for_another_node(), controller, options, stop_controller.clone()).await;
         stop.trigger();
         result.context("the controller")
     };

@@ -19,6 +19,7 @@ pub mod grpc;
 pub mod http;
 pub mod log;
 pub mod metrics;
+pub mod problems;
 pub mod program;
 pub mod runtime;
 pub mod security;

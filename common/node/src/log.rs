@@ -14,11 +14,12 @@
 //! | `partition`, `topic`, `group`, `peer` | repetitions count the distinct values, peers by host and `client_id` |
 //!
 //! The subject distinguishes conditions with the same event name, for example by directory, broker or error code. It
-//! must never be text that a client supplies.
+//! must never be text that a client supplies. Use [`report_problem!`](crate::report_problem) for a condition that
+//! `odradek status` must show too.
 //!
-//! A node's decisions never depend on logging, so a simulated run is the same at any log level. [`node_conditions()`]
-//! only informs operators. A server queues its application log and its [`audit`] log for writer threads ([`Output`]),
-//! so that a slow destination does not block the caller.
+//! A node's decisions never depend on logging, so a simulated run is the same at any log level. A server queues its
+//! application log and its [`audit`] log for writer threads ([`Output`]), so that a slow destination does not block the
+//! caller.
 
 pub mod audit;
 mod clock;
@@ -27,7 +28,6 @@ mod file;
 mod levels;
 mod line;
 pub mod loggers;
-mod node_conditions;
 mod output;
 mod repetitions;
 mod tally;
@@ -49,15 +49,17 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use self::clock::{LogTime, tick_every};
 use self::conditions::Conditions;
+pub(crate) use self::conditions::QUIET;
 pub use self::file::{LogCursor, LogFile, LogFileLimits, LogPage, read_log_page};
 pub use self::levels::{ROOT, declare_loggers, level};
 use self::line::LogLine;
+pub(crate) use self::line::{FIELD_BYTES_MAX, MESSAGE_BYTES_MAX, Quoted, cut};
 pub use self::line::{LogFormat, UnknownLogFormat};
-pub use self::node_conditions::{NODE_CONDITIONS_MAX, RACK_UNUSED, VERSION_REFUSED, is_peer_failure, node_conditions};
 use self::output::dropped_lines;
 pub use self::output::{Output, flush_stderr};
 use self::repetitions::Repetitions;
-pub use self::watches::{LogWatch, watch};
+pub use self::watches::LogWatch;
+pub(crate) use self::watches::watch;
 use crate::metrics::Gauge;
 
 /// The interval at which `LogWatch` checks run, and at which due reminders and repetition counts are written.
@@ -111,7 +113,6 @@ pub fn line(level: Level, event: &str, message: &str) -> String {
 pub fn ended(event: &str, subject: impl Display, message: impl Display) {
     if let Some(log) = SERVER_LOG.get() {
         let subject = subject.to_string();
-        node_conditions::end(event, &subject);
         log.step(|state, now| state.conditions.end(event, &subject, &message, now));
     }
 }

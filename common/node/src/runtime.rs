@@ -55,6 +55,7 @@ impl NodeRuntime {
     /// Runs `nodes` to completion, passing it the `Shutdown` that SIGTERM and SIGINT trigger.
     pub fn serve(self, nodes: impl FnOnce(World, Shutdown) -> BoxFuture<anyhow::Result<()>>) -> anyhow::Result<()> {
         let Self { runtime, world } = self;
+        let _audit = crate::log::audit::watch_failures(&world);
         let result = runtime.block_on(async {
             let stop = program::handle_signals(&world).await?;
             nodes(world, stop).await

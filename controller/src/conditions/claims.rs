@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::time::{Instant, Timestamp};
 use odradek_metadata::features::{GROUP_ACL_RECORD_LEVEL, RECORDS};
+use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
 use super::REPORT_AGE_MAX;
 
-const DIFFERS_EVENT: &str = "security.groups_claim_differs";
-const DORMANT_EVENT: &str = "security.groups_dormant";
+const DIFFERS_EVENT: &str = ProblemKind::SecurityGroupsClaimDiffers.event();
+const DORMANT_EVENT: &str = ProblemKind::SecurityGroupsDormant.event();
 const CONFIG: &str = "sasl.oauthbearer.groups.claim.name";
 const LISTENERS_MAX: usize = 32;
 

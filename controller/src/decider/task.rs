@@ -337,7 +337,7 @@ impl DeciderTask {
     ) -> Result<(), FatalError> {
         let PendingDecision { records, offset, events, forwarded, notes, respond } = decision;
         if records.is_empty() && !notes.need_batch() {
-            crate::health::log_decision(&events);
+            crate::health::log_decision(&self.world, &events);
             leadership.respond_at(offset, respond);
             return Ok(());
         }
@@ -367,7 +367,7 @@ impl DeciderTask {
     async fn propose(&mut self, leadership: &mut Leadership, entry: DecidedEntry) -> Result<(), FatalError> {
         let DecidedEntry { batch, events, elects, .. } = entry;
         let view = self.node.view.clone();
-        let clock = self.world.clock.clone();
+        let world = self.world.clone();
         let proposed_at = self.world.instant();
         let (responder, result) = ProgressResponder::complete_only();
         let proposal = self.node.raft.write(batch).responder(responder);
@@ -379,8 +379,8 @@ impl DeciderTask {
             match result.await {
                 Ok(Ok(written)) => {
                     let written: openraft::raft::ClientWriteResponse<TypeConfig> = written;
-                    crate::health::log_decision(&events);
-                    let time = clock.now().instant.saturating_since(proposed_at);
+                    crate::health::log_decision(&world, &events);
+                    let time = world.instant().saturating_since(proposed_at);
                     view.activity().commit_times.record_duration(time);
                     if elects {
                         view.activity().partition_election_times.record_duration(time);

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use odradek_common::BrokerId;
 use odradek_controller_core::{Event, FenceReason};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 
 use super::partition_list::PartitionList;
 
@@ -19,7 +21,7 @@ enum PartitionOutcome {
 }
 
 /// Logs the events of one decision.
-pub fn log_decision(events: &[Event]) {
+pub fn log_decision(world: &World, events: &[Event]) {
     let mut lists: BTreeMap<PartitionOutcome, PartitionList<'_>> = BTreeMap::new();
     for event in events {
         let mut add = |outcome, topic, partition| lists.entry(outcome).or_default().insert(topic, partition);
@@ -35,13 +37,19 @@ pub fn log_decision(events: &[Event]) {
                 add(PartitionOutcome::UncleanLeader(*leader), topic, *partition)
             }
             Event::LossRecorded { topic, partition } => add(PartitionOutcome::Loss, topic, *partition),
-            Event::TwinRefused { broker, .. } => tracing::error!(
-                event = "broker.twin", recurring = %broker,
+            Event::TwinRefused { broker, .. } => report_problem!(
+                world,
+                ERROR,
+                ProblemKind::BrokerTwin,
+                recurring = broker,
                 remedy = "stop the process on the copy, and give it new log directories and another node.id; keep the old ones while `odradek loss list` shows data loss",
                 "{event}"
             ),
-            Event::NewerDirectoriesRefused { broker, .. } => tracing::error!(
-                event = "broker.twin", recurring = %broker,
+            Event::NewerDirectoriesRefused { broker, .. } => report_problem!(
+                world,
+                ERROR,
+                ProblemKind::BrokerTwin,
+                recurring = broker,
                 remedy = "keep the log directories of both; if the refused process is the original, stop the registered one, run `odradek broker unregister`, and start the original",
                 "{event}"
             ),

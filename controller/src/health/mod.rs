@@ -15,7 +15,7 @@ mod quorum;
 
 use odradek_controller_core::Settings;
 use odradek_node::World;
-use odradek_node::log::{self, LogWatch};
+use odradek_node::log::LogWatch;
 
 use self::brokers::BrokerHealth;
 pub use self::decisions::log_decision;
@@ -34,14 +34,14 @@ pub fn watch(world: World, node: RaftNode, settings: Settings) -> LogWatch {
     let mut brokers = BrokerHealth::default();
     let mut checked_offset = -1;
     let mut voters = Vec::new();
-    log::watch(move || {
+    world.clone().watch(move || {
         let has_majority = node.hears_majority(world.instant());
         quorum::check(&node, has_majority, &mut voters);
         let image = node.view.image();
         // Without a majority, the metadata may be out of date.
         if has_majority && image.offset() != checked_offset {
             checked_offset = image.offset();
-            configs::check(&image, settings.controller_id.0);
+            configs::check(&world, &image, settings.controller_id.0);
             let partitions = PartitionHealth::of(&image, &settings);
             brokers.check(&image, &partitions.missing_replicas);
             partitions.log(&brokers.planned);

@@ -13,6 +13,8 @@ use odradek_common::time::Instant;
 use odradek_node::connection::{ABANDONED_REQUESTS_TIMEOUT, receive_frame, send_parts};
 use odradek_node::grpc::ServerSocket;
 use odradek_node::log::audit::AuditedLogin;
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use odradek_node::security::sasl::{Revocation, SaslServer, SaslSession, SaslStep};
 use odradek_node::security::tls::{HANDSHAKE_BYTE, HANDSHAKE_TIMEOUT, HandshakeFailure, TlsAcceptor, TlsPeer};
 use odradek_node::world::Socket;
@@ -287,9 +289,11 @@ async fn shake_hands(listener: &ControllerListener, tls: &TlsAcceptor, socket: S
     };
     if error.kind != HandshakeFailure::Closed {
         listener.security.counters().inspect(|counters| counters.failed.increment());
-        tracing::warn!(
-            event = "tls.handshake_failed", recurring = error.cause(), listener = %listener.security.listener, %peer,
-            reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(), "a TLS handshake failed"
+        report_problem!(
+            listener.world, WARN, ProblemKind::TlsHandshakeFailed, recurring = error.cause(),
+            grace_ms = error.grace_ms(), [listener = %listener.security.listener], peer = peer, because reason = error,
+            remedy = error.remedy(),
+            "a TLS handshake failed"
         );
         audited(listener, peer, AuditedLogin::CERTIFICATE).refused("", error);
     }

@@ -15,7 +15,8 @@ use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::Mirror;
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
-use odradek_node::{Backoff, log};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{Backoff, World, report_problem};
 use odradek_proto::admin::MirrorRemark;
 
 use super::remarks::{MirrorRemarks, on_topic, remark};
@@ -132,11 +133,16 @@ impl MirrorTask {
             }
             let image = self.manager.image();
             let findings = reports.findings(&image, mirror.id);
-            log_gaps(&mirror.name, &image, &findings);
+            report_gaps(&self.manager.world, &mirror.name, &image, &findings);
             if let Err(error) = self.manager.note_findings(&mirror, findings).await {
                 tracing::debug!(mirror = %mirror.name, error = error.message, "the leaders' findings wait for the next round");
             }
-            log_conditions(&mirror.name, &self.manager.judge(&mirror, &reports).listing.problems, "has ended");
+            report_problems(
+                &self.manager.world,
+                &mirror.name,
+                &self.manager.judge(&mirror, &reports).listing.problems,
+                "has ended",
+            );
         }
     }
 
@@ -159,7 +165,7 @@ impl MirrorTask {
 
 impl Drop for MirrorTask {
     fn drop(&mut self) {
-        log_conditions(&self.started.name, &[], "is no longer watched here");
+        report_problems(&self.manager.world, &self.started.name, &[], "is no longer watched here");
     }
 }
 
@@ -202,15 +208,15 @@ async fn source_writes(sides: &mut MirrorSides, mirror: &Mirror) -> Option<Vec<M
     Some(written.collect())
 }
 
-fn log_gaps(mirror: &str, image: &Image, findings: &[MirrorFinding]) {
+fn report_gaps(world: &World, mirror: &str, image: &Image, findings: &[MirrorFinding]) {
     let mut gaps = findings.iter().filter_map(|finding| match &finding.kind {
         MirrorFindingKind::Gap(index, gap) => Some((&image.topic(finding.topic_id)?.name, index, gap)),
         _ => None,
     });
     if let Some((topic, index, gap)) = gaps.next() {
-        tracing::warn!(
-            event = "mirror.overtaken", recurring = mirror, mirror, partitions = gaps.count() + 1,
-            partition = %format!("{topic}-{index}"), from = gap.start.0, to = gap.end.0 - 1,
+        report_problem!(
+            world, WARN, ProblemKind::MirrorOvertaken, recurring = mirror,
+            [mirror, partitions = gaps.count() + 1, partition = %format!("{topic}-{index}"), from = gap.start.0, to = gap.end.0 - 1],
             remedy = format!("`odradek mirror status {mirror}` names the offsets"),
             "the source deleted records before they were copied"
         );
@@ -219,43 +225,35 @@ fn log_gaps(mirror: &str, image: &Image, findings: &[MirrorFinding]) {
 
 /// Logs or ends a mirror's conditions. A problem that names a topic or group is logged as `detail`, because `reason` is
 /// shown to everyone who may describe the cluster.
-fn log_conditions(mirror: &str, problems: &[MirrorRemark], ending: &str) {
-    macro_rules! condition {
-        ($level:ident!(event = $event:literal, grace_ms = $grace_ms:expr, $message:literal), $kinds:pat) => {
-            match problems.iter().find(|problem| matches!(problem.kind.as_str(), $kinds)) {
-                Some(problem) => {
-                    let is_public = problem.topic.is_empty() && problem.group.is_empty();
-                    tracing::$level!(
-                        event = $event,
-                        ongoing = mirror,
-                        grace_ms = $grace_ms,
-                        mirror,
-                        reason = is_public.then_some(&problem.message),
-                        detail = (!is_public).then_some(&problem.message),
-                        remedy = format!("`odradek mirror status {mirror}` has the causes and their remedies"),
-                        $message
-                    );
-                }
-                None => log::ended($event, mirror, format_args!("this problem of mirror {mirror} {ending}")),
+fn report_problems(world: &World, mirror: &str, problems: &[MirrorRemark], ending: &str) {
+    let remedy = format!("`odradek mirror status {mirror}` has the causes and their remedies");
+    macro_rules! report {
+        ($level:ident, $kind:ident, $grace_ms:expr, $message:literal, $remarks:pat) => {
+            match problems.iter().find(|problem| matches!(problem.kind.as_str(), $remarks)) {
+                Some(problem) if problem.topic.is_empty() && problem.group.is_empty() => report_problem!(
+                    world, $level, ProblemKind::$kind, ongoing = mirror, grace_ms = $grace_ms, [mirror],
+                    because reason = problem.message, remedy = remedy, $message
+                ),
+                // The name of a topic or group is only logged.
+                Some(problem) => report_problem!(
+                    world, $level, ProblemKind::$kind, ongoing = mirror, grace_ms = $grace_ms,
+                    [mirror, detail = problem.message], remedy = remedy, $message
+                ),
+                None => world.problems.end(
+                    ProblemKind::$kind, mirror, format_args!("this problem of mirror {mirror} {ending}")
+                ),
             }
         };
     }
 
-    condition!(
-        error!(event = "mirror.stopped", grace_ms = 0_u64, "topics have stopped following the source"),
-        "stopped"
-    );
-    condition!(
-        warn!(event = "mirror.stalled", grace_ms = STALL_GRACE_MS, "not everything is being copied"),
+    report!(ERROR, MirrorStopped, 0, "topics have stopped following the source", "stopped");
+    report!(
+        WARN,
+        MirrorStalled,
+        STALL_GRACE_MS,
+        "not everything is being copied",
         "source" | "partition" | "topic" | "unknown" | "offsets"
     );
-    condition!(warn!(event = "mirror.lagging", grace_ms = 0_u64, "it lags"), "lag");
-    condition!(
-        warn!(
-            event = "mirror.source_written",
-            grace_ms = 0_u64,
-            "the source has records that the promoted topics lack"
-        ),
-        "source_writes"
-    );
+    report!(WARN, MirrorLagging, 0, "it lags", "lag");
+    report!(WARN, MirrorSourceWritten, 0, "the source has records that the promoted topics lack", "source_writes");
 }

@@ -98,3 +98,8 @@ fn one_sign_of_silence_fences_no_broker() {
 fn many_partitions_are_served_in_time_beside_a_far_broker() {
     one("admin", 15);
 }
+
+#[test]
+fn each_node_reports_its_own_problems_until_they_end() {
+    play("reported-problems");
+}

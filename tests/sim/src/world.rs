@@ -20,6 +20,7 @@ use futures::FutureExt;
 use odradek_common::fs::{File, Fs};
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_node::log::LogWatch;
 use odradek_node::world::{
     BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
 };
@@ -139,6 +140,7 @@ impl NodeWorld {
             disk: Arc::new(disk_pool(tasks(), disk_rng, self.clone())),
             fs: self.fs.clone(),
             dialers: Default::default(),
+            problems: Arc::default(),
         }
     }
 }
@@ -392,6 +394,18 @@ impl Spawn for SimSpawn {
 
     fn spawn_isolated(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
         self.start(name, false, task)
+    }
+
+    /// The check ends with the node's process.
+    fn watch(&self, mut check: Box<dyn FnMut() + Send>) -> LogWatch {
+        let checking = async move {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                check();
+            }
+        };
+        self.spawn_isolated("check for problems", Box::pin(checking));
+        LogWatch::default()
     }
 
     fn cores(&self) -> usize {

@@ -11,6 +11,8 @@ use odradek_broker_storage::{DiskProgress, LogDir};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, Uuid};
 use odradek_node::log::{self, LogWatch};
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 
 use crate::ReplicaManager;
 use crate::partition::{Partition, PartitionPass, ReplicaProblem};
@@ -28,7 +30,7 @@ impl ReplicaManager {
     pub fn watch_health(self: &Arc<Self>) -> LogWatch {
         let replicas = Arc::downgrade(self);
         let mut health = ReplicaHealth::default();
-        log::watch(move || {
+        self.world.watch(move || {
             if let Some(replicas) = replicas.upgrade() {
                 health.check(&replicas);
             }
@@ -65,13 +67,22 @@ impl ReplicaHealth {
         let progress = dir.progress();
         let earlier = self.disks.insert(dir.id, progress).unwrap_or_default();
         if progress.hangs_since(earlier) || dir.is_hung() {
-            tracing::error!(
-                event = "disk.stalled", ongoing = %path, grace_ms = 3_000, partitions = replicas.dirs.log_count(dir),
+            report_problem!(
+                replicas.world,
+                ERROR,
+                ProblemKind::DiskStalled,
+                ongoing = path,
+                grace_ms = 3_000,
+                [partitions = replicas.dirs.log_count(dir)],
                 remedy = "check the device and its mount; stop this broker to move its partition leadership",
                 "the log directory {path} is not responding: its partitions are stalled"
             );
         } else {
-            log::ended("disk.stalled", &path, format_args!("the log directory {path} is responding again"));
+            replicas.world.problems.end(
+                ProblemKind::DiskStalled,
+                &path,
+                format_args!("the log directory {path} is responding again"),
+            );
         }
     }
 
@@ -103,14 +114,16 @@ impl ReplicaHealth {
 
         match offline {
             Some((partitions, example, cause)) => {
-                tracing::error!(
-                    event = "replica.offline", ongoing = "", grace_ms = 3_000, partitions, example = %example.name,
-                    cause,
+                report_problem!(
+                    replicas.world, ERROR, ProblemKind::ReplicaOffline, ongoing = "", grace_ms = 3_000,
+                    [partitions, example = %example.name], because cause = cause,
                     remedy = "remove the cause; `odradek broker log-dirs` lists the directories",
                     "replicas on this broker are offline"
                 )
             }
-            None => log::ended("replica.offline", "", "no replica on this broker is offline"),
+            None => {
+                replicas.world.problems.end(ProblemKind::ReplicaOffline, "", "no replica on this broker is offline")
+            }
         }
         self.log_lags(&lags, is_complete);
     }

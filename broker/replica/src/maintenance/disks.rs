@@ -17,8 +17,9 @@ use odradek_broker_storage::{LogDir, LogDirs, Room};
 use odradek_common::Uuid;
 use odradek_common::config::{BrokerConfig, LogManagerConfig};
 use odradek_common::fs::DiskSpace;
+use odradek_node::problems::ProblemKind;
 use odradek_node::world::DiskWork;
-use odradek_node::{World, log};
+use odradek_node::{World, report_problem};
 use tokio::sync::watch;
 
 use super::moves::LogMoves;
@@ -233,11 +234,15 @@ impl DiskWatcher {
             is_close |= has_kept_logs
                 && space.inodes_available < space.inodes_total / 100 * INODE_RESERVE_PERCENT * CLOSE_FACTOR;
 
-            set_room(dir, marks, space, has_kept_logs, self.dirs.log_count(dir));
+            set_room(&self.world, dir, marks, space, has_kept_logs, self.dirs.log_count(dir));
             self.checkpoints.retry_pending(dir);
         } else if dir.failure().is_some() {
             let path = dir.path.display();
-            log::ended("disk.full", &path, format_args!("the log directory {path} is offline now"));
+            self.world.problems.end(
+                ProblemKind::DiskFull,
+                &path,
+                format_args!("the log directory {path} is offline now"),
+            );
         }
 
         let full: Vec<Uuid> = self.dirs.online().filter(|dir| dir.room() != Room::Enough).map(|dir| dir.id).collect();
@@ -291,7 +296,7 @@ impl DiskWatcher {
     }
 }
 
-fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, has_kept_logs: bool, partitions: usize) {
+fn set_room(world: &World, dir: &LogDir, marks: RoomMarks, space: DiskSpace, has_kept_logs: bool, partitions: usize) {
     let before = dir.room();
     let room = marks.room(space.available, before);
     // A mark of 0 is disabled.
@@ -305,16 +310,30 @@ fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, has_kept_logs: boo
     let needed_bytes = marks.soft.max(marks.hard).saturating_mul(HYSTERESIS_PERCENT) / 100;
     let remedy = "enlarge the disk, lower a topic's retention, or use `odradek records delete`; do not delete segment files manually";
     match room {
-        Room::Enough => log::ended("disk.full", &path, format_args!("the log directory {path} has free space again")),
+        Room::Enough => world.problems.end(
+            ProblemKind::DiskFull,
+            &path,
+            format_args!("the log directory {path} has free space again"),
+        ),
         Room::Little => {
-            tracing::warn!(
-                event = "disk.full", ongoing = %path, partitions, free_bytes, needed_bytes, remedy,
+            report_problem!(
+                world,
+                WARN,
+                ProblemKind::DiskFull,
+                ongoing = path,
+                [partitions, free_bytes, needed_bytes],
+                remedy = remedy,
                 "the log directory {path} is nearly full: clients' records are refused"
             )
         }
         Room::None => {
-            tracing::error!(
-                event = "disk.full", ongoing = %path, partitions, free_bytes, needed_bytes, remedy,
+            report_problem!(
+                world,
+                ERROR,
+                ProblemKind::DiskFull,
+                ongoing = path,
+                [partitions, free_bytes, needed_bytes],
+                remedy = remedy,
                 "the log directory {path} is full: clients' records are refused, and replication has stopped"
             )
         }

@@ -23,8 +23,9 @@ use odradek_common::config::{TopicConfig, broker_synonym};
 use odradek_common::remote::StoreError;
 use odradek_metadata::Image;
 use odradek_metadata::features::REMOTE_RECORD_LEVEL;
-use odradek_node::log;
+use odradek_node::problems::ProblemKind;
 use odradek_node::world::Backoff;
+use odradek_node::{World, report_problem};
 use odradek_remote::{BackupKey, backups_prefix};
 
 use super::bucket::StoreAccess;
@@ -67,14 +68,18 @@ impl RemoteTier {
             world.sleep(pause).await;
             let began = world.instant();
             if !self.should_back_up(&self.context.partition_map.image()) {
-                log::ended("remote.no_backup", "", "the backups are no longer the task of this broker");
+                world.problems.end(
+                    ProblemKind::RemoteNoBackup,
+                    "",
+                    "the backups are no longer the task of this broker",
+                );
                 pause = check_interval;
                 safe_offsets = None;
             } else if let Err(error) = self.back_up(interval, &mut safe_offsets, &*controller).await {
-                report(&error, interval);
+                report(world, &error, interval);
                 pause = backoff.next_pause();
             } else {
-                log::ended("remote.no_backup", "", "cluster backups reach the object store again");
+                world.problems.end(ProblemKind::RemoteNoBackup, "", "cluster backups reach the object store again");
                 backoff.reset();
                 pause = (began + interval).saturating_since(world.instant()).max(interval / 2);
             }
@@ -195,7 +200,7 @@ impl RemoteTier {
     }
 }
 
-fn report(error: &BackupError, interval: Duration) {
+fn report(world: &World, error: &BackupError, interval: Duration) {
     let remedy = match error {
         BackupError::RecordLevel => "run `odradek quorum features upgrade --execute`",
         BackupError::Cluster(_) => {
@@ -207,8 +212,9 @@ fn report(error: &BackupError, interval: Duration) {
         }
     };
     let grace_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(5_000);
-    tracing::error!(
-        event = "remote.no_backup", ongoing = "", grace_ms, %error, remedy,
+    report_problem!(
+        world, ERROR, ProblemKind::RemoteNoBackup, ongoing = "", grace_ms = grace_ms, because error = error,
+        remedy = remedy,
         "cluster backups do not reach the object store: a restore would lose more data, and expired objects are not deleted"
     );
 }

@@ -12,7 +12,8 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::remote::{RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreLocation, StoreWrite};
 use odradek_common::time::Instant;
 use odradek_node::metrics::Counter;
-use odradek_node::{World, log};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use odradek_remote::{FormatError, ObjectKey, StoreClient};
 use parking_lot::Mutex;
 
@@ -227,14 +228,19 @@ impl Bucket {
             Err(StoreError { kind: StoreErrorKind::NotFound, .. })
                 if matches!(access, StoreAccess::Read | StoreAccess::Claim) => {}
             // An archived object is not an outage, because reads of other objects still succeed.
-            Err(error @ StoreError { kind: StoreErrorKind::Archived, .. }) => tracing::error!(
-                event = "remote.object_archived", recurring = "", %error, remedy = ARCHIVE_REMEDY,
+            Err(error @ StoreError { kind: StoreErrorKind::Archived, .. }) => report_problem!(
+                self.world, ERROR, ProblemKind::RemoteObjectArchived, recurring = "", because error = error,
+                remedy = ARCHIVE_REMEDY,
                 "an object in the object store is archived: reads of it are blocked"
             ),
             Err(error) => self.fail(access, error),
             Ok(_) => {
                 self.failures.lock().remove(&access);
-                log::ended("remote.unavailable", name, format_args!("the store answers requests to {name} again"));
+                self.world.problems.end(
+                    ProblemKind::RemoteUnavailable,
+                    name,
+                    format_args!("the store answers requests to {name} again"),
+                );
             }
         }
         result
@@ -242,7 +248,7 @@ impl Bucket {
 
     fn fail(&self, access: StoreAccess, error: &StoreError) {
         self.failures.lock().insert(access, self.world.instant());
-        alarm(access, error);
+        alarm(&self.world, access, error);
     }
 
     /// Clears the alerts of failed requests that are no longer retried, because their reader has left or their
@@ -252,7 +258,11 @@ impl Bucket {
         let quiet = self.landing_time() + RETRY_PAUSE_MAX;
         for (access, _) in self.failures.lock().extract_if(.., |_, at| now.saturating_since(*at) > quiet) {
             let name = access.name();
-            log::ended("remote.unavailable", name, format_args!("no request to {name} waits for the store any more"));
+            self.world.problems.end(
+                ProblemKind::RemoteUnavailable,
+                name,
+                format_args!("no request to {name} waits for the store any more"),
+            );
         }
     }
 
@@ -312,7 +322,7 @@ impl Bucket {
     }
 }
 
-fn alarm(access: StoreAccess, error: &StoreError) {
+fn alarm(world: &World, access: StoreAccess, error: &StoreError) {
     let remedy = match error.kind {
         StoreErrorKind::Denied => {
             "renew the credentials, or grant the permission that `odradek doctor --config FILE` names"
@@ -326,27 +336,26 @@ fn alarm(access: StoreAccess, error: &StoreError) {
             "check the object store and the network to it; `odradek doctor --config FILE` tests them"
         }
     };
-    tracing::error!(
-        event = "remote.unavailable", ongoing = access.name(), grace_ms = 5_000, %error, remedy,
+    report_problem!(
+        world, ERROR, ProblemKind::RemoteUnavailable, ongoing = access.name(), grace_ms = 5_000, because error = error,
+        remedy = remedy,
         "requests to {} fail at the object store: {}", access.name(), access.effect()
     );
 }
 
 /// Logs the failures that the store's alerts do not cover: missing or corrupt objects, and local disk errors.
-pub(super) fn report(error: &RemoteError) {
+pub(super) fn report(world: &World, error: &RemoteError) {
     match error {
         // The grace period hides an object that expired during a read, which is missing only once. A lost one stays
         // missing.
-        RemoteError::Object { key, reason } => tracing::error!(
-            event = "remote.object_lost", recurring = "", grace_ms = 3_000, %key, reason,
+        RemoteError::Object { key, reason } => report_problem!(
+            world, ERROR, ProblemKind::RemoteObjectLost, recurring = "", grace_ms = 3_000, [%key],
+            because reason = reason,
             remedy = "restore the object from bucket versioning or a backup; `odradek remote verify` names its topic and offsets",
             "an object in the object store is missing or corrupt: reads of it are blocked"
         ),
-        RemoteError::Local(reason) => tracing::error!(
-            event = "remote.local_failure",
-            recurring = "",
-            grace_ms = 3_000,
-            reason,
+        RemoteError::Local(reason) => report_problem!(
+            world, ERROR, ProblemKind::RemoteLocalFailure, recurring = "", grace_ms = 3_000, because reason = reason,
             remedy = "check the disks; a cached download is fetched again, but if the log itself is corrupt, move its leadership to another replica",
             "an upload or a remote read fails on this broker's disk"
         ),

@@ -226,7 +226,7 @@ impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, 
         let own = self.clone();
         let loading = load();
         downloads.begun.lock().push(Box::pin(async move {
-            let loaded = loading.await.inspect_err(report).map(Arc::new);
+            let loaded = loading.await.inspect_err(|error| report(&own.world, error)).map(Arc::new);
             own.on_ended(key);
             sender.send_replace(Some(loaded));
             own.ended.notify_waiters();

@@ -21,8 +21,9 @@ use odradek_broker_core::tiering::evidence::{self, ClaimStatus};
 use odradek_common::Uuid;
 use odradek_common::remote::{StoreError, StoreErrorKind};
 use odradek_common::time::Instant;
-use odradek_node::log;
+use odradek_node::problems::ProblemKind;
 use odradek_node::world::Backoff;
+use odradek_node::{World, report_problem};
 use odradek_remote::{
     BackupKey, OWNERS, backups_prefix, inherited_incarnation, inherited_prefix, owner_key, owner_text,
 };
@@ -153,8 +154,12 @@ impl RemoteTier {
             };
             match result {
                 Ok(Some(incarnation)) => {
-                    log::ended("remote.wrong_store", "", "the store is that of this cluster");
-                    log::ended("remote.newer_backup", "", "the store has no backup that is newer than the metadata");
+                    world.problems.end(ProblemKind::RemoteWrongStore, "", "the store is that of this cluster");
+                    world.problems.end(
+                        ProblemKind::RemoteNewerBackup,
+                        "",
+                        "the store has no backup that is newer than the metadata",
+                    );
                     claim.confirmed.send_if_modified(|known| known.replace(incarnation).is_none());
                     // After an error, the next renewal retries.
                     let _ = proposals.withdraw(&self.bucket, incarnation).await;
@@ -163,7 +168,7 @@ impl RemoteTier {
                 Ok(None) | Err(ClaimError::Store(_)) => {}
                 Err(error) => {
                     claim.confirmed.send_replace(None);
-                    report(&error);
+                    report(world, &error);
                 }
             }
 
@@ -236,18 +241,18 @@ impl RemoteTier {
     }
 }
 
-fn report(error: &ClaimError) {
+fn report(world: &World, error: &ClaimError) {
     if let ClaimError::Outdated(_) = error {
-        return tracing::error!(
-            event = "remote.newer_backup", ongoing = "", grace_ms = 5_000, %error,
+        return report_problem!(
+            world, ERROR, ProblemKind::RemoteNewerBackup, ongoing = "", grace_ms = 5_000, because error = error,
             remedy = "if this broker is disconnected from the controllers, wait until it has caught up; if the cluster \
                       was restored from old snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
                       empty one; `odradek remote discard-newer` deletes the newer records instead",
             "the object store has a newer state of this cluster: this broker uploads and deletes nothing"
         );
     }
-    tracing::error!(
-        event = "remote.wrong_store", ongoing = "", %error,
+    report_problem!(
+        world, ERROR, ProblemKind::RemoteWrongStore, ongoing = "", because error = error,
         remedy = "mount the store, or give all brokers the same odradek.remote.url, with a prefix that no other cluster uses; \
                   `odradek cluster restore --from-bucket` continues that other cluster; a cluster that was taken over must stop",
         "this broker does not use its object store: segments stay on the local disks"

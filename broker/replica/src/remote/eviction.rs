@@ -15,6 +15,8 @@ use odradek_broker_core::tiering::evidence;
 use odradek_common::remote::RemoteHead;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, TopicIdPartition};
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use odradek_node::world::{BoxFuture, DiskWork};
 use odradek_remote::ObjectKind;
 
@@ -77,9 +79,9 @@ impl RemoteTier {
         if stored_end == offsets.end {
             return Ok(());
         }
-        tracing::error!(
-            event = "remote.only_copy", recurring = "", grace_ms = 20_000,
-            reason = %format_args!("{} from offset {stored_end} on", partition.name),
+        report_problem!(
+            context.world, ERROR, ProblemKind::RemoteOnlyCopy, recurring = "", grace_ms = 20_000,
+            because reason = format_args!("{} from offset {stored_end} on", partition.name),
             remedy = "make this broker the leader of the partition, so that it uploads them again; or restore the objects",
             "the object store lacks uploaded records, and this broker keeps them beyond the local retention"
         );

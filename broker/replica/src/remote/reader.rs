@@ -316,7 +316,8 @@ impl RemoteReader {
             // again.
             self.chunks.evict((place.key, place.entry.position));
         }
-        read.map_err(|error| download::chunk_error(place.key, error)).inspect_err(super::bucket::report)
+        read.map_err(|error| download::chunk_error(place.key, error))
+            .inspect_err(|error| super::bucket::report(&self.bucket.world, error))
     }
 
     fn chunk_request(&self, key: ObjectKey, entry: &ChunkEntry, is_ahead: bool) -> CacheRequest<(ObjectKey, u64)> {

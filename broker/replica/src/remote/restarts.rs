@@ -112,7 +112,7 @@ impl RemoteRestarts {
             tier.counters().restarts.count(&result);
         }
         if let Err(error) = &result {
-            super::bucket::report(error);
+            super::bucket::report(&self.context.world, error);
             self.context.world.back_off(&mut backoff).await;
         }
         (partition.id, result.is_err().then_some(backoff))

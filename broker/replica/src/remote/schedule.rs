@@ -199,7 +199,7 @@ impl RemoteTier {
 
         partition_map.visit_all(visit).await;
         let survey = survey.into_inner();
-        survey.report();
+        survey.report(&self.context.world);
         *self.counters().upload_wait.lock() = survey.longest;
 
         let mut queue = queue.lock();
@@ -289,7 +289,7 @@ impl RemoteTier {
             }
             Err(error) => {
                 if is_led {
-                    report(error);
+                    report(&self.context.world, error);
                 }
                 known.paused_until = now + memory.backoff.next_pause();
                 known.paused_until

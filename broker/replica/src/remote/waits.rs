@@ -7,7 +7,8 @@ use std::time::Duration;
 use odradek_broker_core::tiering::evidence;
 use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicPartition};
-use odradek_node::log;
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 
 use crate::partition::LedTiers;
 
@@ -66,26 +67,28 @@ impl WaitSurvey {
         }
     }
 
-    pub fn report(&self) {
+    pub fn report(&self, world: &World) {
         match &self.stalled {
-            Some((_, cause)) => tracing::error!(
-                event = "remote.uploads_stalled",
-                ongoing = "",
-                cause,
+            Some((_, cause)) => report_problem!(
+                world, ERROR, ProblemKind::RemoteUploadsStalled, ongoing = "", because cause = cause,
                 remedy = "`odradek doctor --config FILE` tests the object store; also check the link to it, and \
                           remote.log.manager.copy.max.bytes.per.second",
                 "segments do not reach the object store: the local disks fill up, and a restore would lose more data"
             ),
-            None => log::ended("remote.uploads_stalled", "", "segments reach the object store again"),
+            None => world.problems.end(ProblemKind::RemoteUploadsStalled, "", "segments reach the object store again"),
         }
         match &self.unfinished {
-            Some(name) => tracing::warn!(
-                event = "remote.still_needed", ongoing = "", grace_ms = 60_000, cause = %name,
+            Some(name) => report_problem!(
+                world, WARN, ProblemKind::RemoteStillNeeded, ongoing = "", grace_ms = 60_000, because cause = name,
                 remedy = "start the replicas that are down, and move away the one that lacks the records, or wait for \
                           the retention; `odradek records delete` deletes them",
                 "tiering is switched off, and the object store keeps records that a replica lacks"
             ),
-            None => log::ended("remote.still_needed", "", "no partition without tiering needs the store any more"),
+            None => world.problems.end(
+                ProblemKind::RemoteStillNeeded,
+                "",
+                "no partition without tiering needs the store any more",
+            ),
         }
     }
 }

@@ -13,7 +13,8 @@ use odradek_client::text::{counted, quote};
 use odradek_common::dead_letters::{GROUP_TOPIC_CONFIG, TOPIC_ENABLE_CONFIG};
 use odradek_common::time::Instant;
 use odradek_common::{ApiError, ErrorCode};
-use odradek_node::log;
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use parking_lot::Mutex;
 
 use super::pending::LetterFormat;
@@ -73,21 +74,24 @@ impl LetterHolds {
         self.held.lock().len()
     }
 
-    pub fn report(&self, now: Instant) {
+    pub fn report(&self, world: &World) {
+        let now = world.instant();
         let held = self.held.lock();
         let mut lasting = held.values().filter(|hold| hold.needs_operator(now));
         let Some(oldest) = lasting.next() else {
-            return log::ended("queue.records_held", "", "no records wait for their dead letters any more");
+            return world.problems.end(
+                ProblemKind::QueueRecordsHeld,
+                "",
+                "no records wait for their dead letters any more",
+            );
         };
         let others = match lasting.count() {
             0 => String::new(),
             count => format!(", as in {},", counted(count, "more share partition")),
         };
         let LetterHold { group, partition, topic, error, .. } = oldest;
-        tracing::error!(
-            event = "queue.records_held",
-            ongoing = "",
-            reason = format!("{topic} {error}"),
+        report_problem!(
+            world, ERROR, ProblemKind::QueueRecordsHeld, ongoing = "", because reason = format!("{topic} {error}"),
             remedy = oldest.remedy(),
             "group {group} holds records in {partition}{others} until their dead letters are written"
         );

@@ -24,7 +24,7 @@ use odradek_common::dead_letters::TOPIC_ENABLE_CONFIG;
 use odradek_common::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::features::SHARE_VERSION;
 use odradek_metadata::{ConfigResource, Image};
-use odradek_node::log::{self, LogWatch};
+use odradek_node::log::LogWatch;
 use odradek_node::metrics::{Counter, Metric};
 use odradek_node::world::DiskWork;
 use odradek_node::{Backoff, World};
@@ -75,7 +75,7 @@ impl DeadLetters {
         let holds = Arc::new(LetterHolds::default());
         let watched = holds.clone();
         let world = parts.world.clone();
-        let _alarm = log::watch(move || watched.report(world.instant()));
+        let _alarm = parts.world.watch(move || watched.report(&world));
         Arc::new(Self { local: parts.live.file().node_id, parts, holds, written: Counter::default(), _alarm })
     }
 

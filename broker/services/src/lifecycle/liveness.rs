@@ -530,7 +530,7 @@ impl LivenessStream {
             checks_last_replicas: true,
             whole_last_replicas,
             position: self.history.position().map(Into::into),
-            node_conditions: log::node_conditions(),
+            node_conditions: self.world.problems.list(self.world.instant()),
             groups_claims: report.groups_claims.clone(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),

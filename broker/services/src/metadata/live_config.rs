@@ -12,9 +12,10 @@ use std::time::Duration;
 use odradek_common::BrokerId;
 use odradek_common::config::{BrokerConfig, DynamicConfigs, IgnoredConfig, Overrides, SecurityConfig, without_effect};
 use odradek_metadata::{ConfigResource, Delta, Image};
+use odradek_node::problems::ProblemKind;
 use odradek_node::security::sasl::kerberos;
 use odradek_node::world::BoxFuture;
-use odradek_node::{Backoff, World, log, program};
+use odradek_node::{Backoff, World, program, report_problem};
 use odradek_tls::TlsError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -138,7 +139,7 @@ impl LiveConfig {
         loop {
             let has_unusable = !configs.borrow_and_update().security.unusable.is_empty();
             let is_lacking = *lacks_texts.borrow_and_update();
-            log_outdated_texts(is_lacking && !has_unusable);
+            report_outdated_texts(world, is_lacking && !has_unusable);
             // `changed` cannot fail, because `self` owns the senders.
             tokio::select! {
                 biased;
@@ -289,15 +290,17 @@ fn log_not_provided(problem: impl fmt::Display) {
     tracing::warn!(event = "config.not_provided", recurring = "", "a dynamic config lacks its text: {problem}");
 }
 
-fn log_outdated_texts(is_lasting: bool) {
+fn report_outdated_texts(world: &World, is_lasting: bool) {
     if is_lasting {
-        tracing::warn!(
-            event = "security.secret_unreadable",
+        report_problem!(
+            world,
+            WARN,
+            ProblemKind::SecuritySecretUnreadable,
             ongoing = "",
             remedy = "repair the file that config.not_provided names in the broker's log; the broker reads it again automatically",
             "the secret of a dynamic config cannot be read again: the text that was read before stays in use"
         );
     } else {
-        log::ended("security.secret_unreadable", "", "the secrets of the dynamic configs are read");
+        world.problems.end(ProblemKind::SecuritySecretUnreadable, "", "the secrets of the dynamic configs are read");
     }
 }

@@ -25,7 +25,8 @@ use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
 use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::Image;
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
-use odradek_node::{World, log};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 use odradek_proto::broker::{ForwardRequest, RequestContext as ForwardedContext};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use odradek_wire::create_topics_response::CreateTopicsResponse;
@@ -193,13 +194,17 @@ impl TopicCreator {
                 let exists = self.cache.image().topic_by_name(&topic).is_some();
                 match self.shortage(&topic) {
                     Some(_) if !exists && self.world.instant() < settled_at => {}
-                    Some(cause) if !exists => tracing::error!(
-                        event = "topic.too_few_brokers", ongoing = %topic, cause,
+                    Some(cause) if !exists => report_problem!(
+                        self.world, ERROR, ProblemKind::TopicTooFewBrokers, ongoing = topic, because cause = cause,
                         remedy = "start more brokers, or lower this config in the brokers' files and restart them",
                         "clients wait for an internal topic"
                     ),
                     _ => {
-                        log::ended("topic.too_few_brokers", &topic, "the internal topic has enough brokers");
+                        self.world.problems.end(
+                            ProblemKind::TopicTooFewBrokers,
+                            &topic,
+                            "the internal topic has enough brokers",
+                        );
                         self.blocked.send_if_modified(|topics| topics.remove(&topic));
                     }
                 }

@@ -14,7 +14,7 @@ use odradek_common::{LeaderEpoch, Offset, TopicId};
 use odradek_metadata::schema_registry::{SCHEMA_REGISTRY_LISTENER_FEATURE, SCHEMAS_TOPIC};
 use odradek_metadata::{Image, Topic};
 use odradek_node::Backoff;
-use odradek_node::log::{self, LogWatch};
+use odradek_node::log::LogWatch;
 use odradek_node::thread_copies::ThreadCopies;
 use odradek_node::world::{DiskWork, TaskHandle};
 use odradek_registry::{
@@ -112,7 +112,7 @@ impl SchemaRegistry {
         let mut task = self.follower.task.lock();
         if matches!(*task, FollowerTask::Unneeded) {
             let own = Arc::downgrade(self);
-            let _alarms = log::watch(move || own.upgrade().iter().for_each(|own| own.report_conditions()));
+            let _alarms = self.parts.world.watch(move || own.upgrade().iter().for_each(|own| own.report_conditions()));
             *task = FollowerTask::Running {
                 task: self.parts.world.spawn("schema registry", self.clone().follow()),
                 _alarms,

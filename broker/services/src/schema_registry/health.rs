@@ -5,8 +5,9 @@ use std::time::Duration;
 use odradek_client::text::counted;
 use odradek_common::time::Instant;
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
-use odradek_node::log;
 use odradek_node::metrics::{Counter, Metric};
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use odradek_registry::TopicCondition;
 use parking_lot::Mutex;
 
@@ -79,59 +80,75 @@ impl SchemaRegistry {
     }
 
     pub(super) fn report_conditions(&self) {
-        let now = self.parts.world.instant();
+        let world = &self.parts.world;
+        let now = world.instant();
         let followed = self.follower.current();
         match self.follower.failure().filter(|(_, since)| now.saturating_since(*since) >= FAILURE_GRACE) {
-            Some((error, _)) => tracing::warn!(
-                event = "registry.unavailable", ongoing = "", reason = %error,
+            Some((error, _)) => report_problem!(
+                world, WARN, ProblemKind::RegistryUnavailable, ongoing = "", because reason = error,
                 remedy = "check its leader and replicas: odradek topic describe _schemas",
                 "this broker cannot follow {SCHEMAS_TOPIC}, and serves only the ids that it has"
             ),
-            None => log::ended("registry.unavailable", "", "this broker follows _schemas again"),
+            None => world.problems.end(ProblemKind::RegistryUnavailable, "", "this broker follows _schemas again"),
         }
 
         let last_foreign = *self.health.last_foreign_record.lock();
         if last_foreign.is_some_and(|last| now.saturating_since(last) < FOREIGN_WRITER_LASTS) {
-            tracing::warn!(
-                event = "registry.foreign_writer",
+            report_problem!(
+                world,
+                WARN,
+                ProblemKind::RegistryForeignWriter,
                 ongoing = "",
                 remedy = "stop the other registry; this finding ends ten minutes after its last record",
                 "another registry writes to {SCHEMAS_TOPIC}, so two schemas may get one id"
             );
         } else {
-            log::ended("registry.foreign_writer", "", "no other registry has written to _schemas for ten minutes");
+            world.problems.end(
+                ProblemKind::RegistryForeignWriter,
+                "",
+                "no other registry has written to _schemas for ten minutes",
+            );
         }
 
         match followed.state.unreadable().next() {
-            Some((key, record)) => tracing::warn!(
-                event = "registry.unreadable_records", ongoing = "", key = %String::from_utf8_lossy(key),
-                reason = format!("offset {}: {}", record.offset, record.reason),
+            Some((key, record)) => report_problem!(
+                world, WARN, ProblemKind::RegistryUnreadableRecords, ongoing = "",
+                [key = %String::from_utf8_lossy(key)],
+                because reason = format!("offset {}: {}", record.offset, record.reason),
                 remedy = "write a valid record or a tombstone to _schemas, with the key that this broker's log names",
                 "the registry skips {} of {SCHEMAS_TOPIC}", counted(followed.state.unreadable().len(), "record")
             ),
-            None => log::ended("registry.unreadable_records", "", "the registry reads all records of _schemas"),
+            None => world.problems.end(
+                ProblemKind::RegistryUnreadableRecords,
+                "",
+                "the registry reads all records of _schemas",
+            ),
         }
 
         match followed.state.few_ids_left() {
-            Some(left) => tracing::warn!(
-                event = "registry.few_ids",
+            Some(left) => report_problem!(
+                world,
+                WARN,
+                ProblemKind::RegistryFewIds,
                 ongoing = "",
-                left,
+                [left],
                 remedy = "copy the schemas into a new cluster with `odradek schema import`",
                 "the schema registry has few ids left, and each loss or crash of {SCHEMAS_TOPIC} skips some"
             ),
-            None => log::ended("registry.few_ids", "", "the schema registry has enough ids"),
+            None => world.problems.end(ProblemKind::RegistryFewIds, "", "the schema registry has enough ids"),
         }
 
         if followed.condition == TopicCondition::NotCompacted && self.parts.cache.image().has_schema_registry() {
-            tracing::warn!(
-                event = "registry.topic_not_compacted",
+            report_problem!(
+                world,
+                WARN,
+                ProblemKind::RegistryTopicNotCompacted,
                 ongoing = "",
                 remedy = "odradek config set topic/_schemas cleanup.policy=compact",
                 "retention may delete the records of {SCHEMAS_TOPIC}, so the registry takes no changes"
             );
         } else {
-            log::ended("registry.topic_not_compacted", "", "_schemas is compacted");
+            world.problems.end(ProblemKind::RegistryTopicNotCompacted, "", "_schemas is compacted");
         }
     }
 }

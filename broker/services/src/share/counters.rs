@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use odradek_broker_core::share::{AcknowledgeType, ShareCounts, ShareEvents};
 use odradek_node::metrics::{Counter, Metric};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{World, report_problem};
 
 use super::tallies::ShareTallies;
 
@@ -27,15 +29,15 @@ impl ShareCounters {
     }
 
     /// Adds a share partition's events to the counters. `partition` supplies its name for log messages.
-    pub fn count_events(&self, events: &ShareEvents, partition: impl Fn() -> String) {
+    pub fn count_events(&self, world: &World, events: &ShareEvents, partition: impl Fn() -> String) {
         self.malformed_delays.add(events.malformed_delays);
         self.locks_expired.add(events.locks_expired);
         self.limit_reached.add(events.limit_reached);
         self.deleted_before_due.add(events.deleted_before_due);
         if events.deleted_before_due > 0 {
-            tracing::error!(
-                event = "queue.deleted_before_due", recurring = "",
-                reason = %format_args!("{} has lost {} of them", partition(), events.deleted_before_due),
+            report_problem!(
+                world, ERROR, ProblemKind::QueueDeletedBeforeDue, recurring = "",
+                because reason = format_args!("{} has lost {} of them", partition(), events.deleted_before_due),
                 remedy = "raise the topic's retention.ms and retention.bytes, and produce the records again",
                 "delayed records were deleted before they were due"
             );

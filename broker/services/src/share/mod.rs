@@ -29,7 +29,7 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::World;
-use odradek_node::log::{self, LogWatch};
+use odradek_node::log::LogWatch;
 use odradek_node::metrics::Metric;
 use odradek_node::world::TaskHandle;
 use odradek_proto::admin::QueueStanding;
@@ -109,7 +109,7 @@ impl ShareManager {
         let parts = Arc::new(parts);
         let counters = Arc::<ShareCounters>::default();
         let watched = (counters.clone(), parts.clone());
-        let _findings = log::watch(move || watched.0.tallies.report(&watched.1));
+        let _findings = parts.world.watch(move || watched.0.tallies.report(&watched.1));
         Arc::new(Self { parts, counters, table, _findings })
     }
 

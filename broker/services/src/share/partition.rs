@@ -227,7 +227,7 @@ impl LedSharePartition {
 
     pub fn count(&self, events: &ShareEvents, now: Instant) {
         if *events != ShareEvents::default() {
-            self.counters.count_events(events, || self.describe());
+            self.counters.count_events(&self.parts.world, events, || self.describe());
             self.counters.tallies.add(&self.key, events, now);
         }
     }

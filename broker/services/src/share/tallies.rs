@@ -14,8 +14,9 @@ use odradek_client::text::{counted, quote};
 use odradek_common::TopicIdPartition;
 use odradek_common::dead_letters::GROUP_TOPIC_CONFIG;
 use odradek_common::time::Instant;
-use odradek_node::log;
 use odradek_node::metrics::Metric;
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use parking_lot::Mutex;
 
 use super::ShareParts;
@@ -97,45 +98,46 @@ impl ShareTallies {
         all.retain(|one| !parts.dead_letters.is_enabled(&one.key.group));
         let worst = all.iter().max_by_key(|one| one.events.exhausted);
         let Some((worst, among)) = worst.and_then(|worst| Some((worst, worst.events.exhausted_among.as_ref()?))) else {
-            return log::ended("queue.records_dropped", "", "no group without dead letters has dropped records lately");
+            return parts.world.problems.end(
+                ProblemKind::QueueRecordsDropped,
+                "",
+                "no group without dead letters has dropped records lately",
+            );
         };
 
         let TroubledPartition { key, topic, events } = worst;
         let index = key.partition.partition;
         let group = quote(&key.group);
-        tracing::error!(
-            event = "queue.records_dropped",
-            ongoing = "",
-            reason = format!("between the offsets {} and {}", among.start(), among.end()),
+        report_problem!(
+            parts.world, ERROR, ProblemKind::QueueRecordsDropped, ongoing = "",
+            because reason = format!("between the offsets {} and {}", among.start(), among.end()),
             remedy = format!(
                 "odradek config set group/{group} {GROUP_TOPIC_CONFIG}=TOPIC odradek.share.retry.backoff.ms=1000 keeps the next ones; \
                  odradek group reset-offsets {group} --topic {topic}:{index} --to-offset {} delivers all from there again",
                 among.start()
             ),
             "group {} has dropped {} of {topic}-{index}{} at the delivery limit, without dead letters",
-            key.group,
-            counted(events.exhausted as usize, "record"),
-            others(&all)
+            key.group, counted(events.exhausted as usize, "record"), others(&all)
         );
     }
 
     fn report_malformed(&self, parts: &ShareParts) {
         let all = self.troubled(parts, RecentEvents::SHORT, |events| events.malformed_delays > 0);
         let Some((first, offset)) = all.first().and_then(|first| Some((first, first.events.last_malformed?))) else {
-            return log::ended("queue.delay_malformed", "", "no record has had a malformed delay header lately");
+            return parts.world.problems.end(
+                ProblemKind::QueueDelayMalformed,
+                "",
+                "no record has had a malformed delay header lately",
+            );
         };
 
         let TroubledPartition { key, topic, events } = first;
-        tracing::warn!(
-            event = "queue.delay_malformed",
-            ongoing = "",
-            reason = format!("the last one is at offset {offset}"),
+        report_problem!(
+            parts.world, WARN, ProblemKind::QueueDelayMalformed, ongoing = "",
+            because reason = format!("the last one is at offset {offset}"),
             remedy = "make the producer write the header as text: milliseconds, or a time such as 2026-01-31T12:00:00Z",
             "group {} receives {} of {topic}-{}{} at once, because of a malformed delay header",
-            key.group,
-            counted(events.malformed_delays as usize, "record"),
-            key.partition.partition,
-            others(&all)
+            key.group, counted(events.malformed_delays as usize, "record"), key.partition.partition, others(&all)
         );
     }
 

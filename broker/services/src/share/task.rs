@@ -15,6 +15,8 @@ use odradek_broker_core::share_state::{ShareKey, ShareStateReply, ShareStateWrit
 use odradek_common::config::ShareOffsetReset;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::losses::{Loss, LossCause};
+use odradek_node::problems::ProblemKind;
+use odradek_node::report_problem;
 use odradek_node::world::Backoff;
 
 use super::partition::LedSharePartition;
@@ -278,9 +280,9 @@ impl ShareTask<'_> {
             && replica.is_leader
             && end > replica.log_end
         {
-            tracing::warn!(
-                event = "queue.beyond_log_end", recurring = "",
-                reason = %format_args!("{} is at {end}, and the log ends at {}", self.partition.describe(), replica.log_end),
+            report_problem!(
+                self.parts.world, WARN, ProblemKind::QueueBeyondLogEnd, recurring = "",
+                because reason = format_args!("{} is at {end}, and the log ends at {}", self.partition.describe(), replica.log_end),
                 remedy = "stop the group's members, and reset its offsets",
                 "a share group is ahead of its partition's log, and skips new records"
             );
@@ -331,9 +333,11 @@ impl ShareTask<'_> {
         }
         // If the ledger is disabled or has overflowed, an entry may never appear, so log the loss and move on.
         if !image.has_loss_ledger() || image.losses().overflow().is_some() {
-            tracing::error!(
-                event = "queue.records_lost", recurring = "",
-                reason = %format_args!("{} has lost offsets {} to {}", self.partition.describe(), offsets.start, offsets.end.plus(-1)),
+            report_problem!(
+                self.parts.world, ERROR, ProblemKind::QueueRecordsLost, recurring = "",
+                because reason = format_args!(
+                    "{} has lost offsets {} to {}", self.partition.describe(), offsets.start, offsets.end.plus(-1)
+                ),
                 remedy = "raise the topic's retention.ms and retention.bytes, and produce the records again",
                 "records were deleted before a share group had finished them"
             );
@@ -358,9 +362,9 @@ impl ShareTask<'_> {
                 self.partition.change(|core, _| core.on_readable(offset));
                 probed = Offset::NONE;
             } else {
-                tracing::warn!(
-                    event = "queue.records_unreachable", recurring = "",
-                    reason = %format_args!("{} cannot read offset {offset}", self.partition.describe()),
+                report_problem!(
+                    self.parts.world, WARN, ProblemKind::QueueRecordsUnreachable, recurring = "",
+                    because reason = format_args!("{} cannot read offset {offset}", self.partition.describe()),
                     remedy = "repair the object store; the records are then delivered",
                     "a share group skips records that only the object store has"
                 );
@@ -416,17 +420,18 @@ impl ShareTask<'_> {
             && delay_ms > retention_ms
         {
             let name = self.partition.describe();
-            tracing::warn!(
-                event = "queue.delay_exceeds_retention", recurring = "",
-                reason = %format_args!("{name} has a delay of {delay_ms} ms at offset {offset}, and retention.ms is {retention_ms}"),
+            report_problem!(
+                self.parts.world, WARN, ProblemKind::QueueDelayExceedsRetention, recurring = "",
+                because reason = format_args!("{name} has a delay of {delay_ms} ms at offset {offset}, and retention.ms is {retention_ms}"),
                 remedy = "raise the topic's retention.ms above the longest delay",
                 "retention may delete delayed records before they are due"
             );
         }
 
         if is_full {
-            tracing::warn!(
-                event = "queue.too_many_delayed", recurring = "", reason = %self.partition.describe(),
+            report_problem!(
+                self.parts.world, WARN, ProblemKind::QueueTooManyDelayed, recurring = "",
+                because reason = self.partition.describe(),
                 remedy = "spread the delayed records over more partitions",
                 "a partition has reached its limit of delayed records; later records wait until some are due"
             );

@@ -15,8 +15,9 @@ use std::time::Duration;
 use odradek_common::config::{
     ClientSecurity, DependentLogins, ListenerSecurity, SaslLogin, SecurityConfig, UnusableSecurityConfig,
 };
+use odradek_node::problems::ProblemKind;
 use odradek_node::security::sasl::Dialer;
-use odradek_node::{Backoff, World, log};
+use odradek_node::{Backoff, World, report_problem};
 
 use super::BrokerSecurity;
 use crate::network::ListenerAuthenticator;
@@ -147,15 +148,20 @@ impl SecurityFollower {
                 "provide the secret or repair the file, and the broker recovers automatically; or replace the value \
                  with `odradek config set {owner}`. Removing the config would bring back the value of the broker's file"
             );
-            tracing::error!(
-                event = "security.not_applied", ongoing = %subject, %cause, %remedy,
+            report_problem!(
+                self.security.world, ERROR, ProblemKind::SecurityNotApplied, ongoing = subject, because cause = cause,
+                remedy = remedy,
                 "a dynamic security config is not applied: {effect}"
             );
             over.remove(&subject);
             self.reported.insert(subject);
         }
         for subject in over {
-            log::ended("security.not_applied", &subject, format_args!("the security configs of {subject} are applied"));
+            self.security.world.problems.end(
+                ProblemKind::SecurityNotApplied,
+                &subject,
+                format_args!("the security configs of {subject} are applied"),
+            );
         }
     }
 }

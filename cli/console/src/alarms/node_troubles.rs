@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use odradek_common::security::{NodeKind, NodeName};
+use odradek_node::problems::ProblemKind;
 use odradek_operations::insight::evidence::HealthVerdict;
 use odradek_operations::insight::node_troubles::NodeTrouble;
 
@@ -56,6 +57,6 @@ fn troubles(snapshot: &ClusterSnapshot, kind: RuleKind) -> impl Iterator<Item = 
     // counts as a security problem.
     let includes_writers = kind == RuleKind::Security;
     snapshot.node_troubles().into_iter().filter(move |trouble| {
-        trouble.area().name() == area || includes_writers && trouble.event == "registry.foreign_writer"
+        trouble.area().name() == area || includes_writers && trouble.kind == Some(ProblemKind::RegistryForeignWriter)
     })
 }

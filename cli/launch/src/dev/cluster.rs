@@ -44,7 +44,10 @@ impl DevCluster {
         for config in brokers {
             let (on_serving, serving) = oneshot::channel();
             let options = BrokerOptions { is_for_development: true, on_serving: Some(on_serving), remote_store: None };
-            runs.push((config.node_id, odradek_broker::run_with(world.clone(), config, options, shutdown.clone())));
+            runs.push((
+                config.node_id,
+                odradek_broker::run_with(world.for_another_node(), config, options, shutdown.clone()),
+            ));
             starting.push(serving);
         }
 

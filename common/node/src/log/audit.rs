@@ -30,8 +30,10 @@ pub use self::changes::{AuditedChange, applied};
 pub use self::kafka::kafka_change;
 use super::clock::LogTime;
 use super::line::{Quoted, cut};
-use super::{LogFile, LogFileLimits, LogWatch, Output, ended, watch};
+use super::{LogFile, LogFileLimits, LogWatch, Output, watch};
 use crate::metrics::Metric;
+use crate::problems::ProblemKind;
+use crate::{World, report_problem};
 
 const VALUE_BYTES_MAX: usize = 1024;
 /// The rate limit of audit lines for failed authentications, and separately for denials. The budget of all
@@ -54,21 +56,27 @@ pub(crate) fn start(path: &Path, limits: LogFileLimits) -> io::Result<AuditGuard
     let lock = LogFile::lock_trail(path)?;
     let trail = AuditTrail::open(path, limits)?;
     let trail = TRAIL.get_or_init(|| trail);
-    let path = path.display().to_string();
+    Ok(AuditGuard { _watch: watch(move || trail.report_drops()), _lock: lock })
+}
+
+/// Makes a failure of the process's audit log, if it has one, a problem of this node until the result is dropped.
+pub(crate) fn watch_failures(world: &World) -> Option<LogWatch> {
+    let trail = TRAIL.get()?;
+    let path = &trail.file;
     let mut dropped = 0;
+    let own = world.clone();
     let check = move || {
-        trail.report_drops();
         let earlier = std::mem::replace(&mut dropped, trail.output.dropped());
         match trail.output.failure().or_else(|| (dropped > earlier).then(|| "the disk is too slow".to_owned())) {
-            Some(error) => tracing::error!(
-                event = "audit.unwritable", ongoing = %path, file = %path, %error,
+            Some(error) => report_problem!(
+                own, ERROR, ProblemKind::AuditUnwritable, ongoing = path, [file = %path], because error = error,
                 remedy = "free space on the disk of odradek.audit.file, or repair its directory; the node tries again automatically",
                 "the audit log cannot be written: its lines are dropped and counted"
             ),
-            None => ended("audit.unwritable", &path, "the audit log is written again"),
+            None => own.problems.end(ProblemKind::AuditUnwritable, path, "the audit log is written again"),
         }
     };
-    Ok(AuditGuard { _watch: watch(check), _lock: lock })
+    Some(world.watch(check))
 }
 
 /// Flushes the queued audit lines when dropped.
@@ -150,6 +158,7 @@ fn write(line: impl FnOnce() -> AuditLine) {
 }
 
 struct AuditTrail {
+    file: String,
     output: Output,
     refused_logins: Mutex<TokenBucket>,
     denials: Mutex<TokenBucket>,
@@ -165,7 +174,14 @@ impl AuditTrail {
         let output = Output::start("audit output", io::sink(), gap_line)?;
         output.redirect(LogFile::open_trail(path, limits)?);
         let bucket = || Mutex::new(TokenBucket::new(REFUSAL_WINDOWS));
-        Ok(Self { output, refused_logins: bucket(), denials: bucket(), excess: 0.into(), reported: Mutex::default() })
+        Ok(Self {
+            file: path.display().to_string(),
+            output,
+            refused_logins: bucket(),
+            denials: bucket(),
+            excess: 0.into(),
+            reported: Mutex::default(),
+        })
     }
 
     fn write(&self, line: AuditLine) {

@@ -19,7 +19,7 @@ use super::tally::{LineTally, ReminderSchedule};
 const FIRST_REMINDER_AFTER: Duration = Duration::from_secs(30);
 
 /// A recurring condition counts as ended after this long without a report.
-pub(super) const QUIET: Duration = Duration::from_secs(10);
+pub(crate) const QUIET: Duration = Duration::from_secs(10);
 
 /// How long the `ended` line is delayed, in seconds, indexed by how often the condition has already ended. This damps
 /// flapping.

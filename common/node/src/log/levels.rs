@@ -8,12 +8,11 @@ use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
-use tracing_subscriber::filter::{Directive, LevelFilter, filter_fn};
+use tracing_subscriber::filter::{Directive, LevelFilter};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use super::LineLayer;
-use super::node_conditions::{NodeConditionLayer, may_be_condition};
 
 /// The logger whose level applies to all loggers that have no level of their own and inherit none from a parent.
 pub const ROOT: &str = "root";
@@ -68,8 +67,7 @@ pub(super) fn of_environment() -> String {
 pub(super) fn install(layer: LineLayer, directives: &str, root: LevelFilter) {
     let directives = Directives::parse(directives, root);
     let (filter, handle) = reload::Layer::new(EnvFilter::new(directives.text()));
-    let conditions = NodeConditionLayer.with_filter(filter_fn(may_be_condition).with_max_level_hint(LevelFilter::WARN));
-    if tracing_subscriber::registry().with(layer.with_filter(filter)).with(conditions).try_init().is_ok() {
+    if tracing_subscriber::registry().with(layer.with_filter(filter)).try_init().is_ok() {
         let _ = LEVELS.set(LogLevels { filter: handle, directives: Mutex::new(directives) });
     }
 }

@@ -18,8 +18,8 @@ use tracing::{Event, Level};
 use super::conditions::ConditionReport;
 
 /// The size limits of a line's message and of each field value, measured after escaping.
-const MESSAGE_BYTES_MAX: usize = 2048;
-const FIELD_BYTES_MAX: usize = 512;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 2048;
+pub(crate) const FIELD_BYTES_MAX: usize = 512;
 /// The larger limit for `node.*` events, which carry settings and backtraces.
 const NODE_BYTES_MAX: usize = 16 * 1024;
 
@@ -235,7 +235,7 @@ impl Visit for LogLine {
 }
 
 /// Displays a string as a quoted and escaped JSON string.
-pub(super) struct Quoted<'a>(pub &'a str);
+pub(crate) struct Quoted<'a>(pub &'a str);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -274,7 +274,7 @@ fn is_invisible(character: char) -> bool {
 
 /// Shortens `text` if its escaped form exceeds `bytes_max`. It removes the middle, because an error chain ends with its
 /// root cause.
-pub(super) fn cut(text: &mut String, bytes_max: usize) {
+pub(crate) fn cut(text: &mut String, bytes_max: usize) {
     if fitting(text.chars(), bytes_max) == text.len() {
         return;
     }

@@ -13,6 +13,8 @@ use odradek_sasl::are_equal;
 use tokio::io::AsyncReadExt;
 
 use crate::log::audit::AuditedLogin;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::security::sasl::decode_basic;
 use crate::security::tls::{HANDSHAKE_BYTE, HANDSHAKE_TIMEOUT, TlsAcceptor};
 use crate::world::{Socket, World};
@@ -72,9 +74,11 @@ impl ScrapeGuard {
             Ok((socket, peer)) if peer.principal.is_some() => Some((socket, ScraperProof::Certificate)),
             Ok((socket, _)) => Some((socket, ScraperProof::Tls)),
             Err(error) => {
-                tracing::warn!(
-                    event = "tls.handshake_failed", recurring = error.cause(), listener = LISTENER, %peer,
-                    reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(), "a TLS handshake failed"
+                report_problem!(
+                    world, WARN, ProblemKind::TlsHandshakeFailed, recurring = error.cause(),
+                    grace_ms = error.grace_ms(), [listener = LISTENER], peer = peer, because reason = error,
+                    remedy = error.remedy(),
+                    "a TLS handshake failed"
                 );
                 AuditedLogin { listener: LISTENER, peer, mechanism: AuditedLogin::CERTIFICATE }.refused("", error);
                 None

@@ -31,6 +31,8 @@ use odradek_common::fs::Fs;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 
+use crate::log::{self, LogWatch};
+use crate::problems::NodeProblems;
 use crate::security::sasl::{Dialer, Dialers};
 
 pub use backoff::Backoff;
@@ -57,6 +59,8 @@ pub struct World {
     pub fs: Arc<dyn Fs>,
     /// The credentials for connections to brokers and controllers.
     pub dialers: Dialers,
+    /// The problems that this node reports for `odradek status`.
+    pub problems: Arc<NodeProblems>,
 }
 
 /// Opens TCP listeners and connections.
@@ -120,6 +124,10 @@ pub trait Spawn: Send + Sync {
     /// one can wake another without a system call. A task may move to another thread at any `.await`.
     fn spawn_serving(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
         self.spawn(name, task)
+    }
+    /// Runs a check for problems once a second, also while all workers wait for a disk.
+    fn watch(&self, check: Box<dyn FnMut() + Send>) -> LogWatch {
+        log::watch(check)
     }
     /// Sets the number of threads for `spawn_serving` tasks. Does nothing if this implementation has no such threads.
     fn set_serving_threads(&self, _count: ServingThreadCount) {}
@@ -200,6 +208,17 @@ impl World {
         Self { dialers: Dialers { brokers, controllers }, ..self.clone() }
     }
 
+    /// Returns the `World` for a further node in this process, which has its own problems.
+    pub fn for_another_node(&self) -> Self {
+        Self { problems: Arc::default(), ..self.clone() }
+    }
+
+    /// Runs `check` once a second until the result is dropped. It must only read state and report problems, and must
+    /// not wait for a disk, or for a lock that is held during disk I/O.
+    pub fn watch(&self, check: impl FnMut() + Send + 'static) -> LogWatch {
+        self.tasks.watch(Box::new(check))
+    }
+
     /// Returns the kernel's host name, or `localhost` if it cannot be read.
     pub fn host_name(&self) -> String {
         let mut buffer = [0; 256];
@@ -246,7 +265,7 @@ impl World {
         loop {
             match listener.accept().await {
                 Ok(socket) => return socket,
-                Err(error) => crate::log::accept_failed(name, &error),
+                Err(error) => log::accept_failed(name, &error),
             }
             self.back_off(&mut backoff).await;
         }

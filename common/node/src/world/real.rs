@@ -30,6 +30,7 @@ pub(super) fn world(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) 
         disk: Arc::new(disk),
         fs: Arc::new(RealFs),
         dialers: Default::default(),
+        problems: Arc::default(),
     }
 }
 

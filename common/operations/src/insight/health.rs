@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use odradek_client::text::{bytes, counted, some_of};
-use odradek_node::log::{RACK_UNUSED, VERSION_REFUSED};
+use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::{BalanceFinding, LogDirIntegrity, Loss, OpenLosses};
 use serde::Serialize;
 
@@ -176,9 +176,9 @@ fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: i
 }
 
 fn of_refusal(refusal: &NodeTrouble) -> HealthNote {
-    let NodeTrouble { node, event, message, remedy, .. } = refusal;
+    let NodeTrouble { node, kind, message, remedy, .. } = refusal;
     let text = format!("{} {}: {message}", node.kind, node.id);
-    let text = if event == VERSION_REFUSED { format!("{text}; {remedy}") } else { text };
+    let text = if *kind == Some(ProblemKind::RequestVersionRefused) { format!("{text}; {remedy}") } else { text };
     HealthNote { kind: "refused", text, next_command: "odradek doctor client".to_owned() }
 }
 
@@ -262,9 +262,9 @@ impl ClusterFacts {
 
         // Limit each kind separately, so that failed logins do not crowd out clients whose API versions are rejected.
         let (mut racks, others): (Vec<_>, Vec<_>) =
-            self.refused_peers.iter().partition(|refusal| refusal.event == RACK_UNUSED);
+            self.refused_peers.iter().partition(|refusal| refusal.kind == Some(ProblemKind::RequestRackUnused));
         let (versions, logins): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|refusal| refusal.event == VERSION_REFUSED);
+            others.into_iter().partition(|refusal| refusal.kind == Some(ProblemKind::RequestVersionRefused));
         let refused =
             [versions, logins].into_iter().flat_map(|all| all.into_iter().take(REFUSALS_SHOWN)).map(of_refusal);
 

@@ -9,15 +9,16 @@ use std::collections::BTreeMap;
 
 use odradek_client::text::some_of;
 use odradek_common::security::{NodeKind, NodeName};
-use odradek_node::log::is_peer_failure;
+use odradek_node::problems::ProblemKind;
+pub use odradek_node::problems::TroubleArea;
 use odradek_proto::admin::NodeCondition;
 
 /// One problem of one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeTrouble {
     pub node: NodeName,
-    /// The event name under which the node logs the problem.
-    pub event: String,
+    /// `None` for a problem that only a newer release knows.
+    pub kind: Option<ProblemKind>,
     /// The name of the affected mirror, if any. Unlike `node`, it does not change when another controller takes the
     /// mirror over.
     pub mirror: Option<String>,
@@ -31,92 +32,55 @@ pub struct NodeTrouble {
     pub since_ms: i64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TroubleArea {
-    Security,
-    Store,
-    Queue,
-    Mirror,
-    Registry,
-    /// Replicas on a broker are offline, reject writes or are waiting for a disk or for memory, or an internal topic
-    /// cannot be created.
-    Writes,
-    /// A second process is trying to register with a running broker's ID.
-    Twin,
-}
-
-impl TroubleArea {
-    fn of(event: &str) -> Self {
-        match event.split('.').next() {
-            Some("remote") => Self::Store,
-            Some("queue") => Self::Queue,
-            Some("mirror") => Self::Mirror,
-            Some("registry") => Self::Registry,
-            Some("disk" | "memory" | "replica" | "topic") => Self::Writes,
-            Some("broker") => Self::Twin,
-            _ => Self::Security,
-        }
-    }
-
-    /// Returns the `kind` of the corresponding health finding and console alarm.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Security => "security",
-            Self::Store => "store",
-            Self::Queue => "queue",
-            Self::Mirror => "mirror",
-            Self::Registry => "registry",
-            Self::Writes => "writes",
-            Self::Twin => "twin",
-        }
-    }
-}
-
 impl NodeTrouble {
     /// Returns the nodes' own problems: those of mirrors first, and then the others sorted by node.
     pub fn all_of(conditions: &[NodeCondition]) -> Vec<Self> {
-        Self::chosen(conditions, |event| !is_peer_failure(event))
+        Self::chosen(conditions, |kind| !kind.is_some_and(ProblemKind::is_of_peers))
     }
 
     /// Returns the logins, expired sessions, TLS handshakes and API versions that nodes have recently rejected, and the
     /// `client.rack` values that they could not use. These are problems of their peers, not of the nodes.
     pub fn of_peers(conditions: &[NodeCondition]) -> Vec<Self> {
-        Self::chosen(conditions, is_peer_failure)
+        Self::chosen(conditions, |kind| kind.is_some_and(ProblemKind::is_of_peers))
     }
 
-    fn chosen(conditions: &[NodeCondition], is_chosen: fn(&str) -> bool) -> Vec<Self> {
+    fn chosen(conditions: &[NodeCondition], is_chosen: fn(Option<ProblemKind>) -> bool) -> Vec<Self> {
         let mut troubles = BTreeMap::new();
         for NodeCondition { node, event, subject, message, remedy, since_ms } in conditions {
-            if !is_chosen(event) {
+            let kind = ProblemKind::of_event(event);
+            if !is_chosen(kind) {
                 continue;
             }
 
             // Drop `tls.store_unusable`, which means that the previous keystore is still in use, if the node rejects
             // logins for lack of the new one.
             let is_graver = |other: &NodeCondition| {
-                other.event == "security.not_applied" && other.node == *node && other.subject == *subject
+                other.event == ProblemKind::SecurityNotApplied.event()
+                    && other.node == *node
+                    && other.subject == *subject
             };
-            if event == "tls.store_unusable" && conditions.iter().any(is_graver) {
+            if kind == Some(ProblemKind::TlsStoreUnusable) && conditions.iter().any(is_graver) {
                 continue;
             }
 
             let Ok(node) = node.parse::<NodeName>() else { continue };
-            // A broker and a controller in one process report the same conditions, so keep each only for the role that
-            // it concerns.
+            let area = kind.and_then(ProblemKind::area);
+            // In release 0.6.0, a broker and a controller in one process report the same conditions, so keep each only
+            // for the role that it concerns.
             if matches!(
-                (TroubleArea::of(event), node.kind),
-                (TroubleArea::Writes | TroubleArea::Registry, NodeKind::Controller)
-                    | (TroubleArea::Twin, NodeKind::Broker)
+                (area, node.kind),
+                (Some(TroubleArea::Writes | TroubleArea::Registry), NodeKind::Controller)
+                    | (Some(TroubleArea::Twin), NodeKind::Broker)
             ) {
                 continue;
             }
 
-            let mirror = Some(subject).filter(|name| event.starts_with("mirror.") && !name.is_empty());
-            // Key a mirror's problem by the mirror alone, because a broker in the controller's process reports it too.
+            let mirror = Some(subject).filter(|name| area == Some(TroubleArea::Mirror) && !name.is_empty());
+            // Key a mirror's problem by the mirror alone, because two nodes may report it.
             let owner = mirror.is_none().then_some(node);
             let trouble = troubles.entry((owner, mirror, event, message, remedy)).or_insert_with(|| Self {
                 node,
-                event: event.clone(),
+                kind,
                 mirror: mirror.cloned(),
                 subjects: Vec::new(),
                 causes: Vec::new(),
@@ -133,8 +97,9 @@ impl NodeTrouble {
         troubles.into_values().collect()
     }
 
+    /// Returns the area of the problem. One of an unknown kind counts as a security problem.
     pub fn area(&self) -> TroubleArea {
-        TroubleArea::of(&self.event)
+        self.kind.and_then(ProblemKind::area).unwrap_or(TroubleArea::Security)
     }
 
     /// Returns the problem's message with its subjects, without naming the node.
@@ -172,7 +137,7 @@ mod tests {
         assert_eq!(Vec::from_iter(causes), [" C", " A", " B"]);
         let of_one_store = ["tls.store_unusable", "security.not_applied"]
             .map(|event| NodeCondition { event: event.into(), ..conditions[1].clone() });
-        let events = Vec::from_iter(NodeTrouble::all_of(&of_one_store).into_iter().map(|one| one.event));
-        assert_eq!(events, ["security.not_applied"]);
+        let kinds = Vec::from_iter(NodeTrouble::all_of(&of_one_store).into_iter().map(|one| one.kind));
+        assert_eq!(kinds, [Some(ProblemKind::SecurityNotApplied)]);
     }
 }

@@ -39,6 +39,7 @@ mod membership;
 mod mirrors;
 mod plain;
 mod power;
+mod problems;
 mod quorums;
 mod recoveries;
 mod repairs;
@@ -88,6 +89,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
             repairs::SCRIPTS,
             healthy::SCRIPTS,
             power::SCRIPTS,
+            problems::SCRIPTS,
         ])
         .flatten()
 }

@@ -23,6 +23,8 @@ use super::assertion::make_assertion;
 use super::provider::{ProviderEndpoint, read_text};
 use super::session::LIFETIME_MAX;
 use crate::http::HttpRequest;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::World;
 
 /// How long a token request is retried. It is short because an authentication is waiting, and its caller retries later
@@ -135,7 +137,7 @@ impl AccessTokens {
         let discardable_at = previous.as_ref().map_or(earliest, |previous| previous.discardable_at.max(earliest));
         match fetched {
             Ok((token, lifetime)) => {
-                crate::log::ended("sasl.token_refresh_failed", "", "a new token is obtained");
+                world.problems.end(ProblemKind::SaslTokenRefreshFailed, "", "a new token is obtained");
                 let jitter = world.entropy.next_u64() as f64 / u64::MAX as f64;
                 let delay = refresh_delay(&self.settings.refresh, lifetime, jitter).max(REQUEST_INTERVAL_MIN);
                 LatestToken { outcome: Ok((token, now + lifetime)), replaced_at: now + delay, discardable_at }
@@ -144,10 +146,9 @@ impl AccessTokens {
             Err(error) => {
                 let valid = previous.and_then(|previous| previous.outcome.ok()).filter(|(_, end)| earliest < *end);
                 if valid.is_some() {
-                    tracing::warn!(
-                        event = "sasl.token_refresh_failed",
-                        ongoing = "",
-                        error = format!("{error:#}"),
+                    report_problem!(
+                        world, WARN, ProblemKind::SaslTokenRefreshFailed, ongoing = "",
+                        because error = format!("{error:#}"),
                         remedy = "check the identity provider and this client's credentials for it",
                         "cannot obtain a new token: the previous one is used until it expires"
                     );

@@ -18,6 +18,8 @@ use super::session::LIFETIME_MAX;
 use super::verifier::{Caller, Verifier};
 use super::{PasswordChecker, PasswordRefusal, SaslServer, SessionLease};
 use crate::log::audit::AuditedLogin;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 
 const BEARER: &str = "Bearer";
 
@@ -129,9 +131,11 @@ impl HttpLogins {
         };
 
         let listener = self.server.listener.as_str();
-        tracing::warn!(
-            event = "sasl.login_failed", recurring = %format_args!("{listener} {BEARER}"), listener, %peer,
-            mechanism = BEARER, reason, remedy = "correct this client's token", "refused a login"
+        report_problem!(
+            self.server.world, WARN, ProblemKind::SaslLoginFailed, recurring = format_args!("{listener} {BEARER}"),
+            [listener, mechanism = BEARER], peer = peer, because reason = reason,
+            remedy = "correct this client's token",
+            "refused a login"
         );
         AuditedLogin { listener, peer, mechanism: BEARER }.refused("", reason);
         self.server.world.sleep(self.server.failure_delay).await;

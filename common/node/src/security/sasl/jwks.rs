@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 
 use super::provider::{ProviderEndpoint, read_text};
 use crate::http::HttpRequest;
-use crate::log;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::World;
 
 /// The minimum time between JWKS reloads that tokens with an unknown key ID trigger, because any client can send such a
@@ -83,7 +84,7 @@ impl ProviderKeys {
                 loaded.unwrap_or_else(|_| Err(anyhow!("{} has not responded yet", endpoint.url)))
             }
         };
-        let first = first.inspect_err(|error| report_missing(listener, error)).ok();
+        let first = first.inspect_err(|error| report_missing(world, listener, error)).ok();
 
         let keys = Arc::new(Self {
             world: world.clone(),
@@ -135,20 +136,25 @@ impl ProviderKeys {
         let keys = match Box::pin(self.source.load(&self.world, may_retry)).await {
             Ok(keys) => keys,
             Err(error) if self.are_missing() => {
-                report_missing(listener, &error);
+                report_missing(&self.world, listener, &error);
                 return false;
             }
             Err(error) => {
-                tracing::warn!(
-                    event = "sasl.jwks_failed", ongoing = listener, listener, error = %format_args!("{error:#}"),
+                report_problem!(
+                    self.world, WARN, ProblemKind::SaslJwksFailed, ongoing = listener, [listener],
+                    because error = format_args!("{error:#}"),
                     remedy = "check the identity provider and sasl.oauthbearer.jwks.endpoint.url",
                     "cannot load the identity provider's keys: the previous ones stay in use"
                 );
                 return false;
             }
         };
-        log::ended("sasl.jwks_failed", listener, "the identity provider's keys are loaded again");
-        log::ended("sasl.jwks_missing", listener, "the identity provider's keys are loaded: tokens are accepted");
+        self.world.problems.end(ProblemKind::SaslJwksFailed, listener, "the identity provider's keys are loaded again");
+        self.world.problems.end(
+            ProblemKind::SaslJwksMissing,
+            listener,
+            "the identity provider's keys are loaded: tokens are accepted",
+        );
 
         let mut latest = self.latest.lock();
         // A slow response must not overwrite the keys from a later request.
@@ -169,8 +175,8 @@ impl ProviderKeys {
 
 impl Drop for ProviderKeys {
     fn drop(&mut self) {
-        let event = if self.are_missing() { "sasl.jwks_missing" } else { "sasl.jwks_failed" };
-        log::ended(event, &self.listener, "the listener no longer uses these keys");
+        let kind = if self.are_missing() { ProblemKind::SaslJwksMissing } else { ProblemKind::SaslJwksFailed };
+        self.world.problems.end(kind, &self.listener, "the listener no longer uses these keys");
     }
 }
 
@@ -178,9 +184,10 @@ fn origin_of(settings: &JwtSettings) -> (OAuthUrl, OAuthHttp, Duration) {
     (settings.jwks.clone(), settings.http.clone(), settings.refresh)
 }
 
-fn report_missing(listener: &str, error: &anyhow::Error) {
-    tracing::error!(
-        event = "sasl.jwks_missing", ongoing = listener, listener, error = %format_args!("{error:#}"),
+fn report_missing(world: &World, listener: &str, error: &anyhow::Error) {
+    report_problem!(
+        world, ERROR, ProblemKind::SaslJwksMissing, ongoing = listener, [listener],
+        because error = format_args!("{error:#}"),
         remedy = "check the identity provider and sasl.oauthbearer.jwks.endpoint.url; the node retries by itself",
         "cannot load the identity provider's keys: the listener {listener} accepts no OAuth tokens"
     );

@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 
 use super::server::{MechanismOffer, SaslServer};
 use crate::log::audit::AuditedLogin;
-use crate::log::ended;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::World;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -237,7 +238,7 @@ impl LeaseSweeper {
             }
         }
 
-        log_spared(&server.listener, spared_user.as_deref());
+        report_spared(&server.world, &server.listener, spared_user.as_deref());
         self.known = Some((offer, image, own_logins));
     }
 }
@@ -265,15 +266,21 @@ async fn outdated_users(
     users
 }
 
-fn log_spared(listener: &str, user: Option<&str>) {
+fn report_spared(world: &World, listener: &str, user: Option<&str>) {
     match user {
-        Some(user) => tracing::warn!(
-            event = "sasl.own_password_outdated",
+        Some(user) => report_problem!(
+            world,
+            WARN,
+            ProblemKind::SaslOwnPasswordOutdated,
             ongoing = listener,
-            listener,
+            [listener],
             remedy = "give every node a valid user and password in its JAAS line; until then no node can open a new connection",
             "this node authenticates as {user} with a password that is no longer valid, so the old sessions of that user stay open"
         ),
-        None => ended("sasl.own_password_outdated", listener, "no session is kept for this node's former password"),
+        None => world.problems.end(
+            ProblemKind::SaslOwnPasswordOutdated,
+            listener,
+            "no session is kept for this node's former password",
+        ),
     }
 }

@@ -22,6 +22,8 @@ use super::leases::{ProvedCredential, SessionLease, plain_password};
 use super::session::LIFETIME_MAX;
 use super::{HeaderLogin, SaslServer};
 use crate::log::audit::AuditedLogin;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 
 const RUNNING_MAX: usize = 2;
 const WAITING_MAX: usize = 64;
@@ -155,9 +157,11 @@ impl PasswordChecker {
     }
 
     async fn refuse(&self, refusal: PasswordRefusal, user: Option<&str>, peer: SocketAddr) -> PasswordRefusal {
-        tracing::warn!(
-            event = "sasl.password_refused", recurring = ?refusal, %peer, user, reason = %refusal,
-            remedy = "correct this caller's user name and password", "refused a caller's password"
+        report_problem!(
+            self.server.world, WARN, ProblemKind::SaslPasswordRefused, recurring = format_args!("{refusal:?}"), [user],
+            peer = peer, because reason = refusal,
+            remedy = "correct this caller's user name and password",
+            "refused a caller's password"
         );
         let login = AuditedLogin { listener: &self.server.listener, peer, mechanism: AuditedLogin::BASIC };
         login.refused(user.unwrap_or_default(), refusal);

@@ -31,6 +31,8 @@ use super::server::{Mechanism, SaslServer};
 use super::verifier::{AwaitedProof, Caller, Verdict, Verifier};
 use crate::connection::{receive_body, send_parts};
 use crate::log::audit::AuditedLogin;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::security::tls::HANDSHAKE_BYTE;
 use crate::world::{SocketReader, SocketWriter};
 
@@ -422,9 +424,13 @@ impl SaslSession {
         self.phase = SessionPhase::Failed;
         self.server.counters().expired_killed.increment();
         let listener = self.server.listener.as_str();
-        tracing::warn!(
-            event = "sasl.session_expired", recurring = listener, listener, peer = %self.peer,
-            principal = self.identity().map(|identity| &*identity.principal),
+        report_problem!(
+            self.server.world,
+            WARN,
+            ProblemKind::SaslSessionExpired,
+            recurring = listener,
+            [listener, principal = self.identity().map(|identity| &*identity.principal)],
+            peer = self.peer,
             remedy = "use a client that re-authenticates, or raise connections.max.reauth.ms or the token's lifetime",
             "closed a connection that sent a request after its session expired"
         );
@@ -459,9 +465,10 @@ impl SaslSession {
         if self.login.is_some() { &counters.failed_again } else { &counters.failed }.increment();
         let [mechanism, user] =
             [&self.named_mechanism, &self.named_user].map(|text| (!text.is_empty()).then_some(text.as_str()));
-        tracing::warn!(
-            event = "sasl.login_failed", recurring = %format_args!("{listener} {}", reason.split(':').next().unwrap_or("")),
-            listener, peer = %self.peer, mechanism, user, reason,
+        report_problem!(
+            self.server.world, WARN, ProblemKind::SaslLoginFailed,
+            recurring = format_args!("{listener} {}", reason.split(':').next().unwrap_or("")),
+            [listener, mechanism, user], peer = self.peer, because reason = reason,
             remedy = self.remedy.unwrap_or("correct this client's security.protocol, sasl.mechanism or credentials"),
             "refused a login"
         );

@@ -17,8 +17,9 @@ use odradek_tls::{Certificate, ClientTls, ServerTls, StoreFiles, Stores, TlsEnvi
 use parking_lot::Mutex;
 
 use super::revocation::{CertifiedPeers, RevocationSide};
-use crate::log::ended;
 use crate::metrics::Metric;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::{DiskWork, World};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -220,7 +221,7 @@ async fn watch<Side: TlsSide>(world: World, name: String, state: Weak<HolderStat
     let mut next_check = world.instant();
     while let Some(state) = state.upgrade() {
         if world.instant() >= next_check {
-            state.report_expiry();
+            state.report_expiry(&world);
             next_check = world.instant() + EXPIRY_CHECK_INTERVAL;
         }
         // `reload` has logged the error.
@@ -231,7 +232,11 @@ async fn watch<Side: TlsSide>(world: World, name: String, state: Weak<HolderStat
     }
 
     for store in ["key", "trust"] {
-        ended("tls.certificate_expiring", format!("{name} {store}"), "the certificate is no longer used");
+        world.problems.end(
+            ProblemKind::TlsCertificateExpiring,
+            format!("{name} {store}"),
+            "the certificate is no longer used",
+        );
     }
 }
 
@@ -250,11 +255,13 @@ impl<Side: TlsSide> HolderState<Side> {
         };
         match &result {
             Ok(()) if target.failed.is_none() => {
-                ended("tls.store_unusable", &self.name, "the configured stores are in use")
+                world.problems.end(ProblemKind::TlsStoreUnusable, &self.name, "the configured stores are in use")
             }
             Ok(()) => {}
-            Err(error) => tracing::warn!(
-                event = "tls.store_unusable", ongoing = %self.name, listener = %self.name, reason = %error, remedy,
+            Err(error) => report_problem!(
+                world, WARN, ProblemKind::TlsStoreUnusable, ongoing = self.name, [listener = %self.name],
+                because reason = error,
+                remedy = remedy,
                 "a changed TLS store cannot be used: the previous certificates stay in use"
             ),
         }
@@ -308,7 +315,7 @@ impl<Side: TlsSide> HolderState<Side> {
         }
 
         target.failed = None;
-        self.install(new);
+        self.install(world, new);
         Ok(())
     }
 
@@ -321,7 +328,7 @@ impl<Side: TlsSide> HolderState<Side> {
         if has_files { world.spawn_blocking_on(DiskWork::Maintenance, read).await } else { read() }
     }
 
-    fn install(&self, new: Arc<LoadedTls<Side>>) {
+    fn install(&self, world: &World, new: Arc<LoadedTls<Side>>) {
         let own = new.stores.chain.first();
         tracing::info!(
             event = "tls.reloaded", listener = %self.name,
@@ -330,10 +337,10 @@ impl<Side: TlsSide> HolderState<Side> {
             "new connections use the changed TLS stores"
         );
         *self.current.lock() = new;
-        self.report_expiry();
+        self.report_expiry(world);
     }
 
-    fn report_expiry(&self) {
+    fn report_expiry(&self, world: &World) {
         let now = (self.environment.clock)();
         for (store, certificate) in self.current().expiring() {
             let Certificate { subject, not_before, not_after, .. } = certificate;
@@ -342,19 +349,21 @@ impl<Side: TlsSide> HolderState<Side> {
             let expires = utc_text(*not_after);
             let left_ms = not_after.0.saturating_sub(now.0);
             if left_ms < 0 {
-                tracing::error!(
-                    event = "tls.certificate_expiring", ongoing = %which, %listener, store, %subject, %expires,
+                report_problem!(
+                    world, ERROR, ProblemKind::TlsCertificateExpiring, ongoing = which,
+                    [%listener, store, %subject, %expires],
                     remedy = "replace the store's file with a renewed certificate; no restart is needed",
                     "a TLS certificate has expired: peers may refuse new connections"
                 );
             } else if left_ms < WARNING_MS.min(not_after.0.saturating_sub(not_before.0) / 5) {
-                tracing::warn!(
-                    event = "tls.certificate_expiring", ongoing = %which, %listener, store, %subject, %expires,
+                report_problem!(
+                    world, WARN, ProblemKind::TlsCertificateExpiring, ongoing = which,
+                    [%listener, store, %subject, %expires],
                     remedy = "replace the store's file with a renewed certificate; no restart is needed",
                     "a TLS certificate expires in {:.1} days", certificate.days_left(now)
                 );
             } else {
-                ended("tls.certificate_expiring", which, "the certificate is renewed");
+                world.problems.end(ProblemKind::TlsCertificateExpiring, which, "the certificate is renewed");
             }
         }
     }

@@ -13,7 +13,8 @@ use odradek_tls::{ClientTls, Handshake, HandshakeError, PathVerifier, ServerTls}
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 
-use crate::log::ended;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::{DiskWork, Socket, SocketCutter, World};
 
 type PeerChain = Arc<[CertificateDer<'static>]>;
@@ -71,7 +72,7 @@ impl CertifiedPeers {
     /// Logs problems with the revocation lists, and closes the connections that a new `verifier` no longer accepts.
     /// Called periodically.
     pub async fn review(&self, world: &World, listener: &str, verifier: Option<Arc<PathVerifier>>) {
-        report_lists(listener, verifier.as_deref(), world.timestamp());
+        report_lists(world, listener, verifier.as_deref());
         let mut peers = std::mem::take(&mut *self.0.lock());
         peers.retain(|peer| peer.cutter.is_open());
         if let Some(verifier) = verifier
@@ -115,30 +116,32 @@ fn without_revoked(mut peers: Vec<CertifiedPeer>, verifier: &Arc<PathVerifier>, 
     peers
 }
 
-fn report_lists(listener: &str, verifier: Option<&PathVerifier>, now: Timestamp) {
+fn report_lists(world: &World, listener: &str, verifier: Option<&PathVerifier>) {
     const REMEDY: &str = "put a current revocation list (CRL) of each trusted CA into a file of ssl.crl.location, for \
                           example with `odradek cert revoke --refresh`; no restart is needed";
-    let problems = verifier.map(|verifier| verifier.list_problems(now)).unwrap_or_default();
+    let problems = verifier.map(|verifier| verifier.list_problems(world.timestamp())).unwrap_or_default();
     let Some(first) = problems.first() else {
-        return ended("tls.revocation_list", listener, "each CA has a current revocation list");
+        return world.problems.end(ProblemKind::TlsRevocationList, listener, "each CA has a current revocation list");
     };
     let more = problems.len() - 1;
     if first.is_refusing {
-        tracing::error!(
-            event = "tls.revocation_list",
+        report_problem!(
+            world,
+            ERROR,
+            ProblemKind::TlsRevocationList,
             ongoing = listener,
-            listener,
-            more,
+            [listener, more],
             remedy = REMEDY,
             "revocation cannot be checked: {}",
             first.text
         );
     } else {
-        tracing::warn!(
-            event = "tls.revocation_list",
+        report_problem!(
+            world,
+            WARN,
+            ProblemKind::TlsRevocationList,
             ongoing = listener,
-            listener,
-            more,
+            [listener, more],
             remedy = REMEDY,
             "a revocation list needs attention: {}",
             first.text

@@ -15,16 +15,17 @@ use tokio::sync::Semaphore;
 
 use super::library::{CredentialUse, GssContext, GssCredential, GssLibrary, GssName, NameKind};
 use super::{KerberosError, KerberosFailure, NO_LAYER, check_keytab, load, threads};
-use crate::log;
+use crate::problems::ProblemKind;
+use crate::report_problem;
 use crate::world::World;
 
 /// The most Kerberos authentications that one listener verifies concurrently. Others wait in their connections' tasks.
 const RUNNING_MAX: usize = 2;
 const KEYTAB_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const KEYTAB_UNUSABLE: &str = "sasl.kerberos_keytab_unusable";
 
 /// Verifies GSSAPI authentications on one listener.
 pub struct KerberosAcceptor {
+    world: World,
     listener: String,
     library: &'static GssLibrary,
     settings: KerberosService,
@@ -58,7 +59,8 @@ impl KerberosAcceptor {
         let rules = KerberosRules::parse(&settings.rules)?;
         let listener = listener.to_owned();
         let settings = settings.clone();
-        let opened = threads::run(move || Self::open(listener, settings, rules)).await;
+        let own = world.clone();
+        let opened = threads::run(move || Self::open(own, listener, settings, rules)).await;
         let acceptor = Arc::new(opened.map_err(|error| anyhow::anyhow!(error.explained()))?);
         world.spawn("kerberos-keytab", watch_keytab(world.clone(), Arc::downgrade(&acceptor)));
         Ok(acceptor)
@@ -84,11 +86,17 @@ impl KerberosAcceptor {
         if response.is_empty() { exchange.step(&[]) } else { Ok(KerberosStep::Challenge(exchange, response)) }
     }
 
-    fn open(listener: String, settings: KerberosService, rules: KerberosRules) -> Result<Self, KerberosError> {
+    fn open(
+        world: World,
+        listener: String,
+        settings: KerberosService,
+        rules: KerberosRules,
+    ) -> Result<Self, KerberosError> {
         let library = load(&settings.system)?;
         check_keytab(library, &settings.keytab)?;
         let replays = if settings.has_replay_file { None } else { threads::memory_file() };
         let mut acceptor = Self {
+            world,
             listener,
             library,
             settings,
@@ -153,15 +161,15 @@ impl KerberosAcceptor {
         let was_unusable = self.is_keytab_unusable.swap(acquired.is_err(), Ordering::Relaxed);
         let listener = self.listener.as_str();
         match &acquired {
-            Err(error) => tracing::error!(
-                event = "sasl.kerberos_keytab_unusable",
-                ongoing = listener,
-                listener,
-                reason = error.detail,
+            Err(error) => report_problem!(
+                self.world, ERROR, ProblemKind::SaslKerberosKeytabUnusable, ongoing = listener, [listener],
+                because reason = error.detail,
                 remedy = error.kind.remedy(),
                 "the listener {listener} rejects all Kerberos authentication: its keytab is unusable"
             ),
-            Ok(_) if was_unusable => log::ended(KEYTAB_UNUSABLE, listener, "the keytab is usable again"),
+            Ok(_) if was_unusable => {
+                self.world.problems.end(ProblemKind::SaslKerberosKeytabUnusable, listener, "the keytab is usable again")
+            }
             Ok(_) => {}
         }
         acquired
@@ -171,7 +179,11 @@ impl KerberosAcceptor {
 impl Drop for KerberosAcceptor {
     fn drop(&mut self) {
         if *self.is_keytab_unusable.get_mut() {
-            log::ended(KEYTAB_UNUSABLE, &self.listener, "the listener has other settings");
+            self.world.problems.end(
+                ProblemKind::SaslKerberosKeytabUnusable,
+                &self.listener,
+                "the listener has other settings",
+            );
         }
     }
 }

@@ -18,7 +18,8 @@ use tokio::sync::{Notify, watch};
 use super::library::{GssContext, NameKind};
 use super::tickets::TicketCache;
 use super::{KerberosError, KerberosFailure, NO_LAYER, check_login, threads};
-use crate::log;
+use crate::problems::{NodeProblems, ProblemKind};
+use crate::report_problem;
 use crate::world::{Backoff, TaskHandle, World};
 
 /// The time after which the KDC is reported as unresponsive. The library keeps waiting, and a late result is still
@@ -27,12 +28,12 @@ const KDC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two attempts to obtain a ticket.
 const OBTAINING_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRIES: Backoff = Backoff::new(OBTAINING_INTERVAL_MIN, Duration::from_secs(10));
-const NO_TICKET: &str = "sasl.kerberos_no_ticket";
 
 /// The Kerberos credentials of one client, which start its GSSAPI authentications.
 pub struct KerberosInitiator {
     keeper: Arc<TicketKeeper>,
-    task: OnceLock<TaskHandle>,
+    /// The task that obtains tickets, and the problems of the node that runs it.
+    task: OnceLock<(TaskHandle, Arc<NodeProblems>)>,
     /// For each host, the kind of name under which the KDC knows that server. The inner lock serialises library calls
     /// for the host.
     servers: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<NameKind>>>>,
@@ -82,16 +83,20 @@ impl KerberosInitiator {
     pub async fn begin(&self, world: &World, host: &str) -> Result<(KerberosDialogue, Vec<u8>), KerberosError> {
         // The `World`'s dialers own this initiator, so the task gets a `World` without them to avoid a reference cycle.
         let of_task = || World { dialers: Default::default(), ..world.clone() };
-        self.task.get_or_init(|| world.spawn("kerberos-tickets", self.keeper.clone().run(of_task())));
+        self.task.get_or_init(|| {
+            (world.spawn("kerberos-tickets", self.keeper.clone().run(of_task())), world.problems.clone())
+        });
 
         let begun = world.timeout(Self::TIMEOUT, self.initiate(world, host)).await.unwrap_or_else(|_| Err(silence()));
         let (context, message) = begun.inspect_err(|error| {
             if error.kind != KerberosFailure::UnknownService {
                 self.doubt();
             }
-            tracing::warn!(
-                event = "sasl.kerberos_dial_failed", recurring = %format_args!("{} {:?}", self.keeper.subject, error.kind),
-                host, reason = %error, remedy = error.kind.remedy(), "cannot authenticate with Kerberos without a ticket for the server"
+            report_problem!(
+                world, WARN, ProblemKind::SaslKerberosDialFailed,
+                recurring = format_args!("{} {:?}", self.keeper.subject, error.kind), [host], because reason = error,
+                remedy = error.kind.remedy(),
+                "cannot authenticate with Kerberos without a ticket for the server"
             );
         })?;
         Ok((KerberosDialogue { context, responses: 0 }, message))
@@ -117,9 +122,9 @@ impl KerberosInitiator {
 
 impl Drop for KerberosInitiator {
     fn drop(&mut self) {
-        if let Some(task) = self.task.get() {
+        if let Some((task, problems)) = self.task.get() {
             task.abort();
-            log::ended(NO_TICKET, &self.keeper.subject, "the login is no longer used");
+            problems.end(ProblemKind::SaslKerberosNoTicket, &self.keeper.subject, "the login is no longer used");
         }
     }
 }
@@ -189,7 +194,7 @@ impl TicketKeeper {
             let obtained = match world.timeout(KDC_TIMEOUT, &mut obtaining).await {
                 Ok(obtained) => obtained,
                 Err(_) => {
-                    self.fail(silence());
+                    self.fail(&world, silence());
                     obtaining.await
                 }
             };
@@ -200,7 +205,7 @@ impl TicketKeeper {
                     self.keep(&world, tickets).await;
                 }
                 Err(error) => {
-                    self.fail(error);
+                    self.fail(&world, error);
                     world.back_off(&mut backoff).await;
                 }
             }
@@ -215,15 +220,16 @@ impl TicketKeeper {
         tracing::debug!(subject = self.subject, lifetime = ?tickets.lifetime, ?delay, "obtained a Kerberos ticket");
 
         self.state.send_replace(TicketState { tickets: Some((Arc::new(tickets), end)), failure: None });
-        log::ended(NO_TICKET, &self.subject, "a new ticket is obtained");
+        world.problems.end(ProblemKind::SaslKerberosNoTicket, &self.subject, "a new ticket is obtained");
 
         world.sleep(OBTAINING_INTERVAL_MIN).await;
         let _ = world.timeout(delay.saturating_sub(OBTAINING_INTERVAL_MIN), self.doubted.notified()).await;
     }
 
-    fn fail(&self, error: KerberosError) {
-        tracing::error!(
-            event = "sasl.kerberos_no_ticket", ongoing = self.subject, login = self.subject, reason = %error,
+    fn fail(&self, world: &World, error: KerberosError) {
+        report_problem!(
+            world, ERROR, ProblemKind::SaslKerberosNoTicket, ongoing = self.subject, [login = self.subject],
+            because reason = error,
             remedy = error.kind.remedy(),
             "cannot obtain a Kerberos ticket: new connections fail unless an earlier ticket is still valid"
         );

@@ -1,0 +1,65 @@
+//! The problems that nodes report for `odradek status`.
+
+use std::io::{Error, ErrorKind};
+use std::path::Path;
+
+use odradek_common::fs::Fs as _;
+use odradek_node::problems::ProblemKind;
+use odradek_proto::admin::QuorumStatusRequest;
+use odradek_test_disks::{Crash, Operation};
+
+use super::keys::TOPIC;
+use super::plain::{create_assigned, send};
+use super::{Script, ask, broker};
+use crate::client::{Admin, Client};
+use crate::cluster::Cluster;
+use crate::workload::RETRY_PAUSE;
+
+pub(super) const SCRIPTS: &[Script] = &[Script {
+    name: "reported-problems",
+    about: "one broker's disk is full, and another broker cannot open a log",
+    controllers: 3,
+    brokers: 3,
+    settings: &[],
+    play: reported_problems,
+}];
+
+/// A task finds the full disk, and a periodic check finds the offline replica.
+fn reported_problems(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, TOPIC, &[1], &[("min.insync.replicas", "1")]);
+    send(cluster, TOPIC, -1, 5);
+
+    let locked = cluster.disk(&broker(1));
+    locked.set_fault(Some(Box::new(|operation, path| {
+        let needs_permission = matches!(operation, Operation::Open | Operation::Create | Operation::Write { .. });
+        (needs_permission && path.starts_with("/data/story-0")).then(|| Error::from(ErrorKind::PermissionDenied))
+    })));
+    cluster.kill(&broker(1), Crash::Process);
+    cluster.restart(&broker(1));
+    let full = cluster.disk(&broker(2));
+    let space = full.space(Path::new("/data")).expect("the broker has a log directory");
+    full.set_capacity(Some(space.total - space.available));
+    until_reported(cluster, &[("broker:1", ProblemKind::ReplicaOffline), ("broker:2", ProblemKind::DiskFull)]);
+
+    locked.set_fault(None);
+    full.set_capacity(None);
+    until_reported(cluster, &[]);
+}
+
+/// Waits until the quorum's status lists exactly these problems, each with its node.
+fn until_reported(cluster: &mut Cluster<'_>, expected: &'static [(&'static str, ProblemKind)]) {
+    let hosts = cluster.bootstrap();
+    ask(cluster, &format!("the nodes report {expected:?}"), move |world| async move {
+        let mut client = Client::new(world.clone(), hosts);
+        let describe = |mut admin: Admin| async move { admin.quorum_status(QuorumStatusRequest::default()).await };
+        loop {
+            if let Ok(status) = client.ask_controller(usize::MAX, describe).await {
+                let found = status.get_ref().node_conditions.iter().map(|it| (it.node.as_str(), it.event.as_str()));
+                if found.eq(expected.iter().map(|(node, kind)| (*node, kind.event()))) {
+                    return;
+                }
+            }
+            world.sleep(RETRY_PAUSE).await;
+        }
+    });
+}
