@@ -11,13 +11,26 @@ mod habits;
 mod secrets;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_launch::container::kafka_tools;
 use odradek_terminal::output;
 
 /// Runs one command line and returns the process's exit code.
 pub fn run(line: Vec<OsString>) -> ExitCode {
+    if line.first().is_some_and(|program| kafka_tools::is_tool(Path::new(program))) {
+        return match block_on(Box::pin(kafka_tools::run(&line))) {
+            Ok(Some(words)) => run(["odradek".into()].into_iter().chain(words).map(OsString::from).collect()),
+            Err(error) if !error.is_broken_pipe() => {
+                // Kafka's tools have one exit code for all failures.
+                output::note(&error.message);
+                ExitCode::FAILURE
+            }
+            _ => ExitCode::SUCCESS,
+        };
+    }
     if let Some(arguments) = habits::console_arguments(&line) {
         let error = commands::console::exec(arguments);
         output::note(&error.message);
@@ -29,13 +42,7 @@ pub fn run(line: Vec<OsString>) -> ExitCode {
         Err((error, command)) => return refuse(&error, &command),
     };
 
-    let result = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| ClientError::failed(format!("no runtime: {error}")))
-        .and_then(|runtime| runtime.block_on(commands::execute(args)));
-
-    let code = match result {
+    let code = match block_on(commands::execute(args)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) if error.message.is_empty() => odradek_terminal::exit_code(error.kind),
@@ -45,6 +52,11 @@ pub fn run(line: Vec<OsString>) -> ExitCode {
         }
     };
     output::finish(code)
+}
+
+fn block_on<T>(command: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| ClientError::failed(format!("no runtime: {error}")))?.block_on(command)
 }
 
 /// Handles an error from clap: prints the requested help or version, prints clap's own text if a subcommand is missing,

@@ -5,11 +5,9 @@ Testcontainers, health checks and set-up steps call them by these paths. All of 
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from .archive import File
 
-TRANSLATOR = "usr/lib/odradek/kafka-tool"
+# `odradek` acts as the tool by whose name it is called.
 TOOLS = (
     "kafka-acls",
     "kafka-broker-api-versions",
@@ -22,7 +20,6 @@ TOOLS = (
     "kafka-server-start",
     "kafka-storage",
     "kafka-topics",
-    "zookeeper-server-start",
 )
 TOOL_DIRS = ("usr/bin", "opt/kafka/bin", "opt/bitnami/kafka/bin")
 # Where other images, or their examples, keep data. A new volume inherits the mode, so any user id can write to it.
@@ -31,6 +28,8 @@ VOLUME_DIRS = ("bitnami/kafka", "bitnami/kafka/data", "kafka", "tmp/kafka-logs",
 LAUNCH = "exec odradek container"
 NO_STEP = "# `odradek container` does this step when it starts."
 STEPS = ("bash-config", "configure", "ensure")
+# Testcontainers starts this beside the broker, and some of its modules wait until the port is open.
+ZOOKEEPER = 'echo "Odradek needs no ZooKeeper; port 2181 only accepts connections"\nexec nc -d -k -l 2181 >/dev/null'
 
 
 def script(path: str, text: str, uid: int = 0) -> File:
@@ -52,8 +51,9 @@ def kafka_files(uid: int) -> list[File]:
     links = [f"{directory}/{tool}.sh" for directory in TOOL_DIRS for tool in TOOLS]
     links += [f"usr/bin/{tool}" for tool in (*TOOLS, "cub", "ub")]
     return [
-        File(TRANSLATOR, Path(__file__).with_name("kafka") / "tool", 0o755),
-        *(File(path, link=f"/{TRANSLATOR}") for path in links),
+        *(File(path, link="/usr/bin/odradek") for path in links),
+        script("usr/bin/zookeeper-server-start", ZOOKEEPER),
+        *(File(f"{directory}/zookeeper-server-start.sh", link="/usr/bin/zookeeper-server-start") for directory in TOOL_DIRS),
         # Testcontainers for Rust writes its start script here, as the container's user.
         File.directory("opt/kafka", 0o755, uid),
         *start_scripts("etc/kafka/docker", uid),

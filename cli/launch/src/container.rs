@@ -5,7 +5,7 @@
 //! other images. `mounts` finds the volume, and `volume` formats new storage. This process then execs
 //! `odradek container node`, so that the node starts with its own environment and receives the container's signals
 //! directly. `companion` runs alongside the node, and does what other images do in the background.
-//! `kafka_tools` prints the output of Kafka's tools for the image's scripts.
+//! `kafka_tools` stands in for Kafka's command-line tools.
 //!
 //! The configs are passed to the node in an in-memory file. The root file system can therefore be read-only, and the
 //! node's command line has no secret.
@@ -15,7 +15,7 @@ mod bitnami;
 mod companion;
 mod health;
 mod kafka_format;
-mod kafka_tools;
+pub mod kafka_tools;
 mod levels;
 mod mounts;
 mod roles;
@@ -97,7 +97,6 @@ pub fn execute(context: &Context, args: ContainerArgs) -> CommandFuture<'_> {
             }
             Some(ContainerCommand::Config) => show(context, &sources),
             Some(ContainerCommand::Health { live }) => health::check(context, &sources, live).await,
-            Some(ContainerCommand::KafkaTool(call)) => kafka_tools::execute(context, call).await,
             Some(ContainerCommand::Node { controller, broker, pipe }) => {
                 for [path, copy] in pipe.as_chunks().0 {
                     pipes::take_over(path, copy).map_err(|error| ClientError::of_path(path, error))?;

@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use super::kafka_tools::KafkaToolCall;
-
 /// The directory of key stores and password files in the image.
 pub const SECRETS_DIR: &str = "/etc/kafka/secrets";
 
@@ -45,9 +43,6 @@ pub enum ContainerCommand {
         #[arg(long)]
         live: bool,
     },
-    /// Print what one of Kafka's tools prints. The image's scripts call this.
-    #[command(subcommand, hide = true)]
-    KafkaTool(KafkaToolCall),
     /// Run a controller, a broker or both in this process, each from a complete file.
     #[command(hide = true)]
     Node {

@@ -31,7 +31,7 @@ const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 const CLUSTER_ID_BYTES_MAX: usize = 255;
 /// The file in which the image's `kafka-storage format` records the requested cluster ID, for storage that is not
 /// formatted yet.
-const REQUESTED_ID_FILE: &str = "/.odradek/cluster-id";
+pub const REQUESTED_ID_FILE: &str = "/.odradek/cluster-id";
 /// The variables that other images use instead of `CLUSTER_ID`.
 pub const OTHER_ID_VARIABLES: [&str; 2] = ["KAFKA_KRAFT_CLUSTER_ID", "KAFKA_CLUSTER_ID"];
 

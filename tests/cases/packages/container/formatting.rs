@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::ensure;
-use odradek_tests::cluster::{Permit, repository};
+use odradek_tests::cluster::{Permit, bin_dir};
 use odradek_tests::kafka::KafkaTools;
 
 use super::Service;
@@ -97,9 +97,9 @@ fn storage_format_prepares_both_roles_of_a_combined_file() -> anyhow::Result<()>
     let service = configured(true)?;
     service.says(START, 1, "odradek storage format --standalone")?;
     ensure!(!service.dir.path().join("data").exists());
-    // The image's script passes a dynamic quorum on to the same command.
+    // The image's `kafka-storage` passes a dynamic quorum on to the same command.
     std::os::unix::fs::symlink(
-        repository().join("deploy/packaging/kafka/tool"),
+        std::path::absolute(bin_dir().join("odradek"))?,
         service.dir.path().join("kafka-storage.sh"),
     )?;
     service.says(&format!("./kafka-storage.sh format --standalone -t {CLUSTER_ID} -c server.properties"), 0, "")?;

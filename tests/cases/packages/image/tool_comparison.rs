@@ -1,8 +1,7 @@
-//! Compares the image's script for Kafka's tools with the real tools, on the calls in `calls.txt`. The script runs
-//! outside the image here; `tools.txt` has the calls that need the image.
+//! Compares the image's stand-ins for Kafka's tools with the real tools, on the calls in `calls.txt`. They run outside
+//! the image here; `tools.txt` has the calls that need the image.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -38,11 +37,16 @@ const CLASSES: [(&str, &str); 10] = [
     ("kafka-metadata-quorum", "org.apache.kafka.tools.MetadataQuorumCommand"),
     ("kafka-storage", "kafka.tools.StorageTool"),
 ];
-/// The starts of the lines in which Kafka 4.4 advertises newer options. The script leaves them out.
+/// The starts of the lines in which Kafka 4.4 advertises newer options. Ours leave them out.
 const NOTICES: [&str; 3] = ["Option --", "Warning: --", "The consumer rebalance protocol"];
 
-fn script() -> PathBuf {
-    repository().join("deploy/packaging/kafka/tool")
+/// Returns a directory with a link to `odradek` for each tool, as in the image.
+fn linked_tools() -> anyhow::Result<tempfile::TempDir> {
+    let dir = tempfile::tempdir()?;
+    for (tool, _) in CLASSES {
+        std::os::unix::fs::symlink(std::path::absolute(bin_dir().join("odradek"))?, dir.path().join(tool))?;
+    }
+    Ok(dir)
 }
 
 fn calls() -> std::io::Result<String> {
@@ -136,10 +140,9 @@ impl Comparison<'_> {
         let words = self.prepare(call, call.command, OUR_NAME)?;
         let input_file = self.dir.path().join("input");
         fs::write(&input_file, call.text("input"))?;
-        let path = format!("{}:{}", std::path::absolute(bin_dir())?.display(), std::env::var("PATH")?);
-        let mut command = Command::new("sh");
+        let mut command = Command::new("/bin/sh");
         command.args(["-c", r#"exec "$@" <"$0""#]).arg(input_file).arg(self.dir.path().join(&words[0]));
-        command.args(&words[1..]).env_clear().env("PATH", path).current_dir(self.dir.path());
+        command.args(&words[1..]).env_clear().current_dir(self.dir.path());
         CliOutput::of(command)
     }
 
@@ -158,10 +161,10 @@ impl Comparison<'_> {
         let (_, class) = CLASSES.iter().find(|(tool, _)| *tool == words[0]).context("an unknown tool")?;
         let arguments: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let kafkas = self.shell.run_with_input(class, &arguments, &call.text("input"))?;
-        // The script goes second, because it waits until all brokers know of a change, and so of Kafka's too.
+        // Our tool goes second, because it waits until all brokers know of a change, and so of Kafka's too.
         let ours = self.run_ours(call)?;
 
-        let both = format!("Kafka's tool: exit code {}\n{}\nThe script: {ours}", kafkas.code, kafkas.output);
+        let both = format!("Kafka's tool: exit code {}\n{}\nOur tool: {ours}", kafkas.code, kafkas.output);
         let code = i32::from(call.has("fails"));
         ensure!(kafkas.code == code && ours.code == Some(code), "the exit codes are not {code}\n{both}");
         let expected = call.normalize(&kafkas.stdout, KAFKAS_NAME);
@@ -249,10 +252,7 @@ fn the_images_tools_print_what_kafkas_tools_print() {
         .set("super.users", "User:ANONYMOUS")
         .set_broker(2, "broker.rack", "west");
     spec.run(|cluster| {
-        let comparison = Comparison { cluster, shell: ToolShell::start(&tools)?, dir: tempfile::tempdir()? };
-        for (tool, _) in CLASSES {
-            std::os::unix::fs::symlink(script(), comparison.dir.path().join(tool))?;
-        }
+        let comparison = Comparison { cluster, shell: ToolShell::start(&tools)?, dir: linked_tools()? };
         let _member = prepare(cluster)?;
         let _static_member = join_without_commits(cluster)?;
 
@@ -265,50 +265,49 @@ fn the_images_tools_print_what_kafkas_tools_print() {
 }
 
 #[test]
-fn calls_of_an_earlier_release_keep_working() {
-    let spec = Spec::new(1, 1)
-        .small_internal_topics()
-        .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
-        .set("super.users", "User:ANONYMOUS");
-    spec.run(|cluster| {
-        let mut client = cluster.client();
-        client.create_topic(&NewTopic::assigned("jobs", &[&[1]]))?;
-        client.produce("jobs", 0, &values("job", 3, 10))?;
-        cluster.broker_cli().ok("group reset-offsets workers --share --topic jobs --to-latest --execute")?;
-
-        let dir = tempfile::tempdir()?;
-        for (tool, _) in CLASSES {
-            std::os::unix::fs::symlink(script(), dir.path().join(tool))?;
-        }
-        let configs = "group.id=new\nenable.auto.commit=false\nisolation.level=READ_COMMITTED\n";
-        fs::write(dir.path().join("file"), configs)?;
-        let path = format!("{}:{}", std::path::absolute(bin_dir())?.display(), std::env::var("PATH")?);
-
-        for (tool, arguments, words) in [
-            ("console-consumer", "--topic jobs --from-beginning --max-messages 3 --command-config file", "3 messages"),
-            ("consumer-groups", "--describe --group new", "not found"),
-            ("consumer-groups", "--describe --group workers", "jobs"),
-            ("consumer-groups", "--reset-offsets --group workers --topic jobs --to-earliest --execute", "jobs"),
-            ("acls", "--add --deny-principal eve --producer --topic jobs", "User:eve"),
-            ("acls", "--list --resource-pattern-type any", "User:eve"),
+fn the_tools_change_and_read_a_cluster() {
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        let dir = linked_tools()?;
+        fs::write(dir.path().join("peek"), "group.id=new\nenable.auto.commit=false\n")?;
+        for (call, code, words) in [
+            ("kafka-topics $B --create --topic jobs --replica-assignment 1", 0, "Created topic jobs."),
+            ("kafka-topics $B --create --topic jobs", 1, "command : Topic 'jobs' already exists."),
+            ("kafka-topics $B --list --exclude-internal", 0, "jobs"),
+            ("kafka-configs $B --alter --topic jobs --add-config 'segment.ms=3600000, cleanup.policy=[delete]'", 0, ""),
+            ("kafka-configs $B --describe --topic jobs", 0, "cleanup.policy=delete "),
+            ("kafka-configs $B --alter --topic jobs --add-config retention.ms=1d", 1, "retention.ms"),
+            ("kafka-configs $B --alter --user ann --add-config 'SCRAM-SHA-256=[iterations=8192,password=a=1]'", 0, ""),
+            ("kafka-configs $B --describe --user ann", 0, "SCRAM-SHA-256=iterations=8192"),
+            ("kafka-configs $B --alter --user ann --add-config 'SCRAM-SHA-512=[password=b]'", 2, "both mechanisms"),
+            (r"printf 'a\rb\r\nc' | kafka-console-producer $B --topic jobs", 0, ""),
+            (
+                "kafka-console-consumer $B --topic jobs --from-beginning --max-messages 3 --command-config peek",
+                0,
+                "a\nb\nc",
+            ),
+            ("kafka-consumer-groups $B --describe --group new", 0, "not found"),
+            ("kafka-topics $B --delete --topic jobs", 0, ""),
+            ("kafka-topics $B --delete --topic jobs --if-exists", 0, ""),
         ] {
-            let mut command = Command::new(dir.path().join(format!("kafka-{tool}")));
-            command.args(["--bootstrap-server", cluster.bootstrap()]).args(arguments.split(' '));
-            command.env_clear().env("PATH", &path).current_dir(dir.path());
-            CliOutput::of(command)?.expect(0, words)?;
+            let mut command = Command::new("/bin/sh");
+            command.args(["-c", call]).env_clear().env("PATH", dir.path()).current_dir(dir.path());
+            command.env("B", format!("--bootstrap-server {}", cluster.bootstrap()));
+            CliOutput::of(command)?.expect(code, words)?;
         }
         Ok(())
     });
 }
 
 #[test]
-fn every_option_of_the_script_is_compared() -> anyhow::Result<()> {
-    // Kafka 4.4 no longer has the first three. The others belong to the tools that format and start a node.
-    let others =
-        "--zookeeper --authorizer-properties --broker-list --ignore-formatted --standalone --cluster-id --override";
-    let script = fs::read_to_string(script())?.replace("\\\n", "");
-    let lists = script.lines().filter(|line| line.contains(" parse ") || line.starts_with("CLUSTER_OPTIONS="));
-    let words = lists.flat_map(|line| line.split([' ', '\'', '"']));
+fn every_option_of_the_tools_is_compared() -> anyhow::Result<()> {
+    // Kafka 4.4 no longer has the first three.
+    let others = "--zookeeper --authorizer-properties --broker-list --help";
+    let dir = linked_tools()?;
+    let mut help = String::new();
+    for (tool, _) in CLASSES {
+        help += &String::from_utf8(Command::new(dir.path().join(tool)).arg("--help").output()?.stdout)?;
+    }
+    let words = help.split([' ', '\n', ',', '|', '<', '>', '[', ']']);
     let options: Vec<&str> = words.filter(|word| word.starts_with("--")).collect();
     ensure!(options.len() > 50, "{options:?}");
 

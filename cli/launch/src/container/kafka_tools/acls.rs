@@ -1,12 +1,10 @@
 //! `kafka-acls --add` and `--list`.
 //!
 //! `odradek acl grant` cannot stand in for `--add`, because it leaves out the ACLs that others imply. Scripts compare
-//! the list with what Kafka would have stored. Calls that Kafka's tool rejects, but that release 0.5.0 accepted, keep
-//! the meaning that they had there.
+//! the list with what Kafka would have stored.
 
 use std::collections::BTreeSet;
 
-use odradek_client::access::rights::{self, AccessInputError};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerClient;
 use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, Resource, ResourceKind};
@@ -15,7 +13,7 @@ use odradek_operations::cluster::{acls, kafka_tools};
 use super::join;
 
 #[derive(Debug, clap::Args)]
-pub struct AclResourceArgs {
+struct AclResourceArgs {
     #[arg(long)]
     topic: Vec<String>,
     #[arg(long)]
@@ -35,7 +33,13 @@ enum PatternFilter {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct AddAclsArgs {
+pub struct AclsArgs {
+    #[arg(long, required_unless_present = "list")]
+    add: bool,
+    #[arg(long, conflicts_with_all = ONLY_TO_ADD)]
+    list: bool,
+    #[arg(long = "force")]
+    _force: bool,
     #[command(flatten)]
     resources: AclResourceArgs,
     #[arg(long, value_parser = principal)]
@@ -46,7 +50,7 @@ pub struct AddAclsArgs {
     allow_host: Vec<String>,
     #[arg(long, default_value = "*")]
     deny_host: Vec<String>,
-    #[arg(long, value_delimiter = ',', value_parser = operation)]
+    #[arg(long, value_parser = operation)]
     operation: Vec<Operation>,
     #[arg(long)]
     producer: bool,
@@ -56,17 +60,26 @@ pub struct AddAclsArgs {
     idempotent: bool,
 }
 
-fn principal(text: &str) -> Result<String, AccessInputError> {
-    rights::stored_principal(text.trim())
+const ONLY_TO_ADD: [&str; 9] = [
+    "add",
+    "allow_principal",
+    "deny_principal",
+    "allow_host",
+    "deny_host",
+    "operation",
+    "producer",
+    "consumer",
+    "idempotent",
+];
+
+fn principal(text: &str) -> Result<String, &'static str> {
+    if text.contains(':') { Ok(text.trim().to_owned()) } else { Err("it takes a type and a name, such as User:alice") }
 }
 
-fn operation(text: &str) -> Result<Operation, AccessInputError> {
-    rights::operation(text.trim())
-}
-
-/// Spells an address so that it matches its client. Any other host is stored as it is, as in Kafka.
-fn host(text: &str) -> String {
-    rights::host(text.trim()).unwrap_or_else(|_| text.trim().to_owned())
+/// Parses an operation such as `DescribeConfigs`, in any case.
+fn operation(text: &str) -> Result<Operation, &'static str> {
+    let found = Operation::ALL.iter().find(|known| known.name().replace('_', "").eq_ignore_ascii_case(text.trim()));
+    found.copied().ok_or("it takes an operation such as Read, Write or DescribeConfigs")
 }
 
 type ResourcePattern<'a> = (ResourceKind, &'a str, PatternKind);
@@ -86,18 +99,13 @@ impl AclResourceArgs {
         ];
         let named =
             named.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.trim(), pattern)));
-        let mut patterns = Vec::from_iter(named);
-        // Kafka's tool ignores `--cluster` beside prefixes.
-        if self.cluster && (pattern == PatternKind::Literal || patterns.is_empty()) {
-            patterns.push(CLUSTER);
-        }
-        patterns
+        named.chain((self.cluster && pattern == PatternKind::Literal).then_some(CLUSTER)).collect()
     }
 }
 
-impl AddAclsArgs {
+impl AclsArgs {
     /// Returns the operations that the flags select for a resource of this kind.
-    fn operations(&self, kind: ResourceKind, permission: AclPermission) -> Vec<Operation> {
+    fn operations(&self, kind: ResourceKind) -> Vec<Operation> {
         use Operation::*;
         use ResourceKind::{Cluster, Group, Topic, TransactionalId};
         let of_roles: [(bool, &[Operation]); 6] = [
@@ -109,25 +117,32 @@ impl AddAclsArgs {
             (!self.producer && !self.consumer && self.operation.is_empty(), &[All]),
         ];
         let of_roles = of_roles.into_iter().filter(|(applies, _)| *applies).flat_map(|(_, operations)| operations);
-
-        // The denial of one role must leave DESCRIBE to the other.
-        let of_roles = of_roles.filter(|operation| permission == AclPermission::Allow || **operation != Describe);
-        let named = self.operation.iter().filter(|operation| rights::has_operation(kind, **operation));
-        of_roles.chain(named).copied().collect()
+        of_roles.chain(&self.operation).copied().collect()
     }
 
-    /// Returns the first reason, if any, why a part of the call would have no effect.
+    /// Returns the first violation of `kafka-acls`' rules for combining operations, roles and resources, if any.
     fn problem(&self) -> Option<&'static str> {
-        let kinds = Vec::from_iter(self.resources.patterns().into_iter().map(|(kind, ..)| kind));
-        let has_resource = |operation: &Operation| kinds.iter().any(|kind| rights::has_operation(*kind, *operation));
-        let has_operation = |kind: &ResourceKind| !self.operations(*kind, AclPermission::Allow).is_empty();
+        let AclResourceArgs { topic, group, transactional_id, cluster, .. } = &self.resources;
+        let has_role = self.producer || self.consumer;
+        let only_consumes = self.consumer && !self.producer;
+        let applies = |operation: &Operation, kind: ResourceKind| {
+            *operation == Operation::All || kind.operations().contains(operation)
+        };
+        let suits_all = |operation| self.resources.patterns().iter().all(|(kind, ..)| applies(operation, *kind));
 
         let rules = [
-            (!self.operation.iter().all(has_resource), "each --operation must apply to one of the resources"),
+            (!self.operation.iter().all(suits_all), "each --operation must apply to all of the resources"),
             (self.idempotent && !self.producer, "--idempotent needs --producer"),
-            (self.producer && self.resources.topic.is_empty(), "--producer needs --topic"),
-            // With `--producer`, Kafka's tool ignores the resources that a producer does not use.
-            (!self.producer && !kinds.iter().all(has_operation), "each resource needs an operation that applies to it"),
+            (has_role && topic.is_empty(), "--producer and --consumer need --topic"),
+            (self.consumer && group.is_empty(), "--consumer needs --group"),
+            (
+                has_role && !(self.operation.is_empty() && self.deny_principal.is_empty()),
+                "--producer and --consumer cannot be used with --operation or --deny-principal",
+            ),
+            (
+                only_consumes && (*cluster || !transactional_id.is_empty()),
+                "--consumer cannot be used with --cluster or --transactional-id",
+            ),
         ];
         rules.into_iter().find(|(is_broken, _)| *is_broken).map(|(_, problem)| problem)
     }
@@ -140,20 +155,20 @@ impl AddAclsArgs {
         let mut entries = Vec::new();
         for (permission, principals, hosts) in sides {
             for principal in principals {
-                entries.extend(hosts.iter().map(|text| (permission, principal.as_str(), host(text))));
+                entries.extend(hosts.iter().map(|host| (permission, principal.as_str(), host.trim())));
             }
         }
 
         let mut bindings = BTreeSet::new();
         let patterns = self.resources.patterns().into_iter().chain(self.idempotent.then_some(CLUSTER));
         for (resource_kind, name, pattern) in patterns {
-            for (permission, principal, host) in &entries {
-                bindings.extend(self.operations(resource_kind, *permission).into_iter().map(|operation| AclBinding {
+            for operation in self.operations(resource_kind) {
+                bindings.extend(entries.iter().map(|(permission, principal, host)| AclBinding {
                     resource_kind,
                     resource_name: name.into(),
                     pattern,
                     principal: (*principal).into(),
-                    host: host.as_str().into(),
+                    host: (*host).into(),
                     operation,
                     permission: *permission,
                 }));
@@ -163,14 +178,18 @@ impl AddAclsArgs {
     }
 }
 
-pub async fn list(brokers: &mut BrokerClient, args: &AclResourceArgs) -> Result<String, ClientError> {
+pub async fn run(brokers: &mut BrokerClient, args: &AclsArgs) -> Result<String, ClientError> {
+    if args.add { add(brokers, args).await } else { list(brokers, &args.resources).await }
+}
+
+async fn list(brokers: &mut BrokerClient, args: &AclResourceArgs) -> Result<String, ClientError> {
     let patterns = args.patterns();
     let mut listed = Vec::from_iter(acls::list(brokers).await?);
     listed.retain(|acl| patterns.is_empty() || patterns.contains(&pattern_of(acl)));
     Ok(by_resource(&listed, |pattern| format!("Current ACLs for resource `{pattern}`:\n")))
 }
 
-pub async fn add(brokers: &mut BrokerClient, args: &AddAclsArgs) -> Result<String, ClientError> {
+async fn add(brokers: &mut BrokerClient, args: &AclsArgs) -> Result<String, ClientError> {
     if let Some(problem) = args.problem() {
         return Err(ClientError::failed(problem));
     }
@@ -211,59 +230,4 @@ fn pattern_text(acl: &AclBinding) -> String {
 
 fn entry_text(AclBinding { principal, host, operation, permission, .. }: &AclBinding) -> String {
     format!("(principal={principal}, host={host}, operation={operation}, permissionType={permission})")
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args, Command, FromArgMatches};
-
-    use super::*;
-
-    /// Returns the ACLs that a call adds, sorted, or `None` if it is refused.
-    fn added(call: &str) -> Option<Vec<String>> {
-        let command = AddAclsArgs::augment_args(Command::new("add-acls").no_binary_name(true));
-        let args = AddAclsArgs::from_arg_matches(&command.try_get_matches_from(call.split(' ')).ok()?).ok()?;
-        let mut acls = Vec::from_iter(args.bindings().iter().map(|acl| {
-            format!("{} {} {} {} {}", acl.permission, acl.principal, acl.operation, acl.resource_name, acl.host)
-        }));
-        acls.sort();
-        args.problem().is_none().then_some(acls)
-    }
-
-    #[test]
-    fn calls_that_only_earlier_releases_accepted_keep_their_meaning() {
-        for (call, expected) in [
-            ("--allow-principal a --topic t", "ALLOW User:a ALL t *"),
-            ("--allow-principal * --topic t", "ALLOW User:* ALL t *"),
-            ("--deny-principal user:a --topic t", "DENY User:a ALL t *"),
-            ("--deny-principal group:a --topic t --deny-host ::1", "DENY Group:a ALL t 0:0:0:0:0:0:0:1"),
-            ("--allow-principal a --topic t --operation ALTER_CONFIGS", "ALLOW User:a ALTER_CONFIGS t *"),
-            (
-                "--allow-principal a --topic t --group g --operation Read,Write",
-                "ALLOW User:a READ g *; ALLOW User:a READ t *; ALLOW User:a WRITE t *",
-            ),
-            ("--allow-principal a --topic t --consumer", "ALLOW User:a DESCRIBE t *; ALLOW User:a READ t *"),
-            ("--allow-principal a --group g --consumer", "ALLOW User:a READ g *"),
-            (
-                "--deny-principal a --topic t --producer --operation Delete",
-                "DENY User:a CREATE t *; DENY User:a DELETE t *; DENY User:a WRITE t *",
-            ),
-            ("--allow-principal a --cluster --resource-pattern-type prefixed", "ALLOW User:a ALL kafka-cluster *"),
-        ] {
-            assert_eq!(added(call).map(|acls| acls.join("; ")).as_deref(), Some(expected), "{call}");
-        }
-    }
-
-    #[test]
-    fn a_call_with_a_useless_part_is_refused() {
-        for rest in [
-            "--topic t --group g --operation Write",
-            "--group g --operation Read,Write",
-            "--topic t --group g --consumer --cluster",
-            "--transactional-id i --producer",
-            "--topic t --idempotent",
-        ] {
-            assert_eq!(added(&format!("--allow-principal User:a {rest}")), None, "{rest}");
-        }
-    }
 }

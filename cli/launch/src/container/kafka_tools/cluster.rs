@@ -1,5 +1,8 @@
 //! The output of `kafka-broker-api-versions`, `kafka-cluster cluster-id` and `kafka-metadata-quorum describe`.
 
+use std::time::Duration;
+
+use odradek_client::ClusterOptions;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerClient;
 use odradek_common::config::HostPort;
@@ -8,6 +11,44 @@ use odradek_wire::describe_quorum_response::{Node, PartitionData, ReplicaState};
 use odradek_wire::{ApiKey, ApiVersionsResponse};
 
 use super::{join, table};
+
+#[derive(clap::Args)]
+pub struct ClusterArgs {
+    #[arg(value_parser = ["cluster-id"])]
+    _command: String,
+}
+
+#[derive(clap::Args)]
+pub struct QuorumArgs {
+    #[arg(value_parser = ["describe"])]
+    _command: String,
+    #[arg(long)]
+    status: bool,
+    #[arg(long, required_unless_present = "status", conflicts_with = "status")]
+    replication: bool,
+}
+
+impl QuorumArgs {
+    pub async fn run(&self, brokers: &mut BrokerClient) -> Result<String, ClientError> {
+        if self.replication { quorum_replication(brokers).await } else { quorum_status(brokers).await }
+    }
+}
+
+// Confluent's `cub kafka-ready`.
+#[derive(clap::Args)]
+pub struct ReadyArgs {
+    #[arg(value_parser = ["kafka-ready"])]
+    _command: String,
+    brokers: u32,
+    seconds: u64,
+}
+
+impl ReadyArgs {
+    pub fn command(&self, options: ClusterOptions) -> Vec<String> {
+        let options = ClusterOptions { timeout: Duration::from_secs(self.seconds), ..options };
+        super::command(&options, ["broker".into(), "wait".into(), format!("--count={}", self.brokers)])
+    }
+}
 
 pub async fn id(brokers: &mut BrokerClient) -> Result<String, ClientError> {
     let id = brokers.metadata(Some(&[])).await?.cluster_id;
@@ -54,7 +95,7 @@ async fn read_quorum(brokers: &mut BrokerClient) -> Result<Quorum, ClientError> 
     Ok(Quorum { state, leader, nodes })
 }
 
-pub async fn quorum_status(brokers: &mut BrokerClient) -> Result<String, ClientError> {
+async fn quorum_status(brokers: &mut BrokerClient) -> Result<String, ClientError> {
     let Quorum { state, leader, nodes } = read_quorum(brokers).await?;
     let slowest = state.current_voters.iter().min_by_key(|voter| voter.log_end_offset).unwrap_or(&leader);
     let lag_ms = match (leader.last_caught_up_timestamp, slowest.last_caught_up_timestamp) {
@@ -94,7 +135,7 @@ fn replica_json(replica: &ReplicaState, nodes: &[Node]) -> String {
     format!("{{{}}}", fields.join(", "))
 }
 
-pub async fn quorum_replication(brokers: &mut BrokerClient) -> Result<String, ClientError> {
+async fn quorum_replication(brokers: &mut BrokerClient) -> Result<String, ClientError> {
     let Quorum { state, leader, .. } = read_quorum(brokers).await?;
     let followers = state.current_voters.iter().filter(|voter| voter.replica_id != leader.replica_id);
     let replicas = [(&leader, "Leader")]

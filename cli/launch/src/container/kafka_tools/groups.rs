@@ -5,65 +5,91 @@
 
 use std::time::Duration;
 
+use clap::ArgGroup;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::text::{time, units};
 use odradek_common::ErrorCode;
+use odradek_operations::Client;
 use odradek_operations::cluster::{ClusterAdmin, groups};
 use odradek_operations::reset::reset_offsets;
 use odradek_proto::admin::{
     DescribeGroupRequest, DescribeGroupResponse, GroupMember, ListGroupsRequest, OffsetReset, ResetKind, ResetOffset,
 };
-use odradek_terminal::Context;
 use odradek_terminal::output::{dash, number};
 
-use super::{join, table};
+use super::{join, plain_name, table};
 
-/// The group types that Kafka's tool lists. Share groups and streams groups have tools of their own.
+/// The group types that Kafka's tool handles. Share groups and streams groups have tools of their own.
 const TYPES: [&str; 2] = ["classic", "consumer"];
 const FAILED: &str = "\nError: Executing consumer group command failed due to";
 const ERRORS_PACKAGE: &str = "org.apache.kafka.common.errors";
 
-#[derive(Debug, clap::Args)]
-pub struct DescribeGroupsArgs {
-    /// Default: all consumer groups.
-    #[arg(long)]
+#[derive(clap::Args)]
+#[command(group = ArgGroup::new("action").required(true), group = ArgGroup::new("groups").conflicts_with("list"))]
+#[command(group = ArgGroup::new("topics").conflicts_with_all(NOT_RESET))]
+pub struct GroupsArgs {
+    #[arg(long, group = "action")]
+    list: bool,
+    #[arg(long, group = "action", requires = "groups")]
+    describe: bool,
+    #[arg(long, group = "action", requires = "groups", conflicts_with = "all_groups")]
+    delete: bool,
+    #[arg(long, group = "action", requires_all = ["groups", "topics", "target"])]
+    reset_offsets: bool,
+    #[arg(long, group = "groups", value_parser = plain_name)]
     group: Option<String>,
-    #[arg(long)]
+    #[arg(long, group = "groups")]
+    all_groups: bool,
+    #[arg(long, conflicts_with_all = ["list", "delete", "reset_offsets"])]
     members: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct ResetOffsetsArgs {
-    /// Default: all consumer groups.
-    #[arg(long)]
-    group: Option<String>,
-    #[arg(long, value_parser = partitions, required_unless_present = "all_topics", conflicts_with = "all_topics")]
+    #[arg(long, group = "topics", value_parser = partitions)]
     topic: Vec<(String, Vec<i32>)>,
-    #[arg(long)]
+    #[arg(long, group = "topics")]
     all_topics: bool,
     #[command(flatten)]
     to: ResetTarget,
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = NOT_RESET)]
     execute: bool,
-    #[arg(long, conflicts_with = "execute")]
+    #[arg(long, conflicts_with = "execute", conflicts_with_all = NOT_RESET)]
     dry_run: bool,
 }
 
-#[derive(Debug, clap::Args)]
-#[group(required = true, multiple = false)]
+const NOT_RESET: [&str; 3] = ["list", "describe", "delete"];
+
+#[derive(clap::Args)]
+#[group(id = "target", multiple = false, conflicts_with_all = NOT_RESET)]
 struct ResetTarget {
     #[arg(long)]
     to_earliest: bool,
     #[arg(long)]
     to_latest: bool,
-    #[arg(long)]
+    #[arg(long, allow_negative_numbers = true)]
     to_offset: Option<i64>,
-    #[arg(long)]
+    #[arg(long, allow_negative_numbers = true)]
     shift_by: Option<i64>,
-    #[arg(long, value_parser = time::moment_utc)]
+    #[arg(long, value_parser = datetime)]
     to_datetime: Option<i64>,
-    #[arg(long, value_parser = units::duration)]
+    #[arg(long, value_parser = iso_duration)]
     by_duration: Option<Duration>,
+}
+
+pub async fn run(client: &Client, args: &GroupsArgs) -> Result<String, ClientError> {
+    let admin = &mut client.admin()?;
+    match &args.group {
+        Some(name) if args.delete => delete(admin, name).await,
+        _ if args.list => list(admin).await,
+        _ if args.describe => describe(admin, args).await,
+        _ => reset(admin, args, client.world.timestamp().0).await,
+    }
+}
+
+fn datetime(text: &str) -> Result<i64, &'static str> {
+    let has_millis = text.contains('T') && text.contains('.');
+    time::moment_utc(text).ok().filter(|_| has_millis).ok_or("it takes a time such as 2026-01-31T08:00:00.000")
+}
+
+fn iso_duration(text: &str) -> Result<Duration, &'static str> {
+    units::duration(text).ok().filter(|_| text.starts_with(['P', 'p'])).ok_or("it takes a duration such as PT1H30M")
 }
 
 /// Parses `TOPIC` or `TOPIC:0,1`.
@@ -71,8 +97,8 @@ fn partitions(text: &str) -> Result<(String, Vec<i32>), &'static str> {
     let (topic, list) = text.split_once(':').map_or((text, None), |(topic, list)| (topic, Some(list)));
     let indexes = list.into_iter().flat_map(|list| list.split(',')).map(|index| index.trim().parse().ok());
     match indexes.collect() {
-        Some(indexes) if !topic.is_empty() => Ok((topic.to_owned(), indexes)),
-        _ => Err("it takes TOPIC or TOPIC:0,1"),
+        Some(indexes) => Ok((plain_name(topic)?, indexes)),
+        None => Err("it takes TOPIC or TOPIC:0,1"),
     }
 }
 
@@ -89,20 +115,21 @@ async fn names(admin: &mut ClusterAdmin, named: Option<&String>) -> Result<Vec<S
     Ok(consumers.map(|group| group.group).collect())
 }
 
-/// Describes a group of any type, or returns `None` if no group has this name.
-async fn find(admin: &mut ClusterAdmin, name: &str) -> Result<Option<DescribeGroupResponse>, ClientError> {
+/// Describes a consumer group, or returns `None` if no group has this name.
+pub async fn find(admin: &mut ClusterAdmin, name: &str) -> Result<Option<DescribeGroupResponse>, ClientError> {
     match admin.call(name, DescribeGroupRequest { group: Some(name.to_owned()), ..Default::default() }).await {
-        Ok(group) => Ok(Some(group)),
+        Ok(group) if TYPES.contains(&group.r#type.as_str()) => Ok(Some(group)),
+        Ok(group) => Err(ClientError::failed(format!("{name} is a {} group; use `odradek group`", group.r#type))),
         Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-pub async fn list(admin: &mut ClusterAdmin) -> Result<String, ClientError> {
+async fn list(admin: &mut ClusterAdmin) -> Result<String, ClientError> {
     Ok(join(names(admin, None).await?.iter().map(|name| format!("{name}\n")), ""))
 }
 
-pub async fn describe(admin: &mut ClusterAdmin, args: &DescribeGroupsArgs) -> Result<String, ClientError> {
+async fn describe(admin: &mut ClusterAdmin, args: &GroupsArgs) -> Result<String, ClientError> {
     let mut text = String::new();
     for name in names(admin, args.group.as_ref()).await? {
         let Some(group) = find(admin, &name).await? else {
@@ -163,7 +190,7 @@ fn members_table(group: &DescribeGroupResponse) -> String {
     table(&columns, rows, ' ')
 }
 
-pub async fn delete(admin: &mut ClusterAdmin, name: &str) -> Result<String, ClientError> {
+async fn delete(admin: &mut ClusterAdmin, name: &str) -> Result<String, ClientError> {
     let outcomes = groups::delete(admin, vec![name.to_owned()], false).await?;
     let Some(failed) = outcomes.iter().find(|outcome| !outcome.error.is_empty()) else {
         return Ok(format!("Deletion of requested consumer groups ('{name}') was successful.\n"));
@@ -179,9 +206,8 @@ pub async fn delete(admin: &mut ClusterAdmin, name: &str) -> Result<String, Clie
     ))
 }
 
-pub async fn reset(context: &Context, args: &ResetOffsetsArgs) -> Result<String, ClientError> {
-    let admin = &mut context.admin()?;
-    let resets = args.resets(context.world.timestamp().0);
+async fn reset(admin: &mut ClusterAdmin, args: &GroupsArgs, now_ms: i64) -> Result<String, ClientError> {
+    let resets = args.resets(now_ms);
     if !args.execute && !args.dry_run {
         eprintln!("WARN: nothing is changed without --execute");
     }
@@ -237,7 +263,7 @@ async fn warnings_of_late_time(
     Ok(warnings.collect())
 }
 
-impl ResetOffsetsArgs {
+impl GroupsArgs {
     fn resets(&self, now_ms: i64) -> Vec<OffsetReset> {
         let (kind, value) = match self.to {
             ResetTarget { to_offset: Some(offset), .. } => (ResetKind::Offset, offset.max(0)),
