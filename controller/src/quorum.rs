@@ -75,7 +75,7 @@ pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
     let own_id = node.raft.server_metrics().borrow_watched().id;
     let own_id = number(own_id).0;
     let activity = node.view.activity();
-    let mut conditions = activity.node_conditions.all(own_id, world.instant());
+    let mut conditions = activity.node_conditions.all(own_id, &world.problems, world.instant());
     conditions.extend(activity.groups_claims.conditions(own_id, world.instant(), world.timestamp()));
     conditions
 }

@@ -44,11 +44,6 @@ impl Image {
         name == SCHEMAS_TOPIC && self.has_schema_registry()
     }
 
-    /// Returns a registered broker whose release predates the schema registry, if there is one.
-    pub fn broker_without_schema_registry(&self) -> Option<BrokerId> {
-        self.brokers().find(|broker| !broker.has_feature(SCHEMA_REGISTRY_FEATURE)).map(|broker| broker.id)
-    }
-
     /// Returns a label for each event after which the schema registry's topic may lack schema IDs that were assigned. A
     /// label stays the same as long as the metadata knows of its event. Most labels change if the event recurs, but not
     /// those for a further mirror or a further overflow of the ledger.

@@ -51,20 +51,6 @@ pub(crate) fn check_cleanup_policy(image: &Image, topic: &str, policy: Option<&s
     Err(ApiError::new(ErrorCode::InvalidConfig, message))
 }
 
-/// Checks that all brokers support the topic config `name`, if it is one for schema validation.
-///
-/// # Errors
-/// INVALID_CONFIG if a registered broker would ignore the config.
-pub(crate) fn check_validators(image: &Image, name: &str) -> Result<(), ApiError> {
-    if name.starts_with("confluent.")
-        && let Some(broker) = image.broker_without_schema_registry()
-    {
-        let message = format!("Broker {broker} is too old for {name}. Upgrade it, or unregister it if it is gone.");
-        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
-    }
-    Ok(())
-}
-
 /// Validates a change to the schema registry's generation config, which keeps schema IDs from being reused.
 ///
 /// # Errors
