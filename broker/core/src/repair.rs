@@ -81,7 +81,7 @@ impl RepairState {
                  min.insync.replicas: start stopped brokers, complete a rolling upgrade, or add a replica"
             }
             Self::AwaitsPeer => {
-                "start or upgrade the brokers of the other replicas, and check the object store; unregister a broker that \
+                "start the brokers of the other replicas, and check the object store; unregister a broker that \
                  will not return"
             }
             Self::AwaitsLedger => {
@@ -137,8 +137,6 @@ pub struct PeerAnswer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerReply {
     Answer(PeerAnswer),
-    /// The peer runs a release that does not support repair queries.
-    Unsupported,
     /// The peer returned batches that do not match the local log. See [`can_splice`].
     Disagrees,
     NoResponse,
@@ -413,7 +411,7 @@ impl DamageFacts<'_> {
         let lacks_to = self.replies.iter().map(|(_, reply)| match reply {
             PeerReply::Answer(answer) => self.missing_to(answer),
             PeerReply::NoResponse if active(Bug::SilenceIsDenial) => self.offsets.end,
-            PeerReply::Unsupported | PeerReply::Disagrees | PeerReply::NoResponse => from,
+            PeerReply::Disagrees | PeerReply::NoResponse => from,
         });
         match lacks_to.fold(self.offsets.end, Offset::min) {
             end if end > from && self.awaits_operator() => RepairStep::Wait(RepairState::AwaitsOperator),

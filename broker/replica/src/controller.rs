@@ -76,13 +76,12 @@ pub trait ControllerChannel: Send + Sync {
         replicas: Vec<(TopicIdPartition, Uuid)>,
     ) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>>;
 
-    /// Reports where logs end, and returns each partition's epoch after the report. Fails with UNSUPPORTED_VERSION on
-    /// an older controller.
+    /// Reports where logs end, and returns each partition's epoch after the report.
     fn report_logs(&self, logs: Vec<LogReport>)
     -> BoxFuture<Result<Vec<Result<PartitionEpoch, ErrorCode>>, ErrorCode>>;
 
     /// Removes this broker's replica from the ISR and the ELR, so that it can copy its log from the leader of the given
-    /// epoch. Fails if the partition cannot spare the replica, or the controller is too old.
+    /// epoch. Fails if the partition cannot spare the replica.
     fn leave_isr_for_repair(&self, _: LogReport, _: LeaderEpoch) -> BoxFuture<Result<(), ErrorCode>> {
         Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
     }

@@ -109,9 +109,7 @@ impl Decider {
                 let departure = departure_after(existing.as_deref(), request);
                 let is_clean = matches!(departure, IsrDeparture::Clean(_));
 
-                // Brokers before 0.4.0 send no `files_id`, and would not retry this error.
                 if is_clean
-                    && request.files_id != 0
                     && draft.awaits_first_heartbeats(id, &self.liveness, context.now.instant)
                 {
                     let message = format!("The controller has not heard from the followers of broker {id} yet.");

@@ -216,7 +216,9 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         if kind.is_first { Ok(()) } else { later::check_console(cluster, clock) }
     };
     kind.spec().run_prepared(prepare, |cluster| {
-        let expected = fs::read_to_string(kind.file(release, "txt"))?;
+        let content = fs::read_to_string(kind.file(release, "txt"))?;
+        let is_current = content.contains(RECORD_LEVEL);
+        let expected = with_raised_record_level(&content);
         let (recorded, directories) = recorded.get().context("prepared")?;
         let compare = || {
             await_content(cluster, &expected)?;
@@ -224,14 +226,13 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         };
         check_kinds(recorded, kind)?;
         compare()?;
-        let has_ledger = record_level(&expected) >= 4;
-        check_errors(cluster, has_ledger && kind.is_killed)?;
+        check_errors(cluster, kind.is_killed)?;
         // The second start reads the files that the present programs wrote over the old ones.
         end(cluster, false)?;
         let written = formats(cluster)?;
         let new: Vec<_> = written.difference(recorded).filter(|format| !is_skipped_by_release(format)).collect();
         ensure!(
-            new.is_empty(),
+            new.is_empty() || !is_current,
             "before the upgrade of features, the nodes wrote files that the release does not know: {new:?}"
         );
         if let Some(released) = released {
@@ -277,30 +278,28 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     })
 }
 
-/// The level of `odradek.metadata.records` in recorded content.
-fn record_level(content: &str) -> i16 {
-    let level = content.lines().find_map(|line| line.strip_prefix("feature odradek.metadata.records "));
-    level.map_or(0, |level| level.parse().expect("a number"))
+const RECORD_LEVEL: &str = "feature odradek.metadata.records 5";
+
+/// Recorded content, with the record level that the active controller gives it.
+fn with_raised_record_level(content: &str) -> String {
+    let others = content.lines().filter(|line| !line.starts_with("feature odradek.metadata.records "));
+    let (mut features, rest): (Vec<_>, Vec<_>) = others.partition(|line| line.starts_with("feature "));
+    features.push(RECORD_LEVEL);
+    features.sort_unstable();
+    features.into_iter().chain(rest).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
 fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
-    let mirror = format!("mirror create m --source {} --topics *", cluster.bootstrap());
-    let level = record_level(expected);
-    let mut too_early = Vec::from_iter((level < 4).then_some("loss list"));
-    if level < 3 {
-        too_early.extend([
-            &mirror,
-            "topic create tiered --config remote.storage.enable=true",
-            "consume orders --share workers -n 1",
-        ]);
+    let has_queues = expected.contains("feature share.version 2");
+    if !has_queues {
+        cluster.broker_cli().says("consume orders --share workers -n 1", 1, "odradek quorum features upgrade")?;
     }
-    too_early.iter().try_for_each(|line| cluster.broker_cli().says(line, 1, "odradek quorum features upgrade"))?;
     let update = FeatureUpdateKey { feature: "kraft.version".into(), max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;
     let report = cluster.broker_cli().json("quorum features upgrade --execute")?;
-    ensure!(report["changed"] == (level < 5), "{report}");
+    ensure!(report["changed"] == !has_queues, "{report}");
     let is_feature = |line: &&str| line.starts_with("feature ");
     wait_for("the new levels beside the recorded content", LIMIT, || {
         let found = content(cluster)?;

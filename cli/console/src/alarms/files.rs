@@ -40,28 +40,17 @@ struct VersionedFile<'a, T> {
     contents: &'a T,
 }
 
-/// The settings in their on-disk form. Rules of newer kinds are stored in a separate field, because consoles up to
-/// 0.4.0 reject an unknown rule kind but ignore an unknown field.
-#[derive(Default, Serialize, Deserialize)]
+/// The settings as they are read. Releases 0.5.0 and 0.6.0 stored the rules of some kinds in a separate field.
+#[derive(Default, Deserialize)]
 struct StoredSettings {
     #[serde(flatten)]
     known: AlarmSettings,
-    /// The rules whose kinds were added after 0.4.0, each with its index among all rules.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Those rules, each with its index among all rules.
+    #[serde(default)]
     later_rules: Vec<(usize, AlarmRule)>,
 }
 
 impl StoredSettings {
-    fn of(settings: &AlarmSettings) -> Self {
-        let is_later = |rule: &AlarmRule| matches!(rule.kind, RuleKind::DiskCorrupt | RuleKind::DiskFailing);
-        let mut known = settings.clone();
-        known.rules.retain(|rule| !is_later(rule));
-        Self {
-            known,
-            later_rules: settings.rules.iter().cloned().enumerate().filter(|(_, rule)| is_later(rule)).collect(),
-        }
-    }
-
     fn joined(mut self) -> AlarmSettings {
         for (position, rule) in self.later_rules {
             self.known.rules.insert(position.min(self.known.rules.len()), rule);
@@ -121,7 +110,7 @@ impl AlarmFiles {
         let lock = self.open(LOCK, OpenOptions::new().create(true)).and_then(|file| file.lock().map(|()| file));
         let _lock = lock.map_err(|error| AlarmFileError::Write { path: self.directory.join(LOCK), error })?;
         let settings = self.read_settings()?.0.with(change, now_ms)?;
-        let contents = &StoredSettings::of(&settings);
+        let contents = &settings;
         for name in [SETTINGS_COPY, SETTINGS] {
             self.write(name, serde_json::to_vec_pretty(&VersionedFile { version: VERSION, contents }))?;
         }
@@ -245,14 +234,15 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_later_kinds_are_hidden_from_earlier_releases() {
+    fn rules_in_the_separate_field_of_earlier_releases_return_to_their_places() {
         let directory = tempfile::tempdir().unwrap();
         let files = AlarmFiles::new(directory.path());
         let settings = files.change_settings(&silence("test-*"), 0).unwrap();
-        assert!(settings.rule("disk-corrupt").is_ok());
-        assert_eq!(files.read_settings().unwrap().0, settings);
-        let earlier: AlarmSettings = files.read(SETTINGS).unwrap().unwrap();
-        assert_eq!(earlier.rules.len(), settings.rules.len() - 2);
+        let mut stored: serde_json::Value = files.read(SETTINGS).unwrap().unwrap();
+        let rule = stored["rules"].as_array_mut().unwrap().remove(2);
+        stored["later_rules"] = serde_json::json!([[2, rule]]);
+        files.write(SETTINGS, serde_json::to_vec(&stored)).unwrap();
+        assert_eq!(files.read_settings().unwrap(), (settings, None));
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: Acl
     let has_groups = !member_of.is_empty() || group_name(&command.principal).is_some();
     if has_groups && outcome.member_of.is_empty() {
         caveats.push(
-            "No group is counted. Groups need Odradek's feature upgrade: `odradek quorum features upgrade`.".to_owned(),
+            "No group is counted. Groups need a current release of Odradek on the controllers.".to_owned(),
         );
     }
     if outcome.depends_on_groups {

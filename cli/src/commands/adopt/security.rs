@@ -1,8 +1,6 @@
 //! Migrates the ACLs, SCRAM credentials, delegation tokens and quotas in Kafka's metadata.
 //!
 //! Only their final state is translated, not each record. `--without-security` therefore works whatever they contain.
-//! Also, a cluster that has deleted all of them starts without any such record, which older versions of Odradek could
-//! not read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

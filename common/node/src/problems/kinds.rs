@@ -76,7 +76,6 @@ problem_kinds! {
         SaslOwnPasswordOutdated: event = "sasl.own_password_outdated",
         SaslTokenRefreshFailed: event = "sasl.token_refresh_failed",
         SecurityGroupsClaimDiffers: event = "security.groups_claim_differs",
-        SecurityGroupsDormant: event = "security.groups_dormant",
         SecurityNotApplied: event = "security.not_applied",
         SecuritySecretUnreadable: event = "security.secret_unreadable",
         TlsCertificateExpiring: event = "tls.certificate_expiring",

@@ -40,8 +40,7 @@ use crate::cluster::identity::at_controllers;
 
 pub const SUPER_USERS: &str = "super.users";
 pub const IS_OPEN: &str = "allow.everyone.if.no.acl.found";
-pub const GROUPS_DORMANT: &str = "the ACLs of groups neither allow nor deny anything yet; upgrade all nodes, and then run \
-                                  `odradek quorum features upgrade`";
+pub const GROUPS_DORMANT: &str = "the ACLs of groups neither allow nor deny anything yet; upgrade the controllers";
 /// The most ACLs that one request to the controllers may add and remove.
 pub const CHANGED_MAX: usize = 10_000;
 /// A resource name that no ACL is likely to match. The access decision for it reveals the authorizer's settings.
