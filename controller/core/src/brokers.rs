@@ -109,9 +109,7 @@ impl Decider {
                 let departure = departure_after(existing.as_deref(), request);
                 let is_clean = matches!(departure, IsrDeparture::Clean(_));
 
-                if is_clean
-                    && draft.awaits_first_heartbeats(id, &self.liveness, context.now.instant)
-                {
+                if is_clean && draft.awaits_first_heartbeats(id, &self.liveness, context.now.instant) {
                     let message = format!("The controller has not heard from the followers of broker {id} yet.");
                     return self.decide(draft, Err(ApiError::new(ErrorCode::BrokerNotAvailable, message)));
                 }

@@ -81,6 +81,41 @@ fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
 }
 
 #[test]
+fn below_the_record_level_the_controllers_are_upgraded_first() {
+    let Some(released) = released_bin_dir() else { return };
+    let prepare = |cluster: &Cluster| {
+        cluster.nodes().iter().for_each(|node| node.set_bin(&released));
+        let top = cluster.broker(1).dir.parent().context("the cluster's directory")?;
+        crate::operations::compat::unpack(
+            &odradek_tests::cluster::repository().join("tests/compat/0.4.0/sled.tar.gz"),
+            top,
+        )
+    };
+    Spec::new(3, 3).set("odradek.quorum.log.store", "sled").run_prepared(prepare, |cluster| {
+        let broker = cluster.broker(1);
+        broker.stop()?;
+        broker.set_bin(&bin_dir());
+        broker.start()?;
+        wait_for("the refusal", LIMIT, || {
+            Ok((broker.log_text().contains("upgrade them first") && !broker.is_running()).then_some(()))
+        })?;
+
+        for controller in cluster.controllers() {
+            controller.stop()?;
+            controller.set_bin(&bin_dir());
+            controller.start()?;
+            cluster.active_controller()?;
+        }
+        broker.start()?;
+        cluster.wait_served()?;
+        // Brokers of the last release go on at the new level.
+        cluster.client().create_topic(&NewTopic::new("t", 1, 3))?;
+        cluster.cli().ok("topic delete t --execute")?;
+        cluster.cli().says("topic undelete t", 0, "is restored")
+    });
+}
+
+#[test]
 fn the_guide_runs_as_printed() -> anyhow::Result<()> {
     follow_guide(&bin_dir())
 }

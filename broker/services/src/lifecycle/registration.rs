@@ -42,6 +42,11 @@ pub enum RegistrationError {
          find are then set aside"
     )]
     OtherHistory { id: BrokerId, cause: ControllerError },
+    #[error(
+        "{message} If the controllers run an older release, upgrade them first, or run that release's `odradek quorum \
+         features upgrade`."
+    )]
+    UnsupportedLevel { message: String },
     #[error("the controller refuses broker {id}: {code}: {message}")]
     Refused { id: BrokerId, code: ErrorCode, message: String },
     #[error(
@@ -108,6 +113,7 @@ pub async fn register(
             }
             ErrorCode::DuplicateBrokerRegistration => return Err(RegistrationError::Duplicate { id, message }),
             ErrorCode::InconsistentClusterId => return Err(RegistrationError::OtherCluster { message }),
+            ErrorCode::UnsupportedVersion => return Err(RegistrationError::UnsupportedLevel { message }),
             code => return Err(RegistrationError::Refused { id, code, message }),
         }
     }
