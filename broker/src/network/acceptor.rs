@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use odradek_node::world::Socket;
-use odradek_node::{Backoff, log};
 
 use super::address_rates::AddressRates;
 use super::authenticator::AdmittedClient;
@@ -27,20 +26,9 @@ pub(super) struct Acceptor {
 impl Acceptor {
     pub async fn run(self) {
         let counters = self.api.counters.listener(&self.bound.name);
-        let mut backoff = Backoff::REQUEST;
         loop {
             self.connections.wait_for_room(&self.bound.name).await;
-            match self.bound.listener.accept().await {
-                Ok(socket) => {
-                    backoff.reset();
-                    self.admit(socket, &counters);
-                }
-                // The usual cause is a lack of file descriptors.
-                Err(error) => {
-                    log::accept_failed(&self.bound.name, &error);
-                    self.api.world.back_off(&mut backoff).await;
-                }
-            }
+            self.admit(self.api.world.accept(&*self.bound.listener, &self.bound.name).await, &counters);
         }
     }
 

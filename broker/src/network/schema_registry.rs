@@ -8,8 +8,7 @@ mod origins;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,9 +24,10 @@ use hyper_util::rt::TokioIo;
 use odradek_broker_services::schema_registry::{SchemaRegistryCall, SchemaRegistryCaller};
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
+use odradek_node::http::accept::{self, LastActivity};
 use odradek_node::log::audit::AuditedLogin;
 use odradek_node::security::sasl::HttpLogins;
-use odradek_node::world::{Socket, TaskHandle};
+use odradek_node::world::Socket;
 use odradek_registry::{BODY_BYTES_MAX, BODY_MEMORY_FACTOR, Problem, RegistryError, RequestSetting};
 use parking_lot::Mutex;
 
@@ -68,18 +68,11 @@ struct SchemaRegistryServer {
     share_bytes: usize,
 }
 
-/// The open HTTP connections, each with its last activity and its task. Dropping this aborts the tasks.
-#[derive(Default)]
-struct OpenConnections(Vec<(Weak<LastActivity>, TaskHandle)>);
-
-/// The [`Instant`] of a connection's last activity, stored atomically.
-struct LastActivity(AtomicU64);
-
 struct SchemaRegistryConnection {
     peer: SocketAddr,
     /// The identity from the client's TLS certificate, or anonymous.
     certified: Identity,
-    activity: Arc<LastActivity>,
+    activity: LastActivity,
     login: Mutex<Option<CheckedLogin>>,
 }
 
@@ -108,42 +101,8 @@ pub(super) async fn serve(api: Arc<Api>, bound: BoundListener) {
     let server =
         Arc::new(SchemaRegistryServer { api, authenticator: bound.authenticator, logins, memory, share_bytes });
 
-    let mut open = OpenConnections::default();
-    loop {
-        let socket = world.accept(&*bound.listener, "schema registry").await;
-        open.make_room();
-        let activity = Arc::new(LastActivity(AtomicU64::new(world.instant().0)));
-        let watched = Arc::downgrade(&activity);
-        open.0.push((watched, world.spawn("registry connection", server.clone().converse(socket, activity))));
-    }
-}
-
-impl OpenConnections {
-    fn make_room(&mut self) {
-        self.0.retain(|(activity, _)| activity.strong_count() > 0);
-        let places = self.0.iter().enumerate();
-        if self.0.len() >= CONNECTIONS_MAX
-            && let Some((place, _)) = places.min_by_key(|(_, (activity, _))| activity.upgrade().map(|it| it.get()))
-        {
-            self.0.swap_remove(place).1.abort();
-        }
-    }
-}
-
-impl Drop for OpenConnections {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|(_, task)| task.abort());
-    }
-}
-
-impl LastActivity {
-    fn get(&self) -> Instant {
-        Instant(self.0.load(Ordering::Relaxed))
-    }
-
-    fn note(&self, now: Instant) {
-        self.0.store(now.0, Ordering::Relaxed);
-    }
+    let converse = move |socket, activity| server.clone().converse(socket, activity);
+    accept::serve(world, bound.listener, "schema registry", CONNECTIONS_MAX, converse).await;
 }
 
 impl AsRef<[u8]> for CountedBody {
@@ -172,7 +131,7 @@ impl CountedBody {
 }
 
 impl SchemaRegistryServer {
-    async fn converse(self: Arc<Self>, socket: Socket, activity: Arc<LastActivity>) {
+    async fn converse(self: Arc<Self>, socket: Socket, activity: LastActivity) {
         let world = &self.api.world;
         let Some((socket, certified)) = Box::pin(self.greet(socket)).await else { return };
         let connection = SchemaRegistryConnection { peer: socket.peer, certified, activity, login: Mutex::default() };

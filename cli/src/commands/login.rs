@@ -44,7 +44,7 @@ pub async fn log_in(context: &Context, args: LoginArgs) -> Result<(), ClientErro
         let listener = CallbackListener::bind(&context.world, args.port.unwrap_or(0)).await?;
         let flow = provider.begin(&listener.url)?;
         show_address("to sign in, open this address in a browser:", &flow.url);
-        browser::open(&flow.url);
+        browser::open(flow.url.clone());
         let callback = listener.wait(&flow).await?;
         let outcome = match provider.finish(flow, &callback.query).await {
             Ok(tokens) => complete(context, &settings, &file, tokens).await,

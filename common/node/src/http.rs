@@ -4,6 +4,7 @@
 //! Each request uses a new connection, and has a timeout and a response size limit. The client neither follows
 //! redirects nor retries. It honours the proxy environment variables (see `proxy`).
 
+pub mod accept;
 mod proxy;
 mod url;
 
@@ -16,7 +17,7 @@ use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::header::{AUTHORIZATION, HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
-use odradek_common::config::TlsSettings;
+use odradek_common::config::{HostPort, TlsSettings};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -191,7 +192,7 @@ impl HttpClient {
 
     /// Returns true if a proxy environment variable applies to `url`, even if its value is invalid.
     pub fn is_proxied(url: &HttpUrl) -> bool {
-        proxy::ENVIRONMENT.of(url).is_some()
+        proxy::of(url).is_some()
     }
 
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -202,7 +203,8 @@ impl HttpClient {
 
     async fn connect_and_send(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let url = &request.url;
-        let proxy = proxy::ENVIRONMENT.of(url).filter(|_| !request.is_direct).transpose()?;
+        let proxy = if request.is_direct { None } else { proxy::of(url).transpose()? };
+        let proxy = proxy.as_ref();
         let message = request.message(proxy.filter(|_| !url.is_https()))?;
 
         let peer = proxy.unwrap_or(url);
@@ -212,7 +214,7 @@ impl HttpClient {
         })?;
 
         if !url.is_https() {
-            let response = exchange(Box::new(socket), message, request.body_limit).await?;
+            let response = exchange(&mut socket, message, request.body_limit).await?;
             return match proxy {
                 Some(proxy) if response.status == 407 => Err(proxy::refusal(proxy, response.status)),
                 _ => Ok(response),
@@ -220,13 +222,13 @@ impl HttpClient {
         }
 
         if let Some(proxy) = proxy {
-            proxy::open_tunnel(&mut socket, proxy, url).await?;
+            open_tunnel(&mut socket, proxy, url).await?;
         }
 
         if let Some(connector) = &self.connector {
             let connected = connector.connect(&self.world, socket, &url.host, request.time_limit).await;
-            let (socket, _) = connected.map_err(|error| Tls.because(error))?;
-            return exchange(Box::new(socket), message, request.body_limit).await;
+            let (mut socket, _) = connected.map_err(|error| Tls.because(error))?;
+            return exchange(&mut socket, message, request.body_limit).await;
         }
 
         let tls = match &self.tls {
@@ -237,14 +239,14 @@ impl HttpClient {
             }
         };
         let name = ServerName::try_from(url.host.clone()).map_err(|error| InvalidRequest.because(error))?;
-        let stream = TlsConnector::from(tls).connect(name, socket).await.map_err(|error| match error.kind() {
+        let mut stream = TlsConnector::from(tls).connect(name, socket).await.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => match error.downcast::<rustls::Error>() {
                 Ok(error) => Tls.because(tls::HandshakeError::from(error)),
                 Err(error) => Tls.because(error),
             },
             _ => Disconnected.because(error),
         })?;
-        exchange(Box::new(stream), message, request.body_limit).await
+        exchange(&mut stream, message, request.body_limit).await
     }
 }
 
@@ -252,8 +254,23 @@ trait HttpStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> HttpStream for T {}
 
+/// Asks the proxy at the other end of `socket` for a tunnel to the server of `url` (RFC 9110, 9.3.6).
+async fn open_tunnel(socket: &mut dyn HttpStream, proxy: &HttpUrl, url: &HttpUrl) -> Result<(), HttpError> {
+    let server = HostPort { host: url.host.clone(), port: url.port }.to_string();
+    let mut message = Request::connect(&server).header(HOST, &server);
+    if let Some(login) = &proxy.authorization {
+        message = message.header(PROXY_AUTHORIZATION, login);
+    }
+    let message = message.body(Full::default()).map_err(|error| InvalidRequest.because(error))?;
+    match exchange(socket, message, BODY_LIMIT).await.map(|response| response.status) {
+        Ok(200..=299) => Ok(()),
+        Ok(status) => Err(proxy::refusal(proxy, status)),
+        Err(error) => Err(Proxy.because(format_args!("the proxy {proxy}: {error}"))),
+    }
+}
+
 async fn exchange(
-    stream: Box<dyn HttpStream>,
+    stream: &mut dyn HttpStream,
     message: Request<Full<Bytes>>,
     body_limit: usize,
 ) -> Result<HttpResponse, HttpError> {
@@ -299,6 +316,14 @@ mod tests {
 
     use super::*;
 
+    async fn read_head(socket: &mut dyn HttpStream) -> String {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(socket.read_u8().await.unwrap());
+        }
+        String::from_utf8(head).unwrap()
+    }
+
     /// Returns the outcome of a request to a server with this response, and the head that the server received.
     async fn served(response: &str) -> (Result<HttpResponse, HttpError>, String) {
         let world = World::real();
@@ -306,12 +331,9 @@ mod tests {
         let url = format!("http://a:b%40c@{}/hook?key=secret", listener.local_addr().unwrap()).parse().unwrap();
         let server = async {
             let mut socket = listener.accept().await.unwrap();
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") {
-                head.push(socket.read_u8().await.unwrap());
-            }
+            let head = read_head(&mut socket).await;
             socket.write_all(response.as_bytes()).await.unwrap();
-            String::from_utf8(head).unwrap()
+            head
         };
         futures::future::join(HttpClient::new(&world).send(HttpRequest::get(&url).body_limit(4)), server).await
     }
@@ -338,6 +360,23 @@ mod tests {
             let error = error.to_string();
             assert!(error.starts_with("http://127.0.0.1:") && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_stays_open_for_the_handshake() {
+        let (mut near, mut far) = tokio::io::duplex(1024);
+        let proxy = "http://a:b%40c@proxy:3128".parse().unwrap();
+        let client = async {
+            open_tunnel(&mut near, &proxy, &"https://[fd00::1]".parse().unwrap()).await.unwrap();
+            near.write_u8(22).await.unwrap();
+        };
+        let server = async {
+            let head = read_head(&mut far).await;
+            assert!(head.starts_with("CONNECT [fd00::1]:443 ") && head.contains("Basic YTpiQGM="), "{head}");
+            far.write_all(b"HTTP/1.0 200 Connection established\r\n\r\n").await.unwrap();
+            assert_eq!(far.read_u8().await.unwrap(), 22);
+        };
+        futures::future::join(client, server).await;
     }
 
     #[test]

@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use odradek_node::security::tls::{HANDSHAKE_TIMEOUT, HandshakeFailure, TlsAcceptor};
 use odradek_node::world::{Listener, Socket};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::access::AccessPolicy;
 use super::cookies::{self, Cookie};
@@ -71,27 +71,20 @@ impl WebServer {
     /// Serves requests until shutdown, and then gives running changes up to `STOP_TIME_MAX` to finish.
     pub async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, tls: Option<TlsAcceptor>) {
         cookies::set_port(listener.local_addr().map_or(0, |address| address.port()));
+        let world = &self.console.world;
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
         loop {
-            let next = async { (connections.clone().acquire_owned().await, listener.accept().await) };
-            let (permit, accepted) = tokio::select! {
+            let next = async { (connections.clone().acquire_owned().await, world.accept(&*listener, "console").await) };
+            let (permit, socket) = tokio::select! {
                 biased;
                 () = self.console.shutdown.wait() => break,
                 next = next => next,
             };
-            match accepted {
-                Ok(socket) => {
-                    let connection = self.clone().connection(socket, tls.clone());
-                    tokio::spawn(async move {
-                        connection.await;
-                        drop(permit);
-                    });
-                }
-                Err(error) => {
-                    odradek_node::log::accept_failed("console", &error);
-                    sleep(Duration::from_millis(100)).await;
-                }
-            }
+            let connection = self.clone().connection(socket, tls.clone());
+            tokio::spawn(async move {
+                connection.await;
+                drop(permit);
+            });
         }
 
         drop(listener);

@@ -5,10 +5,9 @@
 //! limit a new connection evicts the oldest one that is not being sent metrics. `guard` decides who may read the
 //! metrics.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,12 +21,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use odradek_common::time::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::exporter::{Readiness, ReadinessProbe};
 use super::guard::{ScrapeGuard, ScraperProof};
 use super::text::{TextFormat, render};
 use super::{Metrics, gzip};
+use crate::http::accept::{self, LastActivity};
 use crate::world::{Listener, Socket, TaskHandle, World};
 
 const CONNECTIONS_MAX: usize = 64;
@@ -42,7 +43,10 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Holds a connection's scrape permit once it has one. The slot is dropped when the connection closes.
-type ScrapeSlot = OnceLock<OwnedSemaphorePermit>;
+struct ScrapeSlot {
+    permit: OnceLock<OwnedSemaphorePermit>,
+    activity: LastActivity,
+}
 
 struct MetricsServer {
     world: World,
@@ -60,48 +64,29 @@ pub(super) fn serve(
     metrics: Metrics,
     readiness: ReadinessProbe,
 ) -> TaskHandle {
-    let server = MetricsServer {
+    let server = Arc::new(MetricsServer {
         world: world.clone(),
         guard,
         metrics,
         readiness,
         scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
-    };
-    world.spawn("metrics", Arc::new(server).accept(listener))
+    });
+    let converse = move |socket, activity| server.clone().converse(socket, activity);
+    world.spawn("metrics", accept::serve(world.clone(), listener, "metrics", CONNECTIONS_MAX, converse))
 }
 
 impl MetricsServer {
-    async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
-        let mut connections: VecDeque<(Weak<ScrapeSlot>, TaskHandle)> = VecDeque::new();
-        loop {
-            let socket = self.world.accept(&*listener, "metrics").await;
-            connections.retain(|(slot, _)| slot.strong_count() > 0);
-
-            if connections.len() >= CONNECTIONS_MAX {
-                let oldest =
-                    connections.iter().position(|(slot, _)| slot.upgrade().is_none_or(|slot| slot.get().is_none()));
-                if let Some((_, task)) = oldest.and_then(|oldest| connections.remove(oldest)) {
-                    task.abort();
-                }
-            }
-
-            let slot = Arc::new(ScrapeSlot::new());
-            let watched = Arc::downgrade(&slot);
-            connections
-                .push_back((watched, self.world.spawn("metrics connection", self.clone().converse(socket, slot))));
-        }
-    }
-
-    async fn converse(self: Arc<Self>, socket: Socket, slot: Arc<ScrapeSlot>) {
+    async fn converse(self: Arc<Self>, socket: Socket, activity: LastActivity) {
+        let slot = ScrapeSlot { permit: OnceLock::new(), activity };
         let connection = async {
             let Some((socket, proof)) = self.guard.greet(&self.world, socket).await else { return Ok(()) };
             let peer = socket.peer;
             let service = service_fn(|request: Request<hyper::body::Incoming>| {
                 // The request body is never read.
-                let server = self.clone();
-                let slot = slot.clone();
+                let server = &self;
+                let slot = &slot;
                 let (head, _) = request.into_parts();
-                async move { Ok::<_, Infallible>(server.respond(&head, &slot, peer, proof).await) }
+                async move { Ok::<_, Infallible>(server.respond(&head, slot, peer, proof).await) }
             });
             http1::Builder::new()
                 .keep_alive(false)
@@ -157,7 +142,9 @@ impl MetricsServer {
     async fn scrape(&self, headers: &HeaderMap, slot: &ScrapeSlot) -> Response<Full<Bytes>> {
         // The semaphore is never closed.
         if let Ok(permit) = self.scrapes.clone().acquire_owned().await {
-            let _ = slot.set(permit);
+            let _ = slot.permit.set(permit);
+            // A connection that is being sent metrics is evicted last.
+            slot.activity.note(Instant(u64::MAX));
         }
 
         let format = format_for(headers);
