@@ -3,9 +3,9 @@
 //!
 //! Passwords are not taken as command-line arguments here, because every user of a machine can read those.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use odradek_client::access::users;
@@ -13,7 +13,7 @@ use odradek_client::error::ClientError;
 use odradek_client::text::input::read_stream;
 use odradek_common::security::Secret;
 use odradek_terminal::output;
-use rustix::termios::{self, LocalModes, OptionalActions};
+use tempfile::NamedTempFile;
 
 const PASSWORD_BYTES_MAX: u64 = users::PASSWORD_BYTES_MAX as u64;
 
@@ -39,21 +39,9 @@ pub fn read_password(path: &Path) -> Result<Secret, ClientError> {
 
 /// Prompts for a new password twice at the terminal, with echo turned off, and fails if the two entries differ.
 pub fn ask_for_password() -> Result<Secret, ClientError> {
-    let stdin = io::stdin();
-    let usual = termios::tcgetattr(&stdin).map_err(io::Error::from)?;
-    let mut silent = usual.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    silent.local_modes.insert(LocalModes::ECHONL);
-    termios::tcsetattr(&stdin, OptionalActions::Now, &silent).map_err(io::Error::from)?;
-    let ask = |prompt: &str| {
-        write!(io::stderr(), "{prompt}")?;
-        let mut line = String::new();
-        stdin.lock().take(PASSWORD_BYTES_MAX).read_line(&mut line)?;
-        password_of(&line)
-    };
-    let answers = ask("New password: ").and_then(|first| Ok((first, ask("Repeat it: ")?)));
-    termios::tcsetattr(&stdin, OptionalActions::Now, &usual).map_err(io::Error::from)?;
-    match answers? {
+    let unasked = |error| ClientError::failed(format!("cannot prompt for a password ({error}); use --password-file"));
+    let ask = |prompt| password_of(&rpassword::prompt_password(prompt).map_err(unasked)?);
+    match (ask("New password: ")?, ask("Repeat it: ")?) {
         (first, second) if first == second => Ok(first),
         _ => Err(ClientError::usage("the two passwords differ; nothing is changed")),
     }
@@ -69,8 +57,7 @@ fn password_of(text: &str) -> Result<Secret, ClientError> {
 /// A fully written file under a temporary name, initially with mode 0600. `publish` renames it to its final path, and
 /// dropping it deletes it.
 pub struct StagedFile {
-    file: File,
-    temporary: PathBuf,
+    file: NamedTempFile,
     path: PathBuf,
 }
 
@@ -82,20 +69,18 @@ impl StagedFile {
         if fs::metadata(&path).is_ok_and(|old| !old.is_file()) {
             return Err(ClientError::usage(format!("{} is not a regular file; name one", path.display())));
         }
-        let mut temporary = path.clone().into_os_string();
-        temporary.push(format!(".{:08x}.tmp", u32::from_le_bytes(odradek_sasl::random_bytes())));
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
-        let file = file.map_err(|error| file_error(&path, &error))?;
-        let mut staged = Self { file, temporary: temporary.into(), path };
-        let written = staged.file.write_all(text.as_bytes()).and_then(|()| staged.file.sync_all());
-        written.map_err(|error| file_error(&staged.path, &error))?;
-        Ok(staged)
+        let prefix = format!("{}.", path.file_name().unwrap_or_default().display());
+        let file = tempfile::Builder::new().prefix(&prefix).suffix(".tmp").tempfile_in(dir_of(&path));
+        let mut file = file.map_err(|error| file_error(&path, &error))?;
+        let written = file.write_all(text.as_bytes()).and_then(|()| file.as_file().sync_all());
+        written.map_err(|error| file_error(&path, &error))?;
+        Ok(Self { file, path })
     }
 
     /// Makes the file world-readable (mode 0644).
     pub fn public(self) -> Result<Self, ClientError> {
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-        self.file.set_permissions(mode).map_err(|error| file_error(&self.path, &error))?;
+        self.file.as_file().set_permissions(mode).map_err(|error| file_error(&self.path, &error))?;
         Ok(self)
     }
 
@@ -104,7 +89,7 @@ impl StagedFile {
     pub fn like_predecessor(self) -> Result<Self, ClientError> {
         if let Ok(old) = fs::metadata(&self.path) {
             std::os::unix::fs::fchown(&self.file, Some(old.uid()), Some(old.gid()))
-                .and_then(|()| self.file.set_permissions(old.permissions()))
+                .and_then(|()| self.file.as_file().set_permissions(old.permissions()))
                 .map_err(|error| file_error(&self.path, &error))?;
         }
         Ok(self)
@@ -112,22 +97,19 @@ impl StagedFile {
 
     /// Atomically renames the file to its final path, and fsyncs the directory.
     pub fn publish(self) -> Result<(), ClientError> {
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::rename(&self.temporary, &self.path)
-            .and_then(|()| File::open(dir)?.sync_all())
-            .map_err(|error| file_error(&self.path, &error))
+        let renamed = self.file.persist(&self.path).map_err(io::Error::from);
+        renamed.and_then(|_| File::open(dir_of(&self.path))?.sync_all()).map_err(|error| file_error(&self.path, &error))
     }
 
     /// Keeps the file under its temporary name instead of deleting it, and returns that path.
     pub fn keep(mut self) -> PathBuf {
-        std::mem::take(&mut self.temporary)
+        self.file.disable_cleanup(true);
+        self.file.path().to_owned()
     }
 }
 
-impl Drop for StagedFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.temporary);
-    }
+fn dir_of(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn file_error(path: &Path, error: &io::Error) -> ClientError {

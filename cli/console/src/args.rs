@@ -8,6 +8,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use http::{HeaderName, Uri};
 use odradek_client::error::ClientError;
 use odradek_client::target::ClusterTarget;
+use odradek_client::target::profiles::user_dirs;
 use odradek_common::config::{HostPort, KeyStoreSettings, StoreFormat, TlsSettings};
 use odradek_node::World;
 use odradek_node::security::tls::TlsAcceptor;
@@ -119,13 +120,12 @@ impl ConsoleArgs {
         if let Some(dir) = &self.dir {
             return Ok(std::path::absolute(dir)?);
         }
-        let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let state = path("XDG_STATE_HOME").or_else(|| Some(path("HOME")?.join(".local/state")));
+        let state = user_dirs().get_state_home();
         let state =
             state.ok_or_else(|| ClientError::usage("the console needs a directory; give --dir, or set HOME"))?;
         let name = default_name(&client.target()?);
         let name = name.replace(|letter: char| !letter.is_alphanumeric() && !"._-".contains(letter), "_");
-        Ok(state.join("odradek/console").join(name))
+        Ok(state.join("console").join(name))
     }
 }
 

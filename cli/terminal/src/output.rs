@@ -84,6 +84,15 @@ pub fn terminal_width() -> Option<usize> {
     (size.ws_col > 0).then_some(usize::from(size.ws_col))
 }
 
+/// Overwrites the progress line on standard error, if that is a terminal. An empty `line` erases it.
+pub fn progress(line: &str) {
+    if let Ok(size) = rustix::termios::tcgetwinsize(io::stderr()) {
+        // A line that wraps could not be erased.
+        let width = usize::from(size.ws_col).checked_sub(1).unwrap_or(79);
+        let _ = write!(io::stderr(), "\r{line:.width$}\x1b[K");
+    }
+}
+
 /// Prints `value` as one line of JSON or, for the other formats, as the page that `page` builds from it.
 pub fn print<T: Serialize, P: Into<Page>>(
     format: OutputFormat,

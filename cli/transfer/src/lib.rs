@@ -6,7 +6,6 @@
 
 pub mod args;
 pub mod commands;
-mod histogram;
 mod template;
 
 use futures::future::LocalBoxFuture;

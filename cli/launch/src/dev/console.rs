@@ -2,11 +2,11 @@
 //!
 //! The console is a separate binary, and so a child process. It receives SIGTERM if this process is killed.
 
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, TcpListener};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +16,7 @@ use odradek_client::error::ClientError;
 use odradek_common::config::HostPort;
 use odradek_terminal::output;
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use super::child::{InheritedSettings, OTHER_CLUSTER};
@@ -36,7 +37,7 @@ pub struct DevConsole {
     /// True once this process stops the console, whose exit is then expected.
     is_stopping: Arc<AtomicBool>,
     /// The directory is removed only after `drop` has stopped the process.
-    _temporary: Option<TemporaryDir>,
+    _temporary: Option<TempDir>,
 }
 
 impl DevConsole {
@@ -51,8 +52,11 @@ impl DevConsole {
         let (dir, temporary) = match &cluster.directory {
             Some(dir) => (dir.join(SUBDIR), None),
             None => {
-                let temporary = TemporaryDir::create(&cluster.cluster_id)?;
-                (temporary.0.clone(), Some(temporary))
+                let private = Permissions::from_mode(0o700);
+                let created = tempfile::Builder::new().prefix("odradek-console-").permissions(private).tempdir();
+                let dir =
+                    created.map_err(|error| ClientError::failed(format!("{error}; set TMPDIR, or give --dir")))?;
+                (dir.path().to_owned(), Some(dir))
             }
         };
 
@@ -131,22 +135,4 @@ fn listen_address(args: &DevArgs) -> HostPort {
     let wants_default = args.port != Some(0) && args.command.is_empty();
     let has_default = wants_default && TcpListener::bind((args.host.as_str(), DEFAULT_PORT)).is_ok();
     HostPort { host: args.host.clone(), port: if has_default { DEFAULT_PORT } else { 0 } }
-}
-
-/// The console's directory for a cluster in memory. Dropping it removes the directory.
-struct TemporaryDir(PathBuf);
-
-impl TemporaryDir {
-    fn create(cluster_id: &str) -> Result<Self, ClientError> {
-        let path = std::env::temp_dir().join(format!("odradek-console-{cluster_id}"));
-        let created = std::fs::DirBuilder::new().mode(0o700).create(&path);
-        created.map_err(|error| ClientError::of_path(&path, format!("{error}; set TMPDIR, or give --dir")))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for TemporaryDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
@@ -78,7 +77,7 @@ pub async fn verify(context: &Context, typed: Vec<String>, only: &[i32]) -> Resu
         verified = verifier.verify(partitions) => verified,
         never = show_progress(context, &progress, count, total_bytes) => match never {},
     };
-    draw("");
+    output::progress("");
 
     let intact = verified.iter().all(|replica| replica.verdict == ReplicaVerdict::Intact);
     let replicas = verified.into_iter().map(|replica| {
@@ -100,20 +99,12 @@ async fn show_progress(
         context.world.sleep(REDRAW_INTERVAL).await;
         let VerificationProgress { finished_partitions, checked_bytes, compared_bytes } = progress.get();
         let of_total = if total_bytes > checked_bytes { format!(" of {}", bytes(total_bytes)) } else { String::new() };
-        draw(&format!(
+        output::progress(&format!(
             "{finished_partitions} of {} verified; {}{of_total} checked, {} compared",
             counted(partitions, "partition"),
             bytes(checked_bytes),
             bytes(compared_bytes)
         ));
-    }
-}
-
-/// Overwrites the progress line on standard error with `line`, if that is a terminal.
-fn draw(line: &str) {
-    if io::stderr().is_terminal() {
-        let width = output::terminal_width().unwrap_or(80).saturating_sub(1);
-        let _ = write!(io::stderr(), "\r{line:.width$}\x1b[K");
     }
 }
 

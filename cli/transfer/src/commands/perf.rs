@@ -13,7 +13,6 @@ use serde::Serialize;
 
 use super::Context;
 use crate::args::PerfCommand;
-use crate::histogram::Histogram;
 
 pub async fn execute(context: &Context, command: PerfCommand) -> Result<(), ClientError> {
     match command {
@@ -57,20 +56,27 @@ struct LatencySummary {
     p999: f64,
 }
 
-fn milliseconds(duration: Duration) -> f64 {
-    (duration.as_secs_f64() * 1e6).round() / 1e3
+/// A histogram of latencies in nanoseconds.
+type Latencies = hdrhistogram::Histogram<u64>;
+
+fn no_latencies() -> Latencies {
+    Latencies::new(3).expect("three significant digits are supported")
+}
+
+fn milliseconds(nanoseconds: f64) -> f64 {
+    rounded(nanoseconds / 1e6)
 }
 
 fn rounded(number: f64) -> f64 {
     (number * 1e3).round() / 1e3
 }
 
-impl From<&Histogram> for LatencySummary {
-    fn from(histogram: &Histogram) -> Self {
-        let quantile = |share| milliseconds(histogram.quantile(share));
+impl From<&Latencies> for LatencySummary {
+    fn from(histogram: &Latencies) -> Self {
+        let quantile = |share| milliseconds(histogram.value_at_quantile(share) as f64);
         Self {
             avg: milliseconds(histogram.mean()),
-            max: milliseconds(histogram.max()),
+            max: milliseconds(histogram.max() as f64),
             p50: quantile(0.5),
             p95: quantile(0.95),
             p99: quantile(0.99),
@@ -91,12 +97,12 @@ struct ProgressPrinter {
     interval: Duration,
     since: Instant,
     volume: RecordVolume,
-    latencies: Histogram,
+    latencies: Latencies,
 }
 
 impl ProgressPrinter {
     fn new(world: &World, interval: Duration) -> Self {
-        Self { interval, since: world.instant(), volume: RecordVolume::default(), latencies: Histogram::new() }
+        Self { interval, since: world.instant(), volume: RecordVolume::default(), latencies: no_latencies() }
     }
 
     /// Returns when the next progress line is due.
@@ -109,16 +115,16 @@ impl ProgressPrinter {
             return;
         }
         let (records, megabytes) = self.volume.rates(now.saturating_since(self.since));
-        let latency = match self.latencies.count() {
+        let latency = match self.latencies.len() {
             0 => String::new(),
             _ => format!(
                 ", latency in ms: avg {:.2}, max {:.2}",
                 milliseconds(self.latencies.mean()),
-                milliseconds(self.latencies.max())
+                milliseconds(self.latencies.max() as f64)
             ),
         };
         eprintln!("{} records, {records:.1} records/s, {megabytes:.2} MB/s{latency}", self.volume.records);
-        (self.since, self.volume, self.latencies) = (now, RecordVolume::default(), Histogram::new());
+        (self.since, self.volume, self.latencies) = (now, RecordVolume::default(), no_latencies());
     }
 }
 

@@ -13,6 +13,11 @@ use crate::text::ValueError;
 use crate::text::input::read_text;
 use crate::text::names::suggestion;
 
+/// Returns the user's XDG base directories, each with the subdirectory `odradek`.
+pub fn user_dirs() -> xdg::BaseDirectories {
+    xdg::BaseDirectories::with_prefix("odradek")
+}
+
 pub struct ProfileStore<'a> {
     pub fs: &'a dyn Fs,
     /// The configuration directory, or `None` for a user without a home directory.
@@ -21,9 +26,7 @@ pub struct ProfileStore<'a> {
 
 impl<'a> ProfileStore<'a> {
     pub fn of_user(fs: &'a dyn Fs) -> Self {
-        let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let configs = path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")));
-        Self { fs, dir: configs.map(|configs| configs.join("odradek")) }
+        Self { fs, dir: user_dirs().get_config_home() }
     }
 
     /// Returns the names of all profiles, sorted.

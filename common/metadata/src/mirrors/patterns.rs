@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use wildmatch::WildMatch;
+
 /// A set of literal names and glob patterns. Literal names are matched by a single lookup, however many there are.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NamePatterns {
@@ -52,27 +54,7 @@ pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?'])
 }
 
-/// Returns true if the glob `pattern` matches the whole `name`. It backtracks only to the latest `*`, so the time is at
-/// most the product of both lengths.
+/// Returns true if the glob `pattern` matches the whole `name`.
 pub fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let mut pattern = pattern.chars();
-    let mut name = name.chars();
-    let mut after_star = None;
-    loop {
-        let wanted = pattern.next();
-        if wanted == Some('*') {
-            after_star = Some((pattern.clone(), name.clone()));
-            continue;
-        }
-        match (wanted, name.next(), &mut after_star) {
-            (_, None, _) => return wanted.is_none(),
-            (Some(wanted), Some(found), _) if wanted == '?' || wanted == found => {}
-            (_, _, None) => return false,
-            (_, _, Some((rest_of_pattern, rest_of_name))) => {
-                rest_of_name.next();
-                pattern = rest_of_pattern.clone();
-                name = rest_of_name.clone();
-            }
-        }
-    }
+    WildMatch::new(pattern).matches(name)
 }

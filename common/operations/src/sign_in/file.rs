@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use odradek_client::target::ClusterAddresses;
+use odradek_client::target::profiles::user_dirs;
 use odradek_common::config::{HostPort, SignInSettings};
 use odradek_common::fs::{Fs, read_file, write_private_file_atomically};
 use odradek_node::World;
@@ -51,13 +52,12 @@ pub struct LoginFile {
 
 impl LoginFile {
     pub fn of_user(settings: &SignInSettings, cluster: &ClusterAddresses) -> Result<Self, SignInError> {
-        let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let state = path("XDG_STATE_HOME").or_else(|| Some(path("HOME")?.join(".local/state")));
+        let state = user_dirs().get_state_home();
         let homeless = || SignInError::Unusable("a login needs a directory; set HOME or XDG_STATE_HOME".to_owned());
         let mut hasher = SipHasher13::new();
         hasher.write(format!("{} {}", settings.issuer, settings.client_id).as_bytes());
         Ok(Self {
-            path: state.ok_or_else(homeless)?.join(format!("odradek/logins/{:016x}.json", hasher.finish())),
+            path: state.ok_or_else(homeless)?.join(format!("logins/{:016x}.json", hasher.finish())),
             settings: settings.clone(),
             addresses: cluster.brokers.iter().chain(&cluster.controllers).map(HostPort::to_string).collect(),
         })

@@ -3,9 +3,9 @@
 //! An object is written under a random name in the root, fsynced, and renamed. Then each directory on its path is
 //! fsynced.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,7 @@ use std::time::Duration;
 use odradek_common::bulk::{self, STEP_BYTES};
 use odradek_common::remote::WriteProgress;
 use odradek_common::remote::keys::BackupKey;
+use tempfile::NamedTempFile;
 
 use super::is_absence;
 use crate::keys::STAGING_PREFIX;
@@ -84,24 +85,23 @@ impl StoreRoot {
 /// An object that is being written under a temporary name, and is not yet visible. Dropping it deletes that file.
 pub struct StagedFile {
     root: Arc<StoreRoot>,
-    file: File,
-    path: PathBuf,
+    file: NamedTempFile,
     pub target: PathBuf,
 }
 
 impl StagedFile {
     pub fn create(root: &Arc<StoreRoot>, key: &str) -> io::Result<Self> {
         root.prepare()?;
-        let path = root.path.join(format!("{STAGING_PREFIX}{:032x}", rand::random::<u128>()));
         // A metadata backup contains users' credentials, so only the owner may read it.
-        let mode = if BackupKey::parse(key).is_some() { 0o600 } else { 0o666 };
-        let file = File::options().write(true).create_new(true).mode(mode).open(&path)?;
-        Ok(Self { file, root: root.clone(), path, target: root.path.join(key) })
+        let mode = Permissions::from_mode(if BackupKey::parse(key).is_some() { 0o600 } else { 0o666 });
+        let file =
+            tempfile::Builder::new().prefix(STAGING_PREFIX).rand_bytes(32).permissions(mode).tempfile_in(&root.path)?;
+        Ok(Self { file, root: root.clone(), target: root.path.join(key) })
     }
 
     pub fn write_at(&self, bytes: &[u8], position: u64, progress: &WriteProgress) -> io::Result<()> {
         for (piece, position) in bytes.chunks(STEP_BYTES).zip((position..).step_by(STEP_BYTES)) {
-            self.file.write_all_at(piece, position)?;
+            self.file.as_file().write_all_at(piece, position)?;
             progress.add(piece.len());
             bulk::give_way();
         }
@@ -109,7 +109,7 @@ impl StagedFile {
     }
 
     pub fn publish(&self) -> io::Result<()> {
-        self.file.sync_all()?;
+        self.file.as_file().sync_all()?;
         let mut result = self.rename();
         for _ in 1..RENAME_ATTEMPTS {
             match &result {
@@ -127,16 +127,9 @@ impl StagedFile {
 
     fn rename(&self) -> io::Result<()> {
         // Check the staging file first: if it is gone, the root may be too, and must not be recreated.
-        fs::metadata(&self.path)?;
+        fs::metadata(&self.file)?;
         self.target.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::rename(&self.path, &self.target)
-    }
-}
-
-impl Drop for StagedFile {
-    fn drop(&mut self) {
-        // After a successful rename, no file has this name, so this does nothing.
-        let _ = fs::remove_file(&self.path);
+        fs::rename(&self.file, &self.target)
     }
 }
 

@@ -152,9 +152,11 @@ pub fn prompt(operator: &Operator) -> anyhow::Result<()> {
     if !operator.has("script") {
         return Ok(());
     }
-    let mut command = operator.start_at_terminal(100, "odradek user create dave")?;
+    let mut command = operator.start_at_terminal(100, r#"sh -c "tty >terminal; exec odradek user create dave""#)?;
     for prompt in ["New password: ", "Repeat it: "] {
         command.shows(prompt)?;
+        // The prompt appears just before echo is turned off.
+        operator.ok(r#"until stty -F "$(cat terminal)" -a | grep -w -e -echo; do sleep 0.01; done"#)?;
         command.type_in("unseen\n")?;
     }
     let screen = command.ends_with(0)?;

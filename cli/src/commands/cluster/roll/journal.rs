@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use odradek_client::error::ClientError;
+use odradek_client::target::profiles::user_dirs;
 use odradek_client::text::input::read_text;
 use odradek_common::fs::RealFs;
 use odradek_terminal::output::{counted, quote};
@@ -66,7 +67,7 @@ pub struct RollJournal {
 
 impl RollJournal {
     pub fn open(args: &RollArgs, cluster_id: &str, now_ms: i64) -> Result<Self, ClientError> {
-        let dir = args.state_dir.clone().or_else(default_dir);
+        let dir = args.state_dir.clone().or_else(|| user_dirs().get_state_home());
         let dir = dir
             .ok_or_else(|| ClientError::usage("HOME is not set; name a directory for the progress with --state-dir"))?;
         let name = cluster_id.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-', "_");
@@ -137,11 +138,6 @@ impl RollProgress {
         self.steps.values_mut().for_each(|step| step.incarnation = None);
         Ok(())
     }
-}
-
-fn default_dir() -> Option<PathBuf> {
-    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(path("XDG_STATE_HOME").or_else(|| Some(path("HOME")?.join(".local/state")))?.join("odradek"))
 }
 
 fn lock(dir: &Path, path: &Path) -> Result<File, ClientError> {

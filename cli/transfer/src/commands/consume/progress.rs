@@ -1,7 +1,7 @@
 //! Shows the user how far a read has progressed, and when it is waiting. Prints to standard error, and only if that is
 //! a terminal.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use odradek_client::kafka::consumer::FetchedRecords;
@@ -80,10 +80,7 @@ impl ReadProgress {
     /// Replaces the progress line with `line`.
     pub fn show(&mut self, line: &str) {
         if self.is_visible && self.redraw_at.is_some() {
-            let columns = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
-            // Truncate to the terminal's width, because a line that wraps could not be erased.
-            let width = columns.checked_sub(1).unwrap_or(79);
-            let _ = write!(io::stderr(), "\r{line:.width$}\x1b[K");
+            output::progress(line);
             self.is_drawn = true;
             self.redraw_at = Some(self.world.instant() + REDRAW_INTERVAL);
         }
@@ -91,7 +88,7 @@ impl ReadProgress {
 
     pub fn clear(&mut self) {
         if std::mem::take(&mut self.is_drawn) {
-            let _ = write!(io::stderr(), "\r\x1b[K");
+            output::progress("");
         }
     }
 

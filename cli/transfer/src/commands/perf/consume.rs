@@ -74,7 +74,7 @@ pub async fn execute(context: &Context, command: PerfConsumeArgs) -> Result<(), 
         seconds: rounded(elapsed.as_secs_f64()),
         records_per_second: rounded(records_per_second),
         megabytes_per_second: rounded(megabytes_per_second),
-        first_record_ms: first.map(|first| milliseconds(first.saturating_since(begin))),
+        first_record_ms: first.map(|first| milliseconds(first.saturating_since(begin).as_nanos() as f64)),
     };
     output::print(context.output, &summary, text)?;
 

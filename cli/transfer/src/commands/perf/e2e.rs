@@ -13,11 +13,10 @@ use odradek_records::Codec;
 use odradek_terminal::output;
 use serde::Serialize;
 
-use super::{LatencySummary, ProgressPrinter};
+use super::{LatencySummary, ProgressPrinter, no_latencies};
 use crate::args::PerfE2eArgs;
 use crate::args::records::Isolation;
 use crate::commands::{Context, unasked};
-use crate::histogram::Histogram;
 
 #[derive(Serialize)]
 struct PerfE2eSummary {
@@ -51,7 +50,7 @@ pub async fn execute(context: &Context, command: PerfE2eArgs) -> Result<(), Clie
     let ends = consumer.cluster.offsets(&[partition], LATEST).await?;
     consumer.assign(ends.into_iter().map(|(partition, end)| (partition, end..ENDLESS)).collect());
 
-    let mut latencies = Histogram::new();
+    let mut latencies = no_latencies();
     let mut progress = ProgressPrinter::new(world, command.report_interval);
     // Other producers may write to the partition, so each value begins with a unique marker, counted up from a random
     // start.
@@ -72,8 +71,8 @@ pub async fn execute(context: &Context, command: PerfE2eArgs) -> Result<(), Clie
 
         let now = world.instant();
         let latency = now.saturating_since(sent);
-        latencies.record(latency);
-        progress.latencies.record(latency);
+        latencies += latency.as_nanos() as u64;
+        progress.latencies += latency.as_nanos() as u64;
         progress.volume.add(1, bytes as u64);
         progress.show_if_due(now);
         producer.take_written();
@@ -82,7 +81,7 @@ pub async fn execute(context: &Context, command: PerfE2eArgs) -> Result<(), Clie
     let summary = PerfE2eSummary {
         topic: command.topic.clone(),
         partition,
-        records: latencies.count(),
+        records: latencies.len(),
         latency_ms: LatencySummary::from(&latencies),
     };
     output::print(context.output, &summary, |summary| {

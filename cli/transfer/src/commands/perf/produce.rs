@@ -14,10 +14,9 @@ use odradek_common::time::Instant;
 use odradek_terminal::output;
 use serde::Serialize;
 
-use super::{LatencySummary, ProgressPrinter, RecordVolume, rounded};
+use super::{Latencies, LatencySummary, ProgressPrinter, RecordVolume, no_latencies, rounded};
 use crate::args::PerfProduceArgs;
 use crate::commands::{Context, unasked};
-use crate::histogram::Histogram;
 
 const PAYLOAD_FILE_BYTES_MAX: u64 = 1 << 30;
 /// The number of start positions in the pool of random letters that values are sliced from. The pool is at least one
@@ -62,7 +61,7 @@ pub async fn execute(context: &Context, command: PerfProduceArgs) -> Result<(), 
     let mut run = ProduceRun {
         begin: context.world.instant(),
         volume: RecordVolume::default(),
-        latencies: Histogram::new(),
+        latencies: no_latencies(),
         progress: ProgressPrinter::new(&context.world, command.report_interval),
     };
     if let Err(error) = write_all(context, &command, &mut producer, &mut payloads, &mut run).await {
@@ -99,7 +98,7 @@ fn text(summary: &PerfProduceSummary) -> String {
 struct ProduceRun {
     begin: Instant,
     volume: RecordVolume,
-    latencies: Histogram,
+    latencies: Latencies,
     progress: ProgressPrinter,
 }
 
@@ -111,8 +110,8 @@ impl ProduceRun {
             }
             for appended in batch.appended {
                 let latency = batch.acknowledged.saturating_since(appended);
-                self.latencies.record(latency);
-                self.progress.latencies.record(latency);
+                self.latencies += latency.as_nanos() as u64;
+                self.progress.latencies += latency.as_nanos() as u64;
             }
         }
     }
