@@ -1,5 +1,7 @@
 //! Decodes hand-edited text files, whose encoding may vary.
 
+use encoding_rs::{Encoding, UTF_8, mem};
+
 /// A file is not text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the file is binary, and a text file is expected")]
@@ -12,19 +14,11 @@ pub struct NoText;
 ///
 /// Fails if the file is binary.
 pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).map_err(|_| NoText)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, text @ ..] => wide(text, u16::from_le_bytes)?,
-        [0xfe, 0xff, text @ ..] => wide(text, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, text @ ..] | text => match std::str::from_utf8(text) {
-            Ok(text) => text.to_owned(),
-            Err(_) => text.iter().copied().map(char::from).collect(),
-        },
-    };
-    if text.contains('\0') { Err(NoText) } else { Ok(text) }
+    let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let (_, bytes) = bytes.split_at(mark_bytes);
+    let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
+    let text = text.unwrap_or_else(|| mem::decode_latin1(bytes));
+    if text.contains('\0') { Err(NoText) } else { Ok(text.into_owned()) }
 }
 
 #[cfg(test)]

@@ -19,7 +19,10 @@ impl RegistryRequest {
     /// Parses the body as a JSON object. Only the [`SCHEMA_FIELD`] may be large: the number of values and the total
     /// size of the other fields are limited.
     pub(crate) fn json(&self) -> Result<Map<String, Value>, RegistryError> {
-        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        let (text, false) = encoding_rs::UTF_8.decode_with_bom_removal(&self.body) else {
+            return Err(malformed("it is not UTF-8"));
+        };
+        let body = text.as_bytes();
         let too_large = || {
             Problem::TooLarge.because(format!(
                 "Invalid schema: beside the text of a schema, a request may have {VALUES_MAX} JSON values with {TEXT_BYTES_MAX} bytes"

@@ -1,6 +1,7 @@
 //! The names of directories and files in a log directory, which follow Kafka's: partitions, future, deleted and stray
 //! logs, and the files of a compaction.
 
+use odradek_common::remote::keys::hex;
 use odradek_common::{TopicPartition, Uuid, time::Timestamp};
 
 /// The directory with a Kafka node's metadata log and snapshots, beside its partitions. It is left untouched when
@@ -94,10 +95,6 @@ impl ReplacedFile {
 /// Returns true for the name of a kept segment file that may be the only copy of records that were given up.
 pub(crate) fn is_lost_file(name: &str) -> bool {
     name.ends_with(".segment") && ["lost-", "truncated-"].iter().any(|prefix| name.starts_with(prefix))
-}
-
-pub(crate) fn hex(unique: Uuid) -> String {
-    unique.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::ops::Range;
 
 pub use self::bounds::QueryBounds;
 use self::expression::{Column, Comparison, Expression};
-pub use self::value::{SqlValue, hex};
+pub use self::value::SqlValue;
 
 /// The maximum length of a query's text.
 pub const QUERY_BYTES_MAX: usize = 4096;

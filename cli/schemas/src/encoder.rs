@@ -31,7 +31,7 @@ pub enum ContentEncoder {
 impl ContentEncoder {
     /// Encodes `text`, which has the form that the decoder produces: JSON, except that a lone string has no quotes.
     pub fn encode(&self, text: &[u8]) -> Result<Vec<u8>, EncodeError> {
-        let text = std::str::from_utf8(text).map_err(|_| EncodeError::NoText)?.trim_start_matches('\u{feff}');
+        let text = std::str::from_utf8(text).map_err(|_| EncodeError::NoText)?;
         let no_integer = |bits| EncodeError::NoInteger { text: format!("{text:.40}"), bits };
         match self {
             Self::Int32 => {

@@ -1,7 +1,5 @@
 //! Writes rows as JSON Lines.
 
-pub use odradek_filter::sql::hex;
-
 use crate::sql::SqlValue;
 
 /// Formats a row as one line with a JSON object. Bytes are written in hexadecimal under `NAME_hex`, as
@@ -9,7 +7,7 @@ use crate::sql::SqlValue;
 pub fn json_line(names: &[String], cells: &[SqlValue<'_>]) -> Vec<u8> {
     let string = |text: &str| serde_json::Value::from(text).to_string();
     let member = |(name, value): (&String, &SqlValue<'_>)| match value {
-        SqlValue::Bytes(bytes) => format!("{}:\"{}\"", string(&format!("{name}_hex")), hex(bytes)),
+        SqlValue::Bytes(bytes) => format!("{}:\"{}\"", string(&format!("{name}_hex")), hex::encode(bytes)),
         SqlValue::Text(_) | SqlValue::Time(_) => format!("{}:{}", string(name), string(&value.text())),
         // Replacing line breaks is safe, because in valid JSON a raw line break is never inside a string.
         _ => format!("{}:{}", string(name), value.text().replace(['\n', '\r'], " ")),

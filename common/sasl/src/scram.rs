@@ -94,7 +94,7 @@ fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
 
 /// Returns a random nonce of only letters and digits, which every client accepts.
 fn random_nonce() -> String {
-    random_bytes::<16>().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(random_bytes::<16>())
 }
 
 fn text_of(message: &[u8]) -> Option<&str> {

@@ -13,7 +13,6 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::{SubjectPublicKeyInfo, X509Version};
 
 use crate::constraints::{NameConstraints, TypedName};
-use crate::der::hex;
 use crate::name::ComparableName;
 use crate::policies::PolicyRules;
 use crate::revocation::point_names;
@@ -173,7 +172,7 @@ impl Certificate {
             not_before: Timestamp(parsed.validity().not_before.timestamp().saturating_mul(1000)),
             not_after: Timestamp(parsed.validity().not_after.timestamp().saturating_mul(1000)),
             is_authority: false,
-            serial: hex(&parsed.serial.to_bytes_be()),
+            serial: hex::encode(parsed.serial.to_bytes_be()),
             key_kind: key_kind(parsed.public_key()),
             emails: Vec::new(),
             subject_attributes,

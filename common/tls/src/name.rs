@@ -4,8 +4,6 @@
 use x509_parser::asn1_rs::{Any, Tag, ToDer};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
-use crate::der::hex;
-
 /// The attributes that have a keyword in RFC 2253. Others are printed as their OID, with the value's encoding in hex.
 const KEYWORDS: [(&str, &[u64]); 9] = [
     ("CN", &[2, 5, 4, 3]),
@@ -79,7 +77,7 @@ fn keyword(attribute: &AttributeTypeAndValue<'_>) -> Option<&'static str> {
 
 fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> String {
     let value = attribute.attr_value();
-    let encoded = || hex(&value.to_der_vec().unwrap_or_default());
+    let encoded = || hex::encode(value.to_der_vec().unwrap_or_default());
     match (keyword(attribute), text(value)) {
         (Some(keyword), Some(text)) => format!("{keyword}={}", escaped(&text)),
         (Some(keyword), None) => format!("{keyword}=#{}", encoded()),

@@ -241,7 +241,9 @@ impl RevocationList {
             next_update: time(next_update),
             number: parsed.crl_number().cloned(),
             scope,
-            revoked: entries().map(|one| (der::hex(&one.serial().to_bytes_be()), time(one.revocation_date))).collect(),
+            revoked: entries()
+                .map(|one| (hex::encode(one.serial().to_bytes_be()), time(one.revocation_date)))
+                .collect(),
             signer: OnceLock::new(),
             issuer,
         })

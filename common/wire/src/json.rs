@@ -1,5 +1,6 @@
 //! Converts records of internal topics to JSON for tools, with the names and formats of Kafka's own tools.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use odradek_common::Uuid;
 pub use serde_json::{Map, Value};
@@ -39,7 +40,7 @@ impl ToJson for Str {
 
 impl ToJson for Bytes {
     fn to_json(&self, _v: i16) -> Value {
-        Value::from(base64(self))
+        Value::from(BASE64_STANDARD.encode(self))
     }
 }
 
@@ -62,31 +63,9 @@ impl<T: ToJson> ToJson for Vec<T> {
     }
 }
 
-/// Standard base64 with padding.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = chunk.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        for digit in 0..4 {
-            let value = (word >> (18 - 6 * digit) & 63) as usize;
-            let is_padding = digit > chunk.len();
-            text.push(if is_padding { '=' } else { DIGITS.get(value).map_or('=', |byte| char::from(*byte)) });
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn bytes_are_base64() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("fooba", "Zm9vYmE=")] {
-            assert_eq!(base64(bytes.as_bytes()), text);
-        }
-    }
 
     #[test]
     fn a_version_shows_the_fields_that_it_has() {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use odradek_common::fs::Fs;
+use odradek_common::remote::keys::hex;
 use odradek_common::{TopicId, TopicPartition, Uuid};
 
 use crate::checkpoints;
@@ -16,7 +17,7 @@ use crate::error::{LogError, SYNCING, StorageError};
 use crate::log::{DeferredDelete, Log};
 use crate::log_dir::LogDir;
 use crate::names::{
-    DELETE_SUFFIX, NAME_BYTES_ENCRYPTED, NAME_BYTES_MAX, STRAY_SUFFIX, hex, is_lost_file, suffixed_dir_name,
+    DELETE_SUFFIX, NAME_BYTES_ENCRYPTED, NAME_BYTES_MAX, STRAY_SUFFIX, is_lost_file, suffixed_dir_name,
 };
 use crate::partition_dir::PartitionDir;
 

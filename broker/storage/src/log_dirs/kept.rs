@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use odradek_common::fs::{Fs, OpenMode, write_temporary};
+use odradek_common::remote::keys::hex;
 use odradek_common::{Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition, Uuid};
 
 use super::LogDirs;
@@ -26,7 +27,7 @@ use crate::checkpoints::{self, PartitionCheckpoint, parse_lines, read_derived_fi
 use crate::error::{SYNCING, StorageError};
 use crate::log::{LoadRequest, LogLocation, departure};
 use crate::log_dir::LogDir;
-use crate::names::{KEPT_SUFFIX, hex};
+use crate::names::KEPT_SUFFIX;
 use crate::recovery::Recovery;
 
 pub(super) const OFFSETS: &str = "kept.checkpoint";

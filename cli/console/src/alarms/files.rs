@@ -156,14 +156,15 @@ impl AlarmFiles {
             Err(error) => return Err(AlarmFileError::Read { path, error }),
         }
 
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        // A binary file is reported as damaged, like an empty one.
+        let text = odradek_common::text::decode(&bytes).unwrap_or_default();
         let damaged = |error: serde_json::Error| AlarmFileError::Damaged {
             path: path.clone(),
             line: error.line(),
             column: error.column(),
         };
-        match serde_json::from_slice(text).map_err(damaged)? {
-            FileVersion { version: VERSION } => serde_json::from_slice(text).map(Some).map_err(damaged),
+        match serde_json::from_str(&text).map_err(damaged)? {
+            FileVersion { version: VERSION } => serde_json::from_str(&text).map(Some).map_err(damaged),
             FileVersion { version } => Err(AlarmFileError::Version { path, version }),
         }
     }

@@ -102,8 +102,7 @@ fn request(channel: &AlarmChannel, message: &AlarmMessage<'_>, now_ms: i64) -> W
         }
         (ChannelKind::Json, Some(secret)) => {
             let tag = sign(secret, &body.to_string());
-            let hex: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-            request.signature_header = Some(format!("sha256={hex}"));
+            request.signature_header = Some(format!("sha256={}", hex::encode(tag)));
         }
         _ => {}
     }
@@ -229,7 +228,7 @@ mod tests {
         assert!(made(ChannelKind::Feishu, "", "g").1.get("sign").is_none());
         let (generic, _) = made(ChannelKind::Json, "demo", "g");
         let hex = generic.signature_header.unwrap().strip_prefix("sha256=").unwrap().to_owned();
-        let tag: Vec<u8> = (0..32).map(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap()).collect();
+        let tag = hex::decode(hex).unwrap();
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, b"demo"), generic.body.as_bytes(), &tag).unwrap();
     }
 

@@ -21,7 +21,7 @@ pub fn dir_of(root: &Path, cluster_id: &str) -> PathBuf {
         format!("{PREFIX}{cluster_id}")
     } else {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, cluster_id.as_bytes());
-        digest.as_ref()[..16].iter().fold(PREFIX.to_owned(), |name, byte| format!("{name}{byte:02x}"))
+        format!("{PREFIX}{}", hex::encode(&digest.as_ref()[..16]))
     })
 }
 

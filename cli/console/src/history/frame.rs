@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_format_is_stable() {
-        let hex: String = encoded(&sample()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(encoded(&sample()));
         let golden = concat!(
             "4f44524801000000010000001400000054000000",
             "e5b9c033fcfc72602808a5d46853",

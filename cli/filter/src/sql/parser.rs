@@ -350,11 +350,9 @@ impl SqlParser<'_> {
         if self.input.sign("x'") || self.input.sign("X'") {
             let digits = self.input.take_while(|letter| letter.is_ascii_hexdigit());
             self.input.expect("'")?;
-            let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-            let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
             let odd =
-                || error(self.input.since(start), "Write two digits for each byte.", "每个字节应写两位十六进制数。");
-            return Ok(Some(SqlValue::Bytes(bytes.ok_or_else(odd)?.into())));
+                |_| error(self.input.since(start), "Write two digits for each byte.", "每个字节应写两位十六进制数。");
+            return Ok(Some(SqlValue::Bytes(hex::decode(digits).map_err(odd)?.into())));
         }
 
         if let Some(text) = self.input.quoted(TEXT_QUOTES)? {

@@ -22,9 +22,7 @@ pub fn error(span: Range<usize>, english: impl Into<String>, chinese: impl Into<
 
 impl<'a> SqlScanner<'a> {
     pub fn new(text: &'a str) -> Self {
-        let mut scanner = Self { text, position: 0, end: 0 };
-        scanner.take(text.len() - text.trim_start_matches('\u{feff}').len());
-        scanner
+        Self { text, position: 0, end: 0 }
     }
 
     pub fn rest(&self) -> &'a str {

@@ -52,7 +52,7 @@ impl<'a> SqlValue<'a> {
                 _ => milliseconds.to_string().into(),
             },
             Self::Number(text) | Self::Text(text) | Self::Json(text) => Cow::Borrowed(text),
-            Self::Bytes(bytes) => format!("0x{}", hex(bytes)).into(),
+            Self::Bytes(bytes) => format!("0x{}", hex::encode(bytes)).into(),
         }
     }
 
@@ -125,9 +125,4 @@ impl<'a> SqlValue<'a> {
             _ => None,
         }
     }
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }

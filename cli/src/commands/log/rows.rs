@@ -174,7 +174,7 @@ fn quoted(bytes: Option<&Bytes>) -> String {
     match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
         None => "null".to_owned(),
         Some((_, Ok(text))) => format!("{text:?}"),
-        Some((bytes, Err(_))) => format!("0x{}", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
+        Some((bytes, Err(_))) => format!("0x{}", hex::encode(bytes)),
     }
 }
 

@@ -102,10 +102,7 @@ impl Serialize for JsonField {
         match self.bytes.as_deref().map(|bytes| (bytes, std::str::from_utf8(bytes))) {
             None => map.serialize_entry(self.name, &None::<&str>)?,
             Some((_, Ok(text))) => map.serialize_entry(self.name, text)?,
-            Some((bytes, Err(_))) => {
-                let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                map.serialize_entry(self.hex_name, &hex)?;
-            }
+            Some((bytes, Err(_))) => map.serialize_entry(self.hex_name, &hex::encode(bytes))?,
         }
         map.end()
     }
@@ -231,8 +228,6 @@ fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<B
 
 /// Parses a JSON line into a record, and its partition if the line specifies one.
 pub fn read(line: &[u8]) -> Result<(ProducerRecord, Option<i32>), JsonRecordError> {
-    // Strip the byte order mark that Windows editors write at the start of a file.
-    let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
     // Require an object, because serde would also accept an array of the field values.
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(JsonRecordError::NoObject);
@@ -276,7 +271,9 @@ fn bytes(
 ) -> Result<Option<Bytes>, JsonRecordError> {
     match (value, hex) {
         (Some(_), Some(_)) => Err(JsonRecordError::BothForms { field }),
-        (None, Some(hex)) => decode_hex(&hex).map(Some).ok_or(JsonRecordError::NoHex { field }),
+        (None, Some(hex)) => {
+            hex::decode(hex).map(|bytes| Some(bytes.into())).map_err(|_| JsonRecordError::NoHex { field })
+        }
         (None, None) => Ok(None),
         (Some(json), None) if json.get() == "null" => Ok(None),
         (Some(json), None) if json.get().starts_with('"') => {
@@ -286,13 +283,6 @@ fn bytes(
         }
         (Some(json), None) => Ok(Some(Bytes::copy_from_slice(json.get().as_bytes()))),
     }
-}
-
-pub fn decode_hex(hex: &str) -> Option<Bytes> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let (pairs, rest) = hex.as_bytes().as_chunks::<2>();
-    let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    if rest.is_empty() { bytes.map(Bytes::from) } else { None }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
 use odradek_common::config::{ConfigType, client_metrics_definitions, dynamic_definition, topic_definition};
 
 use super::ValueError::{self, Expected};
@@ -12,17 +13,16 @@ const SECOND_MS: u64 = 1000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
-const NANOS_PER_MS: u128 = 1_000_000;
 
-/// Parses `7d`, `1h30m`, `1.5 hours`, `500ms`, or ISO 8601's `P1DT2H`.
+/// Parses `7d`, `1h30m`, `1.5 hours`, `500ms`, or ISO 8601's `P1DT2H`. A year is 365 days, and months are refused.
 pub fn duration(text: &str) -> Result<Duration, ValueError> {
-    let lower = text.trim().to_ascii_lowercase();
-    let nanos = match lower.strip_prefix('p') {
-        Some(iso) => iso_nanos(iso),
-        None => sum_nanos(&lower),
-    };
-    let nanos = nanos.filter(|nanos| nanos / NANOS_PER_MS <= i64::MAX as u128);
-    let duration = nanos.map(|nanos| Duration::new((nanos / 1_000_000_000) as u64, (nanos % 1_000_000_000) as u32));
+    // jiff would also read `25:00:00`, which is more likely a mistyped time of day.
+    let span = if text.contains(':') { None } else { text.trim().to_ascii_lowercase().parse::<Span>().ok() };
+    let duration = span.and_then(|span| {
+        let days = i64::from(span.get_years()) * 365 + i64::from(span.get_days());
+        let span = span.years(0).try_days(days).ok()?;
+        span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+    });
     duration.ok_or(Expected("a duration such as 500ms, 30s, 90m, 1h30m, 7d, 2w or P1DT2H"))
 }
 
@@ -51,44 +51,6 @@ pub fn bytes(text: &str) -> Result<u64, ValueError> {
 /// Parses bytes per second, with or without `/s`.
 pub fn byte_rate(text: &str) -> Result<u64, ValueError> {
     bytes(text.strip_suffix("/s").unwrap_or(text)).map_err(|_| Expected("bytes per second, or a rate such as 10MiB/s"))
-}
-
-/// Parses an ISO 8601 duration, without its `p`, into nanoseconds. Only weeks and days may precede the `t`, because an
-/// `m` there would mean months.
-fn iso_nanos(text: &str) -> Option<u128> {
-    let has_only = |text: &str, units: &str| text.chars().all(|c| c.is_ascii_digit() || units.contains(c));
-    let (days, time) = text.split_once('t').unwrap_or((text, ""));
-    let is_valid = has_only(days, "wd") && has_only(time, "hms.") && !text.ends_with('t');
-    if is_valid { sum_nanos(format!("{days} {time}").trim()) } else { None }
-}
-
-/// Sums a sequence such as `1h30m` into nanoseconds. Each unit must be smaller than the previous one.
-fn sum_nanos(mut text: &str) -> Option<u128> {
-    let mut sum = 0_u128;
-    let mut previous_ms = u64::MAX;
-    loop {
-        let (number, rest) = split_number(text);
-        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
-        previous_ms = unit_ms(unit).filter(|ms| *ms < previous_ms)?;
-        sum = sum.checked_add(scaled(number, u128::from(previous_ms) * NANOS_PER_MS)?)?;
-        text = rest.trim_start();
-        if text.is_empty() {
-            return Some(sum);
-        }
-    }
-}
-
-fn unit_ms(unit: &str) -> Option<u64> {
-    Some(match unit {
-        "ms" | "millisecond" | "milliseconds" => 1,
-        "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
-        "m" | "min" | "mins" | "minute" | "minutes" => MINUTE_MS,
-        "h" | "hr" | "hrs" | "hour" | "hours" => HOUR_MS,
-        "d" | "day" | "days" => DAY_MS,
-        "w" | "week" | "weeks" => 7 * DAY_MS,
-        "y" | "year" | "years" => 365 * DAY_MS,
-        _ => return None,
-    })
 }
 
 fn byte_factor(unit: &str) -> Option<u128> {
@@ -129,9 +91,10 @@ impl ConfigUnit {
         let words: Vec<&str> = name.split('.').collect();
         match words[..] {
             [.., "bytes", "per", "second"] | [.., "throttled", "rate"] => Some(Self::ByteRate),
-            [.., unit @ ("ms" | "seconds" | "secs" | "minutes" | "hours")] | [.., unit @ "ms", "max" | "min"] => {
-                unit_ms(unit).map(|unit_ms| Self::Time { unit_ms })
-            }
+            [.., "ms"] | [.., "ms", "max" | "min"] => Some(Self::Time { unit_ms: 1 }),
+            [.., "seconds" | "secs"] => Some(Self::Time { unit_ms: SECOND_MS }),
+            [.., "minutes"] => Some(Self::Time { unit_ms: MINUTE_MS }),
+            [.., "hours"] => Some(Self::Time { unit_ms: HOUR_MS }),
             [.., "buffer" | "receive", "size"] => Some(Self::Bytes),
             _ => words.contains(&"bytes").then_some(Self::Bytes),
         }
@@ -230,11 +193,15 @@ mod tests {
             ("P1DT2H3M4.5S", 93_784_500),
             ("pt90m", 5_400_000),
             ("P0D", 0),
+            ("1y 2w 1d", 380 * DAY_MS),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
         let too_long = "999999999999999999d";
-        for text in ["", "5", "h", "-1h", "1m1h", "1.2.3s", "1mo", "1é", "P", "PT", "P1DT", "P1M", "P1T2H", too_long] {
+        for text in [
+            "", "5", "h", "-1h", "-1y", "1:30:00", "1m1h", "1.2.3s", "1mo", "1é", "P", "PT", "P1DT", "P1M", "P1T2H",
+            too_long,
+        ] {
             assert!(duration(text).is_err(), "{text}");
         }
         assert_eq!((seconds("1.5"), seconds("2m")), (duration("1500ms"), duration("120s")));

@@ -30,9 +30,10 @@ struct PublicKey {
 impl KeySet {
     /// Parses a JWKS, skipping keys of unsupported types or for other purposes. Fails if no key remains.
     pub fn parse(json: &[u8]) -> Result<Self, SaslError> {
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        let set: Value = serde_json::from_slice(json)
-            .map_err(|error| SaslError::hidden(format!("the JWKS is not JSON: {error}")))?;
+        let json =
+            odradek_common::text::decode(json).map_err(|_| SaslError::hidden("the JWKS is not JSON: it is binary"))?;
+        let set: Value =
+            serde_json::from_str(&json).map_err(|error| SaslError::hidden(format!("the JWKS is not JSON: {error}")))?;
         let keys = set.get("keys").and_then(Value::as_array);
         let keys = keys.ok_or_else(|| SaslError::hidden("the JWKS has no list `keys`"))?;
         let keys: Vec<PublicKey> = keys.iter().filter_map(PublicKey::of_json).collect();

@@ -9,7 +9,7 @@ use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, Revok
 use x509_parser::num_bigint::BigUint;
 
 use super::RevocationList;
-use crate::{Authority, Certificate, TlsError, Validity, der, pem, private_key_in_pem, signature};
+use crate::{Authority, Certificate, TlsError, Validity, pem, private_key_in_pem, signature};
 
 /// The next version of a CA's revocation list, before it is signed.
 pub struct RevocationDraft<'a> {
@@ -74,7 +74,7 @@ impl<'a> RevocationDraft<'a> {
         let number = BigUint::parse_bytes(digits.as_bytes(), 16).filter(|_| is_hex).ok_or_else(|| {
             TlsError::new("a serial number has at most 20 bytes in hex, as `openssl x509 -noout -serial` prints it")
         })?;
-        let serial = der::hex(&number.to_bytes_be());
+        let serial = hex::encode(number.to_bytes_be());
         self.revoked.entry(serial.clone()).or_insert(now);
         Ok(serial)
     }

@@ -59,10 +59,5 @@ pub fn protocols(requested: &[JoinGroupRequestProtocol]) -> Protocols {
 
 /// Generates a member ID of the form `prefix-UUID`, as Kafka does.
 pub fn new_member_id(prefix: &str, rng: &mut dyn Rng) -> Arc<str> {
-    let mut bytes = rng.bytes16();
-    bytes[6] = (bytes[6] & 0x0f) | 0x40;
-    bytes[8] = (bytes[8] & 0x3f) | 0x80;
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let part = |range: std::ops::Range<usize>| hex.get(range).unwrap_or_default();
-    format!("{prefix}-{}-{}-{}-{}-{}", part(0..8), part(8..12), part(12..16), part(16..20), part(20..32)).into()
+    format!("{prefix}-{}", uuid::Builder::from_random_bytes(rng.bytes16()).into_uuid()).into()
 }

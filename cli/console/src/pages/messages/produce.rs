@@ -163,7 +163,7 @@ fn content(v: &Visit, encodings: &TopicEncodings, part: RecordPart) -> PageResul
             let digits: String = text.trim().trim_start_matches("0x").split_whitespace().collect();
             let problem =
                 v.t("Give two hexadecimal digits for each byte, as 00ff.", "每个字节请写两位十六进制数，例如 00ff。");
-            (json::decode_hex(&digits).ok_or_else(|| invalid(problem.to_owned()))?, None)
+            (hex::decode(digits).map_err(|_| invalid(problem.to_owned()))?.into(), None)
         }
         InputForm::Int32 => encode(&ContentEncoder::Int32)?,
         InputForm::Int64 => encode(&ContentEncoder::Int64)?,

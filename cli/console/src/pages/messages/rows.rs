@@ -2,7 +2,6 @@
 //! however large its record is.
 
 use odradek_schemas::{Content, ContentFormat, DecodeProblem, SchemaId, indented};
-use odradek_search::export::hex;
 use odradek_search::sql::SqlValue;
 use odradek_search::{DecodedRecord, HeaderNumber, RowWriter};
 
@@ -156,7 +155,7 @@ pub fn header_line(v: &Reader, name: &[u8], value: Option<&[u8]>, chars_max: usi
 }
 
 fn hex_line(bytes: &[u8], chars_max: usize) -> Html {
-    ui::text_up_to(format!("0x{}", hex(&bytes[..bytes.len().min(chars_max / 2)])), chars_max)
+    ui::text_up_to(format!("0x{}", hex::encode(&bytes[..bytes.len().min(chars_max / 2)])), chars_max)
 }
 
 /// Renders up to `bytes_max` bytes of a key or value, with its format, its size, and the reason if it could not be
@@ -197,7 +196,7 @@ pub fn format_name(v: &Reader, format: ContentFormat) -> &'static str {
 /// Formats a hex dump with 16 bytes per line: position, hexadecimal digits and ASCII characters.
 fn dump(bytes: &[u8]) -> String {
     let line = |(index, bytes): (usize, &[u8])| {
-        let digits = bytes.chunks(1).map(hex).collect::<Vec<_>>().join(" ");
+        let digits = bytes.chunks(1).map(hex::encode).collect::<Vec<_>>().join(" ");
         let letter = |byte: &u8| if matches!(byte, b' '..=b'~') { char::from(*byte) } else { '.' };
         format!("{:04x}  {digits:47}  {}", index * 16, bytes.iter().map(letter).collect::<String>())
     };

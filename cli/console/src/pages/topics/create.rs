@@ -168,7 +168,7 @@ fn effects(v: &Reader, numbers: Option<(i32, i32)>, policy: Option<&LogPolicy>) 
 fn parse_configs(v: &Reader, text: &str) -> PageResult<BTreeMap<String, String>> {
     let wrong = |text: String| PageError::field("configs", text);
     let mut configs = BTreeMap::new();
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let lines = (1..).zip(text.lines().map(str::trim));
     for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {
         let pair = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()));
         let Some((name, value)) = pair.filter(|(name, _)| (1..=NAME_BYTES_MAX).contains(&name.len())) else {
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn configs_are_lines_with_units() {
         let parse = |text| parse_configs(&Reader::fixed(Language::English, 0), text).map_err(|error| error.message);
-        let parsed = parse("\u{feff}retention.ms = 7d\r\n\r\ncleanup.policy=compact,delete\n").expect("valid");
+        let parsed = parse("retention.ms = 7d\r\n\r\ncleanup.policy=compact,delete\n").expect("valid");
         assert_eq!(Vec::from_iter(parsed.values()), ["compact,delete", "604800000"]);
         assert_eq!(parse("a=1\nretention"), Err("Line 2 is not NAME=VALUE.".to_owned()));
         assert_eq!(parse("a=1\na=2"), Err("Line 2 repeats a config.".to_owned()));

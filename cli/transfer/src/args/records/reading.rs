@@ -7,7 +7,7 @@ use odradek_client::error::ClientError;
 pub use odradek_client::kafka::Isolation;
 use odradek_client::kafka::partitioner::KeyPartitioner;
 use odradek_client::kafka::share::Acknowledgement;
-use odradek_client::text::{json, units};
+use odradek_client::text::units;
 use odradek_filter::FieldCondition;
 
 use super::{CodecName, DecodingArgs, StartPosition, end, literal, replaced_by, separator, start};
@@ -312,7 +312,7 @@ pub(super) fn partition(text: &str) -> Result<i32, ArgError> {
 }
 
 fn hexadecimal(text: &str) -> Result<Bytes, ArgError> {
-    json::decode_hex(text).ok_or(Expected("two hexadecimal digits for each byte, as 00ff"))
+    hex::decode(text).map(Bytes::from).map_err(|_| Expected("two hexadecimal digits for each byte, as 00ff"))
 }
 
 pub(super) fn copy_rate(text: &str) -> Result<CopyRate, ArgError> {

@@ -5,28 +5,10 @@
 
 use std::io::{self, BufRead, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding};
 
-pub const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-
-/// Returns the encoding that a byte order mark at the start of the input declares. Binary input may begin with the two
-/// bytes of UTF-16, so that mark counts only if it is followed by text that contains some ASCII.
-pub fn declared(start: &[u8]) -> Option<&'static Encoding> {
-    if start.starts_with(UTF8_MARK) {
-        return Some(UTF_8);
-    }
-    let (pairs, odd_byte) = start.as_chunks::<2>();
-    let (encoding, unit): (_, fn([u8; 2]) -> u16) = match pairs.first()? {
-        [0xff, 0xfe] => (UTF_16LE, u16::from_le_bytes),
-        [0xfe, 0xff] => (UTF_16BE, u16::from_be_bytes),
-        _ => return None,
-    };
-    let ascii: Vec<u16> = pairs.iter().copied().map(unit).filter(|unit| *unit < 0x80).collect();
-    let is_whole = odd_byte.is_empty() || ascii.contains(&u16::from(b'\n'));
-    (is_whole && !ascii.is_empty() && ascii.iter().all(|unit| matches!(unit, 9..=13 | 0x1b..))).then_some(encoding)
-}
-
-/// Reads `input` as UTF-8. It returns all text before an invalid character, and then an error.
+/// Reads `input` as UTF-8, without its byte order mark. It returns all text before an invalid character, and then an
+/// error.
 pub struct Utf8Reader<R> {
     input: R,
     decoder: Decoder,
@@ -36,7 +18,7 @@ pub struct Utf8Reader<R> {
 
 impl<R> Utf8Reader<R> {
     pub fn new(input: R, encoding: &'static Encoding) -> Self {
-        Self { input, decoder: encoding.new_decoder_without_bom_handling(), is_invalid: false, has_ended: false }
+        Self { input, decoder: encoding.new_decoder(), is_invalid: false, has_ended: false }
     }
 }
 

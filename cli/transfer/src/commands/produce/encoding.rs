@@ -4,7 +4,6 @@ use bytes::Bytes;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::producer::ProducerRecord;
-use odradek_client::text::json;
 use odradek_operations::Client;
 use odradek_records::Record;
 use odradek_schemas::{ContentEncoder, EncoderChoice, EncoderError, RecordPart, SchemaStore};
@@ -74,8 +73,8 @@ impl RecordEncoder {
             match encoder {
                 PartEncoder::Text => {}
                 PartEncoder::Hexadecimal => {
-                    let bytes = std::str::from_utf8(text).ok().and_then(|digits| json::decode_hex(digits.trim()));
-                    *text = bytes.ok_or_else(|| invalid("it takes two hexadecimal digits for each byte, as 00ff"))?;
+                    let bytes = hex::decode(text.trim_ascii()).map(Bytes::from);
+                    *text = bytes.map_err(|_| invalid("it takes two hexadecimal digits for each byte, as 00ff"))?;
                 }
                 PartEncoder::Content(encoder) => {
                     *text = Bytes::from(encoder.encode(text).map_err(|error| invalid(&error.to_string()))?);

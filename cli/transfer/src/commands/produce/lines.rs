@@ -18,7 +18,7 @@ use odradek_terminal::output;
 use tokio::sync::mpsc;
 
 use super::BATCH_BYTES_MAX;
-use super::charset::{self, UTF8_MARK, Utf8Reader};
+use super::charset::Utf8Reader;
 use crate::args::{ProduceArgs, ProduceFormat};
 
 /// The limit on the length of a line, including its ending.
@@ -117,7 +117,8 @@ impl<'a> LineReader<'a> {
     fn open(input: impl Read + 'a, options: TextOptions) -> io::Result<Self> {
         let mut input = BufReader::with_capacity(BATCH_BYTES_MAX, input);
         let start = input.fill_buf()?;
-        let encoding = if options.is_raw { None } else { charset::declared(start).or(options.encoding) };
+        let declared = Encoding::for_bom(start).map(|(encoding, _)| encoding);
+        let encoding = if options.is_raw { None } else { declared.or(options.encoding) };
         let input: Box<dyn Read + 'a> = match encoding {
             // At a terminal, reading again after the end of the input would block.
             _ if start.is_empty() => Box::new(io::empty()),
@@ -180,9 +181,6 @@ impl<'a> LineReader<'a> {
             Some(ending) => self.read_to_ending(&mut line, ending == LineEnding::Cr)?,
             None if self.options.format == ProduceFormat::Lines => self.read_first_plain_line(&mut line)?,
             None => self.read_first_row(&mut line)?,
-        }
-        if self.line_count == 0 && self.is_text && line.starts_with(UTF8_MARK) {
-            line.drain(..UTF8_MARK.len());
         }
         if line.is_empty() {
             return Ok(None);
@@ -346,10 +344,17 @@ mod tests {
 
     #[test]
     fn other_input_keeps_its_bytes() {
-        for input in [&b"\xff\xfe"[..], b"\xff\xfe\x00\x01\nx", b"\xff\xfe\x01\x00", b"\x80\x01\r\nx", b"a\nb\r\nc\rd"]
-        {
+        for input in [&b"\xff\x00\x01\nx"[..], b"\x80\x01\r\nx", b"a\nb\r\nc\rd"] {
             assert_eq!(lines(input, LINES).join(&b'\n'), input);
         }
+    }
+
+    #[test]
+    fn binary_input_that_begins_like_a_byte_order_mark_needs_raw() {
+        let input = b"\xff\xfe\x01";
+        let error = rounds(&input[..], LINES).expect_err("half a character");
+        assert!(error.to_string().contains("--raw keeps its bytes"), "{error}");
+        assert_eq!(lines(input, RAW), [&input[..]]);
     }
 
     #[test]

@@ -81,11 +81,12 @@ impl ProviderEndpoint {
     }
 }
 
-/// Reads a file with a key, a token or a template, and strips any byte order mark and surrounding whitespace.
+/// Reads a file with a key, a token or a template, without surrounding whitespace.
 pub(super) async fn read_text(world: &World, path: &Path) -> anyhow::Result<String> {
     let fs = world.fs.clone();
     let file = path.to_owned();
     let bytes = world.spawn_blocking(move || read_file(&*fs, &file, BYTES_MAX as u64)).await;
     let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned())
+    let text = odradek_common::text::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(text.trim().to_owned())
 }

@@ -46,7 +46,6 @@ enum YamlValue {
 
 /// Parses the YAML documents in `source`, skipping empty ones.
 pub fn documents(source: &str) -> Result<Vec<YamlNode>, LineMistake> {
-    let source = source.trim_start_matches('\u{feff}');
     let parser = Parser::new_from_str(source);
     let mut builder = TreeBuilder { source, parser, anchors: BTreeMap::new(), nodes: 0, bytes: 0, merged: 0 };
     let key = Rc::from("a document");
