@@ -189,7 +189,7 @@ async fn join(
     let epoch = tokio::select! {
         biased;
         registered = lifecycle::register(world, &controller, config, &dirs, request) => registered?,
-        () = shutdown.wait() => return Ok(None),
+        () = shutdown.cancelled() => return Ok(None),
     };
     broker_epoch.set(epoch);
     replicas.set_broker_epoch(epoch);

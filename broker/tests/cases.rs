@@ -614,7 +614,7 @@ async fn metadata_waits_for_the_first_unfenced_broker() {
     solo.keep_fenced(false);
     let response = response.await.expect("a response");
     assert_eq!((response.brokers.len(), response.controller_id), (1, 1));
-    stop.trigger();
+    stop.cancel();
     ended.await.expect("not lost").expect("cleanly");
 }
 

@@ -79,7 +79,7 @@ impl Node {
 
     /// Stops it cleanly and gives its directory back.
     pub async fn stop(self) -> tempfile::TempDir {
-        self.stop.trigger();
+        self.stop.cancel();
         let ended = self.world.timeout(TIMEOUT, self.ended).await;
         ended.expect("in time").expect("not lost").expect("cleanly");
         self.dir

@@ -69,12 +69,15 @@ impl Solo {
         let incoming = grpc::incoming(world.clone(), Arc::from(listener));
         world.spawn("solo", async move {
             let server = tonic::transport::Server::builder().add_service(BrokerServiceServer::new(service));
-            server.serve_with_incoming_shutdown(incoming, async move { stopped.wait().await }).await.expect("served");
+            server
+                .serve_with_incoming_shutdown(incoming, async move { stopped.cancelled().await })
+                .await
+                .expect("served");
         });
         let ticker = stop.clone();
         let clock = world.clone();
         world.spawn("solo ticks", async move {
-            while !ticker.is_triggered() {
+            while !ticker.is_cancelled() {
                 clock.sleep(TICK_INTERVAL).await;
                 ticking.decide(|decider, context| decider.tick(context));
             }
@@ -130,7 +133,7 @@ impl Solo {
 
 impl Drop for Solo {
     fn drop(&mut self) {
-        self.stop.trigger();
+        self.stop.cancel();
     }
 }
 

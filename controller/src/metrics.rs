@@ -56,7 +56,7 @@ pub fn register(
 pub fn readiness(node: &RaftNode, now: Instant, shutdown: &Shutdown) -> Readiness {
     let leader = node.raft.server_metrics().borrow_watched().current_leader;
     let reason = match leader {
-        _ if shutdown.is_triggered() => "this controller is shutting down",
+        _ if shutdown.is_cancelled() => "this controller is shutting down",
         None => "the quorum has no leader",
         // A controller that has lost contact with the quorum still reports its last known leader.
         Some(_) if !node.hears_majority(now) => "this controller cannot reach a majority of the quorum",

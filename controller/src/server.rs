@@ -205,13 +205,13 @@ impl Front {
             () = admin.run() => Ok(()),
             () = self.take_snapshots(&node) => Ok(()),
             () = async {
-                self.shutdown.wait().await;
+                self.shutdown.cancelled().await;
                 node.hand_over(&self.world).await;
             } => Ok(()),
         };
 
         drop(health);
-        stop_decider.trigger();
+        stop_decider.cancel();
         node.stop(&self.world).await;
         deciding.abort();
         drop(exporter);

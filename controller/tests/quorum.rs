@@ -132,7 +132,7 @@ impl Quorum {
 
     async fn stop(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("running");
-        node.stop.trigger();
+        node.stop.cancel();
         let _ = node.stopped.await;
     }
 
@@ -226,7 +226,7 @@ async fn serve(world: &World, options: RaftOptions, port: u16) -> Result<Node, S
             served = serving => served.expect("served"),
             // The end of a test removes the directories of running nodes.
             failure = node.stale_copy_detector.run() => eprintln!("{failure:#}"),
-            () = signal.wait() => {}
+            () = signal.cancelled() => {}
         }
         node.raft.shutdown().await.expect("stopped");
         drop(node);

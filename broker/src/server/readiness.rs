@@ -108,7 +108,7 @@ impl BrokerProgress {
     fn phase(&self) -> BrokerPhase {
         let state = &self.0;
         match state.serving.get() {
-            _ if state.shutdown.is_triggered() => BrokerPhase::Stopping,
+            _ if state.shutdown.is_cancelled() => BrokerPhase::Stopping,
             // The heartbeat task drops its sender when the broker cannot continue.
             Some((status, _)) if status.has_changed().is_err() => BrokerPhase::Stopping,
             Some((status, cache)) => BrokerPhase::of(&status.borrow(), cache.image().is_alive(state.broker_id)),

@@ -66,7 +66,7 @@ impl RunningBroker {
         let (listeners, of_registry) = tokio::select! {
             biased;
             _ = published.wait_for(|offset| *offset >= self.epoch.0) => (listeners, of_registry),
-            () = shutdown.wait() => (Vec::new(), None),
+            () = shutdown.cancelled() => (Vec::new(), None),
         };
 
         let security = SecurityFollower::start(self.security.clone(), self.api.live.clone()).await;
@@ -114,7 +114,7 @@ impl RunningBroker {
         tracing::info!(event = "broker.serving", broker = %self.config.node_id, "serving");
         let failure = tokio::select! {
             biased;
-            () = shutdown.wait() => None,
+            () = shutdown.cancelled() => None,
             status = status.wait_for(|status| status.replaced.is_some()) => {
                 // A restart would re-register a broker that an operator has removed.
                 program::refuse_restart();

@@ -140,7 +140,7 @@ impl Alarms {
             let work = async {
                 tokio::select! {
                     biased;
-                    () = shutdown.wait() => {}
+                    () = shutdown.cancelled() => {}
                     () = service.keep_evaluating(&watcher) => {}
                     () = service.keep_delivering() => {}
                 }

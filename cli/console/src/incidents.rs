@@ -69,7 +69,7 @@ impl IncidentLog {
         site.spawn("incidents", async move || {
             tokio::select! {
                 biased;
-                () = own_site.shutdown.wait() => {}
+                () = own_site.shutdown.cancelled() => {}
                 () = shared.follow(&own_site, &watcher) => {}
             }
         });

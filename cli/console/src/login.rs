@@ -103,7 +103,7 @@ impl Logins {
         console.spawn("logins", async move || {
             tokio::select! {
                 biased;
-                () = kept.console.shutdown.wait() => {}
+                () = kept.console.shutdown.cancelled() => {}
                 () = kept.follow_accounts() => {}
             }
             kept.end_sessions(|_, _| true);
@@ -191,7 +191,7 @@ impl Logins {
         let mut sessions = locked(&self.sessions);
         let ended: Vec<_> = sessions.extract_if(|key, session| is_ended(key, session)).collect();
         for (_, session) in ended {
-            session.ended.trigger();
+            session.ended.cancel();
             if !sessions.values().any(|other| Arc::ptr_eq(&other.account, &session.account)) {
                 session.account.close();
             }

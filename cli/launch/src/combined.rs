@@ -57,7 +57,7 @@ async fn run_both(
         let options = ControllerOptions::default();
         let result =
             odradek_controller::run(world.for_another_node(), controller, options, stop_controller.clone()).await;
-        stop.trigger();
+        stop.cancel();
         result.context("the controller")
     };
 
@@ -66,9 +66,9 @@ async fn run_both(
         if result.is_ok() {
             // A decommission stops only the broker. Keep the controller running, because the quorum still depends on
             // it.
-            stop.wait().await;
+            stop.cancelled().await;
         }
-        stop_controller.trigger();
+        stop_controller.cancel();
         result.context("the broker")
     };
 

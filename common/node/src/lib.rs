@@ -7,7 +7,7 @@
 //! - `security`: TLS and SASL on sockets, and the authorizer.
 //!
 //! `grpc`, `http` and `connection` (Kafka's protocol) run over the sockets of the `World`. `program` is the skeleton of
-//! a server's `main`, `runtime` creates its threads, and `shutdown` provides its shutdown signal.
+//! a server's `main`, and `runtime` creates its threads.
 //!
 //! A node's logic uses sockets, clocks, threads, randomness and disks through `world::World`, so that a simulation can
 //! replace them. Logging and profiling belong to the process, and use the real ones.
@@ -23,7 +23,6 @@ pub mod problems;
 pub mod program;
 pub mod runtime;
 pub mod security;
-pub mod shutdown;
 #[cfg(test)]
 #[allow(dead_code)]
 #[path = "../../../tests/src/skips.rs"]
@@ -35,5 +34,6 @@ pub mod version;
 pub mod world;
 
 pub use connection::Connection;
-pub use shutdown::Shutdown;
+/// The signal that tells a process, or some of its tasks, to stop.
+pub use tokio_util::sync::CancellationToken as Shutdown;
 pub use world::{Backoff, World};

@@ -270,7 +270,7 @@ impl NodeSignals {
             let _ = rustix::thread::set_name(c"stopping");
             service::on_stopping();
             stop_waiting_for_ports();
-            shutdown.trigger();
+            shutdown.cancel();
         };
 
         loop {

@@ -148,7 +148,7 @@ impl DeciderTask {
                 // The order matters: a late tick reveals that this process has stalled. It must run before the signals
                 // that queued up during the stall, or they would be blamed on the brokers.
                 biased;
-                () = shutdown.wait() => {
+                () = shutdown.cancelled() => {
                     if let Some(last) = leadership.take() {
                         drop(last.end(&self.node));
                     }
@@ -156,7 +156,7 @@ impl DeciderTask {
                 }
                 changed = server_state.changed() => {
                     if changed.is_err() {
-                        return if shutdown.is_triggered() { Ok(()) } else { Err(self.raft_stopped()) };
+                        return if shutdown.is_cancelled() { Ok(()) } else { Err(self.raft_stopped()) };
                     }
                 }
                 _ = self.unsettled.next(), if !self.unsettled.is_empty() => {}

@@ -100,7 +100,7 @@ impl RaftApi {
     async fn in_raft<T>(&self, call: impl Future<Output = Result<T, impl std::fmt::Display>>) -> Result<T, Status> {
         tokio::select! {
             biased;
-            () = self.stopping.wait() => Err(Status::unavailable("this controller is stopping")),
+            () = self.stopping.cancelled() => Err(Status::unavailable("this controller is stopping")),
             result = call => result.map_err(|error| Status::unavailable(format!("this controller is stopping: {error}"))),
         }
     }

@@ -136,7 +136,7 @@ pub struct RaftNode {
 impl RaftNode {
     /// Stops Raft and closes the log. An error from Raft is ignored, because it has already stopped the decider.
     pub async fn stop(&self, world: &World) {
-        self.stopping.trigger();
+        self.stopping.cancel();
         let _ = self.raft.shutdown().await;
 
         // If the sync fails, the `durable-end` file still holds a valid lower bound.

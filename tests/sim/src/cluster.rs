@@ -339,7 +339,7 @@ impl<'a> Cluster<'a> {
                 if leaves {
                     history.left.lock().insert(host);
                 }
-                let is_right = leaves || shutdown.is_triggered() || life.may_stop.load(Ordering::Relaxed);
+                let is_right = leaves || shutdown.is_cancelled() || life.may_stop.load(Ordering::Relaxed);
                 if outcome.is_err() && !is_right {
                     failure.lock().get_or_insert(text.clone());
                 }
@@ -510,7 +510,7 @@ impl<'a> Cluster<'a> {
     pub fn shut_down(&mut self, name: &str, timeout: Duration) {
         self.history.note_at(self.sim.elapsed(), format_args!("{name} is told to stop"));
         let Some(node) = self.nodes.get(name) else { return };
-        node.process.shutdown.lock().trigger();
+        node.process.shutdown.lock().cancel();
         let end = self.sim.elapsed() + timeout;
         while self.is_up(name) && self.sim.elapsed() < end {
             self.step();

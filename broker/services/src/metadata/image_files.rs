@@ -157,7 +157,7 @@ impl ImageFiles {
 impl ImageWriters {
     /// Writes and syncs the remaining changes, waiting at most `CLOSE_TIMEOUT`, and stops the tasks.
     pub async fn close(mut self) {
-        self.stop.trigger();
+        self.stop.cancel();
         let _ = self.world.timeout(CLOSE_TIMEOUT, self.running.recv()).await;
         self.tasks.iter().for_each(TaskHandle::abort);
     }
@@ -183,13 +183,13 @@ impl ImageWriter {
         while !is_last {
             tokio::select! {
                 biased;
-                () = stop.wait() => {}
+                () = stop.cancelled() => {}
                 () = self.world.clock.sleep_until(due.unwrap_or_default()), if due.is_some() => {}
                 () = self.backlog.arrived.notified(), if file.is_some() || due.is_none() => {}
             }
 
             let now = self.world.instant();
-            is_last = stop.is_triggered();
+            is_last = stop.is_cancelled();
             let is_due = is_last || due.is_some_and(|due| due <= now);
             let entries = match self.backlog.change.lock().take() {
                 Some(change) => {

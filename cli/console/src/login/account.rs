@@ -128,7 +128,7 @@ struct ConsoleInUse {
 
 impl Drop for ConsoleInUse {
     fn drop(&mut self) {
-        self.stop.trigger();
+        self.stop.cancel();
     }
 }
 

@@ -76,7 +76,7 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
         biased;
         result = handled => result.unwrap_or_else(|_| Err(PageError::panicked(&v))),
         () = sender.closed(), if !must_finish => return,
-        () = server.console.shutdown.wait(), if !must_finish => return,
+        () = server.console.shutdown.cancelled(), if !must_finish => return,
     };
 
     let mut reply = result.unwrap_or_else(|error| {
@@ -95,7 +95,7 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
         tokio::select! {
             biased;
             () = sink.0.closed() => {}
-            () = server.console.shutdown.wait() => {}
+            () = server.console.shutdown.cancelled() => {}
             () = v.origin.visitor.logged_out() => {}
             result = written => if let Err(error) = result {
                 tracing::debug!(%error, "a stream ended early");

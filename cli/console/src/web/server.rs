@@ -77,7 +77,7 @@ impl WebServer {
             let next = async { (connections.clone().acquire_owned().await, world.accept(&*listener, "console").await) };
             let (permit, socket) = tokio::select! {
                 biased;
-                () = self.console.shutdown.wait() => break,
+                () = self.console.shutdown.cancelled() => break,
                 next = next => next,
             };
             let connection = self.clone().connection(socket, tls.clone());
@@ -123,7 +123,7 @@ impl WebServer {
         let result = tokio::select! {
             biased;
             result = connection.as_mut() => result,
-            () = self.console.shutdown.wait() => {
+            () = self.console.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

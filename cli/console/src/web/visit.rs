@@ -59,7 +59,7 @@ impl Visitor {
     /// Completes when the visitor's login session ends, and never if there is none.
     pub async fn logged_out(&self) {
         match self {
-            Self::User(session) => session.ended.wait().await,
+            Self::User(session) => session.ended.cancelled().await,
             Self::Anybody | Self::Guest => std::future::pending().await,
         }
     }

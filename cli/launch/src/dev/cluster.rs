@@ -119,7 +119,7 @@ impl DevCluster {
     pub async fn stop(mut self) -> anyhow::Result<()> {
         let mut result = Ok(());
         if self.lock.is_some() {
-            self.shutdown.trigger();
+            self.shutdown.cancel();
             while let Some(end) = self.ends.recv().await {
                 result = result.and(end.result.context("the cluster did not stop cleanly"));
             }

@@ -108,7 +108,7 @@ async fn follow(console: &Console) {
 
     tokio::select! {
         biased;
-        () = console.shutdown.wait() => {}
+        () = console.shutdown.cancelled() => {}
         () = work => {}
     }
 }
