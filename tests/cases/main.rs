@@ -2,13 +2,18 @@
 //!
 //! `Permit` bounds how many clusters run at a time, whatever the number of test threads.
 
+mod administration;
+mod backups;
 mod clients;
 mod commands;
 mod console;
 mod faults;
-mod operations;
+mod migration;
+mod monitoring;
 mod packages;
+mod placement;
 mod protocol;
+mod remote;
 mod repository;
 mod security;
 

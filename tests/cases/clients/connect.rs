@@ -15,7 +15,7 @@ use odradek_tests::process::{Process, run_ok};
 use odradek_tests::{Spec, http, java, wait_for};
 use rustix::process::{Signal, geteuid};
 
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const SHOWN_BROKERS: &str = "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094";

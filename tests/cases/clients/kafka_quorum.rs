@@ -287,7 +287,7 @@ fn fixed_quorum(mut quorum: TestedQuorum<'_>) -> anyhow::Result<()> {
 fn a_quorum_that_the_first_release_has_formed_does_not_change() {
     let prepare = |cluster: &Cluster| {
         let top = cluster.broker(1).dir.parent().context("the cluster's directory")?;
-        crate::operations::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), top)
+        crate::migration::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), top)
     };
     Spec::new(1, 3).set("odradek.quorum.log.store", "sled").run_prepared(prepare, |cluster| {
         let meta = MetaProperties::read(&RealFs, &cluster.broker(1).data())?.context("meta.properties")?;

@@ -13,7 +13,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
 use serde_json::Value;
 
 use crate::commands::groups::{json, text};
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);

@@ -19,7 +19,7 @@ use odradek_tests::wire::{StoredRecord, batches};
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
 
 use self::damage::{Damage, overwrite, segments};
-use crate::operations::tiering::files;
+use crate::remote::tiering::files;
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@ use std::fs;
 
 use odradek_tests::preload;
 
-use crate::operations::guide::{GuideDirectory, follow_with};
+use crate::administration::guide::{GuideDirectory, follow_with};
 
 /// The nodes' clocks are a year ahead while this file exists.
 const WRONG_CLOCK: &str = "wrong-clock";

@@ -13,7 +13,7 @@ use odradek_tests::wire::{Batch, StoredRecord, error};
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::Value;
 
-use crate::operations::reassignment::ok;
+use crate::placement::reassignment::ok;
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(30);

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::mistakes::{await_ledger, await_status, write};
 use super::refused_starts::{broker, refused, variant};
-use crate::operations::undelete::read_values;
+use crate::backups::undelete::read_values;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::disks::restart_on;
 use super::refused_starts::{broker, variant};
-use crate::operations::metrics::scraped;
-use crate::operations::undelete::read_values;
+use crate::backups::undelete::read_values;
+use crate::monitoring::metrics::scraped;
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, is_long, wait_for};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use crate::faults::disks::restart_on;
-use crate::operations::logs::{join_and_leave, wait_line, wait_line_after};
+use crate::monitoring::logs::{join_and_leave, wait_line, wait_line_after};
 use crate::values;
 
 const NAMED_WITHIN: Duration = Duration::from_secs(10);
@@ -250,7 +250,7 @@ fn no_descriptors() {
 
 #[test]
 fn a_client_in_a_loop() {
-    crate::operations::logs::with_groups().run(|cluster| {
+    crate::monitoring::logs::with_groups().run(|cluster| {
         let broker = cluster.broker(1);
         cluster.client().create_topic(&NewTopic::new("small", 1, 1).config("max.message.bytes", 100))?;
         join_and_leave(broker, "calm", "done")?;

@@ -29,8 +29,8 @@ use rand::{RngExt, SeedableRng};
 
 use self::findings::Findings;
 use self::load::{PARTITIONS, TOMBSTONE_RETENTION, TOPICS, TopicLoad};
-use crate::operations::roll::roll_with;
-use crate::operations::tiering::files;
+use crate::administration::roll::roll_with;
+use crate::remote::tiering::files;
 
 const BROKERS: [i32; 4] = [1, 2, 3, 4];
 /// The broker that is never restarted.

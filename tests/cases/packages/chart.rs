@@ -16,7 +16,7 @@ use odradek_tests::process::{run, run_ok};
 use tempfile::TempDir;
 
 use super::archives::package;
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 const LIMIT: Duration = Duration::from_secs(600);
 const NAMESPACES: [&str; 4] = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"];

@@ -18,7 +18,7 @@ use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::operations::guide::GuidePage;
+use crate::administration::guide::GuidePage;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";

@@ -16,7 +16,7 @@ use odradek_tests::process::run_ok;
 
 use self::machine::PrivateMachine;
 use super::archives::{package, portable_package};
-use crate::operations::guide::{GuidePage, GuideReader};
+use crate::administration::guide::{GuidePage, GuideReader};
 
 const LIMIT: Duration = Duration::from_secs(900);
 const UNITS: [&str; 3] = ["odradek-controller", "odradek-broker", "odradek-console"];

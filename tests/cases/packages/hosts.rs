@@ -10,7 +10,7 @@ use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::is_long;
 use odradek_tests::process::run_ok;
 
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 /// For one command of the page, or one whole trouble.
 const LIMIT: Duration = Duration::from_secs(600);

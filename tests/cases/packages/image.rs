@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use self::engine::{Container, ContainerSpec, Engine, EngineTools, LIMIT};
 use super::archives::{package, portable_package};
-use crate::operations::guide::GuidePage;
+use crate::administration::guide::GuidePage;
 
 const IMAGE_BYTES_MAX: u64 = 50 << 20;
 const PASSWORD: &str = "never-in-a-log";

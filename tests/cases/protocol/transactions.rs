@@ -21,7 +21,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 use serde_json::Value;
 
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 pub const LIMIT: Duration = Duration::from_secs(60);
 const TRANSACTIONS: &str = "org.apache.kafka.tools.TransactionsCommand";

@@ -23,7 +23,7 @@ use odradek_tests::process::run_ok;
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, go, http, wait_for};
 
 use self::kdc::{Kdc, MODULE};
-use crate::operations::guide::{GuideDirectory, GuidePage};
+use crate::administration::guide::{GuideDirectory, GuidePage};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const NODE: &str = "kafka/localhost";

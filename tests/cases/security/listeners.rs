@@ -17,7 +17,7 @@ use odradek_wire::create_acls_request::AclCreation;
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::{ApiVersionsRequest, CreateAclsRequest, FetchRequest, FetchResponse, SaslHandshakeRequest, own};
 
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const TOPIC: &str = "replicated";

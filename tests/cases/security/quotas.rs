@@ -23,7 +23,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use self::requests::{Entity, QuotaTarget};
-use crate::operations::metrics::{check_secured, scraped, wait_value};
+use crate::monitoring::metrics::{check_secured, scraped, wait_value};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const HOURS: [(&str, &str); 2] = [("quota.window.num", "2"), ("quota.window.size.seconds", "3600")];

@@ -18,7 +18,7 @@ use odradek_tests::secure::{Login, Security, password};
 use odradek_tests::{Spec, ensure_eq, wait_for};
 use odradek_wire::MetadataRequest;
 
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -5,8 +5,8 @@ use std::fs;
 use odradek_tests::Cluster;
 
 use super::*;
-use crate::operations::tiering::disasters::spec;
-use crate::operations::tiering::files;
+use crate::remote::tiering::disasters::spec;
+use crate::remote::tiering::files;
 
 /// The job at offset 0 is due next week, and five later ones are accepted.
 fn pinned_queue(cluster: &Cluster) -> Result<()> {

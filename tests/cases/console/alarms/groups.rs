@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::receivers::MockReceiver;
 use super::{LIMIT, picture};
 use crate::commands::undo::{commit, consumer, member};
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 use crate::values;
 
 const HOUR_MS: i64 = 3_600_000;

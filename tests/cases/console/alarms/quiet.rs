@@ -14,9 +14,9 @@ use serde_json::json;
 
 use super::LIMIT;
 use super::receivers::MockReceiver;
+use crate::administration::roll::roll_brokers;
 use crate::commands::undo::{commit, consumer, member};
-use crate::operations::metrics::scraped;
-use crate::operations::roll::roll_brokers;
+use crate::monitoring::metrics::scraped;
 use crate::values;
 
 /// Each has one partition.

@@ -8,7 +8,7 @@ use anyhow::Context;
 use odradek_tests::Cluster;
 use odradek_tests::wire::batches;
 
-use crate::operations::tiering::files;
+use crate::remote::tiering::files;
 
 /// All but the last one strike the segment's second batch.
 #[derive(Clone, Copy, Debug)]

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::faults::disks::restart_on;
-use crate::operations::disk_moves::RATE;
-use crate::operations::strays::wait_strays;
+use crate::placement::disk_moves::RATE;
+use crate::placement::strays::wait_strays;
 
 /// Starts a slow move to the broker's other directory. Returns the copy's segments once it has four.
 pub fn begin_disk_move(cluster: &Cluster, topic: &str, dirs: [&Path; 2]) -> anyhow::Result<Vec<PathBuf>> {

@@ -13,7 +13,7 @@ use odradek_tests::{Cli, Spec, ensure_eq, wait_for};
 
 use super::damage::{Damage, overwrite, segments};
 use super::{LIMIT, fill, offer_leadership, wait_whole, with_scrub, without_scrub};
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 #[test]
 fn every_report_names_the_disk_until_it_is_repaired_and_afterwards() {

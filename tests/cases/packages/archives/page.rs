@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
 use super::COMMAND_LIMIT;
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 /// A user's shell in an empty directory, whose path contains a blank.
 pub struct UserShell {

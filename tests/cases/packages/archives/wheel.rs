@@ -8,7 +8,7 @@ use odradek_tests::install::install;
 
 use super::page::{UserShell, quoted};
 use super::{package, portable_package};
-use crate::operations::guide::GuidePage;
+use crate::administration::guide::GuidePage;
 
 #[test]
 #[ignore = "long: builds packages"]

@@ -12,7 +12,7 @@ use odradek_tests::process::{Process, run, run_ok};
 use odradek_tests::wait_for;
 use tempfile::TempDir;
 
-use crate::operations::guide::{GuideReader, reader_bash};
+use crate::administration::guide::{GuideReader, reader_bash};
 
 const LIMIT: Duration = Duration::from_secs(300);
 

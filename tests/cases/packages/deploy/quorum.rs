@@ -98,7 +98,7 @@ fn a_stopped_cluster_of_the_first_release_starts_and_grows_after_the_upgrade_of_
     let dir = tempfile::tempdir()?;
     let cluster = Deployment { dir: dir.path().to_owned(), port: free_port_range(3) };
     let _down = ClusterGuard(&cluster.dir);
-    crate::operations::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), &cluster.dir)?;
+    crate::migration::compat::unpack(&repository().join("tests/compat/0.1.0/sled.tar.gz"), &cluster.dir)?;
     let meta = fs::read_to_string(cluster.dir.join("broker-1/data/meta.properties"))?;
     let id = meta.lines().find(|line| line.starts_with("cluster.id=")).context("a cluster id")?;
     fs::write(cluster.dir.join("cluster"), format!("{id}\ncontrollers=1\nbrokers=3\nport={}\n", cluster.port))?;

@@ -12,7 +12,7 @@ use odradek_tests::install::{install, is_permitted, tool};
 use odradek_tests::process::run_ok;
 
 use super::{LIMIT, dev};
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 /// All processes of the page end with its shell.
 const NAMESPACES: [&str; 4] = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"];

@@ -10,7 +10,7 @@ use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::process::run_ok;
 
 use super::{LIMIT, Verdict};
-use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
+use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 const UNSHARE: [&str; 6] = ["unshare", "--map-root-user", "--net", "--uts", "--pid", "--mount-proc"];
 

@@ -10,7 +10,7 @@ use odradek_tests::wire::Reader;
 use odradek_tests::{skip, wait_for};
 
 use super::{LIMIT, configure, port};
-use crate::operations::logs::with_groups;
+use crate::monitoring::logs::with_groups;
 use crate::values;
 
 /// Joins a group through this address, and returns the group's description.

@@ -14,7 +14,7 @@ use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord};
 
 use super::Producer;
-use crate::operations::reassignment::ok;
+use crate::placement::reassignment::ok;
 use crate::values;
 
 const TOPIC: &str = "t";

@@ -12,7 +12,7 @@ use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, ensure_eq, wait_for};
 
 use super::{TIMEOUT, queue, spec, take};
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 const TOPIC: &str = "reminders";
 const YEAR_MS: i64 = 365 * 24 * 3_600_000;

@@ -10,7 +10,7 @@ use odradek_tests::{Cluster, ensure_eq, wait_for};
 use rdkafka::producer::Producer;
 
 use super::{TIMEOUT, produce, queue, spec, take};
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 use crate::protocol::transactions::{producer, send};
 
 const HOUR_MS: i64 = 3_600_000;

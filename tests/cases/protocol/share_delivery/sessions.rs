@@ -17,7 +17,7 @@ use odradek_wire::{
 use parking_lot::Mutex;
 
 use super::{TIMEOUT, join, produce, queue, spec, take};
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 const SESSIONS_MAX: usize = 8;
 

@@ -29,7 +29,7 @@ use prost::Message as _;
 
 use super::requests::{Target, with};
 use super::{LIMIT, UserConnection, acl, errors_of};
-use crate::operations::metrics::wait_value;
+use crate::monitoring::metrics::wait_value;
 
 /// With this many partitions, the responses that list all topics are shared.
 const MANY_PARTITIONS: i32 = 501;

@@ -9,7 +9,7 @@ use odradek_wire::DescribeClusterRequest;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 
 const HOSTILE: &str = "x\"}\n{\"event\":\"login\"";
 

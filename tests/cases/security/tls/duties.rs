@@ -15,7 +15,7 @@ use odradek_tls::{Authority, Holder, Issued, KeyKind, Validity};
 
 use super::{LIMIT, client, now, wait_logged};
 use crate::commands::records::operator::Operator;
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 
 const DIALING_STORE: &str = "ssl.client.keystore.location";
 

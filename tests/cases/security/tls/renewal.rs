@@ -16,7 +16,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_tls::{Holder, Validity};
 
 use super::{LIMIT, client, connect, dialing, has_rights, host_and_port, now, outcome, wait_logged};
-use crate::operations::metrics::scraped;
+use crate::monitoring::metrics::scraped;
 
 const DAY_MS: i64 = 86_400_000;
 

@@ -3,7 +3,7 @@
 use odradek_tests::cluster::repository;
 
 use super::*;
-use crate::operations::compat::unpack;
+use crate::migration::compat::unpack;
 
 #[test]
 fn the_acls_of_groups_apply_in_a_cluster_of_an_older_record_level() -> anyhow::Result<()> {

@@ -1,0 +1,5 @@
+//! Clusters and directories of past releases, and of Apache Kafka.
+
+mod adopt;
+pub mod compat;
+mod upgrades;

@@ -1,0 +1,6 @@
+//! What nodes tell about themselves: logs and metrics, and how much memory they use.
+
+pub mod logs;
+mod memory;
+pub mod metrics;
+mod metrics_export;

@@ -1,0 +1,7 @@
+//! Where replicas are: reassignments, the balancer, log directories and stray logs.
+
+mod balance;
+pub mod disk_moves;
+mod moves;
+pub mod reassignment;
+pub mod strays;

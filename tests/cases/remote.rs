@@ -1,0 +1,5 @@
+//! Records outside of the cluster: tiered storage and mirrors.
+
+mod mirroring;
+pub mod tiering;
+mod together;
