@@ -5,7 +5,6 @@
 //! only once the server implements all of it. A new cluster starts at the highest supported levels. Features missing
 //! from [`SUPPORTED`] are at level 0.
 
-use crate::Image;
 use crate::types::FeatureRange;
 
 pub const METADATA_VERSION: &str = "metadata.version";

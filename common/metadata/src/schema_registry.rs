@@ -3,7 +3,7 @@
 //! A broker advertises these facts as feature ranges in its registration, because controllers of all releases store
 //! those. The features are never finalized.
 
-use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition};
+use odradek_common::{PartitionIndex, TopicIdPartition};
 
 use crate::losses::{Loss, LossCause};
 use crate::{BrokerRegistration, ConfigResource, Image, Topic};

@@ -10,7 +10,6 @@
 //! named after them.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -18,9 +17,7 @@ use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
-use odradek_common::{
-    BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition, optional_assert,
-};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex, TopicIdPartition, optional_assert};
 use odradek_metadata::balance::Goal;
 use odradek_metadata::plan::{Takers, Usage};
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};

@@ -27,8 +27,8 @@
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::RemoteHeadKind;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicIdPartition};
+use odradek_metadata::PartitionRegistration;
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy, READER_BYTES_MAX};
-use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::unclean_recovery::LogEnd;

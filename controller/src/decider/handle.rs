@@ -4,9 +4,9 @@ use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
+use odradek_common::BrokerId;
 use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, ControllerId};
 use odradek_controller_core::{Context, Decider, Decision, Event, StreamId};
 use odradek_metadata::proto::{Author, CallOutcome, ForwardedOutcome, Record};
 use odradek_node::World;
@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use super::HandoverRoutes;
 use super::membership::MembershipRequest;
-use super::{DeciderOptions, HandoverRoutes};
 use crate::raft::RaftNode;
 use crate::raft::types::NodeId;
 
@@ -139,7 +139,6 @@ pub struct DeciderHandle {
     signals: mpsc::UnboundedSender<BrokerSignal>,
     pub(super) changes: mpsc::Sender<MembershipRequest>,
     pub(super) node: RaftNode,
-    pub(super) controller_id: ControllerId,
     pub handovers: HandoverRoutes,
 }
 
@@ -150,10 +149,9 @@ impl DeciderHandle {
         signals: mpsc::UnboundedSender<BrokerSignal>,
         changes: mpsc::Sender<MembershipRequest>,
         node: RaftNode,
-        options: &DeciderOptions,
     ) -> Self {
         let handovers = HandoverRoutes::new(world.clone());
-        Self { world, requests, signals, changes, node, controller_id: options.settings.controller_id, handovers }
+        Self { world, requests, signals, changes, node, handovers }
     }
 
     /// Runs `decide` on the decider task, waits until its records are applied locally, and returns its response.

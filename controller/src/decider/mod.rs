@@ -58,7 +58,7 @@ pub fn decider(world: World, node: RaftNode, options: DeciderOptions) -> (Decide
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let (signals, received) = mpsc::unbounded_channel();
     let (changes, changes_queue) = mpsc::channel(1);
-    let handle = DeciderHandle::new(world.clone(), requests, signals, changes, node.clone(), &options);
+    let handle = DeciderHandle::new(world.clone(), requests, signals, changes, node.clone());
     let task = DeciderTask::new(world, node, options, queue, received, changes_queue, handle.handovers.clone());
     (handle, task)
 }

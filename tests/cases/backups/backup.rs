@@ -24,7 +24,7 @@ fn spec(controllers: u16, brokers: u16) -> Spec {
 }
 
 /// A user's shell: a directory, and the flags that choose a cluster.
-pub(super) struct OperatorShell<'a> {
+pub struct OperatorShell<'a> {
     dir: &'a Path,
     cli: Cli,
 }
@@ -34,7 +34,7 @@ impl<'a> OperatorShell<'a> {
         Self { dir, cli: cluster.broker_cli() }
     }
 
-    pub(super) fn logged_in(cluster: &Cluster, dir: &'a Path, login: &Login) -> anyhow::Result<Self> {
+    pub fn logged_in(cluster: &Cluster, dir: &'a Path, login: &Login) -> anyhow::Result<Self> {
         Ok(Self { dir, cli: cluster.secured().cli(login)? })
     }
 
@@ -45,7 +45,7 @@ impl<'a> OperatorShell<'a> {
     }
 
     /// Returns the output, with single blanks.
-    pub(super) fn says(&self, line: &str, exit: i32, words: &[&str]) -> anyhow::Result<String> {
+    pub fn says(&self, line: &str, exit: i32, words: &[&str]) -> anyhow::Result<String> {
         let ran = run(self.command(line), LIMIT)?;
         let said = ran.output.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(ran.status.code() == Some(exit), "{line}: {}, not {exit}:\n{}", ran.status, ran.output);
@@ -53,7 +53,7 @@ impl<'a> OperatorShell<'a> {
         Ok(said)
     }
 
-    pub(super) fn ok(&self, lines: &[&str]) -> anyhow::Result<()> {
+    pub fn ok(&self, lines: &[&str]) -> anyhow::Result<()> {
         lines.iter().try_for_each(|line| self.says(line, 0, &[]).map(drop))
     }
 

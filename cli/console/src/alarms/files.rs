@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::refusal::AlarmRefusal;
-use super::rule::{AlarmRule, RuleKind};
+use super::rule::AlarmRule;
 use super::settings::{AlarmSettings, SettingsChange};
 use super::state::AlarmState;
 
@@ -191,6 +191,7 @@ mod tests {
     use crate::alarms::dispatch::Dispatch;
     use crate::alarms::message::tests::origin;
     use crate::alarms::readings::{RuleReadings, SubjectReading};
+    use crate::alarms::rule::RuleKind;
     use crate::alarms::settings::SilencePlan;
 
     fn silence(pattern: &str) -> SettingsChange {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::time::{Instant, Timestamp};
-use odradek_common::{BrokerId, ErrorCode, TopicIdPartition};
+use odradek_common::{BrokerId, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::balance::HoldSubject;
 

@@ -24,7 +24,6 @@ use odradek_controller_core::{ApiError, Context, Decider, Decision, Settings};
 use odradek_metadata::ConfigResource;
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::plan::{DiskUsage, FindingKind, Plan, PlanRequest, PlannedMove, ReplicaUsage, plan};
-use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
 use crate::cluster::{Broker, Cluster, code, settings};
 

@@ -4,18 +4,17 @@ use std::sync::Arc;
 
 use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
+use odradek_controller_core::ApiError;
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::mirrors::{
     MirrorChange, MirrorFinding, MirrorFindingKind, MirrorNoteKind, MirrorPromotion, SourceTopic, TopicTakeOver,
 };
 use odradek_controller_core::topics::{TopicRef, TopicRestoration};
-use odradek_controller_core::{ApiError, Decider, Settings};
 use odradek_metadata::mirrors::{
     FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, NamePatterns, PackedSettings, PermittedTruncation,
 };
-use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
-use odradek_metadata::{ConfigResource, Topic, features};
+use odradek_metadata::{ConfigResource, Topic};
 
 use crate::cluster::{CLUSTER_ID, Cluster, code};
 

@@ -9,7 +9,7 @@ use odradek_common::security::{Identity, QuotaEntity, QuotaKey, QuotaName, Scram
 use odradek_controller_core::access::Access;
 use odradek_metadata::acls::AclPolicy;
 use odradek_metadata::proto::{ClusterRecord, FeatureLevelRecord, Record, record::Kind};
-use odradek_metadata::{Image, features, scram_record};
+use odradek_metadata::{Image, scram_record};
 use odradek_sasl::scram;
 use odradek_wire::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use odradek_wire::alter_user_scram_credentials_request::{ScramCredentialDeletion, ScramCredentialUpsertion};
@@ -21,7 +21,7 @@ use odradek_wire::{
 };
 
 use crate::api::encoded;
-use crate::cluster::{CLUSTER_ID, Cluster, code};
+use crate::cluster::{CLUSTER_ID, Cluster};
 
 /// A user of a cluster whose super user is `admin`.
 pub fn user(name: &str) -> Access {

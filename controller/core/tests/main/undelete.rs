@@ -7,11 +7,10 @@ use odradek_common::time::{Now, Timestamp};
 use odradek_common::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition,
 };
+use odradek_controller_core::ApiError;
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration, lost_partitions};
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
-use odradek_controller_core::{ApiError, Settings};
-use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 
 use crate::alter_partition::set_isr;
 use crate::cluster::{Broker, Cluster, code, settings};

@@ -1,6 +1,6 @@
 //! The admin API's calls for the data loss ledger: listing and acknowledging its entries.
 
-use odradek_client::relay::status::{status, status_of_state};
+use odradek_client::relay::status::status;
 use odradek_operations::cluster::losses::listing;
 use odradek_proto::admin as proto;
 use tonic::Status;

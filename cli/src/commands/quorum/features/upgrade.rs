@@ -5,7 +5,7 @@
 //! an interrupted upgrade continues when the command is repeated.
 
 use odradek_client::error::ClientError;
-use odradek_metadata::features::{self, KRAFT_VERSION, METADATA_VERSION, SHARE_VERSION, STREAMS_VERSION};
+use odradek_metadata::features::{KRAFT_VERSION, METADATA_VERSION, SHARE_VERSION, STREAMS_VERSION};
 use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFeatureRequest, UpgradeType};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
