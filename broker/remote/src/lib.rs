@@ -2,7 +2,7 @@
 //!
 //! A partition's [`RemoteHead`](odradek_common::remote::RemoteHead) in the metadata refers to a [`Manifest`]. The
 //! manifest lists the segments, the older ones through [`ManifestPage`]s. A segment's object contains its record
-//! batches, a producer snapshot and a [`SegmentFooter`]. `docs/decisions/0033-tiered-storage.md` shows the formats.
+//! batches, a producer snapshot and a [`SegmentFooter`]. `docs/FORMATS.md` shows the formats.
 //!
 //! Tools access a store without a broker through a [`StoreClient`]. It verifies a partition's objects, prepares a
 //! backup for its restore ([`RestoreSurvey`]), and carries out a [`TakeOver`]. If a manifest is lost, a

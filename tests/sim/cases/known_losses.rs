@@ -1,7 +1,6 @@
 //! Known losses of acknowledged records in other systems, each as a simulated run. `tests/sim/src/scripts` describes the
-//! stories and their rules, and `docs/RELIABILITY.md` lists them. `tests/sim/run --bugs` shows that the scripts with a
-//! seeded bug can fail. For the permitted cost of a power failure (NATS 2.12.1), see `power.rs` and the scenario
-//! `bad-days`.
+//! stories and their rules. `tests/sim/run --bugs` shows that the scripts with a seeded bug can fail. For the permitted
+//! cost of a power failure (NATS 2.12.1), see `power.rs` and the scenario `bad-days`.
 
 use crate::play;
 
