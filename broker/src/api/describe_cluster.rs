@@ -208,9 +208,7 @@ impl Api {
         if own::field(&request.unknown_tagged_fields, own::OWN_PRINCIPALS).is_some() {
             let names = [&*context.identity.principal].into_iter().chain(context.identity.groups.names());
             response.unknown_tagged_fields.push(own::texts_field(own::OWN_PRINCIPALS, names));
-            if image.are_groups_active() {
-                response.unknown_tagged_fields.push(own::numbers_field(own::GROUPS_ACTIVE, []));
-            }
+            response.unknown_tagged_fields.push(own::numbers_field(own::GROUPS_ACTIVE, []));
         }
 
         if own::field(&request.unknown_tagged_fields, own::VISIBLE_REASSIGNMENTS).is_some() {

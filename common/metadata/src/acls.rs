@@ -35,8 +35,8 @@ const ANY_PRINCIPAL: &str = "User:*";
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct AclIndex {
     kinds: OrdMap<ResourceKind, Arc<KindAcls>>,
-    /// True if ACLs can match a caller by its user groups, which they cannot in Apache Kafka.
-    pub are_groups_active: bool,
+    /// True for the ACLs of Apache Kafka, which cannot match a caller by its user groups.
+    pub ignores_groups: bool,
 }
 
 /// The ACLs of one kind of resource. Never empty.
@@ -167,7 +167,7 @@ impl KindAcls {
 #[derive(Clone, Copy)]
 struct CallerPrincipals<'a> {
     own: Option<&'a str>,
-    /// The caller's user groups, or `None` if it has none or group ACLs are not enabled.
+    /// The caller's user groups, or `None` if it has none or they are ignored.
     groups: Option<&'a UserGroups>,
 }
 
@@ -175,10 +175,10 @@ impl<'a> CallerPrincipals<'a> {
     fn of(identity: &'a Identity, index: &AclIndex) -> Self {
         // A delegation token's owner may have any principal type. A token owned by `Group:x` must not get that group's
         // permissions.
-        let poses_as_group = index.are_groups_active && group_name(&identity.principal).is_some();
+        let poses_as_group = !index.ignores_groups && group_name(&identity.principal).is_some();
         Self {
             own: (!poses_as_group).then_some(&*identity.principal),
-            groups: (index.are_groups_active && !identity.groups.is_empty()).then_some(&identity.groups),
+            groups: (!index.ignores_groups && !identity.groups.is_empty()).then_some(&identity.groups),
         }
     }
 

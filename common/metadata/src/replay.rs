@@ -351,9 +351,6 @@ impl Image {
         } else {
             features.insert(record.name.clone(), level);
         }
-        if record.name == crate::features::RECORDS {
-            self.set_groups_active(level >= crate::features::RECORD_LEVEL);
-        }
         Ok(())
     }
 

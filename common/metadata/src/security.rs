@@ -112,15 +112,10 @@ impl Image {
         self.security.acl_ids.get(binding).copied()
     }
 
-    /// Returns true if ACLs can match a caller by its user groups.
-    pub fn are_groups_active(&self) -> bool {
-        self.security.acl_index.are_groups_active
-    }
-
-    /// Returns a hash of all ACLs and of whether group ACLs are enabled, or 0 if there are no ACLs. A cached
+    /// Returns a hash of all ACLs, or 0 if there are no ACLs. A cached
     /// authorization result stays valid while this value is unchanged.
     pub fn acls_version(&self) -> u64 {
-        self.security.acls_version ^ u64::from(self.are_groups_active() && !self.security.acls.is_empty())
+        self.security.acls_version
     }
 
     pub fn has_same_acls(&self, other: &Self) -> bool {

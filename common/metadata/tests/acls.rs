@@ -174,7 +174,7 @@ proptest! {
         prop_assert_eq!(&index, &index_of(&acls), "the history leaves no trace");
         prop_assert_eq!(&before, &index_of(toggled.keys()), "a clone does not change");
 
-        index.are_groups_active = are_groups_active;
+        index.ignores_groups = !are_groups_active;
         let mut principals = if are_groups_active { groups.clone() } else { Vec::new() };
         principals.extend((!are_groups_active || principal.starts_with("User:")).then_some(principal));
         let model = Model { acls: &acls, principals, address: at, is_open };
@@ -202,7 +202,6 @@ fn a_decision_for_many_groups_allocates_nothing() {
     });
     let mut index = index_of(&Vec::from_iter(acls));
     index.insert(&acl(Deny, "Group:team-3", "*", Operation::All, "team-7.secret"));
-    index.are_groups_active = true;
     let identity = Identity { groups: UserGroups::of_names((0..200).map(team)), ..Identity::of_user("alice") };
     let caller = Caller { identity: &identity, address: address("::1") };
     let policy = AclPolicy::default();

@@ -79,10 +79,7 @@ impl SignedInUser {
     pub async fn ask(brokers: &mut BrokerClient, session: &SignInSession) -> Result<Self, ClientError> {
         let token = session.current().await.map_err(|error| ClientError::denied(Denial::Login, error.to_string()))?;
         Ok(match own_principals(brokers).await? {
-            Some(own) => Self {
-                user: own.identity.name().to_owned(),
-                groups: own.identity.groups.names().map(str::to_owned).collect(),
-            },
+            Some(own) => Self { user: own.name().to_owned(), groups: own.groups.names().map(str::to_owned).collect() },
             // Apache Kafka accepts the token, but does not report its user.
             None => Self { user: TokenClaims::of(token.expose()).subject().to_owned(), groups: Vec::new() },
         })
@@ -93,9 +90,7 @@ impl SignedInUser {
 /// know other users' groups.
 pub async fn known_groups(brokers: &mut BrokerClient, principal: &str) -> Result<Vec<String>, ClientError> {
     match own_principals(brokers).await {
-        Ok(Some(own)) if *own.identity.principal == *principal => {
-            Ok(own.identity.groups.names().map(str::to_owned).collect())
-        }
+        Ok(Some(own)) if *own.principal == *principal => Ok(own.groups.names().map(str::to_owned).collect()),
         // Old Apache Kafka brokers do not support the request. That failure just means no groups, but other errors are
         // returned.
         Err(error) if error.kind != ErrorKind::Failed => Err(error),

@@ -58,7 +58,7 @@ pub const ON_BEHALF_OF_GROUPS: u32 = 10_008;
 /// A tag in DescribeCluster that requests the client's own identity from a broker. The response has its principal and
 /// then the names of its user groups, encoded by [`texts_field`].
 pub const OWN_PRINCIPALS: u32 = 10_009;
-/// An empty tag in the response to [`OWN_PRINCIPALS`]. It is present if ACLs on user groups apply.
+/// An empty tag in the response to [`OWN_PRINCIPALS`]. Only a cluster below record level 5 omits it.
 pub const GROUPS_ACTIVE: u32 = 10_015;
 /// A tag in a `__transaction_state` record with the previous producer epoch. From record version 1 on, it is present if
 /// the same producer was given the current epoch but may have missed the response, so that a new coordinator can

@@ -84,7 +84,7 @@ impl Decider {
     }
 
     fn new_token(&mut self, context: &mut Context<'_>, request: NewToken) -> Result<DelegationToken, ErrorCode> {
-        let requester = caller_without_groups(context, &self.overlay)?;
+        let requester = caller_without_groups(context)?;
         let NewToken { owner, renewers, lifetime_max_ms } = request;
         let owner = owner.unwrap_or_else(|| requester.clone());
         if owner != requester {
@@ -130,7 +130,7 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let renewed = caller_without_groups(context, &self.overlay).and_then(|caller| {
+        let renewed = caller_without_groups(context).and_then(|caller| {
             let token = self.find_token(hmac)?;
             check_alive(&token, now)?;
             check_renewer(&token, &caller)?;
@@ -156,7 +156,7 @@ impl Decider {
     ) -> Decision<Result<Timestamp, ErrorCode>> {
         let mut draft = self.draft(context);
         let now = context.now.wall;
-        let is_member = has_groups(context, &self.overlay);
+        let is_member = has_groups(context);
         let expired = token_caller(context).and_then(|caller| {
             let id = if is_member { std::str::from_utf8(hmac).ok() } else { None };
             let token = match id.and_then(|id| self.overlay.delegation_token(id)).cloned() {
@@ -229,12 +229,12 @@ fn token_caller(context: &Context<'_>) -> Result<Arc<str>, ErrorCode> {
 
 /// Returns the caller's principal if it may create and renew tokens. Members of user groups may not, because a token
 /// carries no groups and would bypass their deny ACLs.
-fn caller_without_groups(context: &Context<'_>, image: &Image) -> Result<Arc<str>, ErrorCode> {
-    if has_groups(context, image) { Err(ErrorCode::DelegationTokenRequestNotAllowed) } else { token_caller(context) }
+fn caller_without_groups(context: &Context<'_>) -> Result<Arc<str>, ErrorCode> {
+    if has_groups(context) { Err(ErrorCode::DelegationTokenRequestNotAllowed) } else { token_caller(context) }
 }
 
-fn has_groups(context: &Context<'_>, image: &Image) -> bool {
-    image.are_groups_active() && context.access.identity().is_some_and(|identity| !identity.groups.is_empty())
+fn has_groups(context: &Context<'_>) -> bool {
+    context.access.identity().is_some_and(|identity| !identity.groups.is_empty())
 }
 
 fn check_alive(token: &DelegationToken, now: Timestamp) -> Result<(), ErrorCode> {

@@ -92,6 +92,7 @@ fn below_the_record_level_the_controllers_are_upgraded_first() {
         )
     };
     Spec::new(3, 3).set("odradek.quorum.log.store", "sled").run_prepared(prepare, |cluster| {
+        cluster.broker_cli().says("cluster roll --dry-run --command true", 1, "features upgrade` of release 0.6.0")?;
         let broker = cluster.broker(1);
         broker.stop()?;
         broker.set_bin(&bin_dir());

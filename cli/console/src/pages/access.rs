@@ -125,8 +125,8 @@ fn principal(v: &Reader, principal: &str) -> Html {
 
 fn groups_dormant(v: &Reader) -> Html {
     ui::message(v.t(
-        "The ACLs of groups have no effect in this cluster. They need a current release of Odradek on the controllers.",
-        "用户组的 ACL 在此集群中不起作用。需要控制器运行当前版本的 Odradek。",
+        "The ACLs of groups have no effect in this cluster. Apache Kafka needs a custom authorizer for them.",
+        "用户组的 ACL 在此集群中不起作用。Apache Kafka 需要自定义授权器。",
     ))
 }
 

@@ -57,7 +57,7 @@ pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: Acl
     }
     let has_groups = !member_of.is_empty() || group_name(&command.principal).is_some();
     if has_groups && outcome.member_of.is_empty() {
-        caveats.push("No group is counted. Groups need a current release of Odradek on the controllers.".to_owned());
+        caveats.push("No group is counted. Apache Kafka needs a custom authorizer for groups.".to_owned());
     }
     if outcome.depends_on_groups {
         caveats.push(

@@ -184,7 +184,7 @@ impl AclChange {
         author: Option<&AclAuthor>,
         places: &mut BTreeSet<AccessPlace<'a>>,
     ) -> bool {
-        let is_of_group = |acl: &AclBinding| self.before.are_groups_active && group_name(&acl.principal).is_some();
+        let is_of_group = |acl: &AclBinding| !self.before.ignores_groups && group_name(&acl.principal).is_some();
         let denials = Vec::from_iter(self.added.iter().filter(|acl| acl.permission == AclPermission::Deny));
         let of_groups = Vec::from_iter(denials.iter().copied().filter(|denial| is_of_group(denial)));
         let mut by_principal = BTreeMap::<&str, Vec<&AclBinding>>::new();

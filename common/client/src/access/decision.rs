@@ -22,10 +22,9 @@ pub fn subject(principal: &str, member_of: &[String]) -> Identity {
     Identity { groups, ..Identity::of_principal(if group.is_some() { EVERYBODY } else { principal }) }
 }
 
-/// Returns the names of the caller's groups that [`decide`] takes into account, which are none unless group ACLs are
-/// active.
+/// Returns the names of the caller's groups that [`decide`] takes into account.
 pub fn counted_groups(index: &AclIndex, caller: &Identity) -> Vec<String> {
-    if index.are_groups_active { caller.groups.names().map(str::to_owned).collect() } else { Vec::new() }
+    caller.groups.names().filter(|_| !index.ignores_groups).map(str::to_owned).collect()
 }
 
 /// Returns one decision for each wanted right, expanding ALL to the individual operations. Each right must name a
@@ -60,7 +59,7 @@ pub fn depends_on_groups<'a>(
     wanted: &[AccessRight],
 ) -> bool {
     let is_relevant = |acl: &AclBinding| wanted.iter().any(|(pattern, _)| pattern.overlaps(acl));
-    index.are_groups_active
+    !index.ignores_groups
         && caller.groups.is_empty()
         && all.any(|acl| group_name(&acl.principal).is_some() && is_relevant(acl))
 }

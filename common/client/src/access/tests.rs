@@ -30,7 +30,6 @@ fn acls(lines: &str) -> BTreeSet<AclBinding> {
 fn change(present: &BTreeSet<AclBinding>, add: &str, remove: &str, is_open: bool) -> AclChange {
     let policy = AclPolicy { super_users: ["User:root".to_owned()].into(), is_open_without_acls: is_open };
     let mut index = AclIndex::default();
-    index.are_groups_active = true;
     present.iter().for_each(|acl| index.insert(acl));
     AclChange::new(&policy, &index, |acl| present.contains(acl), &acls(add), &acls(remove))
 }

@@ -27,10 +27,6 @@ impl Image {
         assert_eq!(tables.acls.len(), tables.acl_ids.len(), "each ACL has one id");
         Ok(())
     }
-
-    pub(crate) fn set_groups_active(&mut self, are_active: bool) {
-        Arc::make_mut(&mut self.security).acl_index.are_groups_active = are_active;
-    }
 }
 
 impl SecurityTables {

@@ -40,7 +40,6 @@ use crate::cluster::identity::at_controllers;
 
 pub const SUPER_USERS: &str = "super.users";
 pub const IS_OPEN: &str = "allow.everyone.if.no.acl.found";
-pub const GROUPS_DORMANT: &str = "the ACLs of groups neither allow nor deny anything yet; upgrade the controllers";
 /// The most ACLs that one request to the controllers may add and remove.
 pub const CHANGED_MAX: usize = 10_000;
 /// A resource name that no ACL is likely to match. The access decision for it reveals the authorizer's settings.
@@ -59,16 +58,9 @@ pub struct Judged<T> {
     pub are_settings_assumed: bool,
 }
 
-/// The principal and the user groups with which a broker has authenticated this client.
-pub struct OwnPrincipals {
-    pub identity: Identity,
-    /// True if the cluster's metadata record level is high enough for ACLs on user groups to take effect.
-    pub are_groups_active: bool,
-}
-
 /// Returns the principals with which a broker has authenticated this client. Needs no permission. Returns `None` for
 /// Apache Kafka.
-pub async fn own_principals(brokers: &mut BrokerClient) -> Result<Option<OwnPrincipals>, ClientError> {
+pub async fn own_principals(brokers: &mut BrokerClient) -> Result<Option<Identity>, ClientError> {
     let question = own::texts_field(own::OWN_PRINCIPALS, []);
     let request = DescribeClusterRequest { unknown_tagged_fields: vec![question], ..Default::default() };
     let fields = brokers.call((0, 2), &request).await?.unknown_tagged_fields;
@@ -76,10 +68,7 @@ pub async fn own_principals(brokers: &mut BrokerClient) -> Result<Option<OwnPrin
     let names = own::texts(field, 1 + GROUPS_MAX).unwrap_or_default();
     let (principal, groups) =
         names.split_first().ok_or_else(|| ClientError::failed("the broker's list of principals is malformed"))?;
-    Ok(Some(OwnPrincipals {
-        identity: Identity { groups: UserGroups::of_names(groups), ..Identity::of_principal(principal) },
-        are_groups_active: own::field(&fields, own::GROUPS_ACTIVE).is_some(),
-    }))
+    Ok(Some(Identity { groups: UserGroups::of_names(groups), ..Identity::of_principal(principal) }))
 }
 
 /// Returns a warning if any of `acls` names a user group and the cluster ignores such ACLs. Returns `None` if no broker
@@ -91,10 +80,8 @@ pub async fn dormant_groups_warning<'a>(
     if acls.into_iter().all(|acl| group_name(&acl.principal).is_none()) {
         return None;
     }
-    match own_principals(brokers).await.ok()? {
-        Some(own) => (!own.are_groups_active).then(|| GROUPS_DORMANT.to_owned()),
-        None => Some("the ACLs of groups apply to nobody here: Apache Kafka needs a custom authorizer".to_owned()),
-    }
+    let is_kafka = own_principals(brokers).await.ok()?.is_none();
+    is_kafka.then(|| "the ACLs of groups apply to nobody here: Apache Kafka needs a custom authorizer".to_owned())
 }
 
 /// Returns a warning for each mirror that will recreate the removed ACLs.
@@ -283,13 +270,12 @@ impl BrokerRules {
         let all = list(brokers).await?;
         let mut index = AclIndex::default();
         all.iter().for_each(|acl| index.insert(acl));
-        let own = match own_principals(brokers).await {
+        let caller = match own_principals(brokers).await {
             // Kafka before 2.8 has no DescribeCluster.
             Err(error) if error.kind != ErrorKind::Unreachable => None,
             own => own?,
         };
-        index.are_groups_active = own.as_ref().is_some_and(|own| own.are_groups_active);
-        let caller = own.map(|own| own.identity);
+        index.ignores_groups = caller.is_none();
         let policy = policy(brokers).await;
         Ok(Self { all, index, is_assumed: policy.is_none(), policy: policy.unwrap_or_default(), caller })
     }

@@ -132,6 +132,5 @@ fn the_active_controller_raises_only_the_record_level_of_old_metadata() {
         cluster.change_leader(settings(&[]));
         cluster.run(|decider, context| decider.begin(context, CLUSTER_ID, &[], None)).expect("its own cluster");
         assert_eq!((levels(&cluster), cluster.records.len()), ([5, 0, 33, 0, 1], usize::from(level < 5)));
-        assert!(cluster.image.are_groups_active());
     }
 }

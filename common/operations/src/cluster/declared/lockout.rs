@@ -23,7 +23,7 @@ use crate::cluster::acls;
 pub struct OwnAccess {
     pub identity: Identity,
     pub policy: AclPolicy,
-    pub are_groups_active: bool,
+    pub ignores_groups: bool,
     /// True if the cluster did not reveal its settings, so `policy` is based on the defaults.
     pub is_assumed: bool,
 }
@@ -41,8 +41,8 @@ impl OwnAccess {
     /// settings identify the caller.
     pub async fn read(client: &Client, brokers: &mut BrokerClient) -> Result<Option<Self>, ClientError> {
         let own = acls::own_principals(brokers).await?;
-        let are_groups_active = own.as_ref().is_some_and(|own| own.are_groups_active);
-        let identity = own.map(|own| own.identity).or_else(|| client.user().map(Identity::of_user));
+        let ignores_groups = own.is_none();
+        let identity = own.or_else(|| client.user().map(Identity::of_user));
         let Some(identity) = identity else { return Ok(None) };
 
         let groups = Vec::from_iter(identity.groups.names().map(str::to_owned));
@@ -52,13 +52,13 @@ impl OwnAccess {
             super_users: BTreeSet::from_iter(has(AccessRule::SuperUser).then(|| identity.principal.to_string())),
             is_open_without_acls: has(AccessRule::OpenResource),
         };
-        Ok(Some(Self { identity, policy, are_groups_active, is_assumed: judged.are_settings_assumed }))
+        Ok(Some(Self { identity, policy, ignores_groups, is_assumed: judged.are_settings_assumed }))
     }
 
     /// Returns the `needed` rights that the caller has under the `present` ACLs, but would lack after the plan.
     pub fn losses(&self, present: &BTreeSet<AclBinding>, plan: &ApplyPlan, needed: &[AccessRight]) -> Vec<LostRight> {
         let mut before = AclIndex::default();
-        before.are_groups_active = self.are_groups_active;
+        before.ignores_groups = self.ignores_groups;
         present.iter().for_each(|acl| before.insert(acl));
         let mut after = before.clone();
         plan.removed_acls.iter().for_each(|acl| after.remove(acl));

@@ -315,7 +315,7 @@ fn the_caller_keeps_what_it_needs_to_apply_the_files_again() {
         let declared = file(declared);
         let plan = ApplyPlan::new(&declared, &present, &options(&[PrunedPart::Acls]));
         let policy = AclPolicy { super_users: [super_user.to_owned()].into(), is_open_without_acls: false };
-        let own = OwnAccess { identity: Identity::of_user("ci"), policy, are_groups_active: true, is_assumed: false };
+        let own = OwnAccess { identity: Identity::of_user("ci"), policy, ignores_groups: false, is_assumed: false };
         own.losses(&acls, &plan, &needed_rights(&declared, &[]))
     };
     for (declared, expected) in [
