@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn the_upgrade_reaches_the_highest_level_of_each_feature_that_is_new_or_cannot_be_lowered() {
         let planned: Vec<_> = plan(&[]).iter().map(|entry| (entry.feature, entry.to_level)).collect();
-        let lasting = features::SUPPORTED
+        let lasting = odradek_metadata::features::SUPPORTED
             .iter()
             .filter(|one| [KRAFT_VERSION, METADATA_VERSION, SHARE_VERSION, STREAMS_VERSION].contains(&one.name));
         for feature in lasting {
