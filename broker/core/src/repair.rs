@@ -479,8 +479,8 @@ pub fn can_splice(
     !batches.is_empty()
 }
 
-/// Returns true if readers may skip the lost `offsets`: the data loss ledger covers them, is full, or is not enabled
-/// yet. Waiting for the ledger entry ensures that a crash cannot leave a loss unreported.
+/// Returns true if readers may skip the lost `offsets`: the data loss ledger covers them, or is full.
+/// Waiting for the ledger entry ensures that a crash cannot leave a loss unreported.
 pub fn is_in_ledger(image: &Image, id: TopicIdPartition, offsets: &Range<Offset>) -> bool {
     let ledger = image.losses();
     let known = ledger.of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment);

@@ -11,7 +11,7 @@
 //!    to it.
 //! 3. `job` carries out the core's decision. Usually `splicing` rewrites the segment with fetched batches, or `copying`
 //!    fetches a compacted log again. Offsets that no replica has are reported to the data loss ledger before they are
-//!    skipped, unless the ledger is full or not enabled.
+//!    skipped, unless the ledger is full.
 //!
 //! Each log directory has three tasks, which sleep while nothing is suspected or due.
 

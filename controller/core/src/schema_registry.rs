@@ -133,9 +133,8 @@ impl Draft {
 
     /// Raises the schema registry's generation if `_schemas` continues with a log that may lack committed records.
     ///
-    /// The ledger is not enough, because it has no entry for a process that crashed but kept its files, and older
-    /// clusters have no ledger. The record precedes or accompanies the election, so the new leader sees it before
-    /// assigning any ID.
+    /// The ledger is not enough, because it has no entry for a process that crashed but kept its files. The record
+    /// precedes or accompanies the election, so the new leader sees it before assigning any ID.
     pub(crate) fn guard_schema_ids_on_possible_loss(&mut self, at: TopicIdPartition) {
         // A mirrored `_schemas` skips IDs when it is promoted instead.
         let is_own = |topic: &Topic| *topic.name == *SCHEMAS_TOPIC && topic.mirrored().is_none();

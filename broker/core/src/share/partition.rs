@@ -10,7 +10,7 @@
 //!
 //! A record that is deleted from the log before it is finished is *lost*. It remains unfinished in the persisted state
 //! until it has been entered in the cluster's data loss ledger, so that a new leader detects the loss again. If the
-//! ledger is disabled or full, the loss is logged instead.
+//! ledger is full, the loss is logged instead.
 //!
 //! A change takes effect immediately and is never rolled back. The caller persists it with
 //! [`SharePartition::take_write`], retries that write unless it is refused for good, and responds to an acknowledgement

@@ -4,7 +4,7 @@
 //!
 //! Giving records up is irreversible, so it has three more guards besides the core's rules: the page cache is searched
 //! for an intact copy, all replicas must have lacked the offsets for `DENIAL_TIMEOUT`, and the data loss ledger must
-//! list them first. The last two do not apply while the ledger is full or not enabled.
+//! list them first. The last two do not apply while the ledger is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

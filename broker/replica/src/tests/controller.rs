@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_broker_replica::{ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, ReplicaManager};
 use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, PartitionEpoch, TopicIdPartition, Uuid};
+use odradek_metadata::losses::Loss;
 use odradek_metadata::{Delta, DeltaTracker, Image, PartitionRegistration, directory, proto};
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
@@ -209,11 +210,22 @@ impl ControllerChannel for BrokerClient {
         })
     }
 
-    /// These brokers have no store. The simulation tests tiered storage.
-    fn report_losses(&self, _: Vec<odradek_metadata::losses::Loss>) -> BoxFuture<Result<(), ErrorCode>> {
-        Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
+    /// Gives each new range an entry of its own.
+    fn report_losses(&self, losses: Vec<Loss>) -> BoxFuture<Result<(), ErrorCode>> {
+        let controller = self.controller.clone();
+        Box::pin(async move {
+            for loss in losses {
+                let image = controller.image();
+                let ledger = image.losses();
+                if !ledger.of_partition(loss.partition).any(|known| (known.from, known.to) == (loss.from, loss.to)) {
+                    controller.apply(vec![Loss { id: ledger.next_id(), ..loss }.record()]);
+                }
+            }
+            Ok(())
+        })
     }
 
+    /// These brokers have no store. The simulation tests tiered storage.
     fn commit_remote(&self, _: odradek_broker_replica::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
         Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
     }

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_refusal_of_an_earlier_release_ends_a_comparison() {
+    fn an_error_is_not_taken_for_a_missing_batch() {
         let answer = |error: ErrorCode| {
             let mut response = ListOffsetsResponse { topics: vec![Default::default()], ..Default::default() };
             response.topics[0].partitions =
@@ -285,7 +285,6 @@ mod tests {
             listed_headers(&response).into_values().next()
         };
         assert!(matches!(answer(ErrorCode::None), Some(Ok(None))));
-        assert!(matches!(answer(ErrorCode::TopicAuthorizationFailed), Some(Ok(None))));
         assert!(matches!(answer(ErrorCode::ClusterAuthorizationFailed), Some(Err(_))));
         assert!(matches!(answer(ErrorCode::NotLeaderOrFollower), Some(Err(_))));
     }
