@@ -222,6 +222,7 @@ impl Api {
             response.unknown_tagged_fields.push(RawTaggedField { tag: own::REGISTRY_URL, data: url.into() });
         }
 
+        response.unknown_tagged_fields.sort_by_key(|field| field.tag);
         response
     }
 

@@ -52,5 +52,6 @@ pub use replay::{ReplayError, registered_epoch};
 pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};
 pub use types::{
     BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,
-    LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory, is_under_replicated,
+    FlushChange, LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,
+    is_under_replicated,
 };

@@ -145,12 +145,11 @@ pub fn register_broker_record(broker: &BrokerRegistration) -> proto::RegisterBro
         stored_offset: broker.past.stored_offset,
         fenced_offset: broker.past.fenced_offset,
         flush_changed_offset: broker.past.flush_changed_offset,
-        caching_ends: Vec::from_iter(
-            broker.past.caching_ends.iter().map(|(topic_id, offset)| proto::CachingEnd {
-                topic_id: topic_id.0.to_vec(),
-                metadata_offset: *offset,
-            }),
-        ),
+        flush_changes: Vec::from_iter(broker.past.flush_changes.iter().map(|(topic_id, change)| proto::FlushChange {
+            topic_id: topic_id.0.to_vec(),
+            changed_offset: change.changed_offset,
+            uncached_offset: change.uncached_offset,
+        })),
     }
 }
 

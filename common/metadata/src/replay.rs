@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use crate::balance::Goal;
 use crate::remote::RemoteHeadError;
 use crate::types::{
-    BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange,
+    BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange, FlushChange,
     LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic,
 };
 use crate::{Configs, Image};
@@ -258,11 +258,7 @@ impl Image {
                 stored_offset: record.stored_offset,
                 fenced_offset: record.fenced_offset,
                 flush_changed_offset: record.flush_changed_offset,
-                caching_ends: record
-                    .caching_ends
-                    .iter()
-                    .map(|end| Ok((uuid("topic_id", &end.topic_id)?, end.metadata_offset)))
-                    .collect::<Result<_, ReplayError>>()?,
+                flush_changes: record.flush_changes.iter().map(flush_change).collect::<Result<_, _>>()?,
             },
         };
         self.brokers.insert(registration.id, Arc::new(registration));
@@ -290,8 +286,9 @@ impl Image {
             }
         };
 
-        let uncached =
-            record.caching_ended.iter().map(|id| uuid("caching_ended", id)).collect::<Result<Vec<_>, _>>()?;
+        let topic_ids = |ids: &[Vec<u8>]| ids.iter().map(|id| uuid("topic_id", id)).collect::<Result<Vec<_>, _>>();
+        let changed = topic_ids(&record.flush_changed_topics)?;
+        let uncached = topic_ids(&record.uncached_topics)?;
 
         let broker = self.broker_at_epoch(BrokerId(record.broker_id), BrokerEpoch(record.broker_epoch))?;
         let broker = Arc::make_mut(broker);
@@ -301,7 +298,9 @@ impl Image {
         if record.flush_changed {
             broker.past.flush_changed_offset = offset;
         }
-        broker.past.caching_ends.extend(uncached.into_iter().map(|topic_id| (topic_id, offset)));
+        let changes = &mut broker.past.flush_changes;
+        changed.into_iter().for_each(|id| changes.entry(id).or_default().changed_offset = offset);
+        uncached.into_iter().for_each(|id| changes.entry(id).or_default().uncached_offset = offset);
         broker.past.twins.extend(record.twin);
         broker.fenced = record.fenced.unwrap_or(broker.fenced);
         broker.in_controlled_shutdown = record.in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);
@@ -462,6 +461,11 @@ fn endpoint(record: &proto::Endpoint) -> Result<Endpoint, ReplayError> {
             .parse()
             .map_err(|_| ReplayError::UnknownSecurityProtocol(record.security_protocol.clone()))?,
     })
+}
+
+fn flush_change(change: &proto::FlushChange) -> Result<(Uuid, FlushChange), ReplayError> {
+    let proto::FlushChange { ref topic_id, changed_offset, uncached_offset } = *change;
+    Ok((uuid("topic_id", topic_id)?, FlushChange { changed_offset, uncached_offset }))
 }
 
 fn feature(record: &proto::FeatureRange) -> Result<FeatureRange, ReplayError> {

@@ -258,9 +258,16 @@ pub struct BrokerPast {
     /// The metadata offset at which a flush policy last changed, or 0 if no change is known. Directories with older
     /// metadata may have been written under the previous policy.
     pub flush_changed_offset: i64,
-    /// The metadata offsets at which a dynamic config stopped enabling write caching, by topic. The zero ID stands for
-    /// the broker's default.
-    pub caching_ends: BTreeMap<TopicId, i64>,
+    /// Those changes by topic. The zero ID stands for the broker's dynamic defaults.
+    pub flush_changes: BTreeMap<TopicId, FlushChange>,
+}
+
+/// The metadata offsets of the last changes towards durability in one set of configs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FlushChange {
+    pub changed_offset: i64,
+    /// The last change that has overridden a dynamic `odradek.write.caching=true`, or 0.
+    pub uncached_offset: i64,
 }
 
 impl BrokerRegistration {

@@ -124,7 +124,7 @@ impl Decider {
                 wanted.past.stored_offset = earlier.into_iter().chain(stored).min();
                 wanted.past.files_id = request.files_id;
                 wanted.past.fenced_offset = 0;
-                wanted.past.caching_ends.retain(|_, offset| *offset > request.stored_offset);
+                wanted.past.flush_changes.retain(|_, change| change.changed_offset > request.stored_offset);
 
                 draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
                 draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });

@@ -45,20 +45,28 @@ impl PowerFailure {
     /// broker's file does not count, because the controller does not know of it.
     fn has_synced(self, topic_id: TopicId, configs: Option<&Configs>, image: &Image) -> bool {
         let Some(past) = image.broker(self.broker).map(|broker| &broker.past) else { return false };
-        let dynamic = |topic_name: &str, broker_name: &str| {
-            let own = configs.and_then(|configs| configs.get(topic_name)).map(|value| &**value);
-            own.or_else(|| image.broker_config(self.broker, broker_name))
-        };
-        let is_uncached = match dynamic(WRITE_CACHING, WRITE_CACHING) {
-            Some(value) => self.knew_write_caching && is(value, "false"),
-            None => self.had_durable_default,
-        };
-        if self.stored_offset >= past.flush_changed_offset {
-            return is_uncached || dynamic(FLUSH_MESSAGES, BROKER_FLUSH_MESSAGES).is_some_and(|value| is(value, "1"));
-        }
+        let own = |name: &str| configs.and_then(|configs| configs.get(name)).map(|value| &**value);
+        let disables_caching = |value: &str| self.knew_write_caching && is(value, "false");
+        let caching = own(WRITE_CACHING).or_else(|| image.broker_config(self.broker, WRITE_CACHING));
+        let is_uncached = caching.map_or(self.had_durable_default, disables_caching);
+        let flush_messages = own(FLUSH_MESSAGES).or_else(|| image.broker_config(self.broker, BROKER_FLUSH_MESSAGES));
+        let is_durable = is_uncached || flush_messages.is_some_and(|value| is(value, "1"));
+        let is_durable_by_itself =
+            own(WRITE_CACHING).is_some_and(disables_caching) || own(FLUSH_MESSAGES).is_some_and(|value| is(value, "1"));
 
-        let has_cached = |id| past.caching_ends.get(id).is_some_and(|offset| *offset > self.stored_offset);
-        is_uncached && self.had_durable_default && !has_cached(&topic_id) && !has_cached(&TopicId::ZERO)
+        let [topic, defaults] =
+            [topic_id, TopicId::ZERO].map(|id| past.flush_changes.get(&id).copied().unwrap_or_default());
+        let is_stored = |offset: i64| offset <= self.stored_offset;
+        // A controller of release 0.6.0 does not record which topic a change concerns.
+        let is_attributed =
+            past.flush_changes.values().any(|change| change.changed_offset == past.flush_changed_offset);
+        let is_unchanged = is_stored(past.flush_changed_offset)
+            || is_attributed
+                && is_stored(topic.changed_offset)
+                && (is_durable_by_itself || is_stored(defaults.changed_offset));
+        let has_never_cached =
+            self.had_durable_default && is_uncached && is_stored(topic.uncached_offset.max(defaults.uncached_offset));
+        is_durable && is_unchanged || has_never_cached
     }
 }
 
@@ -79,17 +87,19 @@ fn may_end_caching(config: &ConfigRecord, before: &Image) -> bool {
     is_stricter && (!is_of_topic(config) || before.topic_id(&config.resource_name).is_some())
 }
 
-/// If the change overrides a dynamic config that enabled write caching on `broker`, returns the ID of its topic, or
-/// the zero ID for the broker's default.
-fn overridden_caching(config: &ConfigRecord, broker: BrokerId, before: &Image) -> Option<TopicId> {
+/// If the change applies to `broker`, returns the ID of its topic, or the zero ID for a default, and whether it
+/// overrides a dynamic config that enabled write caching.
+fn scope(config: &ConfigRecord, broker: BrokerId, before: &Image) -> Option<(TopicId, bool)> {
     let default = before.broker_config(broker, WRITE_CACHING);
     let name = config.resource_name.as_str();
-    let (id, value) = if is_of_topic(config) {
+    let (id, caching) = if is_of_topic(config) {
         (before.topic_id(name)?, before.topic_config(name, WRITE_CACHING).or(default))
+    } else if name.is_empty() || name.parse() == Ok(broker.0) {
+        (TopicId::ZERO, default)
     } else {
-        (TopicId::ZERO, default.filter(|_| name.is_empty() || name.parse() == Ok(broker.0)))
+        return None;
     };
-    (config.name == WRITE_CACHING && is(value?, "true")).then_some(id)
+    Some((id, config.name == WRITE_CACHING && caching.is_some_and(|value| is(value, "true"))))
 }
 
 impl Draft {
@@ -116,10 +126,14 @@ impl Draft {
         }
         for mut change in Vec::from_iter(self.image.brokers().map(|broker| change_of(broker))) {
             let broker = BrokerId(change.broker_id);
-            let ended = stricter.iter().filter_map(|config| overridden_caching(config, broker, before));
-            change.caching_ended = ended.map(|id| id.0.to_vec()).collect();
-            change.flush_changed = true;
-            self.push(Kind::BrokerRegistrationChange(change));
+            for (id, was_caching) in stricter.iter().filter_map(|config| scope(config, broker, before)) {
+                change.flush_changed = true;
+                change.flush_changed_topics.push(id.0.to_vec());
+                change.uncached_topics.extend(was_caching.then(|| id.0.to_vec()));
+            }
+            if change.flush_changed {
+                self.push(Kind::BrokerRegistrationChange(change));
+            }
         }
     }
 }

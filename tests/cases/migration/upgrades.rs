@@ -98,7 +98,7 @@ fn below_the_record_level_the_controllers_are_upgraded_first() {
         broker.set_bin(&bin_dir());
         broker.start()?;
         wait_for("the refusal", LIMIT, || {
-            Ok((broker.log_text().contains("upgrade them first") && !broker.is_running()).then_some(()))
+            Ok((broker.log_text().contains("with release 0.6.0 again") && !broker.is_running()).then_some(()))
         })?;
 
         for controller in cluster.controllers() {

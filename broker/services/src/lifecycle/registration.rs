@@ -43,8 +43,8 @@ pub enum RegistrationError {
     )]
     OtherHistory { id: BrokerId, cause: ControllerError },
     #[error(
-        "{message} If the controllers run an older release, upgrade them first, or run that release's `odradek quorum \
-         features upgrade`."
+        "{message} If the last upgrade was not finalized, start this node with release 0.6.0 again, and first run that \
+         release's `odradek quorum features upgrade --execute`."
     )]
     UnsupportedLevel { message: String },
     #[error("the controller refuses broker {id}: {code}: {message}")]

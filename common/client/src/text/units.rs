@@ -16,8 +16,9 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Parses `7d`, `1h30m`, `1.5 hours`, `500ms`, or ISO 8601's `P1DT2H`. A year is 365 days, and months are refused.
 pub fn duration(text: &str) -> Result<Duration, ValueError> {
-    // jiff would also read `25:00:00`, which is more likely a mistyped time of day.
-    let span = if text.contains(':') { None } else { text.trim().to_ascii_lowercase().parse::<Span>().ok() };
+    // jiff would also read `25:00:00`, which is more likely a mistyped time of day, and would take the comma in
+    // `86,400s` for a decimal point.
+    let span = if text.contains([':', ',']) { None } else { text.trim().to_ascii_lowercase().parse::<Span>().ok() };
     let duration = span.and_then(|span| {
         let days = i64::from(span.get_years()) * 365 + i64::from(span.get_days());
         let span = span.years(0).try_days(days).ok()?;

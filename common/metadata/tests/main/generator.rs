@@ -184,7 +184,8 @@ fn broker_record(image: &Image, number: i32, arbitrary: i64) -> Record {
             decommissioning: (arbitrary % 3 == 0).then_some(arbitrary % 2 == 0),
             fenced_by_operator: (arbitrary % 5 == 0).then_some(arbitrary % 2 == 0),
             flush_changed: arbitrary % 7 == 0,
-            caching_ended: Vec::from_iter((arbitrary % 14 == 0).then(|| vec![arbitrary as u8 % 3; 16])),
+            flush_changed_topics: Vec::from_iter((arbitrary % 7 == 0).then(|| vec![arbitrary as u8 % 3; 16])),
+            uncached_topics: Vec::from_iter((arbitrary % 14 == 0).then(|| vec![arbitrary as u8 % 3; 16])),
             ..Default::default()
         })),
     }

@@ -134,23 +134,29 @@ pub async fn wrong_port(world: &World, role: NodeKind, addresses: &[HostPort]) -
 /// Fails if the first broker that responds runs a release from 0.3.0 to 0.5.0, or below record level 5. Those ignore
 /// some safety checks, and their previews are incomplete. Brokers of older releases are treated as Apache Kafka.
 pub(crate) async fn check_release(brokers: &mut BrokerClient) -> Result<(), ClientError> {
-    // No tag needs a permission. The first is answered with `GROUPS_ACTIVE` at record level 5, the second since release
-    // 0.3.0, and the third since 0.6.0.
-    let tags = [own::OWN_PRINCIPALS, own::CONTROLLER_ADDRESSES, own::VISIBLE_REASSIGNMENTS];
-    let unknown_tagged_fields = tags.map(|tag| own::numbers_field(tag, [])).into();
-    let request = DescribeClusterRequest { unknown_tagged_fields, ..Default::default() };
-    // The command itself reports brokers that it needs and cannot reach.
-    let Ok(response) = brokers.call_any_once((0, 0), &request).await else { return Ok(()) };
-    match [own::GROUPS_ACTIVE, tags[1], tags[2]].map(|tag| own::field(&response.unknown_tagged_fields, tag)) {
-        [None, Some(_), Some(_)] => Err(ClientError::failed(
-            "this cluster's last upgrade was not finalized; run `odradek quorum features upgrade` of release 0.6.0",
-        )),
-        [_, Some(_), None] => Err(ClientError::failed(format!(
-            "a broker of this cluster runs release 0.5.0 or older; {UPGRADE_PATH}. Until then, use the tools of its \
-             release"
-        ))),
-        _ => Ok(()),
+    // No tag needs a permission. The command itself reports brokers that it needs and cannot reach.
+    let mut ask = async |tags: &[u32]| {
+        let unknown_tagged_fields = tags.iter().map(|tag| own::numbers_field(*tag, [])).collect();
+        let request = DescribeClusterRequest { unknown_tagged_fields, ..Default::default() };
+        let fields = brokers.call_any_once((0, 0), &request).await.ok()?.unknown_tagged_fields;
+        Some(Vec::from_iter(fields.iter().map(|field| field.tag)))
+    };
+
+    // The second tag is answered since release 0.6.0. That release cannot answer `CONTROLLER_ADDRESSES` with the first.
+    let Some(answered) = ask(&[own::OWN_PRINCIPALS, own::VISIBLE_REASSIGNMENTS]).await else { return Ok(()) };
+    if !answered.contains(&own::VISIBLE_REASSIGNMENTS) {
+        if ask(&[own::CONTROLLER_ADDRESSES]).await.is_some_and(|tags| tags.contains(&own::CONTROLLER_ADDRESSES)) {
+            return Err(ClientError::failed(format!(
+                "a broker of this cluster runs release 0.5.0 or older; {UPGRADE_PATH}. Until then, use the tools of its \
+                 release"
+            )));
+        }
+    } else if !answered.contains(&own::GROUPS_ACTIVE) {
+        let message =
+            "this cluster's last upgrade was not finalized; run `odradek quorum features upgrade` of release 0.6.0";
+        return Err(ClientError::failed(message));
     }
+    Ok(())
 }
 
 /// Returns the controllers that a broker knows, which it reveals to any user even if the quorum has no majority.

@@ -147,10 +147,15 @@ impl Cluster {
 
     /// All registered replicas of the partitions without a leader report equal logs.
     pub fn report_equal_logs(&mut self) {
+        self.report_log_ends(|_| 1);
+    }
+
+    /// All registered replicas of the partitions without a leader report the end that `end_of` gives their broker.
+    pub fn report_log_ends(&mut self, end_of: impl Fn(i32) -> i64) {
         let image = self.image.clone();
         for (topic, partition, registration) in image.partitions().filter(|(_, _, found)| !found.has_leader()) {
             for broker in registration.replicas.iter().filter_map(|id| image.broker(*id)) {
-                let end = LogEnd { last_epoch: LeaderEpoch(0), log_end: Offset(1) };
+                let end = LogEnd { last_epoch: LeaderEpoch(0), log_end: Offset(end_of(broker.id.0)) };
                 let logs = vec![LogReport {
                     partition: TopicIdPartition { topic_id: topic.id, partition },
                     has_lost_records: false,
@@ -165,7 +170,13 @@ impl Cluster {
     /// Registers a new process, which is fenced until it has caught up.
     pub fn join(&mut self, id: i32, previous: BrokerEpoch) -> Broker {
         let request = RegisterBroker { previous_broker_epoch: previous, ..self.registration(id) };
-        let epoch = self.register(&request).expect("registered");
+        let mut registered = self.register(&request);
+        if registered.as_ref().is_err_and(|error| error.code == ErrorCode::BrokerNotAvailable) {
+            // As a broker does, it tries again when its followers have had the time to connect.
+            self.now = self.now + Duration::from_secs(1);
+            registered = self.register(&request);
+        }
+        let epoch = registered.expect("registered");
         self.next_stream += 1;
         Broker { id: BrokerId(id), epoch, incarnation: request.incarnation, stream: self.next_stream }
     }

@@ -174,6 +174,29 @@ fn a_single_replica_is_doubted_only_if_it_has_cached_its_writes_or_may_be_a_copy
 }
 
 #[test]
+fn a_late_change_casts_no_doubt_on_a_topic_that_is_durable_by_its_own_configs() {
+    let [topic, other] = ["t", "other"].map(ConfigResource::topic);
+    let cluster = ConfigResource::cluster();
+    for own in [&[(WRITE_CACHING, "false")][..], &[(WRITE_CACHING, "true"), ("flush.messages", "1")]] {
+        for (changed, had_durable_default) in [(&other, false), (&cluster, false), (&cluster, true)] {
+            let mut site = Site::new(1);
+            site.cluster.create_on("other", &[1]);
+            site.configure(&cluster, WRITE_CACHING, "true");
+            own.iter().for_each(|(name, value)| site.configure(&topic, name, value));
+            let stored_offset = site.cluster.image.offset();
+            site.cut_power();
+            site.configure(changed, WRITE_CACHING, "false");
+            site.start_with(1, 7, |request| {
+                request.stored_offset = stored_offset;
+                request.had_durable_default = had_durable_default;
+            });
+            assert_eq!(site.outcome(), (1, vec![]), "{own:?} {changed:?} {had_durable_default}");
+            assert_eq!(site.cluster.image.losses().all().count(), 1, "the other topic has cached its writes");
+        }
+    }
+}
+
+#[test]
 fn a_power_failure_before_a_broker_has_stored_its_registration_is_no_rollback() {
     let mut site = Site::new(1);
     let stored_offset = site.cluster.image.offset();

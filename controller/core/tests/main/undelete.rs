@@ -148,6 +148,7 @@ fn only_replicas_that_have_the_records_lead() {
             }
         }
         assert_eq!(restore(&mut cluster, named("t")), Ok(id), "{fates:?}");
+        cluster.report_log_ends(|id| if matches!(fates[id as usize - 1], LosesItsLog) { 0 } else { 1 });
         assert_eq!(cluster.state("t"), expected, "{fates:?}");
         let replicas = if matches!(fates[0], IsUnregistered) { &[4, 3][..] } else { &[1, 2, 3] };
         assert!(cluster.partition("t").replicas.iter().map(|id| &id.0).eq(replicas), "{fates:?}");
@@ -171,6 +172,7 @@ fn a_partition_without_a_complete_replica_is_restored_only_by_force() {
     assert_eq!(lost(&cluster), [PartitionIndex(0)], "broker 3 was not in sync");
     assert_eq!(code(restore(&mut cluster, named("u"))), ErrorCode::InvalidRequest);
     assert_eq!(restore(&mut cluster, TopicRestoration { force: true, ..named("u") }), Ok(id));
+    cluster.report_log_ends(|id| i64::from(id == 3));
     assert_eq!(cluster.partition("u").leader, BrokerId(3), "it has a part of the records");
 }
 
