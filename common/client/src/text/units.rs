@@ -201,7 +201,7 @@ mod tests {
         let too_long = "999999999999999999d";
         for text in [
             "", "5", "h", "-1h", "-1y", "1:30:00", "1m1h", "1.2.3s", "1mo", "1é", "P", "PT", "P1DT", "P1M", "P1T2H",
-            too_long,
+            "86,400s", too_long,
         ] {
             assert!(duration(text).is_err(), "{text}");
         }
