@@ -53,7 +53,10 @@ def kafka_files(uid: int) -> list[File]:
     return [
         *(File(path, link="/usr/bin/odradek") for path in links),
         script("usr/bin/zookeeper-server-start", ZOOKEEPER),
-        *(File(f"{directory}/zookeeper-server-start.sh", link="/usr/bin/zookeeper-server-start") for directory in TOOL_DIRS),
+        *(
+            File(f"{directory}/zookeeper-server-start.sh", link="/usr/bin/zookeeper-server-start")
+            for directory in TOOL_DIRS
+        ),
         # Testcontainers for Rust writes its start script here, as the container's user.
         File.directory("opt/kafka", 0o755, uid),
         *start_scripts("etc/kafka/docker", uid),
