@@ -5,7 +5,9 @@
 //! an interrupted upgrade continues when the command is repeated.
 
 use odradek_client::error::ClientError;
-use odradek_metadata::features::{KRAFT_VERSION, METADATA_VERSION, SHARE_VERSION, STREAMS_VERSION};
+use odradek_metadata::features::{
+    KRAFT_VERSION, METADATA_VERSION, RECORD_LEVEL, RECORDS, SHARE_VERSION, STREAMS_VERSION,
+};
 use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFeatureRequest, UpgradeType};
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
@@ -15,6 +17,7 @@ use crate::commands::Context;
 
 /// Each feature level that the upgrade enables, with a description, in the order in which they are raised.
 const LEVELS: &[(&str, i16, &str)] = &[
+    (RECORDS, RECORD_LEVEL, "the level that this release needs; ACLs for Group:NAME take effect"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
     (SHARE_VERSION, 1, "share groups"),
