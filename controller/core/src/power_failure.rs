@@ -27,17 +27,24 @@ pub(crate) struct PowerFailure {
     /// False if the last process belonged to a release that ignores `odradek.write.caching`, and always caches writes.
     knew_write_caching: bool,
     had_durable_default: bool,
+    /// False if a controller of release 0.6.0 made the last flush change, and so has not recorded its topic.
+    is_change_attributed: bool,
 }
 
 impl PowerFailure {
     /// Returns `None` if the directories of the registering process may be an older copy.
     pub(crate) fn of(existing: &BrokerRegistration, request: &RegisterBroker) -> Option<Self> {
+        let past = &existing.past;
         request.has_disks_of(existing).then(|| Self {
             broker: existing.id,
             stored_offset: request.stored_offset,
             // A broker that supports the config registers a feature with the same name.
             knew_write_caching: existing.has_feature(WRITE_CACHING),
             had_durable_default: request.had_durable_default,
+            is_change_attributed: past
+                .flush_changes
+                .values()
+                .any(|change| change.changed_offset == past.flush_changed_offset),
         })
     }
 
@@ -57,11 +64,8 @@ impl PowerFailure {
         let [topic, defaults] =
             [topic_id, TopicId::ZERO].map(|id| past.flush_changes.get(&id).copied().unwrap_or_default());
         let is_stored = |offset: i64| offset <= self.stored_offset;
-        // A controller of release 0.6.0 does not record which topic a change concerns.
-        let is_attributed =
-            past.flush_changes.values().any(|change| change.changed_offset == past.flush_changed_offset);
         let is_unchanged = is_stored(past.flush_changed_offset)
-            || is_attributed
+            || self.is_change_attributed
                 && is_stored(topic.changed_offset)
                 && (is_durable_by_itself || is_stored(defaults.changed_offset));
         let has_never_cached =
