@@ -54,6 +54,12 @@ impl HostPort {
     pub fn is_unspecified(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_unspecified())
     }
+
+    /// Returns true if the host is `localhost` or a loopback address, which other machines cannot reach.
+    pub fn is_loopback(&self) -> bool {
+        self.host.eq_ignore_ascii_case("localhost")
+            || self.host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+    }
 }
 
 impl FromStr for HostPort {

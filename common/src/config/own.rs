@@ -257,6 +257,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          budgets.",
     ),
     own(
+        "odradek.metrics.anonymous.enable",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether a node with authentication or ACLs serves /metrics to the network although no password or client \
+         certificate is required. Metrics contain the names of topics, groups and users.",
+    ),
+    own(
         "odradek.metrics.client.series.max",
         ConfigType::Int,
         "10000",

@@ -43,6 +43,8 @@ struct ScrapeRule {
     client_auth: Option<ClientAuth>,
     /// The credentials expected in basic authentication, as `USER:PASSWORD`.
     login: Option<Secret>,
+    /// True if a scraper needs a client certificate when there is no `login`.
+    refuses_anonymous: bool,
 }
 
 impl ScrapeGuard {
@@ -57,6 +59,7 @@ impl ScrapeGuard {
         }
         guard.rule.login =
             security.login.as_ref().map(|(user, password)| Secret::new(format!("{user}:{}", password.expose())));
+        guard.rule.refuses_anonymous = security.refuses_anonymous;
         Ok(guard)
     }
 
@@ -121,6 +124,10 @@ impl ScrapeRule {
             (Some(ClientAuth::Requested), ScraperProof::Certificate) => return None,
             _ => {}
         }
+        if self.refuses_anonymous && self.login.is_none() && proof != ScraperProof::Certificate {
+            let reason = "a secured node serves no anonymous metrics; set odradek.metrics.password on the node";
+            return Some((StatusCode::FORBIDDEN, reason));
+        }
         let expected = self.login.as_ref()?.expose().as_bytes();
         match authorization.map(decode_basic) {
             None => Some((StatusCode::UNAUTHORIZED, "metrics need a password")),
@@ -157,9 +164,24 @@ mod tests {
             (Some(Required), true, Certificate, None, 401),
             (Some(Required), false, Certificate, None, 200),
         ] {
-            let rule = ScrapeRule { client_auth, login: has_password.then(|| Secret::new("metrics:a:b")) };
+            let login = has_password.then(|| Secret::new("metrics:a:b"));
+            let rule = ScrapeRule { client_auth, login, refuses_anonymous: has_password };
             let status = rule.refusal(proof, header.map(str::as_bytes)).map_or(200, |(status, _)| status.as_u16());
             assert_eq!(status, expected, "{client_auth:?} {has_password} {proof:?} {header:?}");
+        }
+    }
+
+    #[test]
+    fn a_secured_node_without_a_password_admits_only_certificates() {
+        for (client_auth, proof, is_refused) in [
+            (None, ScraperProof::None, true),
+            (Some(ClientAuth::None), ScraperProof::Tls, true),
+            (Some(ClientAuth::Requested), ScraperProof::Tls, true),
+            (Some(ClientAuth::Requested), ScraperProof::Certificate, false),
+            (Some(ClientAuth::Required), ScraperProof::Certificate, false),
+        ] {
+            let rule = ScrapeRule { client_auth, login: None, refuses_anonymous: true };
+            assert_eq!(rule.refusal(proof, None).is_some(), is_refused, "{client_auth:?} {proof:?}");
         }
     }
 }

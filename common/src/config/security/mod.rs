@@ -39,7 +39,7 @@ pub use tls::{ClientAuth, KeyStoreSettings, StoreFormat, TlsSettings, TlsVersion
 pub use unusable::{DependentLogins, UnusableSecurityConfig, is_security_config};
 
 use super::listener::{Listener, SecurityProtocol};
-use super::node::{controller_listener_names, mapped_protocol, protocols};
+use super::node::{controller_listener_names, mapped_protocol, metrics_listener, protocols};
 use super::reader::{ConfigReader, settings};
 use crate::security::{ScramMechanism, Secret, group_name};
 
@@ -121,6 +121,9 @@ pub struct MetricsSecurity {
     pub tls: Option<TlsSettings>,
     /// The user name and password for HTTP Basic authentication.
     pub login: Option<(String, Secret)>,
+    /// True if `/metrics` refuses a caller that has neither the password nor a client certificate, even if no password
+    /// is set. Metrics contain the names of topics, groups and users, which a secured node must not show to strangers.
+    pub refuses_anonymous: bool,
 }
 
 settings! {
@@ -152,6 +155,7 @@ impl SecurityConfig {
         "config.providers",
         "connection.failed.authentication.delay.ms",
         "odradek.controller.plaintext.enable",
+        "odradek.metrics.anonymous.enable",
         "odradek.metrics.password",
         "odradek.metrics.ssl.enable",
         "odradek.metrics.user",
@@ -230,7 +234,7 @@ impl SecurityConfig {
             accepts_controller_plaintext: reader.value("odradek.controller.plaintext.enable"),
             authorizer: AuthorizerSettings::read(reader),
             tokens: TokenSettings::read(reader),
-            metrics: MetricsSecurity::read(reader),
+            metrics: MetricsSecurity::read(reader, &listeners),
             listeners,
             ..Self::default()
         }
@@ -404,7 +408,8 @@ impl AuthorizerSettings {
 }
 
 impl MetricsSecurity {
-    fn read(reader: &mut ConfigReader<'_>) -> Self {
+    fn read(reader: &mut ConfigReader<'_>, listeners: &[ListenerSecurity]) -> Self {
+        const ANONYMOUS: &str = "odradek.metrics.anonymous.enable";
         const ENABLE: &str = "odradek.metrics.ssl.enable";
         const PASSWORD: &str = "odradek.metrics.password";
         const USER: &str = "odradek.metrics.user";
@@ -428,6 +433,24 @@ impl MetricsSecurity {
 
         let scope = &mut ConfigScope::prefixed(reader, names::METRICS_PREFIX);
         let tls = has_tls.then(|| TlsSettings::of_server(scope, false));
-        Self { tls, login: password.map(|password| (user, password)) }
+
+        let has_authorizer = reader.text("authorizer.class.name").is_some_and(|class| !class.is_empty());
+        let has_logins =
+            listeners.iter().any(|one| one.sasl.is_some() || one.tls.as_ref().is_some_and(asks_for_certificate));
+        let is_exposed = metrics_listener(reader).is_some_and(|address| !address.is_loopback());
+        let allows_anonymous: bool = reader.value(ANONYMOUS);
+        let refuses_anonymous = (has_authorizer || has_logins) && is_exposed && !allows_anonymous;
+        if refuses_anonymous && password.is_none() && !tls.as_ref().is_some_and(asks_for_certificate) {
+            let problem = format!(
+                "serves only /live and /ready, because this node is secured; to scrape /metrics, set {PASSWORD}, or \
+                 {ANONYMOUS}=true to show the names of topics, groups and users to anybody"
+            );
+            reader.warn("odradek.metrics.listener", problem, false);
+        }
+        Self { tls, login: password.map(|password| (user, password)), refuses_anonymous }
     }
+}
+
+fn asks_for_certificate(tls: &TlsSettings) -> bool {
+    tls.client_auth != ClientAuth::None
 }

@@ -190,6 +190,29 @@ fn settings_that_cannot_be_honoured_prevent_the_start() {
 }
 
 #[test]
+fn a_secured_node_refuses_anonymous_scrapes_from_the_network() {
+    let sasl =
+        format!("sasl.enabled.mechanisms=SCRAM-SHA-256\nlistener.name.c.scram-sha-256.sasl.jaas.config={SCRAM};\n");
+    let acls = format!("authorizer.class.name={STANDARD_AUTHORIZER}\n");
+    let mutual = format!("{KEY}ssl.client.auth=required\n");
+    for (protocol, security, more, is_refused, is_told) in [
+        ("PLAINTEXT", "", ":9404", false, false),
+        ("SSL", KEY, ":9404", false, false),
+        ("SSL", mutual.as_str(), ":9404", true, true),
+        ("PLAINTEXT", acls.as_str(), "0.0.0.0:9404", true, true),
+        ("SASL_PLAINTEXT", sasl.as_str(), ":9404", true, true),
+        ("SASL_PLAINTEXT", sasl.as_str(), ":9404\nodradek.metrics.password=s3cret", true, false),
+        ("SASL_PLAINTEXT", sasl.as_str(), ":9404\nodradek.metrics.anonymous.enable=true", false, false),
+        ("SASL_PLAINTEXT", sasl.as_str(), "127.0.0.1:9404", false, false),
+    ] {
+        let more = format!("{security}odradek.metrics.listener={more}");
+        let (config, warnings) = broker(protocol, &more).expect(&more);
+        let found = (config.metrics.refuses_anonymous, warnings.contains("serves only /live and /ready"));
+        assert_eq!(found, (is_refused, is_told), "{more}");
+    }
+}
+
+#[test]
 fn kafkas_own_classes_are_accepted() {
     let more = format!(
         "{KEY}{JWKS}ssl.keymanager.algorithm=PKIX\nssl.trustmanager.algorithm=SunX509\nssl.provider=SunJSSE\n\
