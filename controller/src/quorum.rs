@@ -10,7 +10,7 @@ use odradek_common::time::Instant;
 use odradek_controller_core::queries::BrokerProgress;
 use odradek_controller_core::quorum::{Controller, FollowerProgress, Observer, Quorum};
 use odradek_node::World;
-use odradek_proto::admin::NodeCondition;
+use odradek_proto::admin::{ControllerStatus, NodeCondition};
 
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
@@ -67,6 +67,27 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
         observers: observers.collect(),
         diverged_brokers: node.view.activity().diverged_brokers(at).keys().copied().collect(),
     }
+}
+
+/// Describes a controller of `quorum` for the admin API.
+pub fn controller_status(quorum: &Quorum, controller: &Controller) -> ControllerStatus {
+    ControllerStatus {
+        controller_id: controller.id.0,
+        host: controller.host.clone(),
+        port: u32::from(controller.port),
+        voter: controller.is_voter,
+        log_end_offset: controller.progress.offset,
+        lag: lag(quorum, &controller.progress),
+        last_fetch_timestamp_ms: controller.progress.last_fetch,
+        reachable: None,
+        directory_id: controller.directory.map(|directory| directory.to_string()).unwrap_or_default(),
+        last_caught_up_timestamp_ms: controller.progress.last_caught_up,
+    }
+}
+
+/// Returns the number of committed offsets that a node lacks, or -1 if that is unknown.
+pub fn lag(quorum: &Quorum, progress: &FollowerProgress) -> i64 {
+    if progress.offset < 0 { -1 } else { (quorum.committed - progress.offset).max(0) }
 }
 
 /// Returns the problems that nodes have reported to this controller, such as security settings that they cannot apply,

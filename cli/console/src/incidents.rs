@@ -196,7 +196,7 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            let quorum = Some(QuorumHealth { voters: 3, active, silent: vec![0; silent], diverged: Vec::new() });
+            let quorum = Some(QuorumHealth { voters: 3, active, silent: vec![0; silent], ..Default::default() });
             let doubt = active.is_none().then_some(MetadataDoubt::Frozen);
             let nodes = NodeStates { brokers: [(1, broker)].into(), quorum, doubt };
             let snapshot = ClusterSnapshot { nodes, taken_ms: step as i64 * 5_000, ..Default::default() };

@@ -91,8 +91,8 @@ pub const OFFSET_COPIED_FROM: u32 = 10_011;
 /// A tag in DescribeQuorum that requests the IDs of the brokers whose metadata has diverged from the controllers' log.
 pub const DIVERGED_BROKERS: u32 = 10_030;
 /// A tag in DescribeQuorum that requests the cluster's ongoing problems. The response has an
-/// `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions`, `open_losses`, `balance` and
-/// `remote_backup_timestamp_ms`.
+/// `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions`, `open_losses`, `balance`,
+/// `remote_backup_timestamp_ms`, and the `controllers` that do not vote.
 pub const NODE_CONDITIONS: u32 = 10_031;
 /// A tag in a ListOffsets partition that queries delayed delivery. The request lists share groups with their start
 /// offsets, encoded by [`share_delays_field`].

@@ -51,7 +51,9 @@ impl QuorumCall<'_> {
                 let mut response = quorum::answer(&known, self.listener, self.version, &request);
                 if own::field(&request.unknown_tagged_fields, own::NODE_CONDITIONS).is_some() {
                     let image = manager.node.view.image();
+                    let observers = known.controllers.iter().filter(|controller| !controller.is_voter);
                     let status = QuorumStatusResponse {
+                        controllers: observers.map(|one| crate::quorum::controller_status(&known, one)).collect(),
                         node_conditions: crate::quorum::node_conditions(&manager.world, &manager.node),
                         open_losses: odradek_operations::cluster::losses::open(&image),
                         balance: manager.node.view.activity().balance.lock().clone(),

@@ -261,7 +261,7 @@ mod tests {
         let clicks = TopicSummary { name: "clicks".into(), offline: 1, ..Default::default() };
         let mut billing = GroupSummary::named("billing");
         billing.lag.age.min_ms = 9000;
-        let health = QuorumHealth { voters: 3, silent: vec![102], active: Some(101), diverged: Vec::new() };
+        let health = QuorumHealth { voters: 3, silent: vec![102], active: Some(101), ..Default::default() };
         let voter = |controller_id| ControllerStatus { controller_id, voter: true, ..Default::default() };
         let node_conditions = [("controller:101", "tls.store_unusable"), ("broker:1", "remote.unavailable")]
             .map(|(node, event)| NodeCondition { node: node.into(), event: event.into(), ..Default::default() })

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use odradek_operations::insight::evidence::HealthVerdict;
 use odradek_operations::insight::health::FindingSubject;
 use odradek_operations::insight::health::FindingSubject::{
-    Directory, DivergedBrokers, Group, MoreGroups, Node, Quorum,
+    Directory, DivergedBrokers, Group, MissingVoter, MoreGroups, Node, Quorum,
 };
 use odradek_operations::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store, Twin, Writes};
 
@@ -51,7 +51,10 @@ fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 9] {
     [
         ("data", snapshot.safety.verdict()),
         ("brokers", brokers.chain(twins.map(|one| one.verdict)).max().unwrap_or(HealthVerdict::Unknown)),
-        ("controllers", of_part(ClusterPart::Quorum, |subject| matches!(subject, Quorum(_) | DivergedBrokers(_)))),
+        (
+            "controllers",
+            of_part(ClusterPart::Quorum, |subject| matches!(subject, Quorum(_) | MissingVoter(_) | DivergedBrokers(_))),
+        ),
         ("security", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Security))),
         ("store", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Store))),
         ("queues", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Queue))),

@@ -102,8 +102,20 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
     let diverged_brokers = diverged.filter_map(|id| id.try_into().ok()).collect();
     let conditions = own::field(&response.unknown_tagged_fields, own::NODE_CONDITIONS);
     let conditions = conditions.and_then(|field| proto::QuorumStatusResponse::decode(field.clone()).ok());
-    let proto::QuorumStatusResponse { node_conditions, open_losses, balance, remote_backup_timestamp_ms, .. } =
-        conditions.unwrap_or_default();
+    let proto::QuorumStatusResponse {
+        node_conditions,
+        open_losses,
+        balance,
+        remote_backup_timestamp_ms,
+        controllers,
+        ..
+    } = conditions.unwrap_or_default();
+
+    // Kafka's response lists the controllers that do not vote together with the brokers, and before them.
+    let mut status = quorum_status(&log, &response.nodes);
+    status.observers.drain(..controllers.len().min(status.observers.len()));
+    status.controllers.extend(controllers);
+    status.controllers.sort_by_key(|controller| controller.controller_id);
 
     Ok(proto::QuorumStatusResponse {
         diverged_brokers,
@@ -111,7 +123,7 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
         open_losses,
         balance,
         remote_backup_timestamp_ms,
-        ..quorum_status(&log, &response.nodes)
+        ..status
     })
 }
 

@@ -14,7 +14,7 @@ use super::evidence::{BrokerState, HealthVerdict, NodeStates};
 use super::group_findings::GroupTrouble;
 use super::lag::{GroupLag, command};
 use super::node_troubles::NodeTrouble;
-use super::quorum::{QuorumHealth, RECOVER_COMMAND};
+use super::quorum::{QuorumHealth, RECOVER_COMMAND, add_command};
 use super::{ReaderClock, group_findings, integrity, span};
 use crate::cluster::balance;
 
@@ -114,6 +114,8 @@ pub struct HealthFinding {
 #[derive(Clone, Debug, PartialEq)]
 pub enum FindingSubject {
     Quorum(QuorumHealth),
+    /// A controller that does not vote, although the quorum needs it to tolerate a failure.
+    MissingVoter(i32),
     /// The brokers whose metadata has diverged from the controllers' log.
     DivergedBrokers(Vec<i32>),
     NoBroker,
@@ -157,7 +159,7 @@ pub enum DirectoryTrouble {
 /// Information that may interest an operator, but requires no action.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HealthNote {
-    /// The category: `balance`, `missed`, `strays`, `repaired`, `scrub`, `refused` or `rack`.
+    /// The category: `balance`, `missed`, `strays`, `repaired`, `scrub`, `refused`, `rack` or `quorum`.
     pub kind: &'static str,
     pub text: String,
     pub next_command: String,
@@ -191,12 +193,16 @@ impl ClusterFacts {
             && nodes.brokers.keys().any(|id| nodes.verdict_of_broker(*id) == HealthVerdict::Good)
             && topics.iter().all(|topic| topic.unconfirmed == 0);
         let has_corruption = self.directories.iter().flat_map(|one| &one.integrity).any(|one| one.marked_count > 0);
+        let has_lone_voter = nodes.quorum.as_ref().is_some_and(QuorumHealth::lacks_copies);
 
         if topics.iter().any(|topic| topic.offline > 0) {
             DataSafety::Unavailable
         } else if has_loss {
             DataSafety::Lost
-        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) || has_corruption {
+        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0)
+            || has_corruption
+            || has_lone_voter
+        {
             DataSafety::AtRisk
         } else if is_confirmed && self.gaps.is_empty() {
             DataSafety::Safe
@@ -209,6 +215,7 @@ impl ClusterFacts {
     /// unread record is `late_ms` old.
     pub fn findings(&self, late_ms: i64, clock: ReaderClock) -> Vec<HealthFinding> {
         let mut findings = Vec::from_iter([self.of_history(), self.of_quorum()].into_iter().flatten());
+        findings.extend(self.nodes.quorum.iter().flat_map(QuorumHealth::missing_voters).map(of_missing_voter));
         // Node problems come before broker findings, because a broker that rejects logins also appears unresponsive.
         findings.extend(self.node_troubles.iter().map(of_node));
 
@@ -283,6 +290,7 @@ impl ClusterFacts {
             .chain(integrity::notes(&self.directories, clock))
             .chain(refused)
             .chain(racks)
+            .chain(self.nodes.quorum.iter().flat_map(of_spare_observers))
             .collect()
     }
 
@@ -399,6 +407,23 @@ fn nodes(noun: &str, ids: &[i32], verb: &str) -> Option<String> {
     }
 }
 
+fn of_missing_voter(id: i32) -> HealthFinding {
+    let problem = format!("controller {id} does not vote, so the quorum tolerates no failure");
+    finding("quorum", FindingSubject::MissingVoter(id), problem, add_command(id))
+}
+
+/// Returns a note for each controller that does not vote, and has no finding for that.
+fn of_spare_observers(quorum: &QuorumHealth) -> Vec<HealthNote> {
+    let missing = quorum.missing_voters();
+    let spare = quorum.observers.iter().filter(|id| quorum.active.is_some() && !missing.contains(id));
+    let notes = spare.map(|id| HealthNote {
+        kind: "quorum",
+        text: format!("controller {id} does not vote; stop it, or run `{}`", add_command(*id)),
+        next_command: "odradek quorum status".to_owned(),
+    });
+    notes.collect()
+}
+
 fn of_node(trouble: &NodeTrouble) -> HealthFinding {
     let (owner, next) = match &trouble.mirror {
         Some(name) => (format!("mirror {name}"), command("mirror status", name)),
@@ -509,6 +534,25 @@ mod tests {
                 "broker 2 will be full by +172800s: clicks grows by 41.0 GiB a day; shorten retention or enlarge the disk | odradek topic list --sort growth",
             ]
         );
+    }
+
+    #[test]
+    fn data_is_not_safe_while_one_voter_has_observers() {
+        let with_quorum = |voters, observers: &[i32]| {
+            let mut facts = healthy();
+            facts.nodes.quorum =
+                Some(QuorumHealth { voters, observers: observers.to_vec(), active: Some(1), ..Default::default() });
+            let notes: Vec<String> = facts.notes(CLOCK).into_iter().map(|note| note.text).collect();
+            (facts.safety(), lines(&facts), notes)
+        };
+        let [second, third] = [2, 3].map(|id| {
+            format!("controller {id} does not vote, so the quorum tolerates no failure | odradek quorum add {id}")
+        });
+        let spare = "controller 4 does not vote; stop it, or run `odradek quorum add 4`".to_owned();
+        assert_eq!(with_quorum(1, &[]), (DataSafety::Safe, vec![], vec![]));
+        assert_eq!(with_quorum(1, &[2, 3]), (DataSafety::AtRisk, vec![second, third.clone()], vec![]));
+        assert_eq!(with_quorum(2, &[3]), (DataSafety::Safe, vec![third], vec![]));
+        assert_eq!(with_quorum(3, &[4]), (DataSafety::Safe, vec![], vec![spare]));
     }
 
     #[test]

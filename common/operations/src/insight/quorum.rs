@@ -1,4 +1,5 @@
-//! Assesses the controller quorum: which controllers are unresponsive, and whether the rest form a majority.
+//! Assesses the controller quorum: which controllers are unresponsive, whether the rest form a majority, and which
+//! should vote but do not.
 
 use odradek_client::text::some_of;
 use odradek_proto::admin::{ControllerStatus, QuorumStatusResponse};
@@ -9,12 +10,21 @@ pub const RECOVER_COMMAND: &str = "odradek quorum recover --config FILE";
 /// A follower of unknown reachability counts as unresponsive if its last fetch time is more than this before that of
 /// the most recently heard controller.
 const SILENCE_MS: i64 = 5_000;
+/// The smallest quorum that tolerates the failure of a voter.
+const VOTERS_MIN: usize = 3;
+
+/// Returns the command that makes an observer a voter.
+pub fn add_command(id: i32) -> String {
+    format!("odradek quorum add {id}")
+}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuorumHealth {
     pub voters: usize,
     /// The ids of the voters that do not respond.
     pub silent: Vec<i32>,
+    /// The IDs of the controllers that respond, but do not vote.
+    pub observers: Vec<i32>,
     /// The ID of the active controller. `None` without a majority, even if the remaining controllers still remember a
     /// leader.
     pub active: Option<i32>,
@@ -33,8 +43,14 @@ impl QuorumHealth {
 
         let voters = || status.controllers.iter().filter(|one| one.voter);
         let silent: Vec<i32> = voters().filter(is_silent).map(|one| one.controller_id).collect();
-        let mut health =
-            Self { voters: voters().count(), silent, active: None, diverged: status.diverged_brokers.clone() };
+        let observers = status.controllers.iter().filter(|one| !one.voter && !is_silent(one));
+        let mut health = Self {
+            voters: voters().count(),
+            silent,
+            observers: observers.map(|one| one.controller_id).collect(),
+            active: None,
+            diverged: status.diverged_brokers.clone(),
+        };
         health.active =
             Some(status.leader_id).filter(|id| *id >= 0 && health.has_majority() && !health.silent.contains(id));
         health
@@ -42,6 +58,18 @@ impl QuorumHealth {
 
     pub fn has_majority(&self) -> bool {
         self.silent.len() * 2 < self.voters
+    }
+
+    /// Returns true if the quorum ends with the disk of its only voter, although other controllers are running.
+    pub fn lacks_copies(&self) -> bool {
+        self.voters == 1 && !self.observers.is_empty()
+    }
+
+    /// Returns the observers that must vote for the quorum to tolerate a failure. There are none without an active
+    /// controller, because only that can add a voter.
+    pub fn missing_voters(&self) -> Vec<i32> {
+        let count = if self.active.is_some() { VOTERS_MIN.saturating_sub(self.voters) } else { 0 };
+        self.observers.iter().copied().take(count).collect()
     }
 
     /// Describes the brokers whose metadata has diverged from the controllers', or returns `None` if there are none.
@@ -98,6 +126,32 @@ mod tests {
                 });
             let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
             assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active, ..Default::default() });
+        }
+    }
+
+    #[test]
+    fn running_observers_are_needed_until_there_are_three_voters() {
+        // `v` is a voter and `o` an observer. A capital letter marks one that does not respond.
+        for (members, missing, lacks_copies) in [
+            ("v", vec![], false),
+            ("vo", vec![2], true),
+            ("voo", vec![2, 3], true),
+            ("vOooo", vec![3, 4], true),
+            ("vOO", vec![], false),
+            ("Voo", vec![], true),
+            ("vvoo", vec![3], false),
+            ("vvvo", vec![], false),
+        ] {
+            let controllers = (1..).zip(members.chars()).map(|(controller_id, member)| ControllerStatus {
+                controller_id,
+                voter: member.eq_ignore_ascii_case(&'v'),
+                reachable: Some(member.is_lowercase()),
+                ..Default::default()
+            });
+            let status =
+                QuorumStatusResponse { leader_id: 1, controllers: controllers.collect(), ..Default::default() };
+            let health = QuorumHealth::of(&status);
+            assert_eq!((health.missing_voters(), health.lacks_copies()), (missing, lacks_copies), "{members}");
         }
     }
 

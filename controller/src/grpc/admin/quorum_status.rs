@@ -63,23 +63,14 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
     let brokers = brokers.ok().and_then(Result::ok).unwrap_or_default();
     let known = quorum::describe(world, node, brokers);
 
-    let lag = |offset: i64| if offset < 0 { -1 } else { (known.committed - offset).max(0) };
     let controllers = known.controllers.iter().map(|controller| proto::ControllerStatus {
-        controller_id: controller.id.0,
-        host: controller.host.clone(),
-        port: u32::from(controller.port),
-        voter: controller.is_voter,
-        log_end_offset: controller.progress.offset,
-        lag: lag(controller.progress.offset),
         last_fetch_timestamp_ms: controller.progress.last_fetch.max(peers.last_heard_ms(controller.id.0)),
-        reachable: None,
-        directory_id: controller.directory.map(|directory| directory.to_string()).unwrap_or_default(),
-        last_caught_up_timestamp_ms: controller.progress.last_caught_up,
+        ..quorum::controller_status(&known, controller)
     });
     let observers = known.observers.iter().map(|broker| proto::ObserverStatus {
         broker_id: broker.id.0,
         metadata_offset: broker.progress.offset,
-        lag: lag(broker.progress.offset),
+        lag: quorum::lag(&known, &broker.progress),
         last_fetch_timestamp_ms: broker.progress.last_fetch,
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });

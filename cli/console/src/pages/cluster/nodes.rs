@@ -268,7 +268,7 @@ mod tests {
                 fenced,
                 ..Default::default()
             });
-            let quorum = QuorumHealth { voters: 3, silent, active, diverged: Vec::new() };
+            let quorum = QuorumHealth { voters: 3, silent, active, ..Default::default() };
             let doubt = active.is_none().then_some(MetadataDoubt::Frozen);
             let nodes = NodeStates { brokers: (1..).zip(states).collect(), quorum: None, doubt };
             let reader = Reader::fixed(Language::English, 0);

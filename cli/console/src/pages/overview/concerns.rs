@@ -4,7 +4,7 @@ use odradek_common::security::NodeKind;
 use odradek_operations::insight::evidence::BrokerState;
 use odradek_operations::insight::health::{DirectoryTrouble, FindingSubject, HealthFinding};
 use odradek_operations::insight::node_troubles::{NodeTrouble, TroubleArea};
-use odradek_operations::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
+use odradek_operations::insight::quorum::{QuorumHealth, RECOVER_COMMAND, add_command};
 
 use crate::pages::cluster::{balance, integrity, losses};
 use crate::pages::groups;
@@ -24,6 +24,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut offline = 0;
     let mut filling = 0;
     let mut corrupt = 0;
+    let mut missing_voters = 0;
     let mut unhonoured = 0;
     let mut has_store_trouble = false;
     let mut has_queue_trouble = false;
@@ -57,6 +58,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                     "个控制器无响应",
                 ));
             }
+            FindingSubject::MissingVoter(_) => missing_voters += 1,
             FindingSubject::DivergedBrokers(_) => {
                 clauses
                     .push(v.t("the controllers lack the brokers' metadata", "控制器缺少 Broker 的元数据").to_owned());
@@ -88,6 +90,12 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
         }
     }
 
+    clauses.extend(counted(
+        missing_voters,
+        "controller does not vote",
+        "controllers do not vote",
+        "个控制器不参与投票",
+    ));
     clauses.extend(counted(
         unhonoured,
         "security problem needs attention",
@@ -134,6 +142,7 @@ pub fn shown_gaps<'a>(v: &Reader, snapshot: &'a ClusterSnapshot) -> Vec<&'a Read
 fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) -> Option<Html> {
     Some(match &finding.subject {
         FindingSubject::Quorum(health) => of_quorum(v, health),
+        FindingSubject::MissingVoter(id) => of_missing_voter(v, *id),
         FindingSubject::DivergedBrokers(ids) => of_history(v, ids, Some(links::cluster())),
         FindingSubject::NoBroker => of_brokers(v, snapshot, &Vec::from_iter(snapshot.brokers.iter().map(|one| one.id))),
         FindingSubject::AbsentBrokers(ids) => of_brokers(v, snapshot, ids),
@@ -195,6 +204,18 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Html {
         detail,
         ui::button(&links::cluster(), v.t("Controllers", "控制器")),
     )
+}
+
+fn of_missing_voter(v: &Reader, id: i32) -> Html {
+    let headline = tr!(v, "Controller {id} does not vote", "控制器 {id} 不参与投票");
+    let command = add_command(id);
+    let detail = say!(
+        v,
+        { "The quorum tolerates no failure. Run " code { (command) } "." },
+        { "仲裁无法容忍任何故障。请运行 " code { (command) } "。" }
+    );
+    let next = ui::button(&links::cluster(), v.t("Controllers", "控制器"));
+    ui::concern(Tone::Warn, v.t("quorum", "仲裁"), headline, detail, next)
 }
 
 /// Renders a problem that a node reports. Its description and remedy come from the node, in English only.
