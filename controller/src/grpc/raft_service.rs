@@ -196,6 +196,11 @@ impl RaftService for RaftApi {
         request: Request<proto::AppendEntriesRequest>,
     ) -> Result<Response<proto::AppendEntriesResponse>, Status> {
         let request = request.into_inner();
+        if request.cluster_id == *self.cluster_id
+            && let Some(receiver) = &request.receiver
+        {
+            self.stale_copy_detector.on_leader_message(receiver);
+        }
         let vote = self.admit(&request.cluster_id, request.receiver.as_ref(), request.vote.as_ref()).await?;
         self.receipt.close_if_idle();
 

@@ -45,6 +45,8 @@ struct DetectorState {
     file: StartsFile,
     /// The evidence that this process runs on a stale copy. It is cleared once the directory has a new ID.
     refutation: Option<String>,
+    /// True if this controller has formed a quorum alone, although its node ID is a member of an older one.
+    is_second_quorum: bool,
 }
 
 /// Tracks the starts of all controllers, to detect any process, including this one, that runs on a stale copy of its
@@ -89,7 +91,7 @@ impl StaleCopyDetector {
             roster,
             opened,
             promised: log.promised(),
-            state: Mutex::new(DetectorState { file: starting.await?, refutation: None }),
+            state: Mutex::new(DetectorState { file: starting.await?, refutation: None, is_second_quorum: false }),
             changed: Notify::new(),
             has_greeted: watch::Sender::new(false),
         })
@@ -164,6 +166,27 @@ impl StaleCopyDetector {
         Ok(())
     }
 
+    /// Stops this controller if it has formed a quorum alone, and a leader's message is meant for another directory
+    /// with its node ID.
+    ///
+    /// The first node of a cluster that has grown may still list only itself as a voter. On a new disk it has nobody to
+    /// ask, and would serve an empty cluster at an address that clients know.
+    pub fn on_leader_message(&self, receiver: &proto::Receiver) {
+        let identity = &self.identity;
+        if receiver.node_id != identity.id || *receiver.directory_id == identity.directory().0 {
+            return;
+        }
+        // A replacement disk may be replaying a membership in which its predecessor was alone, and a recovered
+        // controller is alone on purpose.
+        let membership = self.roster.membership();
+        let is_founder = self.is_named_in(&membership) && identity.generation().unwrap_or(0) == 0;
+        let mut state = self.state.lock();
+        if is_founder && membership.members.len() == 1 && state.file.known.is_empty() {
+            state.is_second_quorum = true;
+            self.changed.notify_one();
+        }
+    }
+
     /// Checks and records the process that sent a message or response. `process` is `None` for a message that names no
     /// receiver.
     ///
@@ -221,6 +244,17 @@ impl StaleCopyDetector {
     }
 
     async fn store(&self) -> anyhow::Result<()> {
+        let is_second_quorum = self.state.lock().is_second_quorum;
+        ensure!(
+            !is_second_quorum,
+            "this controller has formed a second quorum: a running quorum with the same cluster ID knows controller {} \
+             by another directory. To join that quorum, list its controllers in this node's config, move {} away (on a \
+             combined node, also the log directories), and format it with --no-initial-controllers. If that quorum is \
+             obsolete, stop its controllers instead",
+            self.identity.id,
+            self.dir.display()
+        );
+
         let refutation = self.state.lock().refutation.clone();
         if let Some(evidence) = &refutation {
             let directory = self.identity.renew().await?;
