@@ -13,6 +13,7 @@
 
 pub mod credentials;
 pub mod dev_socket;
+pub mod ownership;
 pub mod profiles;
 
 use std::path::{Path, PathBuf};
@@ -28,8 +29,6 @@ use crate::target::dev_socket::DevSocket;
 use crate::target::profiles::ProfileStore;
 use crate::text::input::read_text;
 
-/// The file that `deploy/cluster` writes, relative to the repository.
-const ENV_FILE: &str = ".odradek/env";
 pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The keys for the broker and controller addresses in profile files, which also work as environment variables.
 const SHORT_NAMES: [&str; 2] = ["BOOTSTRAP", "ADMIN"];
@@ -191,17 +190,17 @@ impl ClusterSources<'_> {
         self.profiles.current()?.map(|name| self.profile(name)).transpose()
     }
 
-    fn of_directory(&self) -> Result<Option<ClusterTarget>, ClientError> {
-        let mut files = self.from.ancestors().map(|dir| dir.join(ENV_FILE));
-        let Some(file) = files.find(|file| self.profiles.fs.exists(file).unwrap_or(false)) else { return Ok(None) };
+    fn of_directory(&self, on_foreign: fn(&Path)) -> Result<Option<ClusterTarget>, ClientError> {
+        let Some(file) = ownership::nearest(self.from, "env", on_foreign) else { return Ok(None) };
         Ok(Some(ClusterTarget::unnamed(ClusterAddresses::read(self.profiles.fs, &file)?, &file.display().to_string())))
     }
 
     /// Returns the clusters of the `BOOTSTRAP` and `ADMIN` variables, the current profile and `.odradek/env`, in that
-    /// order.
-    fn standing(&self) -> impl Iterator<Item = Result<ClusterTarget, ClientError>> {
-        let sources = [Self::of_short_variables, Self::of_current_profile, Self::of_directory];
-        sources.into_iter().filter_map(move |source| source(self).transpose())
+    /// order. `on_foreign` receives an `.odradek/env` that is skipped because another user owns it.
+    fn standing(&self, on_foreign: fn(&Path)) -> impl Iterator<Item = Result<ClusterTarget, ClientError>> {
+        let sources = [Self::of_short_variables, Self::of_current_profile];
+        let of_directory = std::iter::once_with(move || self.of_directory(on_foreign));
+        sources.into_iter().map(move |source| source(self)).chain(of_directory).filter_map(Result::transpose)
     }
 
     /// Selects the cluster when no flag names one, and attaches the explicitly named client `settings` to it.
@@ -210,7 +209,7 @@ impl ClusterSources<'_> {
         if let (None, Some(settings)) = (&target, &settings) {
             target = ClusterTarget::of_settings(settings)?;
         }
-        let target = target.map(Ok).or_else(|| self.standing().next()).transpose()?;
+        let target = target.map(Ok).or_else(|| self.standing(ownership::warn_of_foreign).next()).transpose()?;
         let target =
             target.or_else(|| Some(ClusterTarget::unnamed(DevSocket::of(self.profiles).find()?, "`odradek dev`")));
         Ok(target.map(|target| ClusterTarget { settings, ..target }))
@@ -237,8 +236,12 @@ impl ClusterSources<'_> {
 
     /// Returns the client settings of the target's own source, or else of another source that includes its addresses.
     fn settings_for(&self, target: &ClusterTarget) -> Result<Option<Arc<ClientSettings>>, ClientError> {
-        let same =
-            self.standing().flatten().map(|known| known.addresses).filter(|known| known.includes(&target.addresses));
+        // A command that names its cluster has no use for a warning about a file that it would not have chosen.
+        let same = self
+            .standing(|_| {})
+            .flatten()
+            .map(|known| known.addresses)
+            .filter(|known| known.includes(&target.addresses));
         let path =
             target.addresses.command_config.clone().or_else(|| same.filter_map(|known| known.command_config).next());
         path.map(|path| self.settings(&path)).transpose()
@@ -338,6 +341,8 @@ mod tests {
     use odradek_common::fs::RealFs;
 
     use super::*;
+
+    const ENV_FILE: &str = ".odradek/env";
 
     #[derive(Parser)]
     struct Args {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use odradek_client::error::ClientError;
+use odradek_client::target::ownership;
 use odradek_common::config::Properties;
 use odradek_common::security::NodeKind;
 use odradek_node::diagnostics::settings_text;
@@ -32,14 +33,14 @@ impl LocalNode {
         if nodes.is_empty() { Err(wrong("no NODE/server.properties found")) } else { Ok(nodes) }
     }
 
-    /// Lists the nodes in the nearest `.odradek` directory, searching upwards from the current one. Returns `None` if
+    /// Lists the nodes in the caller's nearest `.odradek` directory, searching upwards from the current one. Returns `None` if
     /// there is none, or if it belongs to another cluster.
     pub fn nearest(cluster: &FoundCluster) -> Option<Vec<Self>> {
-        let dir = std::env::current_dir().ok()?.ancestors().map(|dir| dir.join(".odradek")).find(|dir| dir.is_dir())?;
-        let nodes = Self::all_in(&dir).ok()?;
+        let record = ownership::nearest(&std::env::current_dir().ok()?, "cluster", ownership::warn_of_foreign)?;
+        let nodes = Self::all_in(record.parent()?).ok()?;
         let is_asked = |local: NodeAddress| cluster.nodes.iter().any(|node| node.at.address == local.address);
         let is_same = match &cluster.id {
-            Some(id) => read_properties(&dir.join("cluster"), &[]).ok()?.get("cluster.id")?.value == *id,
+            Some(id) => read_properties(&record, &[]).ok()?.get("cluster.id")?.value == *id,
             None => nodes.iter().filter_map(Self::address).any(is_asked),
         };
         is_same.then_some(nodes)

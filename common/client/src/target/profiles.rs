@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use odradek_common::fs::{Fs, write_file_atomically};
 
 use crate::error::{ClientError, ErrorKind};
-use crate::target::{ClusterAddresses, FILE_BYTES_MAX};
+use crate::target::{ClusterAddresses, FILE_BYTES_MAX, ownership};
 use crate::text::ValueError;
 use crate::text::input::read_text;
 use crate::text::names::suggestion;
@@ -39,7 +39,7 @@ impl<'a> ProfileStore<'a> {
     }
 
     pub fn read(&self, name: &str) -> Result<ClusterAddresses, ClientError> {
-        ClusterAddresses::read(self.fs, &self.existing(name)?)
+        ClusterAddresses::read(self.fs, trusted(&self.existing(name)?)?)
     }
 
     pub fn write(&self, name: &str, addresses: &ClusterAddresses) -> Result<(), ClientError> {
@@ -57,7 +57,7 @@ impl<'a> ProfileStore<'a> {
     /// Returns the name of the profile in use, if there is one.
     pub fn current(&self) -> Result<Option<String>, ClientError> {
         let path = self.path("current").ok().filter(|path| self.fs.exists(path).unwrap_or(false));
-        let text = path.map(|path| read_text(self.fs, &path, FILE_BYTES_MAX)).transpose()?;
+        let text = path.map(|path| read_text(self.fs, trusted(&path)?, FILE_BYTES_MAX)).transpose()?;
         Ok(text.map(|text| text.trim().to_owned()).filter(|name| !name.is_empty()))
     }
 
@@ -88,6 +88,19 @@ impl<'a> ProfileStore<'a> {
         made.and_then(|()| write_file_atomically(self.fs, path, text.as_bytes()))
             .map_err(|error| ClientError::of_path(path, error))
     }
+}
+
+/// Fails for another user's file, which a shared home directory such as `/tmp` may contain. Skipping it would select
+/// another cluster than the user's own profile of that name did.
+fn trusted(path: &Path) -> Result<&Path, ClientError> {
+    if ownership::is_trusted(path) {
+        return Ok(path);
+    }
+    Err(ClientError::failed(format!(
+        "{} is not used, because it or its directory belongs to another user; set XDG_CONFIG_HOME to a directory of \
+         your own, or name the cluster with -b",
+        path.display()
+    )))
 }
 
 /// Validates the name of a new profile, which will be used as a file name.
