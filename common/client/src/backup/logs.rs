@@ -14,6 +14,7 @@ use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{self as proto, OffsetPosition, TopicPartitions};
 use serde::{Deserialize, Serialize};
 
+use super::BackupPart;
 use super::contents::{BackupHeader, ClusterContents};
 use super::export;
 use crate::admin::PAGE;
@@ -109,7 +110,8 @@ impl From<HeadEntry> for proto::RemoteRecords {
 }
 
 impl ClusterContents {
-    /// Takes a backup, including secrets and log state, through the relay of one of the cluster's brokers.
+    /// Takes a backup, including log state, through the relay of one of the cluster's brokers. It has no secrets,
+    /// because nobody chose to entrust those to the object store.
     ///
     /// # Errors
     ///
@@ -127,6 +129,7 @@ impl ClusterContents {
 
         let header = BackupHeader {
             created,
+            without: vec![BackupPart::Secrets],
             ancestor: image.remote_ancestor().map(hex),
             mirrors: image.mirrors().map(|mirror| mirror.name.to_string()).collect(),
             delegation_tokens: image.delegation_token_count(),
@@ -140,8 +143,8 @@ impl ClusterContents {
         let whole = proto::ExportMetadataResponse {
             cluster_id: image.cluster_id().to_owned(),
             topics: topics.iter().map(|topic| export::topic(&image, topic)).collect(),
-            configs: export::configs(&image, true),
-            credentials: export::credentials(&image, true),
+            configs: export::configs(&image, false),
+            credentials: export::credentials(&image, false),
             acls: export::acls(&image),
             quotas: export::quotas(&image),
             metadata_offset: image.offset(),

@@ -73,6 +73,7 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
     // A backup that is cut short, and a manifest that somebody has deleted.
     let newest = files(store, "backup")?.pop().context("a backup")?;
     let backup = fs::read_to_string(&newest)?;
+    ensure!(backup.contains("carol") && !backup.contains("stored_key"), "the store has the keys of users:\n{backup}");
     let name = newest.file_name().context("a name")?.to_string_lossy().replacen("00", "01", 1);
     fs::write(newest.with_file_name(name), &backup[..100])?;
     let line = backup.lines().find(|line| line.contains("given-up")).context("a topic")?;
@@ -104,6 +105,8 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         {
             ensure!(said.contains(words), "{words:?} is not in:\n{said}");
         }
+        ensure!(said.contains("cannot log in yet: carol. `odradek user create NAME`"), "{said}");
+        cli.ok(&format!("user create carol --password-file {}", dir.path().join("password").display()))?;
         let after = [records(&cli, "trips")?, records(&cli, "states")?];
         ensure_eq!([after[0].len(), after[1].len()], [2_500, 100]);
         ensure!(after == before[..], "the records differ");

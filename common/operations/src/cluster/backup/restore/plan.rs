@@ -11,7 +11,7 @@ use odradek_client::backup::contents::{
     ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry, enables_tiering,
 };
 use odradek_client::error::{ClientError, ErrorKind};
-use odradek_client::text::{counted, ids, some_of};
+use odradek_client::text::{counted, ids, quote, some_of};
 use odradek_common::config::is_security_config;
 use odradek_metadata::schema_registry::{SCHEMA_REGISTRY_GENERATION, parse_generation};
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
@@ -253,9 +253,9 @@ impl RestorePlan {
         }
         if !unknown.is_empty() {
             self.notes.push(format!(
-                "Secret configs without a value are left out, with the other security configs of their listeners: {}. \
-                 `odradek config set` sets them.",
-                some_of(unknown)
+                "The backup lacks the values of secret configs, so they are left out, with the other security configs of \
+                 their listeners: {}. `odradek config set` sets them.",
+                unknown.join(", ")
             ));
         }
     }
@@ -272,6 +272,7 @@ impl RestorePlan {
         let differs = |(key, user): &(&(&String, &String), &&UserEntry)| in_file.get(*key) != Some(&&user.keys);
         let own: BTreeSet<&String> = existing.iter().filter(differs).map(|(key, _)| key.0).collect();
 
+        let names: BTreeSet<&String> = present.users.iter().map(|user| &user.name).collect();
         let mut kept = BTreeSet::new();
         let mut keyless = BTreeSet::new();
         for user in &saved.users {
@@ -279,10 +280,10 @@ impl RestorePlan {
                 kept.insert(&user.name);
             } else if existing.contains_key(&(&user.name, &user.mechanism)) {
                 continue;
-            } else if user.keys.is_none() {
-                keyless.insert(&user.name);
-            } else {
+            } else if user.keys.is_some() {
                 self.missing.users.push(user.clone());
+            } else if !names.contains(&user.name) {
+                keyless.insert(quote(&user.name));
             }
         }
 
@@ -291,8 +292,9 @@ impl RestorePlan {
         }
         if !keyless.is_empty() {
             self.notes.push(format!(
-                "Users without their secrets are left out: {}. `odradek user create` adds them.",
-                some_of(keyless)
+                "The backup has no passwords, so these users cannot log in yet: {}. `odradek user create NAME` adds one \
+                 again, and `odradek cluster restore FILE --merge` adds all from a file of `odradek cluster backup`.",
+                Vec::from_iter(keyless).join(", ")
             ));
         }
     }
@@ -488,6 +490,22 @@ mod tests {
             .expect("a plan");
         assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), &names[2..]);
         assert_eq!(plan.notes.len(), 1);
+    }
+
+    #[test]
+    fn every_user_that_still_lacks_a_password_is_named() {
+        let user =
+            |name: String| UserEntry { name, mechanism: "SCRAM-SHA-512".to_owned(), iterations: 4096, keys: None };
+        let users = (0..20).map(|number| user(format!("user-{number}"))).collect();
+        let saved = ClusterContents { users, ..Default::default() };
+        let present = ClusterContents { users: vec![user("user-0".to_owned())], ..Default::default() };
+        let mut plan = RestorePlan::default();
+        plan.add_users(&saved, &present);
+
+        let notes = plan.notes.concat();
+        let named = Vec::from_iter((0..20).filter(|number| notes.contains(&format!("user-{number}"))));
+        assert_eq!(named, Vec::from_iter(1..20), "{notes}");
+        assert!(plan.missing.users.is_empty());
     }
 
     #[test]
