@@ -188,6 +188,9 @@ pub struct RestoreArgs {
     /// Add the missing items to a cluster that is not empty. Its own items stay as they are.
     #[arg(long)]
     pub merge: bool,
+    /// Restore the ACLs even if this command's own user loses ALTER on the cluster.
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Debug, Args)]

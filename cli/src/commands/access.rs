@@ -110,7 +110,8 @@ impl ClusterAccess {
 
         // A script that gives addresses knows its cluster, and may treat any line on standard error as a failure.
         let target = context.target()?;
-        if self.effect == CommandEffect::Destroys && (target.profile.is_some() || std::io::stderr().is_terminal()) {
+        let is_watched = || std::io::stderr().is_terminal() || super::question::is_due(false);
+        if self.effect == CommandEffect::Destroys && (target.profile.is_some() || is_watched()) {
             output::note(&format!("on cluster {}", target.label()));
         }
         Ok(())

@@ -3,7 +3,6 @@
 mod check;
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 
 use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AclRights, ResourcePattern};
@@ -84,7 +83,7 @@ impl AclChangeReport {
         if self.executed || format != OutputFormat::Text {
             return page;
         }
-        let own = "This command's user would lose ALTER on the cluster, so the change needs --force at a terminal.";
+        let own = "This command's user would lose ALTER on the cluster, so the change needs --force.";
         let page = with_effects(page, &["PRINCIPAL", "LOSES", "RESOURCE", "HOST"], &self.losses, self.more_losses);
         self.with_gains(page).lines(self.locks_out_caller.then(|| own.to_owned()))
     }
@@ -172,9 +171,7 @@ async fn list(context: &Context, brokers: &mut BrokerClient, command: AclListArg
 
 /// Adds and removes ACLs, or previews the change.
 ///
-/// A change that takes ALTER on the cluster away from the caller needs `--force` only at a terminal. A preview shows
-/// the lockout, and a script only gets a warning, because scripts written for release 0.2.0 transfer a cluster to
-/// another administrator in this way.
+/// A change that takes ALTER on the cluster away from the caller needs `--force`. A preview shows the lockout instead.
 async fn alter(
     context: &Context,
     add: &BTreeSet<AclBinding>,
@@ -182,11 +179,7 @@ async fn alter(
     force: bool,
     is_preview: bool,
 ) -> Result<AlterAclsResponse, ClientError> {
-    let is_script = !io::stdin().is_terminal() || !io::stdout().is_terminal() || !io::stderr().is_terminal();
-    let outcome = acls::alter(context, add, remove, force || is_preview || is_script, is_preview).await?.outcome;
-    if outcome.locks_out_caller && !is_preview && !force {
-        output::note("warning: this command's user has lost ALTER on the cluster; a super user can grant it again");
-    }
+    let outcome = acls::alter(context, add, remove, force || is_preview, is_preview).await?.outcome;
     acls::mirror_warnings(&outcome).for_each(|warning| output::note(&format!("warning: {warning}")));
     Ok(outcome)
 }

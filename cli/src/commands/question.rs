@@ -1,7 +1,9 @@
 //! Shows what a destructive command would delete, and prompts for confirmation. The previews themselves are computed by
 //! the crate `odradek-operations`.
 
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
@@ -17,20 +19,42 @@ const GROUPS_SHOWN_MAX: usize = 5;
 const ANSWER_BYTES_MAX: u64 = 1024;
 
 /// Returns true if the user should be prompted for confirmation: `--yes` was not given, and the command runs in the
-/// foreground of a terminal. A command in a pipe or in the background must not block on a prompt.
+/// foreground of a terminal, wherever its input and output are redirected.
 pub fn is_due(yes: bool) -> bool {
-    // `getpgrp` is only called after `tcgetpgrp` has succeeded, because rustix cannot represent process group 0, which
-    // a process has after entering a PID namespace.
-    let is_foreground = rustix::termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
-    !yes && is_foreground && io::stdout().is_terminal() && io::stderr().is_terminal()
+    !yes && terminal().is_some()
 }
 
-/// Prints the preview and prompts with `question`. Fails unless the user answers yes.
+/// Opens the terminal at which a person can answer. Returns `None` if there is none, or if the command runs in the
+/// background, where reading from the terminal would suspend it.
+fn terminal() -> Option<File> {
+    let Ok(terminal) = File::options().read(true).write(true).open("/dev/tty") else {
+        // `su -c` takes the controlling terminal away, but leaves the standard streams connected to it.
+        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return None;
+        }
+        return io::stdin().as_fd().try_clone_to_owned().ok().map(File::from);
+    };
+
+    // `getpgrp` is only called after `tcgetpgrp` has succeeded, because rustix cannot represent process group 0, which
+    // a process has after entering a PID namespace.
+    let is_foreground = rustix::termios::tcgetpgrp(&terminal).is_ok_and(|group| group == rustix::process::getpgrp());
+    is_foreground.then_some(terminal)
+}
+
+/// Shows the preview at the terminal and prompts with `question`. Fails unless the user answers yes.
 pub fn confirm(preview: Page, question: &str) -> Result<(), ClientError> {
-    output::print(OutputFormat::Text, &(), |()| preview)?;
-    write!(io::stderr(), "{question} [y/N] ")?;
+    let unasked =
+        || ClientError::failed("nothing is changed, because the command has left the terminal before it could ask");
+    let mut terminal = terminal().ok_or_else(unasked)?;
+    if io::stdout().is_terminal() {
+        output::print(OutputFormat::Text, &(), |()| preview)?;
+    } else {
+        writeln!(terminal, "{}", preview.plain())?;
+    }
+    write!(terminal, "{question} [y/N] ")?;
+
     let mut answer = Vec::new();
-    io::stdin().lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer)?;
+    BufReader::new(terminal).take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer)?;
     match answer.trim_ascii().to_ascii_lowercase().as_slice() {
         b"y" | b"yes" => Ok(()),
         _ => Err(ClientError::failed("nothing is changed")),

@@ -89,6 +89,8 @@ fn one_command_starts_a_secure_cluster_for_all_commands() -> anyhow::Result<()> 
     everyday::report(&cluster).context("report")?;
     administration::all(operator).context("administration")?;
     administration::prompt(operator).context("prompt")?;
+    administration::lockout(operator).context("lockout")?;
+    administration::foreign_files(operator).context("foreign files")?;
     certificates::renewal(&cluster).context("renewal")?;
     certificates::rotation_with_copied_files(&cluster).context("rotation")?;
     cluster.run("down --wipe")?;

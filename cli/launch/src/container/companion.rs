@@ -96,7 +96,7 @@ struct StartStep {
 
 impl StartStep {
     fn of_topic(FirstTopic { name, flags }: FirstTopic) -> Self {
-        let words = ["topic", "create", "--if-not-exists"].map(str::to_owned);
+        let words = ["topic", "create", "--if-not-exists", "--yes"].map(str::to_owned);
         let subject = format!("topic {name} of {}", topics::TOPICS);
         Self {
             subject,

@@ -160,6 +160,20 @@ pub async fn alter(
     Ok(judged)
 }
 
+/// Fails if creating `additions` would cost the caller ALTER on the cluster, as [`alter`] does without `force`. This is
+/// for callers that create ACLs exactly as they are given, over the Kafka protocol.
+pub async fn check_lockout(brokers: &mut BrokerClient, additions: &[AclBinding]) -> Result<(), ClientError> {
+    if additions.iter().all(|acl| acl.resource_kind != ResourceKind::Cluster) {
+        return Ok(());
+    }
+    let rules = BrokerRules::read(brokers).await?;
+    let author = rules.caller.clone().map(|identity| AclAuthor { identity, address: None });
+    let additions = BTreeSet::from_iter(additions.iter().cloned());
+    let exists = |acl: &AclBinding| rules.all.contains(acl);
+    let change = AclChange::new(&rules.policy, &rules.index, exists, &additions, &BTreeSet::new());
+    change.outcome(author.as_ref(), false).map(drop).map_err(|error| refusal("ACLs", &error))
+}
+
 /// Returns true if the connected broker appears to have another value of [`IS_OPEN`] than the active controller.
 async fn is_open_differently(brokers: &mut BrokerClient) -> bool {
     let Some(of_broker) = policy(brokers).await else { return false };

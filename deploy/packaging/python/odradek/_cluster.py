@@ -127,6 +127,8 @@ class Cluster:
                 input=input.encode(errors="surrogateescape"),
                 env={**inherited, **self.environment},
                 capture_output=True,
+                # Without the terminal of the test run, a destructive command does not ask for confirmation.
+                start_new_session=True,
                 timeout=self._timeout,
                 check=False,
             )

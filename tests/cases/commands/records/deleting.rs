@@ -30,9 +30,26 @@ pub fn a_deletion_has_a_preview_and_refuses_the_future(operator: &Operator) -> a
         deletion.ends_with(exit)?;
         count(left)?;
     }
-    for (rest, left) in [("3 --yes", "2"), ("latest >log", "0")] {
-        operator.start_at_terminal(100, &format!("odradek records delete precious --before {rest}"))?.ends_with(0)?;
-        count(left)?;
+    operator.start_at_terminal(100, "odradek records delete precious --before 3 --yes")?.ends_with(0)?;
+    count("2")?;
+
+    // The terminal is asked wherever the streams lead, and no input answers for the person.
+    for line in [
+        "odradek records delete precious --before latest 2>&1 | tee log",
+        "odradek topic delete precious --purge | tee log",
+        "yes | odradek topic delete precious --purge >log 2>&1",
+        "setsid -w odradek topic delete precious --purge | tee log",
+    ] {
+        let mut deletion = operator.start_at_terminal(100, &format!("bash -o pipefail -c \"{line}\""))?;
+        let shown = deletion.shows("[y/N]")?;
+        ensure!(shown.contains("deletes 2 records"), "{line}: {shown}");
+        deletion.type_in("n\n")?;
+        deletion.ends_with(1)?;
+        count("2")?;
     }
-    Ok(())
+
+    // A job in the background cannot be answered.
+    let in_background = r#"bash -mc "odradek records delete precious --before latest & wait""#;
+    operator.start_at_terminal(100, in_background)?.ends_with(0)?;
+    count("0")
 }

@@ -164,3 +164,58 @@ pub fn prompt(operator: &Operator) -> anyhow::Result<()> {
     let login = "sed 's/username=admin/username=dave/; s/password=.*/password=unseen/' .odradek/librdkafka.properties";
     operator.ok(&format!("odradek topic list --command-config <({login})")).map(drop)
 }
+
+/// No command takes ALTER on the cluster from its own user without `--force`, although there is no terminal.
+pub fn lockout(operator: &Operator) -> anyhow::Result<()> {
+    operator.ok("odradek user create keeper --write-config keeper.properties
+         odradek acl grant keeper --operation all --cluster --topic '*' --group '*'
+         odradek acl deny keeper --operation alter --cluster
+         odradek cluster backup locked.backup
+         odradek acl revoke keeper --denied --execute
+         ln -s \"$(command -v odradek)\" kafka-acls")?;
+    let kafka_acls = "./kafka-acls --bootstrap-server \"$(sed -n s/^BOOTSTRAP=//p .odradek/env)\"";
+    for line in [
+        "odradek acl revoke keeper --execute",
+        "odradek acl deny keeper --operation alter --cluster",
+        "odradek cluster restore locked.backup --merge",
+        &format!("{kafka_acls} --add --deny-principal User:keeper --operation Alter --cluster"),
+    ] {
+        operator.mentions(
+            &format!("{line} --command-config keeper.properties"),
+            1,
+            "would lose ALTER on the cluster",
+        )?;
+    }
+    types(
+        operator,
+        &[
+            ("acl check keeper --operation alter --cluster", 0, ""),
+            ("cluster restore locked.backup --merge --force --command-config keeper.properties", 0, "1 ACL"),
+        ],
+    )?;
+    sees(operator, "acl check keeper --operation alter --cluster", 1, "DENY")
+}
+
+/// Another user's files choose neither the cluster nor the credentials.
+pub fn foreign_files(operator: &Operator) -> anyhow::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        odradek_tests::skip("only root can create a file of another user");
+        return Ok(());
+    }
+    operator.ok("mkdir -p shared/.odradek shared/work; echo BOOTSTRAP=127.0.0.1:1 >shared/.odradek/env")?;
+    let current = "cd shared/work; odradek profile current";
+    operator.mentions(current, 0, "127.0.0.1:1")?;
+    for foreign in ["shared/.odradek/env", "shared/.odradek"] {
+        let said = operator.ok(&format!("chown -R 0 shared; chown 65534 {foreign}; {current}; odradek whoami"))?;
+        ensure!(said.contains("shared/.odradek/env\" is ignored") && said.contains("admin"), "{foreign}: {said}");
+    }
+    operator.mentions(&format!("export SUDO_UID=65534; {current}"), 0, "127.0.0.1:1")?;
+
+    let elsewhere = "export XDG_CONFIG_HOME=$PWD/shared; odradek";
+    operator.ok(&format!("{elsewhere} profile set theirs -b 127.0.0.1:1; odradek profile use theirs"))?;
+    operator.ok("chown -R 65534 shared/odradek")?;
+    for line in ["whoami", "whoami --profile theirs"] {
+        operator.mentions(&format!("{elsewhere} {line}"), 1, "belongs to another user")?;
+    }
+    Ok(())
+}

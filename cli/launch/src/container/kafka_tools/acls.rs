@@ -38,8 +38,8 @@ pub struct AclsArgs {
     add: bool,
     #[arg(long, conflicts_with_all = ONLY_TO_ADD)]
     list: bool,
-    #[arg(long = "force")]
-    _force: bool,
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     resources: AclResourceArgs,
     #[arg(long, value_parser = principal)]
@@ -200,6 +200,10 @@ async fn add(brokers: &mut BrokerClient, args: &AclsArgs) -> Result<String, Clie
 
     let stored = acls::list(brokers).await?;
     let (existing, new): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|acl| stored.contains(acl));
+    // A grant can lock the caller out too, but that is how setup scripts close a cluster that starts without ACLs.
+    if !args.force && !args.deny_principal.is_empty() {
+        acls::check_lockout(brokers, &new).await?;
+    }
     if !new.is_empty() {
         kafka_tools::create_acls(brokers, &new).await?;
     }

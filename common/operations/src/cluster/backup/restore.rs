@@ -49,6 +49,7 @@ pub struct RestoreOptions {
     pub zero_offsets: bool,
     pub reduce_replicas: bool,
     pub merge: bool,
+    pub force: bool,
     /// Names and patterns of the groups that are rewound to their safe offsets, from which they skip no record.
     pub rewind: Vec<String>,
 }
@@ -82,6 +83,7 @@ struct ClusterRestorer {
     brokers: BrokerClient,
     plan: RestorePlan,
     source: Option<Uuid>,
+    allows_lockout: bool,
 }
 
 /// Restores the items of `saved` that the cluster lacks. Without `merge`, it also overwrites configs and quotas that
@@ -130,7 +132,7 @@ pub async fn restore(
         warn(&warning);
     }
 
-    let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source };
+    let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source, allows_lockout: options.force };
     restorer.write(true).await?;
     if !options.dry_run {
         restorer
@@ -344,7 +346,8 @@ impl ClusterRestorer {
             Ok(())
         } else if validate_only {
             // CreateAcls has no dry run. Listing the ACLs at least fails if the cluster has no authorizer.
-            acls::list(&mut self.brokers).await.map(drop)
+            acls::list(&mut self.brokers).await?;
+            if self.allows_lockout { Ok(()) } else { acls::check_lockout(&mut self.brokers, &bindings).await }
         } else {
             acls::create(&mut self.brokers, &bindings).await
         }
