@@ -16,11 +16,12 @@ mod running;
 mod security;
 mod usage_reports;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::{IdentityError, LogDirs, LogDirsConfig, OpenFiles};
-use odradek_common::config::BrokerConfig;
+use odradek_common::config::{BrokerConfig, HostPort};
 use odradek_common::remote::RemoteStore;
 use odradek_common::security::NodeKind;
 use odradek_common::{BrokerEpoch, Uuid};
@@ -48,7 +49,7 @@ use odradek_broker_services::dead_letters::{DeadLetterParts, DeadLetters};
 use odradek_broker_services::lifecycle::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
 use odradek_broker_services::metadata::{
     ActiveController, ActiveControllerState, ControllerClient, Follower, ImageFiles, LiveConfig, MetadataCache,
-    TopicCreator, may_have_seen_schemas, stored_position,
+    TopicCreator, may_have_seen_schemas, stored_controllers, stored_position,
 };
 use odradek_broker_services::schema_registry::{SchemaRegistry, SchemaRegistryParts};
 use odradek_broker_services::share::{ShareManager, ShareParts};
@@ -56,6 +57,8 @@ use odradek_broker_services::share::{ShareManager, ShareParts};
 /// How long `run` waits at shutdown for aborted tasks to release the log directories, and how often it checks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a starting broker tries only the controllers in its config.
+const CONFIGURED_CONTROLLERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options that are not in the config file, for a broker that runs in one process with the rest of its cluster.
 #[derive(Default)]
@@ -67,6 +70,8 @@ pub struct BrokerOptions {
     pub on_serving: Option<oneshot::Sender<ServingBroker>>,
     /// Replaces the store that `odradek.remote.url` names.
     pub remote_store: Option<Arc<dyn RemoteStore>>,
+    /// The address of a combined node's controller, which the config need not list.
+    pub own_controller: Option<HostPort>,
 }
 
 /// Runs a broker until `shutdown` is triggered or the broker is decommissioned, and then stops it cleanly.
@@ -127,7 +132,8 @@ async fn serve(world: World, config: BrokerConfig, options: BrokerOptions, shutd
 
     let previous_broker_epoch = opened.previous.epoch.filter(|_| !opened.previous.has_lost);
     let is_for_development = options.is_for_development;
-    let parts = JoinParts { security, cache, controller, broker_epoch, lag, is_for_development };
+    let own_controller = options.own_controller;
+    let parts = JoinParts { security, cache, controller, own_controller, broker_epoch, lag, is_for_development };
     let joined = join(parts, &config, opened, &progress, &shutdown).await;
     let (epoch, ended) = match joined {
         Ok(Some((running, listeners))) => {
@@ -163,15 +169,31 @@ struct JoinParts {
     security: Arc<BrokerSecurity>,
     cache: MetadataCache,
     controller: ControllerClient,
+    own_controller: Option<HostPort>,
     broker_epoch: CurrentBrokerEpoch,
     lag: Option<LagBoard>,
     is_for_development: bool,
 }
 
+/// Lets a registration that takes long also try the node's own controller, and those that the broker knew when it last
+/// ran. The config may name only controllers that have been lost or replaced since.
+async fn add_unlisted_controllers(
+    world: &World,
+    dirs: &Arc<LogDirs>,
+    active: &ActiveController,
+    own: Option<HostPort>,
+) -> Infallible {
+    world.sleep(CONFIGURED_CONTROLLERS_TIMEOUT).await;
+    active.add(own);
+    let stored = stored_controllers(world, dirs).await;
+    active.add(stored.iter().map(|controller| active.address_of(controller)));
+    std::future::pending().await
+}
+
 /// Registers the broker with the controller and builds its remaining components. Returns `None` if shutdown is
 /// triggered before the registration completes.
 async fn join(
-    JoinParts { security, cache, controller, broker_epoch, lag, is_for_development }: JoinParts,
+    JoinParts { security, cache, controller, own_controller, broker_epoch, lag, is_for_development }: JoinParts,
     config: &Arc<BrokerConfig>,
     opened: OpenedLogs,
     progress: &BrokerProgress,
@@ -190,6 +212,7 @@ async fn join(
         biased;
         registered = lifecycle::register(world, &controller, config, &dirs, request) => registered?,
         () = shutdown.cancelled() => return Ok(None),
+        never = add_unlisted_controllers(world, &dirs, controller.active(), own_controller) => match never {},
     };
     broker_epoch.set(epoch);
     replicas.set_broker_epoch(epoch);

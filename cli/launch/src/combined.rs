@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use odradek_common::config::{BrokerConfig, ControllerConfig, Properties, joint_warnings};
+use odradek_broker::BrokerOptions;
+use odradek_common::config::{BrokerConfig, ControllerConfig, HostPort, Properties, joint_warnings};
 use odradek_common::fs::RealFs;
 use odradek_controller::ControllerOptions;
 use odradek_node::program::{self, NodeProgram};
@@ -22,6 +23,15 @@ pub const REGISTRY_PORT: u16 = 8081;
 /// The process logs as `odradek-broker` does, with the broker's settings, and logs its own failure.
 pub fn run(controller: &Properties, broker: &Properties) -> ExitCode {
     program::run(load(controller, broker), serve)
+}
+
+/// Returns the address that the controller with this config advertises when it runs on this machine.
+pub fn controller_address(world: &World, config: &ControllerConfig) -> HostPort {
+    let mut address = config.advertised.clone();
+    if address.host.is_empty() {
+        address.host = world.host_name();
+    }
+    address
 }
 
 fn load(
@@ -52,6 +62,7 @@ async fn run_both(
     broker: BrokerConfig,
     stop: Shutdown,
 ) -> anyhow::Result<()> {
+    let own_controller = Some(controller_address(&world, &controller));
     let stop_controller = Shutdown::new();
     let controller = async {
         let options = ControllerOptions::default();
@@ -62,7 +73,8 @@ async fn run_both(
     };
 
     let broker = async {
-        let result = odradek_broker::run(world.clone(), broker, stop.clone()).await;
+        let options = BrokerOptions { own_controller, ..BrokerOptions::default() };
+        let result = odradek_broker::run_with(world.clone(), broker, options, stop.clone()).await;
         if result.is_ok() {
             // A decommission stops only the broker. Keep the controller running, because the quorum still depends on
             // it.

@@ -4,7 +4,7 @@
 //! The nodes are the same as in `odradek-controller` and `odradek-broker`, and communicate over TCP. Nodes in one
 //! process share its runtime, disk threads, file descriptor limit, logging and metrics.
 
-mod combined;
+pub mod combined;
 pub mod console_program;
 pub mod container;
 pub mod dev;

@@ -96,6 +96,15 @@ struct KnownControllers {
     next: usize,
 }
 
+impl KnownControllers {
+    fn add(&mut self, controller: &HostPort) {
+        if !self.known.contains(controller) {
+            self.former.retain(|former| former != controller);
+            self.known.push(controller.clone());
+        }
+    }
+}
+
 impl ActiveController {
     /// Starts with `controllers` as the known addresses. `start` selects the first one to try, which spreads the
     /// brokers across them.
@@ -127,11 +136,16 @@ impl ActiveController {
 
     pub fn set(&self, controller: HostPort) {
         let mut inner = self.inner.lock();
-        if !inner.known.contains(&controller) {
-            inner.former.retain(|former| *former != controller);
-            inner.known.push(controller.clone());
-        }
+        inner.add(&controller);
         inner.active = Some(controller);
+    }
+
+    /// Adds addresses at which a controller may run. They are tried in turn with the known ones.
+    pub fn add(&self, controllers: impl IntoIterator<Item = HostPort>) {
+        let mut inner = self.inner.lock();
+        for controller in controllers {
+            inner.add(&controller);
+        }
     }
 
     /// The address at which this broker calls a registered controller.
@@ -467,6 +481,15 @@ mod tests {
         moved.metadata_mut().insert(LEADER_MOVED_TRAILER, "true".parse().expect("ASCII"));
         assert!(active.follow(&addresses[0], &moved));
         assert_eq!(active.candidate().to_string(), "far:9", "the configured address is out of date");
+    }
+
+    #[test]
+    fn added_addresses_are_tried_after_a_configured_one_has_failed() {
+        let [lost, own, other] = ["lost:1", "own:2", "other:3"].map(|text| text.parse::<HostPort>().expect("valid"));
+        let active = ActiveController::new(vec![lost.clone()], &[], 0);
+        assert_eq!([active.candidate(), active.candidate()], [lost.clone(), lost.clone()]);
+        active.add([own.clone(), lost.clone(), other.clone()]);
+        assert_eq!([active.candidate(), active.candidate(), active.candidate()], [own, other, lost]);
     }
 
     #[test]

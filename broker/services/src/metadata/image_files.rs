@@ -1,5 +1,6 @@
 //! Keeps a copy of the metadata in each log directory (`odradek_metadata::broker_copy`). It is used to detect diverged
-//! controllers at the next start, and by `odradek quorum recover`. The broker never serves from these files.
+//! controllers at the next start, to find controllers that the config lacks, and by `odradek quorum recover`. The broker
+//! never serves from these files.
 //!
 //! Each directory has its own writer task, which only a start and a shutdown wait for. New log entries are appended at once and
 //! synced a little later. The whole image is rewritten after a start, a snapshot, a failure or a long backlog, and when
@@ -16,7 +17,7 @@ use odradek_common::TopicPartition;
 use odradek_common::fs::{FileCursor, replace_private_file};
 use odradek_metadata::broker_copy::FILE_NAME;
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
-use odradek_metadata::{LogPosition, MetadataCopy, broker_copy};
+use odradek_metadata::{ControllerRegistration, LogPosition, MetadataCopy, broker_copy};
 use odradek_node::world::{DiskWork, TaskHandle};
 use odradek_node::{Backoff, Shutdown, World, log};
 use odradek_proto::broker::MetadataUpdate;
@@ -72,6 +73,23 @@ pub async fn stored_position(world: &World, dirs: &Arc<LogDirs>) -> Option<LogPo
         })
     });
     join_all(reads).await.into_iter().flatten().max_by_key(|position| position.offset)
+}
+
+/// Returns the controllers in the newest readable copy of the metadata. This builds each copy's image, so it takes much
+/// longer than [`stored_position`].
+pub async fn stored_controllers(world: &World, dirs: &Arc<LogDirs>) -> Vec<ControllerRegistration> {
+    let reads = dirs.online().map(|dir| {
+        let dirs = dirs.clone();
+        let path = dir.path.join(FILE_NAME);
+        world.spawn_blocking_on(DiskWork::Request.on(dir.id), move || {
+            let mut file = broker_copy::open(&**dirs.fs(), &path).ok()??;
+            let image = broker_copy::read(&mut file).ok()?.image;
+            let controllers: Vec<ControllerRegistration> = image.controllers().cloned().collect();
+            (image.cluster_id() == dirs.cluster_id()).then(|| (image.offset(), controllers))
+        })
+    });
+    let newest = join_all(reads).await.into_iter().flatten().max_by_key(|(offset, _)| *offset);
+    newest.map(|(_, controllers)| controllers).unwrap_or_default()
 }
 
 /// Queues metadata changes for the copies in all log directories. Cheap to clone.

@@ -23,7 +23,7 @@ pub use controller_client::{
 };
 pub use follower::{Follower, Publish};
 pub use history::{BrokerHistory, log_if_other_history, log_same_history};
-pub use image_files::{ImageFiles, ImageWriters, may_have_seen_schemas, stored_position};
+pub use image_files::{ImageFiles, ImageWriters, may_have_seen_schemas, stored_controllers, stored_position};
 pub use live_config::{LiveConfig, UnusableTls, overrides};
 pub use stream_lag::ActiveControllerState;
 pub use topic_creator::{TopicCreator, topic_config};

@@ -149,6 +149,8 @@ fn broker_part(settings: &ContainerSettings) -> ContainerSettings {
     let mut broker = with_listeners(settings, false);
     broker.set(ROLES, "broker");
     broker.remove(METADATA_DIR);
+    // A broker that gave up would end the process, and with it a voter that the other nodes need for their majority.
+    broker.set_if_unset("initial.broker.registration.timeout.ms", &i32::MAX.to_string());
     // A broker rejects a voter list that contains its own ID. It needs only the addresses, so pass them as bootstrap
     // servers.
     let addresses = items(settings.get(VOTERS)).filter_map(|voter| Some(voter.split_once('@')?.1));

@@ -43,7 +43,8 @@ impl DevCluster {
         let mut runs = Vec::new();
         for config in brokers {
             let (on_serving, serving) = oneshot::channel();
-            let options = BrokerOptions { is_for_development: true, on_serving: Some(on_serving), remote_store: None };
+            let options =
+                BrokerOptions { is_for_development: true, on_serving: Some(on_serving), ..BrokerOptions::default() };
             runs.push((
                 config.node_id,
                 odradek_broker::run_with(world.for_another_node(), config, options, shutdown.clone()),
