@@ -62,7 +62,8 @@ Examples:
   odradek quorum recover --config controller.properties -b broker-1:9092   after the loss of all controllers' disks
 
 Run it on the controller with the newest log, while that controller is stopped. Its directory may also be empty, or restored from
-a backup. Leave the brokers running: their metadata fills in the changes that this controller lacks.")]
+a backup. Leave the brokers running: their metadata fills in the changes that this controller lacks. On a combined node,
+the command reads the metadata of the node's own broker from its log directories.")]
 pub struct QuorumRecoverArgs {
     /// The .properties file of the surviving controller.
     #[arg(long, short, value_name = "FILE")]

@@ -17,6 +17,7 @@ use odradek_common::fs::Fs;
 use odradek_common::meta_properties;
 use odradek_controller::ControllerOptions;
 use odradek_controller::raft::recovery::SurvivingLog;
+use odradek_launch::combined::controller_address;
 use odradek_metadata::ControllerRegistration;
 use odradek_node::{World, grpc};
 use odradek_operations::cluster::identity::wrong_protocol;
@@ -41,11 +42,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub async fn context(mut global: GlobalArgs, command: &QuorumRecoverArgs) -> Result<Context, ClientError> {
     if !global.cluster.names_cluster() {
         let world = World::real();
-        let mut address = read_config(&*world.fs, command)?.advertised;
-        if address.host.is_empty() {
-            address.host = world.host_name();
-        }
-        global.cluster.admin = Some(address.to_string());
+        global.cluster.admin = Some(controller_address(&world, &read_config(&*world.fs, command)?).to_string());
     }
     Context::new(global).with_credentials().await
 }

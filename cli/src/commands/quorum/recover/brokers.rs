@@ -7,7 +7,7 @@ use futures::StreamExt;
 use odradek_broker_storage::{checkpoints, files, parse_partition};
 use odradek_client::error::ClientError;
 use odradek_common::BrokerId;
-use odradek_common::config::{BrokerConfig, HostPort};
+use odradek_common::config::{BrokerConfig, HostPort, Properties};
 use odradek_common::fs::Fs;
 use odradek_common::meta_properties::MetaProperties;
 use odradek_common::security::NodeKind;
@@ -54,8 +54,16 @@ pub async fn gather(
     evidence.metadata.add_copy(MetadataSource::Log, own);
     evidence.ask_brokers(context, seeds, (!named.is_empty()).then_some(dir)).await?;
 
+    // The broker of a combined node has stopped together with its controller. On a new machine it has no data.
+    if let [_, own] = &read_roles(fs, &command.config, &command.set)?[..] {
+        let mut config = broker_config(own.clone())?;
+        config.log_dirs.retain(|dir| !matches!(MetaProperties::read(fs, dir), Ok(None)));
+        if !config.log_dirs.is_empty() {
+            evidence.read_disks(fs, &config)?;
+        }
+    }
     for file in &command.broker_config {
-        evidence.read_disks(fs, file)?;
+        evidence.read_disks(fs, &broker_config(read_roles(fs, file, &[])?.pop().expect("a file has a role"))?)?;
     }
     for (number, file) in command.broker_metadata.iter().enumerate() {
         let copy =
@@ -129,12 +137,11 @@ impl RecoveryEvidence {
         Ok(())
     }
 
-    /// Reads the metadata and the partition logs in the log directories of the broker whose config is `file`, unless
+    /// Reads the metadata and the partition logs in the log directories of the broker with this `config`, unless
     /// that broker has already responded over the network. Its process may be running, and waiting to register.
-    fn read_disks(&mut self, fs: &dyn Fs, file: &Path) -> Result<(), ClientError> {
-        let properties = read_roles(fs, file, &[])?.pop().expect("a file has a role").without_need_of_secrets();
-        let (config, _) = BrokerConfig::from_properties(&properties).map_err(failed)?;
-        if self.metadata.has(MetadataSource::RunningBroker(config.node_id)) {
+    fn read_disks(&mut self, fs: &dyn Fs, config: &BrokerConfig) -> Result<(), ClientError> {
+        let sources = [MetadataSource::RunningBroker(config.node_id), MetadataSource::StoppedBroker(config.node_id)];
+        if sources.into_iter().any(|source| self.metadata.has(source)) {
             return Ok(());
         }
 
@@ -160,6 +167,10 @@ impl RecoveryEvidence {
         self.metadata.add_disks(config.node_id, newest, logs);
         Ok(())
     }
+}
+
+fn broker_config(properties: Properties) -> Result<BrokerConfig, ClientError> {
+    BrokerConfig::from_properties(&properties.without_need_of_secrets()).map(|(config, _)| config).map_err(failed)
 }
 
 /// Reads a broker's saved copy of the metadata, or returns `None` if the file does not exist.
