@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::config::HostPort;
+use odradek_common::config::{ControllerConfig, HostPort};
 use odradek_common::meta_properties::{MetaProperties, MetaPropertiesError};
 use odradek_common::remote::StoreError;
 use odradek_common::security::NodeName;
@@ -31,6 +31,16 @@ pub struct Facts {
     /// not resolve, or whose check misses the deadline, are left out.
     pub(crate) controller_faults: BTreeMap<HostPort, String>,
     pub(crate) load: ExpectedLoad,
+    /// What each running controller says about its quorum, by the path of its config file.
+    pub(crate) quorums: BTreeMap<PathBuf, QuorumFacts>,
+}
+
+#[derive(Clone, Debug)]
+pub enum QuorumFacts {
+    /// The controllers that must become voters for the quorum to tolerate a failure, each with the command for that.
+    MissingVoters(Vec<(i32, String)>),
+    /// The reason why the controller could not be asked.
+    Unknown(String),
 }
 
 /// The load that the user plans for each broker.
@@ -290,6 +300,17 @@ impl Facts {
     pub fn node_names(&self) -> Vec<String> {
         let name = |facts: &NodeFacts| facts.node.name() + if facts.running.is_some() { " (running)" } else { "" };
         self.nodes.iter().map(name).collect()
+    }
+
+    /// Returns the config file and the config of each controller that is running.
+    pub fn running_controllers(&self) -> Vec<(PathBuf, ControllerConfig)> {
+        let running = self.nodes.iter().filter(|facts| facts.running.is_some());
+        running.filter_map(|facts| Some((facts.node.path.clone(), facts.node.controller()?.clone()))).collect()
+    }
+
+    /// Adds what the running controller with this config file says about its quorum.
+    pub fn add_quorum(&mut self, file: PathBuf, quorum: QuorumFacts) {
+        self.quorums.insert(file, quorum);
     }
 
     /// Returns `host`, or this machine's name if `host` is empty, as `advertised.listeners` interprets it.

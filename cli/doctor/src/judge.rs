@@ -8,6 +8,7 @@ mod kerberos;
 mod machine;
 pub(crate) mod names;
 mod ports;
+mod quorum;
 mod remote;
 mod resources;
 mod settings;
@@ -43,6 +44,7 @@ pub fn judge(facts: &Facts, wording: Wording) -> Diagnosis {
         let earlier = facts.nodes.get(..place).unwrap_or_default();
         files::judge_node(node, earlier, out);
         cluster::judge(facts, &node.node, out);
+        quorum::judge(facts, &node.node, out);
         settings::judge(&node.node, out);
         storage::judge(facts, node, earlier, out);
         machine::judge_file_times(facts, node, out);

@@ -2,6 +2,7 @@
 //! `odradek-doctor`.
 
 mod client;
+mod quorum;
 mod route;
 
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ struct Examination {
 
 pub async fn execute(context: &Context, mut args: DoctorArgs) -> Result<(), ClientError> {
     let Examination { diagnosis, summary, failure } = match args.command.take() {
-        None => examine_machine(context, &args)?,
+        None => Box::pin(examine_machine(context, &args)).await?,
         Some(_)
             if !(args.config.is_empty() && args.set.is_empty()) || args.partitions.or(args.connections).is_some() =>
         {
@@ -67,7 +68,7 @@ pub async fn execute(context: &Context, mut args: DoctorArgs) -> Result<(), Clie
     if errors > 0 || args.strict && warnings > 0 { Err(ClientError::new(failure, "")) } else { Ok(()) }
 }
 
-fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, ClientError> {
+async fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, ClientError> {
     let global = &context.options;
     if global.bootstrap.is_some()
         || global.admin.is_some()
@@ -98,7 +99,10 @@ fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examination, 
         String::new()
     };
     let load = ExpectedLoad { partitions: args.partitions, connections: args.connections };
-    let facts = odradek_doctor::gather(files, load, global.timeout);
+    let mut facts = odradek_doctor::gather(files, load, global.timeout);
+    for (file, config) in facts.running_controllers() {
+        facts.add_quorum(file, quorum::ask(&context.world, &config, global.timeout).await);
+    }
     let checked = [vec!["this machine".to_owned()], facts.node_names()].concat().join(", ");
     let diagnosis = odradek_doctor::judge(&facts, WORDING);
     Ok(Examination { diagnosis, summary: format!("checked {checked}{hint}"), failure: ErrorKind::Failed })
