@@ -391,6 +391,7 @@ async fn open_logs(
     })?;
 
     let cluster_id = dirs.cluster_id().to_owned();
+    controller.history.set_cluster_id(&cluster_id);
     exporter.push_as(NodeKind::Broker, config.node_id.0, &cluster_id);
     let directory_ids = dirs.online().map(|dir| dir.id).collect();
     let requests = ControllerRequests::new(controller.clone(), config.node_id, broker_epoch.clone());

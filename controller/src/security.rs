@@ -15,13 +15,13 @@ use odradek_common::config::{
 };
 use odradek_common::security::{Identity, NodeName};
 use odradek_metadata::Image;
-use odradek_node::World;
 use odradek_node::metrics::Metric;
 use odradek_node::security::authorizer::{Authorizer, groups_claims};
 use odradek_node::security::sasl::{
     AuthenticationCounters, Dialer, HttpLogins, ImageSource, SaslServer, authentication_metrics,
 };
 use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
+use odradek_node::{Shutdown, World};
 use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
@@ -232,6 +232,8 @@ pub struct ListenerConnection {
     /// The identity of the last call that carried a password or a token. A login is written to the audit trail only
     /// when this changes.
     pub last_by_header: Mutex<Option<Identity>>,
+    /// Triggered by a call that is meant for another controller or cluster. The connection is then closed.
+    pub misdirected: Shutdown,
 }
 
 fn own_listener(config: &SecurityConfig) -> anyhow::Result<&ListenerSecurity> {

@@ -25,6 +25,7 @@ use crate::decider::{DeciderHandle, DeciderOptions, DeciderTask, decider};
 use crate::grpc::access_control::AccessControl;
 use crate::grpc::admin::AdminApi;
 use crate::grpc::membership_service::MembershipApi;
+use crate::grpc::misdirection::AddresseeCheck;
 use crate::grpc::{broker_service, raft_service};
 use crate::listener::ControllerListener;
 use crate::membership::{QuorumAnnouncer, QuorumManager};
@@ -181,12 +182,14 @@ impl Front {
             &self.options,
         );
 
+        let routes = self.routes(&manager, &handle, &admin)?;
+        let addressees = AddresseeCheck::new(&self.world, &node, self.options.cluster_id.clone());
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .http2_max_header_list_size(HEADERS_BYTES_MAX)
             .serve_with_incoming(
-                AccessControl::new(self.routes(&manager, &handle, &admin)?, security, node.stale_copy_detector.clone()),
+                AccessControl::new(routes, security, node.stale_copy_detector.clone(), addressees),
                 incoming,
             );
 

@@ -312,9 +312,12 @@ impl Admin {
                     passing = Some(error);
                     self.retries.pause().await;
                 }
-                // Follow the redirect. A controller that names itself is about to become active, so back off instead.
                 CallFailure::Elsewhere(address) if address != target => self.active = Some(address),
-                CallFailure::Elsewhere(_) => self.retries.pause().await,
+                // The redirect names the address that was called, so the connection may lead to another controller.
+                CallFailure::Elsewhere(_) => {
+                    self.channels.remove(&target);
+                    self.retries.pause().await;
+                }
                 CallFailure::Later { reason: new, in_doubt } => {
                     // Keep the previous reason if this attempt was only interrupted by the overall timeout, which is
                     // less informative.

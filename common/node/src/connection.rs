@@ -11,8 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use odradek_common::{BrokerId, ErrorCode};
+use odradek_metadata::Endpoint;
 use odradek_wire::frame::{FrameError, LENGTH_BYTES, ResponseFrame, check_length, request_parts};
-use odradek_wire::{MessagePart, Request, Str};
+use odradek_wire::{ApiVersionsRequest, ApiVersionsResponse, MessagePart, Request, Str};
 use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, BufReader};
 
@@ -37,6 +39,9 @@ const AHEAD_BYTES: usize = 4096;
 
 /// The first byte of a TLS alert, with which a TLS server responds to a plaintext client.
 pub(crate) const TLS_ALERT_BYTE: u8 = 0x15;
+
+/// The first version of ApiVersions that names the broker which the client expects (KIP-1242).
+const ADDRESSED_API_VERSIONS: i16 = 5;
 
 /// A connected client. It cannot be used after an error, because a response may still arrive.
 pub struct Connection {
@@ -67,6 +72,40 @@ impl Connection {
     /// timeouts.
     pub async fn open(world: &World, host: &str, port: u16, client_id: &str, timeout: Duration) -> io::Result<Self> {
         Self::open_with(world, &world.dialers.brokers, host, port, client_id, timeout).await
+    }
+
+    /// Opens a link to another broker of this cluster. Like [`Connection::open`], but also fails if a different node
+    /// listens at `endpoint`. The next attempt then resolves the host name again.
+    pub async fn open_to_broker(
+        world: &World,
+        cluster_id: &str,
+        broker: BrokerId,
+        endpoint: &Endpoint,
+        client_id: &str,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        let mut connection = Self::open(world, &endpoint.host, endpoint.port, client_id, timeout).await?;
+        world.timeout(timeout, connection.check_broker(cluster_id, broker)).await??;
+        Ok(connection)
+    }
+
+    /// Checks that this connection has reached `broker` of this cluster, and returns its API versions. There is no
+    /// timeout.
+    pub async fn check_broker(&mut self, cluster_id: &str, broker: BrokerId) -> io::Result<ApiVersionsResponse> {
+        let request = ApiVersionsRequest {
+            client_software_name: "odradek".into(),
+            client_software_version: env!("CARGO_PKG_VERSION").into(),
+            cluster_id: Some(Str::from(cluster_id)),
+            node_id: broker.0,
+            ..ApiVersionsRequest::default()
+        };
+        let response = self.call(ADDRESSED_API_VERSIONS, &request).await?;
+        match ErrorCode::from_code(response.error_code) {
+            ErrorCode::None => Ok(response),
+            code => Err(io::Error::other(format!(
+                "the node at this address is not broker {broker} of cluster {cluster_id} ({code})"
+            ))),
+        }
     }
 
     /// Like [`Connection::open`], but uses the TLS settings and credentials of `dialer`.

@@ -14,6 +14,8 @@ use odradek_wire::ApiVersionsRequest;
 use odradek_wire::frame::encode_request;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::Code;
+use tonic::codegen::http::HeaderMap;
+use tonic::codegen::http::header::USER_AGENT;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -34,12 +36,51 @@ const VERSIONS_BYTES_MAX: usize = 4 * 1024;
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Returns a channel to `host:port` that connects on first use and reconnects after each failure.
+const ADDRESSEE_PREFIX: &str = "odradek-to/";
+
+/// The controller that a node wants to reach. Any other controller refuses the call and closes the connection, so that
+/// the channel resolves its host name again.
+///
+/// It travels as `odradek-to/ID/CLUSTER` in `user-agent`, the only header that a channel adds to each of its calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addressee<'a> {
+    pub cluster_id: &'a str,
+    /// `None` if any controller of the cluster will do.
+    pub controller: Option<u64>,
+}
+
+impl<'a> Addressee<'a> {
+    /// Returns the addressee that a call names, if any.
+    pub fn of(headers: &'a HeaderMap) -> Option<Self> {
+        let agent = std::str::from_utf8(headers.get(USER_AGENT)?.as_bytes()).ok()?;
+        let (named, _tonic) = agent.strip_prefix(ADDRESSEE_PREFIX)?.rsplit_once(' ')?;
+        let (controller, cluster_id) = named.split_once('/')?;
+        Some(Self { cluster_id, controller: controller.parse().ok() })
+    }
+
+    /// Like [`channel`], for the links between nodes that stay open.
+    pub fn channel(self, world: &World, host: &str, port: u16) -> Channel {
+        let controller = self.controller.map_or_else(|| "any".to_owned(), |id| id.to_string());
+        let agent = format!("{ADDRESSEE_PREFIX}{controller}/{}", self.cluster_id);
+        // A cluster ID with control characters cannot be named in a header.
+        let named = endpoint(host, port).user_agent(agent).unwrap_or_else(|_| endpoint(host, port));
+        lazy_channel(world, named, host, port)
+    }
+}
+
+/// Returns a channel to whoever listens at `host:port`. It connects on first use and reconnects after each failure.
 pub fn channel(world: &World, host: &str, port: u16) -> Channel {
-    let world = world.clone();
+    lazy_channel(world, endpoint(host, port), host, port)
+}
+
+fn endpoint(host: &str, port: u16) -> Endpoint {
     let authority = format!("http://{}:{port}", bracketed(host));
+    Endpoint::from_shared(authority).unwrap_or_else(|_| Endpoint::from_static("http://invalid"))
+}
+
+fn lazy_channel(world: &World, endpoint: Endpoint, host: &str, port: u16) -> Channel {
+    let world = world.clone();
     let host = host.to_owned();
-    let endpoint = Endpoint::from_shared(authority).unwrap_or_else(|_| Endpoint::from_static("http://invalid"));
     let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let world = world.clone();

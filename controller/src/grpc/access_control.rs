@@ -35,6 +35,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::service::Routes;
 use tonic::{Extensions, Status};
 
+use super::misdirection::AddresseeCheck;
 use super::permissions::Permission;
 use super::{old_nodes, permissions};
 use crate::raft::stale_copy::StaleCopyDetector;
@@ -223,13 +224,19 @@ pub struct AccessControl {
     routes: Routes,
     security: Arc<ControllerSecurity>,
     stale_copy_detector: Arc<StaleCopyDetector>,
+    addressees: AddresseeCheck,
 }
 
 type AccessControlResponse = Result<Response<Body>, Infallible>;
 
 impl AccessControl {
-    pub fn new(routes: Routes, security: Arc<ControllerSecurity>, stale_copy_detector: Arc<StaleCopyDetector>) -> Self {
-        Self { routes: routes.prepare(), security, stale_copy_detector }
+    pub fn new(
+        routes: Routes,
+        security: Arc<ControllerSecurity>,
+        stale_copy_detector: Arc<StaleCopyDetector>,
+        addressees: AddresseeCheck,
+    ) -> Self {
+        Self { routes: routes.prepare(), security, stale_copy_detector, addressees }
     }
 
     /// Identifies the caller, checks the method's permission, and attaches the [`CallGrant`] to the request. A health
@@ -346,6 +353,12 @@ impl Service<Request<Body>> for AccessControl {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let refuse = |refusal: Status| Either::Right(Box::pin(async { Ok(refusal.into_http()) }) as BoxFuture<_>);
+        if let Some(caller) = request.extensions().get::<ListenerCaller>()
+            && let Err(refusal) = self.addressees.check(&request, &caller.connection)
+        {
+            return refuse(refusal);
+        }
+
         // With no TLS, SASL or authorizer, ignore the `authorization` header, which may be meant for a proxy.
         let is_secured = !self.security.is_listener_open() || self.security.authorizer.is_enabled();
         if is_secured

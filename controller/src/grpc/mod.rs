@@ -4,6 +4,7 @@
 //! the decider through channels.
 //!
 //! - [`access_control`]: authenticates every call, and checks it against `permissions` and `old_nodes`
+//! - [`misdirection`]: refuses calls that are meant for another controller or cluster
 //! - [`raft_service`]: the other controllers
 //! - [`broker_service`]: brokers, with `liveness_stream`, `port_probe` and `metadata_stream`
 //! - [`admin`]: operators, with a module for each subject
@@ -17,6 +18,7 @@ mod liveness_stream;
 pub mod membership_service;
 mod metadata_frames;
 mod metadata_stream;
+pub mod misdirection;
 mod old_nodes;
 mod permissions;
 mod port_probe;

@@ -24,6 +24,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::{ControllerListener, GrpcSocket};
 use crate::grpc::access_control::ListenerCaller;
+use crate::grpc::misdirection::MisdirectionReader;
 use crate::security::ListenerConnection;
 use crate::security::probation::{LimitedReader, Probation};
 
@@ -86,8 +87,14 @@ impl<'a> ConnectionHandler<'a> {
         let has_tls = tls_peer.is_some();
         let certified = tls_peer.unwrap_or_default().identity(security.has_node_certificates);
         let identity = security.demands.without_login(certified.clone());
-        let connection =
-            ListenerConnection { peer: socket.peer, has_tls, identity, probation, last_by_header: Default::default() };
+        let connection = ListenerConnection {
+            peer: socket.peer,
+            has_tls,
+            identity,
+            probation,
+            last_by_header: Default::default(),
+            misdirected: Default::default(),
+        };
         let mut this =
             Self { listener, socket, connection, certified, session: None, revoked: None, permit: None, left_at: None };
 
@@ -260,6 +267,8 @@ impl<'a> ConnectionHandler<'a> {
             };
             socket.reader = Box::new(LimitedReader::new(&self.listener.world, socket.reader, probation, Box::pin(end)));
         }
+        let misdirected = self.connection.misdirected.clone();
+        socket.reader = Box::new(MisdirectionReader::new(&self.listener.world, socket.reader, misdirected));
         ServerSocket::new(socket, ListenerCaller::of(self.connection))
     }
 }

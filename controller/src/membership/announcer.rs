@@ -190,7 +190,13 @@ impl QuorumAnnouncer {
         });
 
         let mut round = AnnouncementRound::default();
-        for (address, answer) in self.channels.keys().zip(join_all(calls).await) {
+        let answers = join_all(calls).await;
+        for ((address, channel), answer) in self.channels.iter_mut().zip(answers) {
+            // Any controller may listen at these addresses, so each round resolves the names again. Only a slow
+            // handshake continues into the next round.
+            if answer.is_ok() {
+                *channel = grpc::channel(world, &address.host, address.port);
+            }
             match answer {
                 Ok(Ok(response)) => {
                     let response = response.into_inner();

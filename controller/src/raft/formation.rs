@@ -186,10 +186,10 @@ impl Formation {
     /// Runs until this controller has a log, has found a quorum to join, or must stop. Returns immediately if it is not
     /// an initial voter.
     pub(super) async fn run(self: Arc<Self>, world: World, raft: Raft) {
-        let client = |address| network::client(&world, address);
+        let client = |id, address| network::lasting_client(&world, &self.cluster_id, id, address);
         let others = self.founders.iter().filter(|(id, _)| **id != self.identity.id);
-        let clients: BTreeMap<NodeId, _> = others.map(|(id, address)| (*id, client(address))).collect();
-        let further: Vec<_> = self.bootstrap_servers.iter().map(client).collect();
+        let clients: BTreeMap<NodeId, _> = others.map(|(id, address)| (*id, client(Some(*id), address))).collect();
+        let further: Vec<_> = self.bootstrap_servers.iter().map(|address| client(None, address)).collect();
         let mut backoff = Backoff::PEER;
 
         loop {
@@ -309,8 +309,8 @@ impl Formation {
             members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, self.founder(id, member))));
             let answer = match response {
                 Ok(response) => answer(id, response),
-                // The controller belongs to another cluster.
-                Err(status) if status.code() == Code::FailedPrecondition => {
+                // The controller belongs to another cluster, or has another ID.
+                Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
                     VoterResponse::Stranger(status.message().to_owned())
                 }
                 Err(status) => {

@@ -38,6 +38,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -117,6 +118,8 @@ pub struct RaftNode {
     pub view: Arc<MetadataView>,
     /// When the last message from the leader arrived.
     pub leader_contact: Arc<tick_control::LeaderContact>,
+    /// The `Instant` at which another controller last called this one, which proves that its port is reachable.
+    pub called_at: Arc<AtomicU64>,
     /// Changes with the vote, the role, the leader or the membership, and closes when Raft stops. openraft's own
     /// channel would wake its receivers for every message from the leader.
     pub server_state: watch::Receiver<ServerMetrics>,
@@ -276,6 +279,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         raft,
         view,
         leader_contact,
+        called_at: Arc::default(),
         server_state,
         campaigns,
         formation,

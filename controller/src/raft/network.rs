@@ -16,6 +16,7 @@ use odradek_common::config::HostPort;
 use odradek_controller_core::campaign::{CampaignTimer, leader_lease};
 use odradek_controller_core::membership::QuorumMember;
 use odradek_node::World;
+use odradek_node::grpc::Addressee;
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_client::RaftServiceClient;
 use openraft::RaftNetworkFactory;
@@ -135,7 +136,7 @@ impl Network {
             return client.clone();
         }
         clients.retain(|(id, _), _| self.roster.member(*id).is_some());
-        let client = Client::new(odradek_node::grpc::channel(&self.world, &address.host, address.port))
+        let client = lasting_client(&self.world, &self.cluster_id, Some(target), address)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         clients.insert((target, purpose), (address.clone(), client.clone()));
@@ -245,7 +246,17 @@ pub fn log_failure(identity: &QuorumIdentity, peer: &HostPort, status: &Status) 
     }
 }
 
-/// Returns a client with a new connection to the controller at `address`.
+/// Returns a client whose connection is kept only if it leads to this cluster, and to `controller` if that is given.
+pub(super) fn lasting_client(
+    world: &World,
+    cluster_id: &str,
+    controller: Option<NodeId>,
+    address: &HostPort,
+) -> Client {
+    Client::new(Addressee { cluster_id, controller }.channel(world, &address.host, address.port))
+}
+
+/// Returns a client for a single call to whichever controller listens at `address`.
 pub(super) fn client(world: &World, address: &HostPort) -> RaftServiceClient<Channel> {
     RaftServiceClient::new(odradek_node::grpc::channel(world, &address.host, address.port))
 }

@@ -205,7 +205,7 @@ async fn call(
             let endpoint = broker.endpoint(&context.configs.live().inter_broker_listener);
             let endpoint = endpoint.ok_or_else(|| io::Error::other("it lacks inter.broker.listener.name"))?;
             let client_id = format!("broker-{}-repair", context.partition_map.local());
-            Connection::open(&context.world, &endpoint.host, endpoint.port, &client_id, TIMEOUT).await?
+            Connection::open_to_broker(&context.world, image.cluster_id(), peer, endpoint, &client_id, TIMEOUT).await?
         }
     };
     let response = context.world.timeout(TIMEOUT, connection.call(FETCH_VERSION, &query.encode())).await??;

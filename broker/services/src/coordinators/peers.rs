@@ -101,7 +101,9 @@ impl Peers {
             return Ok(link);
         }
 
-        let connection = Connection::open(&self.world, &endpoint.host, endpoint.port, &self.client_id, timeout).await?;
+        let connection =
+            Connection::open_to_broker(&self.world, image.cluster_id(), broker, &endpoint, &self.client_id, timeout)
+                .await?;
         let (requests, responses) = connection.split();
         let (waiting, receivers) = mpsc::unbounded_channel();
         let has_ended = Arc::new(AtomicBool::new(false));

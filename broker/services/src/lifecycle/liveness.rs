@@ -276,7 +276,7 @@ impl LivenessStream {
             let controller = same.take().unwrap_or_else(|| self.active.candidate());
             let opened_at = self.world.instant();
             // The controller client's connection cannot be reused, because it belongs to another runtime.
-            let new_channel = || (grpc::channel(&self.world, &controller.host, controller.port), None);
+            let new_channel = || (self.history.channel(&self.world, &controller), None);
             let (channel, opening_time) = self.standbys.remove(&controller).unwrap_or_else(new_channel);
             self.opening_time = opening_time;
             let end = match self.serve(&controller, channel.clone(), timeout).await {
@@ -301,7 +301,9 @@ impl LivenessStream {
                     return;
                 }
                 LivenessStreamEnd::Status(status) if status.code() == tonic::Code::FailedPrecondition => {
-                    self.standbys.insert(controller.clone(), (channel, self.opening_time));
+                    if !self.active.is_misdirected(&controller, status) {
+                        self.standbys.insert(controller.clone(), (channel, self.opening_time));
+                    }
                     self.active.follow(&controller, status)
                 }
                 LivenessStreamEnd::Succeeded(successor) => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::select_all;
 use odradek_common::config::HostPort;
-use odradek_node::{World, grpc};
+use odradek_node::World;
 use odradek_proto::broker::AlterPartitionRequest;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 
@@ -35,7 +35,7 @@ pub(super) async fn find(
 }
 
 async fn until_active(world: &World, history: &BrokerHistory, incarnation: Incarnation, other: HostPort) -> HostPort {
-    let mut client = BrokerServiceClient::new(grpc::channel(world, &other.host, other.port));
+    let mut client = BrokerServiceClient::new(history.channel(world, &other));
     let mut backoff = ELECTION_BACKOFF;
     loop {
         // An empty AlterPartition request changes nothing, and in every release only the active controller accepts it.

@@ -179,10 +179,7 @@ impl ActiveController {
     /// Follows the redirect in a non-active controller's error. Returns true if it names a controller other than
     /// `called`, so that the next attempt needs no backoff.
     pub fn follow(&self, called: &HostPort, status: &Status) -> bool {
-        let named = status.metadata().get(LEADER_TRAILER).and_then(|value| value.to_str().ok());
-        let has_moved = status.metadata().contains_key(LEADER_MOVED_TRAILER);
-        let named = named.and_then(|text| text.parse().ok()).map(|named| self.preferred(named, has_moved));
-        match named {
+        match self.redirect(status) {
             Some(address) if address != *called => {
                 self.set(address);
                 true
@@ -192,6 +189,17 @@ impl ActiveController {
                 false
             }
         }
+    }
+
+    /// Returns true if the refusal redirects to the address that was `called`. A controller never names itself, so the
+    /// connection leads to another controller than the host name does now, and must be dropped.
+    pub fn is_misdirected(&self, called: &HostPort, status: &Status) -> bool {
+        self.redirect(status).as_ref() == Some(called)
+    }
+
+    fn redirect(&self, status: &Status) -> Option<HostPort> {
+        let named = status.metadata().get(LEADER_TRAILER)?.to_str().ok()?.parse().ok()?;
+        Some(self.preferred(named, status.metadata().contains_key(LEADER_MOVED_TRAILER)))
     }
 }
 
@@ -336,9 +344,8 @@ impl ControllerClient {
     /// A client for one controller, over a connection that stays open.
     pub fn client(&self, controller: &HostPort) -> BrokerServiceClient<Channel> {
         let mut channels = self.channels.lock();
-        let channel = channels
-            .entry(controller.clone())
-            .or_insert_with(|| grpc::channel(&self.world, &controller.host, controller.port));
+        let channel =
+            channels.entry(controller.clone()).or_insert_with(|| self.history.channel(&self.world, controller));
         BrokerServiceClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -392,6 +399,9 @@ impl ControllerClient {
                 }
                 Ok(Err(status)) => match status.code() {
                     Code::FailedPrecondition => {
+                        if self.active.is_misdirected(&controller, &status) {
+                            self.channels.lock().remove(&controller);
+                        }
                         (format!("{controller}: {}", status.message()), self.active.follow(&controller, &status))
                     }
                     Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Aborted => {
@@ -477,6 +487,8 @@ mod tests {
         assert!(active.follow(&addresses[1], &refusal("3@far:3")));
         assert_eq!(active.candidate().to_string(), "far:3", "one that the config does not name");
         assert!(!active.follow(&active.candidate(), &refusal("3@far:3")), "it names itself: wait");
+        assert!(active.is_misdirected(&addresses[1], &refusal("2@far:9")));
+        assert!(!active.is_misdirected(&addresses[0], &refusal("2@far:9")));
         let mut moved = refusal("2@far:9");
         moved.metadata_mut().insert(LEADER_MOVED_TRAILER, "true".parse().expect("ASCII"));
         assert!(active.follow(&addresses[0], &moved));

@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use odradek_common::config::HostPort;
 use odradek_metadata::{LogPosition, MetadataCopy, proto};
-use odradek_node::log;
+use odradek_node::grpc::{self, Addressee};
+use odradek_node::{World, log};
 use odradek_proto::call::{OTHER_HISTORY_TRAILER, POSITION_HEADER};
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 /// This broker's position in the metadata log, which controllers check for divergence, and its published metadata.
@@ -23,6 +25,8 @@ pub struct BrokerHistory(Arc<Mutex<HistoryState>>);
 
 #[derive(Default)]
 struct HistoryState {
+    /// The cluster that this broker belongs to, once its log directories are open.
+    cluster_id: Option<String>,
     /// The latest metadata log position that this broker has acted on, from its last run, its registration or the
     /// metadata stream.
     position: Option<LogPosition>,
@@ -30,6 +34,20 @@ struct HistoryState {
 }
 
 impl BrokerHistory {
+    pub fn set_cluster_id(&self, cluster_id: &str) {
+        self.0.lock().cluster_id = Some(cluster_id.to_owned());
+    }
+
+    /// Returns a new channel to a controller, which controllers of other clusters refuse.
+    pub fn channel(&self, world: &World, controller: &HostPort) -> Channel {
+        let HostPort { host, port } = controller;
+        let cluster_id = self.0.lock().cluster_id.clone();
+        match cluster_id.as_deref() {
+            Some(cluster_id) => Addressee { cluster_id, controller: None }.channel(world, host, *port),
+            None => grpc::channel(world, host, *port),
+        }
+    }
+
     pub fn position(&self) -> Option<LogPosition> {
         self.0.lock().position
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_node::{Connection, World};
-use odradek_wire::{ApiKey, ApiVersionsRequest, Request};
+use odradek_wire::{ApiKey, ApiVersionsRequest, ApiVersionsResponse, Request};
 
 const CLIENT_ID: &str = "odradek-cli";
 /// The timeout for the TCP connect to a broker, and again for negotiating the API versions.
@@ -31,8 +31,12 @@ impl BrokerConnection {
         if answer.error_code != 0 {
             return Err(io::Error::other(ErrorCode::from_code(answer.error_code).name()));
         }
+        Ok(Self::with_versions(connection, &answer))
+    }
+
+    pub(super) fn with_versions(connection: Connection, answer: &ApiVersionsResponse) -> Self {
         let versions = answer.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
-        Ok(Self { connection, versions })
+        Self { connection, versions }
     }
 
     /// Returns the highest version of an API from `min` to `max` that the broker supports.

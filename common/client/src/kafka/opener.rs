@@ -41,7 +41,7 @@ pub(crate) struct BrokerOpener {
 impl BrokerOpener {
     pub(super) async fn open(&self, world: &World, peer: &Peer) -> Result<BrokerConnection, AttemptFailure> {
         let mut link = match self.server_timeout {
-            Some(timeout) => BrokerConnection::negotiate(self.connect(world, peer, timeout).await?).await?,
+            Some(timeout) => self.negotiate(self.connect(world, peer, timeout).await?, peer).await?,
             None => BrokerConnection::open(world, &HostPort { host: peer.host.clone(), port: peer.port }).await?,
         };
         if self.awaits_metadata {
@@ -51,6 +51,14 @@ impl BrokerOpener {
             name_operator(&mut link.connection, operator).await?;
         }
         Ok(link)
+    }
+
+    /// Fetches the broker's API versions. A node, which has a route, also checks that it has reached the right broker.
+    async fn negotiate(&self, mut connection: Connection, peer: &Peer) -> io::Result<BrokerConnection> {
+        let Some((_, image)) = &self.route else { return BrokerConnection::negotiate(connection).await };
+        let cluster_id = image().cluster_id().to_owned();
+        let versions = connection.check_broker(&cluster_id, peer.id).await?;
+        Ok(BrokerConnection::with_versions(connection, &versions))
     }
 
     async fn connect(&self, world: &World, peer: &Peer, timeout: Duration) -> Result<Connection, AttemptFailure> {

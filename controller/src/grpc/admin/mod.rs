@@ -92,7 +92,7 @@ impl AdminApi {
         options: &RaftOptions,
     ) -> Self {
         let cluster_id = options.cluster_id.clone();
-        let peers = Arc::new(PeerControllers::new(&world, node.roster.clone(), node.view.clone()));
+        let peers = Arc::new(PeerControllers::new(&world, cluster_id.clone(), node.roster.clone(), node.view.clone()));
         Self {
             world,
             node,

@@ -1,7 +1,7 @@
 //! Calls the other controllers on behalf of the admin API, and records when each last responded.
 //!
 //! Raft's followers exchange no heartbeats, and a new leader knows nothing of a controller that died before its term.
-//! Each controller therefore calls the others at intervals.
+//! Each controller therefore calls the others at intervals. These calls also show the leader that it can be reached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use odradek_common::config::HostPort;
 use odradek_common::security::{NodeKind, NodeName};
-use odradek_node::{World, grpc};
+use odradek_node::World;
+use odradek_node::grpc::Addressee;
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_proto::broker::ForwardRequest;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
@@ -44,14 +45,15 @@ struct PeerController {
 /// Connections to the other controllers, with the time at which each last responded.
 pub struct PeerControllers {
     world: World,
+    cluster_id: Arc<str>,
     roster: Arc<QuorumRoster>,
     view: Arc<MetadataView>,
     by_id: Mutex<BTreeMap<i32, PeerController>>,
 }
 
 impl PeerControllers {
-    pub fn new(world: &World, roster: Arc<QuorumRoster>, view: Arc<MetadataView>) -> Self {
-        Self { world: world.clone(), roster, view, by_id: Mutex::default() }
+    pub fn new(world: &World, cluster_id: Arc<str>, roster: Arc<QuorumRoster>, view: Arc<MetadataView>) -> Self {
+        Self { world: world.clone(), cluster_id, roster, view, by_id: Mutex::default() }
     }
 
     /// Returns the other members of the quorum. Opens a new channel for each that has joined or changed its address.
@@ -61,7 +63,8 @@ impl PeerControllers {
         let peers = others.map(|(id, address)| match by_id.get(&id).filter(|peer| peer.address == address) {
             Some(peer) => (id, peer.clone()),
             None => {
-                let channel = grpc::channel(&self.world, &address.host, address.port);
+                let addressee = Addressee { cluster_id: &self.cluster_id, controller: u64::try_from(id).ok() };
+                let channel = addressee.channel(&self.world, &address.host, address.port);
                 (id, PeerController { address, channel, last_heard_ms: Arc::new(AtomicI64::new(-1)) })
             }
         });

@@ -67,7 +67,8 @@ pub(super) async fn connect(fetcher: &FetcherId, context: &FetcherContext) -> Re
     let endpoint = endpoint.ok_or_else(|| PollError::NoEndpoint(listener.clone()))?;
     let purpose = if is_catching_up { "-catch-up" } else { "" };
     let client_id = format!("broker-{}-fetcher-{index}{purpose}", context.partition_map.local());
-    Ok(Connection::open(&context.world, &endpoint.host, endpoint.port, &client_id, REQUEST_TIMEOUT).await?)
+    Ok(Connection::open_to_broker(&context.world, image.cluster_id(), leader, endpoint, &client_id, REQUEST_TIMEOUT)
+        .await?)
 }
 
 /// Builds a follower's Fetch request from the session's changes. `topics` is an earlier request's list, reused to avoid
