@@ -72,7 +72,8 @@ class Inventory:
     # Sorted by name, so that the order of the file has no effect.
     hosts: list[Host]
     controllers: int | None
-    secure: bool
+    # `None` makes a new cluster secure, and leaves an existing one as it is.
+    secure: bool | None
     registry: bool
     # By role: the configs of `[all]`, overridden by those of `[brokers]` and `[store]`, or of `[controllers]`.
     configs: dict[str, dict[str, str]]
@@ -304,7 +305,7 @@ def parse(text: str, source: str) -> Inventory:
     sections = _read_sections(text, source)
     single = {kind: InventorySection(kind, "", 0) for kind in SETTINGS} | {one.kind: one for one in sections}
     defaults = dict(single["all"].settings)
-    controllers, secure = defaults.pop("controllers", None), defaults.pop("secure", False)
+    controllers, secure = defaults.pop("controllers", None), defaults.pop("secure", None)
     registry = defaults.pop("registry", False)
     hosts: list[Host] = []
     for section in (one for one in sections if one.kind == "host"):

@@ -23,7 +23,7 @@ class NodeControl:
 
     @cached_property
     def secrets(self) -> ClusterSecrets | None:
-        if self.fleet.exists or not self.fleet.inventory.secure:
+        if self.fleet.exists or not self.fleet.placement.record.secure:
             return security.load(self.fleet)
         return security.create(self.fleet)
 

@@ -170,7 +170,8 @@ def new_entry(role: str, node_id: int, host: Host, facts: FleetFacts) -> NodeEnt
 
 def place_new(inventory: Inventory, facts: FleetFacts) -> Placement:
     """The record has no cluster id yet."""
-    placement, reasons = Placement(ClusterRecord("", inventory.secure), []), choose_controllers(inventory)
+    placement = Placement(ClusterRecord("", secure=inventory.secure is not False), [])
+    reasons = choose_controllers(inventory)
     for index, host in enumerate((host for host in inventory.hosts if host.name in reasons), 1):
         entry = new_entry(CONTROLLER, CONTROLLER_ID_BASE + index, host, facts)
         _admit(placement, Node(entry, host, reasons[host.name]), facts)
@@ -202,7 +203,7 @@ def _admit(placement: Placement, node: Node, facts: FleetFacts) -> None:
 
 def place_existing(inventory: Inventory, facts: FleetFacts, record: ClusterRecord) -> Placement:
     """Updates the record's names, addresses and tokens to those found."""
-    if inventory.secure != record.secure:
+    if inventory.secure not in (None, record.secure):
         state, value = ("secure", "yes") if record.secure else ("open", "no")
         raise FleetError(f"the cluster is {state}, and that does not change; set secure = {value} in [all]")
     hosts = _find_hosts(inventory, facts, record)

@@ -17,6 +17,7 @@ from fleet.output import FleetError, UsageError
 from fleet.placement import Node, Placement
 
 FOUR = "[all]\ndisks = /d1, /d2\n[host a]\nrack=x\n[host b]\nrack=x\n[host c]\nrack=y\n[host d]\nrack=z\n"
+SECRETS = configs.ClusterSecrets("admin", "token", "metrics", "authority", "key")
 
 
 def read(text: str) -> Inventory:
@@ -110,11 +111,18 @@ class NewClusterTest(unittest.TestCase):
             (FOUR.replace("rack=z", ""), "no rack is set for d"),
         ]:
             self.assertIn(expected, "\n".join(placement.warnings(placement.place_new(read(text), {}))))
-        self.assertEqual(placement.warnings(placement.place_new(read(FOUR.replace("]", "]\nsecure=yes", 1)), {})), [])
+        self.assertEqual(placement.warnings(placement.place_new(read(FOUR), {})), [])
 
     def test_replication_fits_the_brokers(self) -> None:
         texts = ("[host a]", "[host a]\n[host b]", FOUR)
         self.assertEqual([placement.place_new(read(text), {}).replicas() for text in texts], [(1, 1), (2, 1), (3, 2)])
+
+    def test_a_new_cluster_is_secure_unless_its_owner_says_no(self) -> None:
+        for line, expected in [("", True), ("secure = yes", True), ("secure = no", False)]:
+            created = placement.place_new(read(f"[all]\n{line}\n[host a]"), {}).record
+            self.assertEqual(created.secure, expected, line)
+            # An existing cluster needs no line to stay as it is.
+            self.assertEqual(placement.place_existing(read("[host a]"), {}, created).record.secure, expected, line)
 
     def test_brokers_skip_the_ids_of_controllers(self) -> None:
         placed = placement.place_new(read("".join(f"[host n{n}]\n" for n in range(120))), {})
@@ -124,7 +132,9 @@ class NewClusterTest(unittest.TestCase):
         store = "[store]\nurl = s3://b/p\nregion = r\nkeys-file = /k\nodradek.remote.encryption = sse-s3\n"
         found = read(f"[all]\nconfig.providers = env\n{store}[host a]")
         placed = placement.place_new(found, {})
-        files = {node.role: assignments(configs.server_properties(found, placed, node, None)) for node in placed.nodes}
+        files = {
+            node.role: assignments(configs.server_properties(found, placed, node, SECRETS)) for node in placed.nodes
+        }
         expected = {
             "remote.log.storage.system.enable": "true",
             "odradek.remote.url": "s3://b/p",
@@ -143,7 +153,7 @@ class NewClusterTest(unittest.TestCase):
             ("yes", "PLAINTEXT://:9412", "http://a:9412,http://[::1]:8081"),
             ("no", None, "http://[::1]:8081"),
         ]:
-            found = read(f"[all]\nregistry = {setting}\n{hosts}")
+            found = read(f"[all]\nsecure = no\nregistry = {setting}\n{hosts}")
             placed = placement.place_new(found, {})
             files = [configs.server_properties(found, placed, node, None) for node in placed.nodes]
             listeners = [assignments(file).get(configs.REGISTRY_LISTENER) for file in files]
@@ -158,13 +168,13 @@ class NewClusterTest(unittest.TestCase):
         ]:
             found = read(text)
             placed = placement.place_new(found, {})
-            values = assignments(configs.server_properties(found, placed, node_of(placed, "broker-1"), None))
+            values = assignments(configs.server_properties(found, placed, node_of(placed, "broker-1"), SECRETS))
             self.assertEqual(values.get("replica.selector.class"), expected)
 
     def test_text_stays_text_in_configs_and_units(self) -> None:
         found = read('[all]\na.b = 1\n[brokers]\na.b = 2\n[host a]\nrack = x\\y\ndir = /a "b" $c %d\naddress = ::1')
         placed = placement.place_new(found, {})
-        values = assignments(configs.server_properties(found, placed, node_of(placed, "broker-1"), None))
+        values = assignments(configs.server_properties(found, placed, node_of(placed, "broker-1"), SECRETS))
         self.assertEqual((values["broker.rack"], values["a.b"]), ("x\\\\y", "2"))
         self.assertEqual(values["controller.quorum.voters"], "101@[::1]:9192")
         self.assertIn(r'"/a \"b\" $$c %%d/machine.sh" run broker', configs.unit(found.hosts[0], BROKER, "user"))
@@ -291,7 +301,7 @@ class ExistingClusterTest(unittest.TestCase):
 
     def test_addresses_of_controllers_and_security_are_fixed(self) -> None:
         self.assertIn("set address = a", self.obstacles(FOUR.replace("[host a]", "[host a]\nssh=e"))["controller-1"])
-        self.assertRaises(FleetError, self.place, FOUR.replace("[all]", "[all]\nsecure = yes"))
+        self.assertRaises(FleetError, self.place, FOUR.replace("[all]", "[all]\nsecure = no"))
 
     def test_the_newest_record_of_one_cluster_counts(self) -> None:
         newer = replace(self.record, revision=9)

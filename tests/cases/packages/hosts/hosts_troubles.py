@@ -16,7 +16,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 HOSTS = str(HERE.parents[3] / "deploy/hosts")
 MACHINES = Path("/run/lab/machines")
-ALL = "[all]\nuser = odradek\ndisks = /srv/disk1, /srv/disk2\n"
+SECURE = "[all]\nuser = odradek\ndisks = /srv/disk1, /srv/disk2\n"
+ALL = SECURE + "secure = no\n"
 THREE = "[host node1]\n[host node2]\n[host node3]\n"
 
 
@@ -178,17 +179,16 @@ class TroubleTest(unittest.TestCase):
             listed = json.loads(run("odradek", "quorum", "status", "--output", "json"))["controllers"]
             return [one["controller_id"] for one in listed if one["voter"]]
 
-        secure = ALL + "secure = yes\n"
-        said = create(secure + "controllers = 1\n" + THREE)
+        said = create(SECURE + "controllers = 1\n" + THREE)
         run("sh", "-c", next(line for line in said.splitlines() if "umask" in line))
         os.environ["ODRADEK_COMMAND_CONFIG"] = "client.properties"
         run("odradek", "topic", "create", "orders")
         run("lab", "write", "orders")
-        describe(secure + "controllers = 5\n" + THREE)
+        describe(SECURE + "controllers = 5\n" + THREE)
         self.refused("up", "the cluster needs 5 controllers")
 
         further = "[host node4]\nroles = controller\n"
-        describe(secure + "controllers = 3\n" + THREE + further)
+        describe(SECURE + "controllers = 3\n" + THREE + further)
         self.assertIn("up: adds a controller on node4", hosts("plan"))
         with subprocess.Popen([HOSTS, "up"], stdout=subprocess.PIPE, text=True) as growing:
             assert growing.stdout
@@ -200,7 +200,7 @@ class TroubleTest(unittest.TestCase):
         run("lab", "power-off", "node4")
         self.assertIn("controller-4 on node3 votes", hosts("retire node4"))
         self.assertEqual(voters(), [101, 102, 104])
-        describe(secure + "controllers = 1\n" + THREE.replace("[host node1]", "[host node1]\nroles = broker"))
+        describe(SECURE + "controllers = 1\n" + THREE.replace("[host node1]", "[host node1]\nroles = broker"))
         hosts("up")
         self.assertEqual(voters(), [102])
         self.assertEqual([path.parts[4] for path in MACHINES.glob("node[123]/srv/odradek/authority")], ["node2"])
@@ -264,7 +264,7 @@ class TroubleTest(unittest.TestCase):
         self.assertEqual([path for path in files if path.stat().st_mode & 0o077], [])
 
     def test_authority(self) -> None:
-        said = create(ALL + "secure = yes\n" + THREE + "[console]\nhost = node2\n")
+        said = create(SECURE + THREE + "[console]\nhost = node2\n")
         copy = next(line for line in said.splitlines() if "umask" in line)
         run("sh", "-c", copy)
         os.environ["ODRADEK_COMMAND_CONFIG"] = "client.properties"
