@@ -106,6 +106,7 @@ rack:
 # The listener CLIENTS, on port 9092, for applications in Kubernetes.
 clients:
   # PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. Default: SASL_SSL with security.enabled, else PLAINTEXT.
+  # Logins protect the cluster only together with security.enabled.
   protocol: ""
 
 # The schema registry, on port 8081 of the service for clients, with the TLS and the logins of `clients`.
@@ -133,16 +134,25 @@ external:
 
 # TLS with node certificates between nodes, TLS and SCRAM for clients, and no access without an ACL.
 security:
-  # Fixed.
-  enabled: false
+  # Fixed. An installation must choose: true needs the two Secrets, and with false every pod can read and delete all data.
+  # enabled: true
   # A Secret with ca.pem and broker-0.pem, broker-1.pem, ... from `odradek cert issue`.
   brokerSecret: ""
   # A Secret with ca.pem and controller-9000.pem, controller-9001.pem, ...
   controllerSecret: ""
   superUsers: ["User:admin"]
 
+# Admits only this release's pods to the controllers' port. It needs a network plugin that enforces NetworkPolicies.
+networkPolicy:
+  enabled: true
+  # Others that may connect, in the form of a NetworkPolicy's `from`, as { podSelector: { matchLabels: { app: toolbox } } }.
+  peers: []
+
 # Each node serves /metrics on port 9404.
 metrics:
+  # A Secret with the username and password of the scraper. Without one, a secured node serves no metrics.
+  # With security.enabled, metrics then also use HTTPS.
+  secret: ""
   # Adds the annotations prometheus.io/* to the pods.
   annotations: true
   # Needs the Prometheus Operator.

@@ -31,7 +31,7 @@
 {{- define "odradek.secrets" -}}
 {{- $values := (first .).Values -}}
 {{- $store := ternary (default dict $values.tieredStorage) dict (eq (last .) "broker") -}}
-{{- append $values.secrets $store.secret | compact | uniq | toJson -}}
+{{- concat $values.secrets (list $store.secret $values.metrics.secret) | compact | uniq | toJson -}}
 {{- end -}}
 
 {{/* The config of all nodes of a role. Of two lines with one name, the last counts. */}}
@@ -39,7 +39,7 @@
 {{- $ := first . -}}
 {{- $role := last . -}}
 {{- $values := get $.Values (printf "%ss" $role) -}}
-{{- $nodes := ternary "SSL" "PLAINTEXT" $.Values.security.enabled -}}
+{{- $nodes := ternary "PLAINTEXT" "SSL" (not $.Values.security.enabled) -}}
 {{- $copies := min 3 $.Values.brokers.replicas -}}
 process.roles={{ $role }}
 controller.quorum.voters={{ include "odradek.voters" $ }}
@@ -87,6 +87,13 @@ odradek.node.certificates=true
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 {{- include "odradek.properties" (list "" (dict "super.users" (join ";" $.Values.security.superUsers))) }}
 {{- end }}
+{{- with $.Values.metrics.secret }}
+odradek.metrics.user=${secrets:/etc/odradek/secrets/{{ . }}:username}
+odradek.metrics.password=${secrets:/etc/odradek/secrets/{{ . }}:password}
+{{- end }}
+{{- if include "odradek.metricsUseTls" $ }}
+odradek.metrics.ssl.enable=true
+{{- end }}
 {{- if include "odradek.secrets" (list $ $role) | fromJsonArray }}
 config.providers=secrets
 config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
@@ -108,6 +115,25 @@ odradek.remote.secret.key=${secrets:/etc/odradek/secrets/{{ . }}:secret.key}
 {{- include "odradek.properties" (list "" $.Values.config) }}
 {{- include "odradek.properties" (list "" $values.config) }}
 {{ end -}}
+
+{{/* The next three are conditions, which print "true" or nothing. */}}
+{{- define "odradek.metricsUseTls" -}}
+{{- if and .Values.security.enabled .Values.metrics.secret }}true{{ end -}}
+{{- end -}}
+
+{{/* Clients authenticate, but nodes do not. */}}
+{{- define "odradek.securesOnlyClients" -}}
+{{- $protocol := include "odradek.protocol" (list . .Values.clients) -}}
+{{- $hasCertificates := and (eq $protocol "SSL") (contains "ssl.client.auth=required" (include "odradek.config" (list . "broker"))) -}}
+{{- if and (not .Values.security.enabled) (or (hasPrefix "SASL" $protocol) $hasCertificates) }}true{{ end -}}
+{{- end -}}
+
+{{/* The brokers are secured, and no value lets a scraper in. */}}
+{{- define "odradek.metricsAreClosed" -}}
+{{- $config := include "odradek.config" (list . "broker") -}}
+{{- $isSecured := regexMatch "(?m)^(authorizer.class.name=.|listener.security.protocol.map=.*:SASL_|.*ssl.client.auth=requ)" $config -}}
+{{- if and $isSecured (not (regexMatch "(?m)^odradek.metrics.(password=|anonymous.enable=true|ssl.client.auth=requ)" $config)) }}true{{ end -}}
+{{- end -}}
 
 {{/* The settings of `odradek` in a pod of a secure cluster. It presents the node's certificate. */}}
 {{- define "odradek.clientConfig" -}}

@@ -64,7 +64,7 @@ http{{ if hasSuffix "SSL" (include "odradek.protocol" (list . .Values.clients)) 
 
 {{/* The protocol of a listener for clients: (list $ VALUES). */}}
 {{- define "odradek.protocol" -}}
-{{ (last .).protocol | default (ternary "SASL_SSL" "PLAINTEXT" (first .).Values.security.enabled) }}
+{{ (last .).protocol | default (ternary "PLAINTEXT" "SASL_SSL" (not (first .).Values.security.enabled)) }}
 {{- end -}}
 
 {{/* The values that a cluster keeps for life, as JSON. */}}
@@ -75,6 +75,6 @@ http{{ if hasSuffix "SSL" (include "odradek.protocol" (list . .Values.clients)) 
   "controllers.replicas" (toString (int .Values.controllers.replicas))
   "controllers.storage.className" .Values.controllers.storage.className
   "brokers.storage.className" .Values.brokers.storage.className
-  "security.enabled" (toString .Values.security.enabled)
+  "security.enabled" (toString (default false .Values.security.enabled))
   | toJson -}}
 {{- end -}}

@@ -10,6 +10,17 @@
 {{- if and (not .enabled) (or .brokerSecret .controllerSecret) }}
 {{- fail "security.brokerSecret and security.controllerSecret protect nothing without security.enabled=true" }}
 {{- end }}
+{{- if and $.Release.IsInstall (not (hasKey . "enabled")) }}
+{{- fail "choose whether the cluster is secure, which cannot change later: security.enabled=true with the certificates of `odradek cert issue` (docs/guide/kubernetes.md), or security.enabled=false, with which every pod can read and delete all data" }}
+{{- end }}
+{{- end }}
+{{- range $role := list "controller" "broker" }}
+{{- if and (include "odradek.securesOnlyClients" $) (not (contains "\nodradek.controller.plaintext.enable=true" (include "odradek.config" (list $ $role)))) }}
+{{- fail "clients must authenticate, but the ports between nodes would admit anybody who reaches them; install with security.enabled=true, or rely on the NetworkPolicy with config.odradek.controller.plaintext.enable=true" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.metrics.podMonitor.enabled (include "odradek.metricsAreClosed" .) }}
+{{- fail "a secured node serves no anonymous metrics, so the PodMonitor needs metrics.secret, a Secret with a username and a password; or set config.odradek.metrics.anonymous.enable=true" }}
 {{- end }}
 {{- with .Values.tieredStorage }}
 {{- if not .url }}

@@ -58,6 +58,7 @@ spec:
       {{- if $isBroker }}{{ $inputs = pick $.Values.external "type" "port" "firstNodePort" "loadBalancerClass" | toJson | cat $inputs }}{{ end }}
       {{- $annotations := merge (dict "checksum/config" (sha256sum $inputs)) $values.podAnnotations }}
       {{- if $.Values.metrics.annotations }}{{ $_ := merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9404") }}{{ end }}
+      {{- if and $.Values.metrics.annotations (include "odradek.metricsUseTls" $) }}{{ $_ := merge $annotations (dict "prometheus.io/scheme" "https") }}{{ end }}
       annotations:
         {{- toYaml $annotations | nindent 8 }}
     spec:

@@ -19,6 +19,8 @@ use super::archives::package;
 use crate::administration::guide::{GuidePage, GuideReader, reader_bash};
 
 const LIMIT: Duration = Duration::from_secs(600);
+const OPEN: &str = "--set=security.enabled=false";
+const SECURE: &str = "--set=security.enabled=true,security.brokerSecret=a,security.controllerSecret=b";
 const NAMESPACES: [&str; 4] = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"];
 
 /// A home directory, and a PATH with the given tools.
@@ -92,14 +94,14 @@ fn text(path: &Path) -> &str {
 fn the_package_passes_the_linter() -> anyhow::Result<()> {
     let Some(home) = HelmHome::with(&[]) else { return Ok(()) };
     let archive = package("chart", home.dir.path());
-    for flags in [&[][..], &["--values", text(&fixture("all.values.yaml"))]] {
+    for flags in [&[OPEN][..], &["--values", text(&fixture("all.values.yaml"))]] {
         let output = run_ok(home.command(&[&["helm", "lint", "--strict", text(&archive)], flags].concat()), LIMIT)?;
         // The linter only logs a template's own refusal.
         ensure!(!output.contains("funcMap fail"), "{output}");
     }
     let image = concat!("image: \"odradek:", env!("CARGO_PKG_VERSION"), "\"");
     for source in [archive, chart()] {
-        let manifest = run_ok(home.command(&["helm", "template", text(&source)]), LIMIT)?;
+        let manifest = run_ok(home.command(&["helm", "template", OPEN, text(&source)]), LIMIT)?;
         ensure!(manifest.contains(image), "{} has another version than the workspace", source.display());
     }
     home.reader(&[])?.follow(&GuidePage::read("kubernetes.md")?.section("Build the chart")?)
@@ -110,7 +112,7 @@ fn the_package_passes_the_linter() -> anyhow::Result<()> {
 fn manifests_equal_their_golden_files() -> anyhow::Result<()> {
     let Some(home) = HelmHome::with(&[]) else { return Ok(()) };
     let values = fixture("all.values.yaml");
-    for (name, flags) in [("default", &["--no-hooks"][..]), ("all", &["--values", text(&values)])] {
+    for (name, flags) in [("default", &["--no-hooks", OPEN][..]), ("all", &["--values", text(&values)])] {
         let output = run_ok(home.template(flags), LIMIT)?;
         // Versions of Helm differ in their empty lines. The labels of a release would only lengthen the files.
         let is_noise = |line: &str| {
@@ -151,14 +153,42 @@ fn wrong_values_are_refused() -> anyhow::Result<()> {
         ("--set=security.brokerSecret=a", "without security.enabled"),
         ("--set=external.firstNodePort=30000", "needs external.type=NodePort"),
         ("--set=external.type=LoadBalancer,external.host=a.example.org", "needs {id}"),
-        ("--set=console.enabled=true,clients.protocol=SASL_PLAINTEXT", "needs console.clientSecret"),
+        ("--set=console.enabled=true,clients.protocol=SSL", "needs console.clientSecret"),
+        ("--set=clients.protocol=SASL_PLAINTEXT", "ports between nodes would admit anybody"),
+        ("--set=clients.protocol=SSL,config.ssl.client.auth=required", "ports between nodes would admit anybody"),
+        (&format!("{SECURE},metrics.podMonitor.enabled=true"), "needs metrics.secret"),
         ("--set=tieredStorage.secret=a", "without tieredStorage.url"),
         ("--set=tieredStorage.url=file:///a", "pods share no directory"),
         ("--set=tieredStorage.url=s3://a", "needs either a secret"),
         ("--set=tieredStorage.url=s3://a,tieredStorage.secret=a,tieredStorage.credentials=environment", "needs either"),
     ] {
-        let refused = run(home.template(&[flag]), LIMIT)?;
+        let refused = run(home.template(&[OPEN, flag]), LIMIT)?;
         ensure!(!refused.status.success() && refused.output.contains(reason), "{flag}: {}", refused.output);
+    }
+    Ok(())
+}
+
+#[test]
+fn an_installation_chooses_its_security_and_the_ports_of_nodes_are_closed() -> anyhow::Result<()> {
+    let Some(home) = HelmHome::with(&[]) else { return Ok(()) };
+    let unchosen = run(home.template(&[]), LIMIT)?;
+    ensure!(!unchosen.status.success() && unchosen.output.contains("choose whether"), "{}", unchosen.output);
+
+    // A release that was installed without the choice is open, and stays so.
+    let upgraded = run_ok(home.template(&["--is-upgrade"]), LIMIT)?;
+    ensure!(upgraded == run_ok(home.template(&[OPEN]), LIMIT)?, "{upgraded}");
+
+    let only_clients =
+        format!("{OPEN},clients.protocol=SASL_PLAINTEXT,config.odradek.controller.plaintext.enable=true");
+    for (flag, expected) in [
+        (OPEN, [true, false]),
+        (SECURE, [true, false]),
+        (only_clients.as_str(), [true, true]),
+        (&format!("{OPEN},networkPolicy.enabled=false"), [false, false]),
+    ] {
+        let manifest = run_ok(home.template(&[flag]), LIMIT)?;
+        let closed = [9093, 9091].map(|port| manifest.contains(&format!("ports: [{{ port: {port} }}]")));
+        ensure!(closed == expected, "{flag}: {closed:?}");
     }
     Ok(())
 }
@@ -168,7 +198,7 @@ fn only_a_changed_config_restarts_nodes() -> anyhow::Result<()> {
     let Some(home) = HelmHome::with(&[]) else { return Ok(()) };
     // The checksums of the controllers and of the brokers.
     let checksums = |settings: &str| -> anyhow::Result<Vec<String>> {
-        let manifest = run_ok(home.template(&["--set", settings]), LIMIT)?;
+        let manifest = run_ok(home.template(&[OPEN, "--set", settings]), LIMIT)?;
         Ok(manifest.lines().filter(|line| line.contains("checksum/config")).map(str::to_owned).collect())
     };
     let before = checksums("brokers.replicas=3")?;
@@ -177,7 +207,7 @@ fn only_a_changed_config_restarts_nodes() -> anyhow::Result<()> {
         ("brokers.config.log.retention.hours=1", [false, true]),
         ("config.num.partitions=3", [true, true]),
         ("tieredStorage.url=gs://a,tieredStorage.secret=a", [false, true]),
-        ("tieredStorage=null,registry=null", [false, false]),
+        ("tieredStorage=null,registry=null,networkPolicy=null,metrics.secret=null", [false, false]),
         ("registry.enabled=true", [false, true]),
     ] {
         let changed: Vec<bool> = checksums(settings)?.iter().zip(&before).map(|(new, old)| new != old).collect();

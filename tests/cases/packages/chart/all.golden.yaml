@@ -1,4 +1,21 @@
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: "shop-odradek-controller"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+spec:
+  podSelector: { matchLabels: {"app.kubernetes.io/component":"controller","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"} }
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}}},{"podSelector":{"matchLabels":{"app":"toolbox"}}}]
+      ports: [{ port: 9093 }]
+    - ports: [{ port: 9404 }]
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -77,12 +94,15 @@ data:
     odradek.node.certificates=true
     authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
     super.users=User:admin
+    odradek.metrics.user=${secrets:/etc/odradek/secrets/scraper:username}
+    odradek.metrics.password=${secrets:/etc/odradek/secrets/scraper:password}
+    odradek.metrics.ssl.enable=true
     config.providers=secrets
     config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
     config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
+    delegation.token.secret.key=${secrets:/etc/odradek/secrets/tokens:key}
     log.cleanup.policy=compact,delete
     log.segment.bytes=1073741824
-    odradek.metrics.password=${secrets:/etc/odradek/secrets/metrics:password}
     ssl.principal.mapping.rules=RULE:^CN=(\\w+)$/$1/,\nDEFAULT
 ---
 apiVersion: v1
@@ -131,6 +151,9 @@ data:
     odradek.node.certificates=true
     authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
     super.users=User:admin
+    odradek.metrics.user=${secrets:/etc/odradek/secrets/scraper:username}
+    odradek.metrics.password=${secrets:/etc/odradek/secrets/scraper:password}
+    odradek.metrics.ssl.enable=true
     config.providers=secrets
     config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
     config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
@@ -140,9 +163,9 @@ data:
     odradek.remote.region=eu-central-1
     odradek.remote.access.key.id=${secrets:/etc/odradek/secrets/store:access.key.id}
     odradek.remote.secret.key=${secrets:/etc/odradek/secrets/store:secret.key}
+    delegation.token.secret.key=${secrets:/etc/odradek/secrets/tokens:key}
     log.cleanup.policy=compact,delete
     log.segment.bytes=1073741824
-    odradek.metrics.password=${secrets:/etc/odradek/secrets/metrics:password}
     ssl.principal.mapping.rules=RULE:^CN=(\\w+)$/$1/,\nDEFAULT
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -350,7 +373,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: odradek
       annotations:
-        checksum/config: b5aa2af3f8485ac94df7cbf1a8129cc84c3b60516493bf3793bda1118e47d2e2
+        checksum/config: 912e1b606236022e9ade2c79d8ef644f3fcb7f2cbde49718da0eab1c8de62fee
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -396,11 +419,13 @@ spec:
             - { name: data, mountPath: /var/lib/kafka/data }
             - { name: config, mountPath: /etc/odradek/config, readOnly: true }
             - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
-            - { name: secret-0, mountPath: /etc/odradek/secrets/metrics, readOnly: true }
+            - { name: secret-0, mountPath: /etc/odradek/secrets/tokens, readOnly: true }
+            - { name: secret-1, mountPath: /etc/odradek/secrets/scraper, readOnly: true }
       volumes:
         - { name: config, configMap: { name: shop-odradek-controller } }
         - { name: tls, secret: { secretName: "controllers" } }
-        - { name: secret-0, secret: { secretName: "metrics" } }
+        - { name: secret-0, secret: { secretName: "tokens" } }
+        - { name: secret-1, secret: { secretName: "scraper" } }
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -432,7 +457,7 @@ spec:
         app.kubernetes.io/name: odradek
         team: "123"
       annotations:
-        checksum/config: 1ef0a939584dc953be40f87c31129d2b57904d571f867ae148a77e9aea0e3260
+        checksum/config: 8a618c040cbbea4850d5d74a7c723e5bb7ef68e9af4d6080e8132977a9b4188b
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -510,8 +535,9 @@ spec:
             - { name: config, mountPath: /etc/odradek/config, readOnly: true }
             - { name: state, mountPath: /run/odradek }
             - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
-            - { name: secret-0, mountPath: /etc/odradek/secrets/metrics, readOnly: true }
+            - { name: secret-0, mountPath: /etc/odradek/secrets/tokens, readOnly: true }
             - { name: secret-1, mountPath: /etc/odradek/secrets/store, readOnly: true }
+            - { name: secret-2, mountPath: /etc/odradek/secrets/scraper, readOnly: true }
       volumes:
         - { name: config, configMap: { name: shop-odradek-broker } }
         - { name: state, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
@@ -522,8 +548,9 @@ spec:
               - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
               - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
         - { name: tls, secret: { secretName: "brokers" } }
-        - { name: secret-0, secret: { secretName: "metrics" } }
+        - { name: secret-0, secret: { secretName: "tokens" } }
         - { name: secret-1, secret: { secretName: "store" } }
+        - { name: secret-2, secret: { secretName: "scraper" } }
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -550,13 +577,25 @@ spec:
   podMetricsEndpoints:
     - port: metrics
       interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "controllers", key: ca.pem } }
+        serverName: shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local
       relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: controller }
         - { targetLabel: job, replacement: "odradek/kafka/shop" }
         - { targetLabel: role, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component] }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
     - port: metrics
       interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "controllers", key: ca.pem } }
+        serverName: shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local
       relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: controller }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
         - { targetLabel: job, replacement: "strimzi-kafka" }
         - { targetLabel: strimzi_io_cluster, replacement: "shop-odradek" }
@@ -586,7 +625,100 @@ spec:
           targetLabel: __name__
     - port: metrics
       interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "controllers", key: ca.pem } }
+        serverName: shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local
       relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: controller }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+        - { targetLabel: job, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], replacement: "kafka-${1}" }
+        - { targetLabel: env, replacement: "kafka/shop" }
+      metricRelabelings:
+        - regex: (kafka_(?:server_brokertopicmetrics|server_replicamanager|server_fetchsessioncache|network_requestmetrics|controller_controllerstats)_.+)_total
+          replacement: ${1}persec
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+        - regex: kafka_server_socket_server_metrics_(.+)
+          replacement: kafka_server_socketservermetrics_${1}
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+        - regex: (kafka_server_kafkarequesthandlerpool_requesthandleravgidle)_percent
+          replacement: ${1}percent_oneminuterate
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+        - sourceLabels:
+          - clientId
+          targetLabel: clientid
+        - sourceLabels:
+          - logDirectory
+          targetLabel: logdirectory
+        - sourceLabels:
+          - delayedOperation
+          targetLabel: delayedoperation
+        - action: labeldrop
+          regex: clientId|logDirectory|delayedOperation
+    - port: metrics
+      interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "brokers", key: ca.pem } }
+        serverName: shop-odradek-broker-0.shop-odradek-broker.kafka.svc.cluster.local
+      relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: broker }
+        - { targetLabel: job, replacement: "odradek/kafka/shop" }
+        - { targetLabel: role, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component] }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+    - port: metrics
+      interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "brokers", key: ca.pem } }
+        serverName: shop-odradek-broker-0.shop-odradek-broker.kafka.svc.cluster.local
+      relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: broker }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+        - { targetLabel: job, replacement: "strimzi-kafka" }
+        - { targetLabel: strimzi_io_cluster, replacement: "shop-odradek" }
+        - { targetLabel: strimzi_io_name, replacement: "shop-odradek-kafka" }
+        - { targetLabel: kubernetes_pod_name, sourceLabels: [__meta_kubernetes_pod_name] }
+        - { targetLabel: container, replacement: kafka }
+      metricRelabelings:
+        - regex: kafka_server_raft_metrics_current_state_info;(.+)
+          sourceLabels:
+          - __name__
+          - state
+          targetLabel: current_state
+        - regex: kafka_server_raft_metrics_(.+?)(?:_info)?
+          replacement: kafka_server_raftmetrics_${1}
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+        - regex: kafka_server_broker_metadata_metrics_(.+)
+          replacement: kafka_server_brokermetadatametrics_${1}
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+        - regex: (kafka_network_socketserver_networkprocessoravgidle)percent
+          replacement: ${1}_percent
+          sourceLabels:
+          - __name__
+          targetLabel: __name__
+    - port: metrics
+      interval: 15s
+      basicAuth: { username: { name: "scraper", key: username }, password: { name: "scraper", key: password } }
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: "brokers", key: ca.pem } }
+        serverName: shop-odradek-broker-0.shop-odradek-broker.kafka.svc.cluster.local
+      relabelings:
+        - { action: keep, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], regex: broker }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
         - { targetLabel: job, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], replacement: "kafka-${1}" }
         - { targetLabel: env, replacement: "kafka/shop" }

@@ -5,8 +5,8 @@ config:
   log.segment.bytes: 1073741824
   log.cleanup.policy: [compact, delete]
   ssl.principal.mapping.rules: "RULE:^CN=(\\w+)$/$1/,\nDEFAULT"
-  odradek: { metrics: { password: "${secrets:/etc/odradek/secrets/metrics:password}" } }
-secrets: [metrics]
+  delegation: { token: { secret: { key: "${secrets:/etc/odradek/secrets/tokens:key}" } } }
+secrets: [tokens]
 controllers:
   replicas: 1
   storage: { className: "-" }
@@ -34,7 +34,8 @@ external:
   sourceRanges: [192.0.2.0/24]
   annotations: { example.org/hostname: "kafka-{id}.example.org" }
 security: { enabled: true, brokerSecret: brokers, controllerSecret: controllers }
-metrics: { annotations: false, podMonitor: { enabled: true, labels: { release: prometheus }, dashboards: [strimzi, confluent] } }
+networkPolicy: { peers: [{ podSelector: { matchLabels: { app: toolbox } } }] }
+metrics: { secret: scraper, annotations: false, podMonitor: { enabled: true, labels: { release: prometheus }, dashboards: [strimzi, confluent] } }
 console: { enabled: true, clientSecret: console, existingClaim: history, flags: ["--url=https://ops.example.org", "--user-header=$(X)"] }
 apply:
   file: |

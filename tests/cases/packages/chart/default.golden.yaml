@@ -1,4 +1,21 @@
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: "shop-odradek-controller"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+spec:
+  podSelector: { matchLabels: {"app.kubernetes.io/component":"controller","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"} }
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}}}]
+      ports: [{ port: 9093 }]
+    - ports: [{ port: 9404 }]
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -41,7 +41,7 @@ def slowly(result: bool) -> bool:
 
 
 def main(chart: str) -> None:
-    values = f"controllers.replicas=1,brokers.minReadySeconds={WAIT_SECONDS}"
+    values = f"security.enabled=false,controllers.replicas=1,brokers.minReadySeconds={WAIT_SECONDS}"
     run("helm", "install", "shop", chart, "-nkafka", "--create-namespace", "--set", values)
     wait_for("the pods", lambda: slowly(creation(2) > 0))
     run("kubectl", "rollout", "status", f"statefulset/{BROKERS}", "-nkafka")

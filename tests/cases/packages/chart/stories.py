@@ -6,9 +6,12 @@ Usage: stories.py open|secure DIRECTORY PROGRAMS CHART
 from __future__ import annotations
 
 import base64
+import contextlib
 import copy
+import http.client
 import json
 import re
+import ssl
 import sys
 from pathlib import Path
 
@@ -146,6 +149,7 @@ def open_cluster(shop: Installation) -> None:
         },
         "config": {"log.segment.bytes": 536870912},
         "secrets": ["tuning"],
+        "security": {"enabled": False},
         "external": {"type": "NodePort", "firstNodePort": 30000},
     }
     three = shop.render()
@@ -241,6 +245,22 @@ def scale_down(shop: Installation, smaller: list[Object], installed: list[Object
     assert [broker["broker_id"] for broker in shop.brokers()] == [0, 1]
 
 
+def scrape_as_the_monitor(shop: Installation, authority: Path) -> None:
+    """Each endpoint of the PodMonitor reaches the metrics of its role, and a stranger does not."""
+    (monitor,) = shop.api.all("podmonitors")
+    tls = ssl.create_default_context(cafile=authority)
+    login = {"Authorization": "Basic " + base64.b64encode(b"prometheus:battery").decode()}
+    for endpoint in monitor["spec"]["podMetricsEndpoints"]:
+        pod = shop.pods[f"{NAME}-{endpoint['relabelings'][0]['regex']}-0"]
+        assert pod.get({"port": "metrics", "path": "/metrics"})[0] == 403
+        for headers, status in (login, 200), ({}, 401):
+            with contextlib.closing(http.client.HTTPConnection(pod.address, 9404, timeout=60)) as connection:
+                connection.connect()
+                connection.sock = tls.wrap_socket(connection.sock, server_hostname=endpoint["tlsConfig"]["serverName"])
+                connection.request("GET", "/metrics", headers=headers)
+                assert connection.getresponse().status == status, (pod.name, status)
+
+
 def secure_cluster(shop: Installation) -> None:
     odradek, certificates = shop.machine.programs / "odradek", shop.machine.directory / "certs"
     domain = "kafka.svc.cluster.local"
@@ -257,8 +277,10 @@ def secure_cluster(shop: Installation) -> None:
     trust = "ssl.ca.location=/etc/odradek/client/ca.pem\n"
     stores = {"ca.pem": (certificates / "ca.pem").read_text(), "console.pem": shop.machine.key_store.read_text()}
     shop.secret("console", {"client.properties": login + trust, **stores})
+    shop.secret("scraper", {"username": "prometheus", "password": "battery"})
     shop.values = {
         "controllers": {"replicas": 1},
+        "metrics": {"secret": "scraper", "podMonitor": {"enabled": True}},
         "brokers": {"replicas": 2, "minReadySeconds": 3},
         "rack": {"label": "example.org/absent"},
         "security": {"enabled": True, "brokerSecret": "brokers", "controllerSecret": "controllers"},
@@ -288,6 +310,8 @@ def secure_cluster(shop: Installation) -> None:
     wait_for("a ready cluster", shop.step)
     places = [(broker["rack"], broker["endpoints"][-1]) for broker in shop.brokers()]
     assert places == [(None, f"EXTERNAL://lb-{n}.example.org:9094") for n in (0, 1)], places
+
+    scrape_as_the_monitor(shop, certificates / "ca.pem")
 
     if Path("/proc/net/tcp6").exists():
         sockets = run("ip", "netns", "exec", console.address, "cat", "/proc/net/tcp6")
