@@ -12,6 +12,7 @@ mod network;
 mod server;
 
 use odradek_common::config::BrokerConfig;
+use odradek_common::fs::RealFs;
 use odradek_node::log;
 use odradek_node::runtime::NodeRuntime;
 
@@ -20,6 +21,7 @@ pub use server::{BrokerOptions, LOGGERS, ServingBroker, load, run, run_with, sha
 /// Runs a broker as the only node of this process, until SIGTERM or SIGINT.
 pub fn serve(mut config: BrokerConfig) -> anyhow::Result<()> {
     log::declare_loggers(&[LOGGERS]);
+    RealFs::keep_new_files_from_others();
     let threads = share_process(std::slice::from_mut(&mut config));
     NodeRuntime::start_for_brokers("broker", threads)?.serve(|world, stop| run(world, config, stop))
 }

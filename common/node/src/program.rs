@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use odradek_common::config::{ConfigSources, ConfigWarning, LoggingConfig, Properties};
 use odradek_common::fs::{Fs, RealFs, read_file};
-use odradek_common::meta_properties::MetaPropertiesError;
+use odradek_common::meta_properties::{self, MetaPropertiesError};
 use odradek_common::security::NodeKind;
 use odradek_common::text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -107,6 +107,8 @@ pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) ->
         }
         notifying.context("cannot start the thread that notifies the service manager")?;
         let _last_audit_lines = program.start_audit_trail()?;
+        let formatted = program.data_dirs.iter().filter(|dir| dir.join(meta_properties::FILE_NAME).exists());
+        formatted.for_each(|dir| RealFs::close_to_others(dir));
         serve(config)
     });
 

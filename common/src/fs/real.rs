@@ -101,6 +101,28 @@ impl RealFs {
     pub fn keep_new_files_private() {
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     }
+
+    /// Like [`Self::keep_new_files_private`], but keeps an inherited umask that denies other users everything. With such
+    /// a umask, as 027, the operator has chosen what the group may do.
+    pub fn keep_new_files_from_others() {
+        let inherited = rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+        if inherited.contains(rustix::fs::Mode::RWXO) {
+            rustix::process::umask(inherited);
+        }
+    }
+
+    /// Denies other users access to `dir`, and so to the files that were created in it under a wider umask. Leaves a
+    /// directory alone that several users share, such as `/tmp`, or that this user may not change.
+    pub fn close_to_others(dir: &Path) {
+        const OTHERS: u32 = 0o007;
+        const STICKY: u32 = 0o1000;
+        if let Ok(mode) = std::fs::metadata(dir).map(|metadata| metadata.mode())
+            && mode & OTHERS != 0
+            && mode & STICKY == 0
+        {
+            let _ = std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode & !OTHERS));
+        }
+    }
 }
 
 impl Fs for RealFs {

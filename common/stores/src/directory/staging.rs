@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odradek_common::bulk::{self, STEP_BYTES};
+use odradek_common::fs::RealFs;
 use odradek_common::remote::WriteProgress;
 use odradek_common::remote::keys::BackupKey;
 use tempfile::NamedTempFile;
@@ -93,7 +94,7 @@ impl StagedFile {
     pub fn create(root: &Arc<StoreRoot>, key: &str) -> io::Result<Self> {
         root.prepare()?;
         // A metadata backup contains users' credentials, so only the owner may read it.
-        let mode = Permissions::from_mode(if BackupKey::parse(key).is_some() { 0o600 } else { 0o666 });
+        let mode = Permissions::from_mode(if BackupKey::parse(key).is_some() { 0o600 } else { 0o660 });
         let file =
             tempfile::Builder::new().prefix(STAGING_PREFIX).rand_bytes(32).permissions(mode).tempfile_in(&root.path)?;
         Ok(Self { file, root: root.clone(), target: root.path.join(key) })
@@ -120,6 +121,11 @@ impl StagedFile {
             }
         }
         result?;
+
+        // The root may hold other things than this store, so only the directory below it is closed.
+        if let Some(top) = self.root.directories_of(&self.target).filter(|dir| *dir != self.root.path).last() {
+            RealFs::close_to_others(top);
+        }
 
         // Sync every directory on the path, because another writer may have created one and not yet synced it.
         self.root.directories_of(&self.target).try_for_each(sync_directory)
