@@ -10,18 +10,20 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use odradek_client::relay::BrokerRoute;
+use odradek_common::BrokerId;
 use odradek_common::config::{
-    ControllerConfig, HostPort, ListenerSecurity, SaslServerSettings, SecurityConfig, SecurityProtocol,
+    ClientAuth, ConfigError, ControllerConfig, HostPort, ListenerSecurity, SaslServerSettings, SecurityConfig,
+    SecurityProtocol, refusal_beside_broker,
 };
 use odradek_common::security::{Identity, NodeName};
-use odradek_metadata::Image;
+use odradek_metadata::{Endpoint, Image};
 use odradek_node::metrics::Metric;
 use odradek_node::security::authorizer::{Authorizer, groups_claims};
 use odradek_node::security::sasl::{
     AuthenticationCounters, Dialer, HttpLogins, ImageSource, SaslServer, authentication_metrics,
 };
 use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
-use odradek_node::{Shutdown, World};
+use odradek_node::{Shutdown, World, program};
 use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
@@ -77,7 +79,12 @@ impl ListenerDemands {
     fn of(protocol: SecurityProtocol, config: &SecurityConfig) -> Self {
         let is_strict = protocol != SecurityProtocol::Plaintext && !config.accepts_controller_plaintext;
         let needs_login = is_strict && protocol.has_sasl();
-        let accepts_anonymous = !(needs_login || is_strict && config.has_node_certificates);
+        // A listener that requests certificates lets operators use a password instead. A peer with neither would get
+        // the permissions that ACLs give to `User:*`.
+        let mut handshakes = config.listeners.iter().filter_map(|listener| listener.tls.as_ref());
+        let expects_identity = config.has_node_certificates
+            || !config.trusts_anonymous() && handshakes.any(|tls| tls.client_auth != ClientAuth::None);
+        let accepts_anonymous = !(needs_login || is_strict && expects_identity);
         Self { needs_tls: is_strict && protocol.has_tls(), needs_login, accepts_anonymous }
     }
 
@@ -93,6 +100,8 @@ pub struct ControllerSecurity {
     pub listener: String,
     pub demands: ListenerDemands,
     pub has_node_certificates: bool,
+    /// See [`SecurityConfig::is_open_controller`].
+    is_open: bool,
     pub tls: Option<TlsAcceptor>,
     /// The SASL server. It is also present on every TLS listener, whether or not SASL is configured.
     pub sasl: Option<Arc<SaslServer>>,
@@ -157,6 +166,7 @@ impl ControllerSecurity {
             listener: listener.name.clone(),
             demands: ListenerDemands::of(listener.protocol, config),
             has_node_certificates: config.has_node_certificates,
+            is_open: config.is_open_controller(),
             tls,
             http_logins: sasl.clone().map(HttpLogins::new),
             sasl,
@@ -170,6 +180,21 @@ impl ControllerSecurity {
             view,
             images,
         }))
+    }
+
+    /// Fails if this controller would obey strangers whom a registered broker rejects.
+    pub fn check_start(&self) -> Result<(), ConfigError> {
+        let checked = self.image().brokers().try_for_each(|broker| self.check_broker(broker.id, &broker.endpoints));
+        checked.inspect_err(|_| program::refuse_restart())
+    }
+
+    /// Fails if this controller would obey strangers whom a broker with these endpoints rejects.
+    pub fn check_broker(&self, id: BrokerId, endpoints: &[Endpoint]) -> Result<(), ConfigError> {
+        let protocols = endpoints.iter().map(|endpoint| endpoint.security_protocol);
+        match refusal_beside_broker(id.0, protocols) {
+            Some(refusal) if self.is_open => Err(refusal),
+            _ => Ok(()),
+        }
     }
 
     /// Returns true if the listener offers neither TLS nor SASL.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use odradek_common::config::{ConfigErrors, ControllerConfig, Properties};
+use odradek_common::config::{ConfigErrors, ControllerConfig, Omissions, Properties};
 use odradek_common::control_groups::memory_of_process;
+use odradek_common::fs::RealFs;
 use odradek_common::security::NodeKind;
 use odradek_controller_core::Settings;
 use odradek_metadata::Image;
@@ -50,6 +51,8 @@ const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Reads a controller's config, and describes the controller for its log and for reports.
 pub fn load(properties: &Properties) -> Result<(NodeProgram, ControllerConfig), ConfigErrors> {
     let (mut config, mut warnings) = ControllerConfig::from_properties(properties)?;
+    let dirs = std::slice::from_ref(&config.metadata_log_dir);
+    Omissions::read(NodeKind::Controller, properties).check_start(&RealFs, dirs)?;
     warnings.extend(config.follow_memory(properties, memory_of_process()));
     let program = NodeProgram {
         role: NodeKind::Controller,
@@ -133,6 +136,7 @@ impl Front {
         let node = crate::raft::start(self.world.clone(), self.options.clone()).await?;
         let security =
             ControllerSecurity::start(&self.world, security, tls, node.view.clone(), self.bootstrap.clone()).await?;
+        security.check_start()?;
         crate::metrics::register(&exporter, &self.world, &node, &self.config, &self.shutdown);
         let world = self.world.clone();
         let measured = security.clone();

@@ -545,7 +545,12 @@ impl Cluster {
     pub fn format(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
             let users = self.secured.as_ref().filter(|_| node.role == Role::Controller).map(Secured::format_arguments);
-            format_storage_with(&bin_dir(), &self.cluster_id, &node.config(), &users.unwrap_or_default())?;
+            let mut arguments = users.unwrap_or_default();
+            if !arguments.is_empty() {
+                // Many cases have users and an open controller on purpose.
+                arguments.extend(["--set".to_owned(), "odradek.controller.plaintext.enable=true".to_owned()]);
+            }
+            format_storage_with(&bin_dir(), &self.cluster_id, &node.config(), &arguments)?;
         }
         Ok(())
     }

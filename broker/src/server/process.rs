@@ -1,8 +1,9 @@
 //! The process-level setup of a broker: its description, its loggers, and its share of threads, memory and file
 //! descriptors.
 
-use odradek_common::config::{BrokerConfig, ConfigErrors, Properties};
+use odradek_common::config::{BrokerConfig, ConfigErrors, Omissions, Properties};
 use odradek_common::control_groups::memory_of_process;
+use odradek_common::fs::RealFs;
 use odradek_common::security::NodeKind;
 use odradek_node::log;
 use odradek_node::program::NodeProgram;
@@ -15,6 +16,7 @@ pub const LOGGERS: &str = include_str!(concat!(env!("OUT_DIR"), "/loggers.txt"))
 /// Parses a broker's config, and builds the description of the node that logs and reports use.
 pub fn load(properties: &Properties) -> Result<(NodeProgram, BrokerConfig), ConfigErrors> {
     let (config, warnings) = BrokerConfig::from_properties(properties)?;
+    Omissions::read(NodeKind::Broker, properties).check_start(&RealFs, &config.log_dirs)?;
     let program = NodeProgram {
         role: NodeKind::Broker,
         node_id: config.node_id.0,

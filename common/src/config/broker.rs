@@ -14,7 +14,8 @@ use super::logging::LoggingConfig;
 use super::memory::BrokerMemory;
 use super::metrics::{MetricsConfig, OtlpConfig, otlp};
 use super::node::{
-    bootstrap_servers, check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters,
+    bootstrap_servers, check_role, confined, controller_listener_names, log_dirs, metrics_listener, node_id, protocols,
+    voters,
 };
 use super::properties::Properties;
 use super::providers::{ConfigProviders, LoginFile};
@@ -135,9 +136,7 @@ impl BrokerConfig {
 
         let node_id = BrokerId(node_id(&mut reader));
         let voters = voters(&mut reader);
-        let listeners = broker_listeners(&mut reader);
-        let advertised_listeners = advertised_listeners(&mut reader, &listeners);
-        let inter_broker_listener = inter_broker_listener(&mut reader, &advertised_listeners);
+        let (listeners, advertised_listeners, inter_broker_listener) = all_listeners(&mut reader);
         let advertised = advertised_listeners.iter().find(|listener| listener.name == inter_broker_listener);
         let host = advertised.map_or("", |listener| &listener.address.host);
         let node = NodeName { kind: NodeKind::Broker, id: node_id.0 };
@@ -437,6 +436,17 @@ fn controllers(reader: &mut ConfigReader<'_>, voters: &[Voter]) -> Vec<HostPort>
     controllers
 }
 
+/// Returns the listeners, the advertised listeners, and the name of the inter-broker listener.
+pub(super) fn all_listeners(reader: &mut ConfigReader<'_>) -> (Vec<Listener>, Vec<Listener>, String) {
+    let mut listeners = broker_listeners(reader);
+    for listener in &mut listeners {
+        listener.address = confined(reader, listener.address.clone());
+    }
+    let advertised = advertised_listeners(reader, &listeners);
+    let inter_broker = inter_broker_listener(reader, &advertised);
+    (listeners, advertised, inter_broker)
+}
+
 fn broker_listeners(reader: &mut ConfigReader<'_>) -> Vec<Listener> {
     let protocol_of = protocols(reader);
     let of_controllers = controller_listener_names(reader);
@@ -520,10 +530,10 @@ mod tests {
     }
 
     #[test]
-    fn a_minimal_file_has_kafkas_defaults() {
+    fn a_minimal_file_has_the_defaults() {
         let config = load("").expect("valid");
         assert_eq!(config.node_id, BrokerId(1));
-        assert_eq!(config.listeners.first().map(Listener::to_string).as_deref(), Some("PLAINTEXT://:9092"));
+        assert_eq!(config.listeners.first().map(Listener::to_string).as_deref(), Some("PLAINTEXT://127.0.0.1:9092"));
         assert_eq!(config.advertised_listeners, config.listeners);
         assert_eq!(config.inter_broker_listener, "PLAINTEXT");
         assert_eq!(config.controllers, ["localhost:9192".parse().expect("valid")]);

@@ -237,7 +237,7 @@ fn stated_address(reader: &ConfigReader<'_>, own: &Listener) -> Option<HostPort>
 }
 
 /// Returns the controller's listener, or `None` if the configs are invalid, in which case `reader` holds the error.
-fn controller_listener(reader: &mut ConfigReader<'_>, own: Option<&Voter>) -> Option<Listener> {
+pub(super) fn controller_listener(reader: &mut ConfigReader<'_>, own: Option<&Voter>) -> Option<Listener> {
     let protocol_of = protocols(reader);
     let names = controller_listener_names(reader);
     let Some(name) = names.first().cloned() else {

@@ -1,6 +1,7 @@
 //! Configuration: `.properties` files with Kafka's names, types, bounds and defaults.
 //!
-//! This module turns text into typed structs, warnings and errors. Only `providers` and `jvm_options` read files.
+//! This module turns text into typed structs, warnings and errors. Only `providers`, `jvm_options` and `omissions`
+//! read files.
 //! `common/schema/*.json` has Kafka's definitions of all configs, and `support` says how Odradek treats each. An
 //! invalid value prevents startup, with an error that names the config, its position and the valid values. An unknown
 //! name only causes a warning, so that files written for other Kafka versions work.
@@ -27,6 +28,7 @@ mod logging;
 mod memory;
 mod metrics;
 mod node;
+mod omissions;
 mod own;
 mod properties;
 mod providers;
@@ -66,6 +68,7 @@ pub use listener::{AddressError, HostPort, Listener, SecurityProtocol, Voter};
 pub use logging::LoggingConfig;
 pub use memory::BrokerMemory;
 pub use metrics::{MetricsConfig, OtlpConfig};
+pub use omissions::{OPEN_CONTROLLERS, Omissions, refusal_beside_broker, refusal_of_first_users};
 pub use properties::{Properties, Property, PropertyPosition};
 pub use providers::ConfigSources;
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};

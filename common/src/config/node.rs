@@ -6,11 +6,32 @@ use super::definition::items;
 use super::listener::{self, AddressError, HostPort, SecurityProtocol, Voter};
 use super::reader::{ConfigErrors, ConfigReader};
 
+/// The address of a node's ports if its config has no listeners.
+pub(super) const LOOPBACK: &str = "127.0.0.1";
+
+pub(super) fn is_set(reader: &ConfigReader<'_>, name: &str) -> bool {
+    reader.get(name).is_some_and(|entry| !entry.value.trim().is_empty())
+}
+
+/// Returns true if the config does not say where other machines reach this node, which then listens only on loopback.
+pub(super) fn is_confined(reader: &ConfigReader<'_>) -> bool {
+    reader.get("listeners").is_none() && !is_set(reader, "advertised.listeners")
+}
+
+/// Gives `address` the loopback host if it has none, and the node [`is_confined`].
+pub(super) fn confined(reader: &ConfigReader<'_>, address: HostPort) -> HostPort {
+    if address.host.is_empty() && is_confined(reader) {
+        HostPort { host: LOOPBACK.to_owned(), ..address }
+    } else {
+        address
+    }
+}
+
 /// Reads `odradek.metrics.listener`; an empty value means no listener.
 pub(super) fn metrics_listener(reader: &mut ConfigReader<'_>) -> Option<HostPort> {
     let text = reader.text("odradek.metrics.listener").map(str::trim).filter(|text| !text.is_empty())?;
     match text.parse() {
-        Ok(address) => Some(address),
+        Ok(address) => Some(confined(reader, address)),
         Err(problem) => {
             reader.refuse("odradek.metrics.listener", problem);
             None

@@ -103,8 +103,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Boolean,
         "false",
         "",
-        "Whether a controller's secured listener still accepts plaintext during a rolling change of the security \
-         protocol.",
+        "Whether controllers may serve callers without credentials although brokers authenticate their clients. Set it \
+         on all nodes. A controller's secured listener then also accepts plaintext, for a rolling change of the protocol.",
     ),
     own(
         "odradek.disk.free.hard.bytes",

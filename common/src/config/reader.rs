@@ -93,7 +93,9 @@ pub(super) struct ConfigReader<'a> {
     /// Problems with secret configs that supplying the secret would not fix. They remain errors even when missing
     /// secrets are tolerated.
     pub problems_beside_secrets: Vec<String>,
-    warnings: Vec<ConfigWarning>,
+    /// The names of those `errors` that are about a missing line without which the node would be unsafe.
+    pub omitted: BTreeSet<String>,
+    pub warnings: Vec<ConfigWarning>,
     /// The security configs that have been read. Any other security config has no effect.
     used: BTreeSet<&'a str>,
     /// The configs that this node does not use, whose placeholders may therefore stay unresolved.
@@ -109,6 +111,7 @@ impl<'a> ConfigReader<'a> {
             errors: Vec::new(),
             jvm_errors: Vec::new(),
             problems_beside_secrets: Vec::new(),
+            omitted: BTreeSet::new(),
             warnings: Vec::new(),
             used: BTreeSet::new(),
             skipped: BTreeSet::new(),

@@ -4,6 +4,7 @@
 //! users, key stores and dynamic changes apply to both.
 
 use super::listener::{HostPort, Listener};
+use super::node::confined;
 use super::reader::ConfigReader;
 
 const LISTENER: &str = "odradek.registry.listener";
@@ -24,7 +25,8 @@ impl RegistryListener {
         let (name, address) = text.split_once("://").unwrap_or(("", text));
         let name = name.to_ascii_uppercase();
         let address = address.trim_end_matches('/').parse::<HostPort>();
-        let mut address = address.map_err(|problem| reader.refuse(LISTENER, problem)).ok()?;
+        let address = address.map_err(|problem| reader.refuse(LISTENER, problem)).ok()?;
+        let mut address = confined(reader, address);
         if address.host == "0.0.0.0" {
             address.host.clear();
         }
@@ -92,7 +94,7 @@ mod tests {
     fn the_registry_follows_a_listener_of_clients() {
         for (value, more, expected) in [
             ("", "", "off"),
-            (":8081", "", "PLAINTEXT http://:8081"),
+            (":8081", "listeners=PLAINTEXT://:9092", "PLAINTEXT http://:8081"),
             ("http://0.0.0.0:8081/", "", "PLAINTEXT http://:8081"),
             ("[::1]:0", TWO, "B http://[::1]:0"),
             ("a://h:8081", TWO, "A http://h:8081"),

@@ -17,7 +17,9 @@ use odradek_controller_core::access::Access;
 use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::unclean_recovery::ReportLogs;
-use odradek_controller_core::{Context, Decider, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
+use odradek_controller_core::{
+    ApiError, Context, Decider, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api,
+};
 use odradek_metadata::losses::Loss;
 use odradek_node::World;
 use odradek_proto::broker as proto;
@@ -110,7 +112,8 @@ impl BrokerService for BrokerApi {
         request: Request<proto::RegisterBrokerRequest>,
     ) -> Result<Response<proto::RegisterBrokerResponse>, Status> {
         let position = named_position(request.metadata())?;
-        let mut request = registration(from_broker(request, |request| request.broker_id)?.0)?;
+        let (request, grant) = from_broker(request, |request| request.broker_id)?;
+        let mut request = registration(request)?;
         self.history.check_candidate(request.broker_id, position).await?;
         if let Some(existing) = self.node.view.image().broker(request.broker_id).cloned()
             && request.may_be_copy_of(&existing)
@@ -119,7 +122,10 @@ impl BrokerService for BrokerApi {
             request.is_old_address_served = is_served(&self.world, &self.node.view.image(), &existing).await;
         }
 
-        let epoch = self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?;
+        let epoch = match grant.security.check_broker(request.broker_id, &request.endpoints) {
+            Ok(()) => self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?,
+            Err(refusal) => Err(ApiError::new(ErrorCode::InvalidConfig, refusal.to_string())),
+        };
         Ok(Response::new(match epoch {
             Ok(epoch) => proto::RegisterBrokerResponse {
                 broker_epoch: epoch.0,

@@ -58,7 +58,7 @@ fn a_node_that_cannot_honour_its_file_names_the_alternative() -> anyhow::Result<
     let controller = free_port();
     let text = format!(
         "node.id=1\ncontroller.quorum.voters=101@127.0.0.1:{controller}\nlisteners=SASL_PLAINTEXT://127.0.0.1:{own}\n\
-         security.inter.broker.protocol=SASL_PLAINTEXT\nlog.dirs={}\n",
+         security.inter.broker.protocol=SASL_PLAINTEXT\nodradek.controller.plaintext.enable=true\nlog.dirs={}\n",
         dir.path().join("data").display()
     );
     fs::write(&file, text)?;

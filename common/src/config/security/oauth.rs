@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::KAFKA_OAUTH;
 use super::jaas::JaasEntry;
 use super::jvm::TlsUser;
-use super::names::security_definition;
 use super::sasl::{ENABLED_MECHANISMS, JAAS_CONFIG, SaslMechanism, SaslVerifier, refuse_entry};
 use super::scope::ConfigScope;
 use super::strimzi;
@@ -75,7 +74,8 @@ pub struct UnsecuredJwtSettings {
 /// Reads how a listener validates OAUTHBEARER tokens.
 ///
 /// Kafka verifies signatures only if the validating callback handler is configured. Here the JWKS URL is enough,
-/// because an operator who sets it expects signatures to be verified. Naming the unsecured handler overrides the URL.
+/// because an operator who sets it expects signatures to be verified. Unsigned tokens are accepted only if the
+/// unsecured handler is named, which overrides the URL.
 pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -> SaslVerifier {
     const UNSECURED: &str = "OAuthBearerUnsecuredValidatorCallbackHandler";
     let known = [
@@ -97,7 +97,13 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -
     }
 
     if !is_named && !has_keys {
-        refuse_forgotten_keys(scope);
+        let problem = format!(
+            "is missing, so anybody could authenticate as any user with an unsigned token: name the keys that sign \
+             tokens, as https://HOST/PATH or file:/PATH. To accept unsigned tokens, write \
+             {}={KAFKA_OAUTH}internals.unsecured.{UNSECURED}",
+            scope.own_name(HANDLER)
+        );
+        scope.refuse_omission(JWKS_URL, problem);
     }
     if handler == Some(UNSECURED) || (!is_named && !has_keys) {
         return SaslVerifier::UnsecuredJwt(unsecured(scope, entry));
@@ -153,26 +159,6 @@ pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entries: &[JaasEntry]) -
 
     strimzi::refuse_lost_checks(scope, entries, &settings);
     SaslVerifier::Jwt(Box::new(settings))
-}
-
-/// Records an error for a listener without a JWKS URL, if its other configs show that it is meant to verify signatures.
-fn refuse_forgotten_keys(scope: &mut ConfigScope<'_, '_>) {
-    let mut names = scope.reader.entries().iter().map(|entry| entry.name.as_str());
-    let mistyped = names.find(|name| name.contains("oauthbearer.jwk") && security_definition(name).is_none());
-    // A config without a listener prefix may be meant for another listener that does have a JWKS URL.
-    let listeners = scope.reader.text("listeners").unwrap_or_default().split(',');
-    let has_other_keys = listeners.filter_map(|listener| listener.trim().split_once("://")).any(|(name, _)| {
-        ConfigScope::of_listener(scope.reader, name).of_mechanism(SaslMechanism::OAuthBearer).is_set(JWKS_URL)
-    });
-    let expected = ["sasl.oauthbearer.expected.issuer", "sasl.oauthbearer.expected.audience"]
-        .into_iter()
-        .find(|&base| scope.is_set(base) && (!has_other_keys || scope.name(base) != base));
-    let remedy = match (mistyped, expected) {
-        (Some(name), _) => format!("correct {name}, which is unknown"),
-        (None, Some(base)) => format!("set it, or remove {}, which is not checked without it", scope.name(base)),
-        (None, None) => return,
-    };
-    scope.refuse(JWKS_URL, format!("is missing, so tokens without a signature would be accepted; {remedy}"));
 }
 
 fn claim_name(scope: &mut ConfigScope<'_, '_>, base: &'static str) -> String {

@@ -56,11 +56,6 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         self.prefixes.first().and_then(|prefix| self.lookup(prefix, base)).is_some()
     }
 
-    /// Returns true if `base` has a non-empty value. This does not mark the config as used.
-    pub fn is_set(&self, base: &str) -> bool {
-        self.entry(base).is_some_and(|entry| !entry.value.trim().is_empty())
-    }
-
     /// Returns the trimmed value of `base`, which may be empty, and marks the config as used.
     pub fn written(&mut self, base: &str) -> Option<&'a str> {
         let entry = self.entry(base)?;
@@ -116,6 +111,13 @@ impl<'r, 'a> ConfigScope<'r, 'a> {
         if !self.reader.errors.iter().any(|error| error.name == name) {
             self.reader.refuse(&name, problem);
         }
+    }
+
+    /// Records an error for the missing config `base`, without which the node would admit strangers.
+    pub fn refuse_omission(&mut self, base: &str, problem: impl std::fmt::Display) {
+        let name = self.name(base);
+        self.reader.omitted.insert(name);
+        self.refuse(base, problem);
     }
 
     /// Records an error for a secret config that is reported even by commands that tolerate missing secrets.

@@ -12,6 +12,8 @@ const KEY: &str = "ssl.keystore.location=/k.jks\nssl.keystore.password=s3cret\ns
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule required";
 const OAUTH: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required";
+const UNSIGNED: &str = "listener.name.c.oauthbearer.sasl.server.callback.handler.class=org.apache.kafka.common.security.\
+                        oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler\n";
 const JWKS: &str = "sasl.oauthbearer.jwks.endpoint.url=https://idp/keys\nsasl.oauthbearer.expected.issuer=idp\n\
                     sasl.oauthbearer.expected.audience=a,b\n";
 
@@ -254,11 +256,7 @@ fn options_of_other_validators_never_lead_to_unsigned_tokens() {
     assert!(error.contains("publicKeyPath is not supported: replace it with sasl.oauthbearer.jwks"), "{error}");
 
     // This file asks for unsigned tokens by name.
-    let handler = format!(
-        "listener.name.c.oauthbearer.sasl.server.callback.handler.class=\
-         {KAFKA_OAUTH}internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler"
-    );
-    let (_, warnings) = broker("SASL_PLAINTEXT", &format!("{strimzi}{handler}")).expect("unsigned tokens");
+    let (_, warnings) = broker("SASL_PLAINTEXT", &format!("{strimzi}{UNSIGNED}")).expect("unsigned tokens");
     assert!(warnings.contains("have no effect") && warnings.contains(advice), "{warnings}");
 
     let unchecked = "sasl.oauthbearer.jwks.endpoint.url=https://idp/keys\nsasl.oauthbearer.allow.unverified.issuer=true\n\
@@ -294,19 +292,13 @@ fn options_of_other_validators_never_lead_to_unsigned_tokens() {
 }
 
 #[test]
-fn a_mistyped_url_of_the_keys_does_not_lead_to_unsigned_tokens() {
-    let unsecured =
+fn a_missing_or_mistyped_url_of_the_keys_does_not_lead_to_unsigned_tokens() {
+    let bearer =
         format!("sasl.enabled.mechanisms=OAUTHBEARER\nlistener.name.c.oauthbearer.sasl.jaas.config={OAUTH};\n");
-    let of_listener = |name: &str| format!("{unsecured}listener.name.{name}.{JWKS}");
-    for (more, remedy) in [
-        (format!("{unsecured}{}", JWKS.replace(".url", ".uri")), "correct sasl.oauthbearer.jwks.endpoint.uri"),
-        (format!("{unsecured}sasl.oauthbearer.expected.audience=a"), "remove sasl.oauthbearer.expected.audience"),
-        (of_listener("unknown"), "remove sasl.oauthbearer.expected.issuer"),
-    ] {
-        let error = broker("SASL_PLAINTEXT", &more).expect_err(&more);
-        assert!(error.contains("sasl.oauthbearer.jwks.endpoint.url: is missing") && error.contains(remedy), "{error}");
+    for more in [String::new(), JWKS.replace(".url", ".uri"), format!("listener.name.plaintext.{JWKS}")] {
+        let error = broker("SASL_PLAINTEXT", &format!("{bearer}{more}")).expect_err(&more);
+        assert!(error.contains("jwks.endpoint.url: is missing") && error.contains(UNSIGNED.trim()), "{error}");
     }
-    assert!(matches!(verifier(&of_listener("plaintext")), SaslVerifier::UnsecuredJwt(_)));
 }
 
 #[test]
@@ -332,15 +324,16 @@ fn the_claim_with_groups_is_set_only_in_files() {
 }
 
 #[test]
-fn tokens_are_unsigned_only_without_keys_and_with_a_warning() {
+fn tokens_are_unsigned_only_on_request_and_with_a_warning() {
     let unsecured = format!(
         "sasl.enabled.mechanisms=OAUTHBEARER\n\
          listener.name.c.oauthbearer.sasl.jaas.config={OAUTH} unsecuredValidatorRequiredScope=\"a b\" \
          ssl.truststore.location=\"/idp.jks\";\n"
     );
-    let SaslVerifier::UnsecuredJwt(settings) = verifier(&unsecured) else { panic!("signed") };
+    let requested = format!("{unsecured}{UNSIGNED}");
+    let SaslVerifier::UnsecuredJwt(settings) = verifier(&requested) else { panic!("signed") };
     assert_eq!(settings.required_scope, ["a", "b"]);
-    assert!(broker("SASL_PLAINTEXT", &unsecured).expect("valid").1.contains("anybody can authenticate as any user"));
+    assert!(broker("SASL_PLAINTEXT", &requested).expect("valid").1.contains("anybody can authenticate as any user"));
     let SaslVerifier::Jwt(settings) = verifier(&format!("{unsecured}{JWKS}")) else { panic!("unsigned") };
     assert_eq!((settings.jwks, settings.audiences.len()), (OAuthUrl::Http("https://idp/keys".to_owned()), 2));
     assert_eq!(settings.http.tls.expect("a trust store").files(), [Path::new("/idp.jks")]);

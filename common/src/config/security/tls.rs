@@ -182,8 +182,10 @@ impl TlsSettings {
             scope.refuse("ssl.keystore.location", problem);
         }
         if client_auth != ClientAuth::None && settings.trust_store == TrustStoreSettings::System {
-            let problem = "accepts the certificates of all public CAs; set ssl.truststore.location";
-            scope.warn_unsafe("ssl.client.auth", problem);
+            let problem = "is missing, so a certificate of any public CA would authenticate a client: set it or \
+                           ssl.truststore.location to your CA's certificate. To trust the public CAs, name the system's \
+                           PEM file of them";
+            scope.refuse_omission("ssl.truststore.location", problem);
         }
         settings
     }

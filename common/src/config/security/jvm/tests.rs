@@ -21,9 +21,11 @@ fn resolved(text: &str, variables: &[(&str, &str)]) -> Properties {
     properties.resolve(&ConfigSources { fs: &RealFs, variable: &variable }).expect("no providers")
 }
 
-/// The errors of a broker. Empty if it starts.
+/// The errors of a broker, except for the trust store that `MUTUAL` leaves to the options. Empty if there are none.
 fn errors(text: &str, variables: &[(&str, &str)]) -> String {
-    BrokerConfig::from_properties(&resolved(text, variables)).err().map(|errors| errors.to_string()).unwrap_or_default()
+    let Err(mut errors) = BrokerConfig::from_properties(&resolved(text, variables)) else { return String::new() };
+    errors.0.retain(|error| !error.name.ends_with("ssl.truststore.location"));
+    errors.to_string()
 }
 
 fn broker(text: &str, variables: &[(&str, &str)]) -> BrokerConfig {
