@@ -1,7 +1,7 @@
 //! Clients, frameworks and tools of other projects, unmodified.
 
 mod connect;
-mod exactly_once;
+pub mod exactly_once;
 pub mod frameworks;
 mod go;
 pub mod java;

@@ -14,7 +14,7 @@ use rdkafka::error::{KafkaError, RDKafkaError};
 use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
-use crate::protocol::transactions::{LIMIT, producer, read, send};
+use crate::protocol::transactions::{LIMIT, producer_at, read, send};
 use crate::values;
 
 const PARTITIONS: i32 = 4;
@@ -26,12 +26,12 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// A group protocol with an assignor, as settings of librdkafka.
 #[derive(Clone, Copy)]
-struct GroupSetup {
+pub struct GroupSetup {
     name: &'static str,
     settings: &'static [(&'static str, &'static str)],
 }
 
-const WAYS: [GroupSetup; 5] = [
+pub const WAYS: [GroupSetup; 5] = [
     GroupSetup { name: "range", settings: &[("partition.assignment.strategy", "range")] },
     GroupSetup { name: "roundrobin", settings: &[("partition.assignment.strategy", "roundrobin")] },
     GroupSetup { name: "cooperative-sticky", settings: &[("partition.assignment.strategy", "cooperative-sticky")] },
@@ -54,7 +54,8 @@ fn copies_of_librdkafka_are_made_once_while_coordinators_are_killed() {
     });
 }
 
-fn topics(way: GroupSetup) -> [String; 2] {
+/// Returns the topics from which and to which a worker copies.
+pub fn topics(way: GroupSetup) -> [String; 2] {
     [format!("from-{}", way.name), format!("to-{}", way.name)]
 }
 
@@ -73,7 +74,7 @@ fn copy_all(cluster: &Cluster, way: GroupSetup, kills_that_of_transactions: bool
         let worker = |number: usize| {
             let copied = &copied;
             let stop = &stop;
-            scope.spawn(move || CopyWorker::new(cluster, way, number)?.run(copied, stop))
+            scope.spawn(move || CopyWorker::new(cluster.bootstrap(), way, number)?.run(copied, stop))
         };
         let mut workers = vec![worker(0)];
         let outcome = (|| {
@@ -125,8 +126,8 @@ fn all_committed(cluster: &Cluster, way: GroupSetup) -> anyhow::Result<()> {
     })
 }
 
-struct CopyWorker<'a> {
-    cluster: &'a Cluster,
+pub struct CopyWorker<'a> {
+    bootstrap: &'a str,
     way: GroupSetup,
     id: String,
     producer: BaseProducer,
@@ -134,22 +135,22 @@ struct CopyWorker<'a> {
 }
 
 impl<'a> CopyWorker<'a> {
-    fn new(cluster: &'a Cluster, way: GroupSetup, number: usize) -> anyhow::Result<Self> {
+    pub fn new(bootstrap: &'a str, way: GroupSetup, number: usize) -> anyhow::Result<Self> {
         let id = format!("{}-{number}", way.name);
-        let producer = producer(cluster, &id)?;
-        let consumer = Self::join(cluster, way)?;
-        Ok(Self { cluster, way, id, producer, consumer })
+        let producer = producer_at(bootstrap, &id)?;
+        let consumer = Self::join(bootstrap, way)?;
+        Ok(Self { bootstrap, way, id, producer, consumer })
     }
 
-    fn join(cluster: &Cluster, way: GroupSetup) -> anyhow::Result<GroupMember> {
-        let mut config = real::config(cluster.bootstrap());
+    fn join(bootstrap: &str, way: GroupSetup) -> anyhow::Result<GroupMember> {
+        let mut config = real::config(bootstrap);
         config.set("group.id", way.name).set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
         config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
         way.settings.iter().for_each(|(name, value)| _ = config.set(*name, *value));
         GroupMember::subscribe(config.create()?, &[&topics(way)[0]])
     }
 
-    fn run(mut self, copied: &AtomicUsize, stop: &AtomicBool) -> anyhow::Result<()> {
+    pub fn run(mut self, copied: &AtomicUsize, stop: &AtomicBool) -> anyhow::Result<()> {
         while !stop.load(Ordering::Relaxed) {
             let mut lot = Vec::new();
             let mut offsets = TopicPartitionList::new();
@@ -200,9 +201,9 @@ impl<'a> CopyWorker<'a> {
         // An abort waits for the delivery report of each record, which a flush collects.
         self.producer.flush(LIMIT)?;
         if again(|| self.producer.abort_transaction(LIMIT)).is_err() {
-            self.producer = producer(self.cluster, &self.id)?;
+            self.producer = producer_at(self.bootstrap, &self.id)?;
         }
-        self.consumer = Self::join(self.cluster, self.way)?;
+        self.consumer = Self::join(self.bootstrap, self.way)?;
         Ok(())
     }
 }

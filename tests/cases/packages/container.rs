@@ -2,6 +2,7 @@
 //! guide's three nodes in combined mode.
 
 mod formatting;
+mod growth;
 
 use std::fs;
 use std::io::Write;

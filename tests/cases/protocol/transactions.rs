@@ -27,7 +27,11 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 const TRANSACTIONS: &str = "org.apache.kafka.tools.TransactionsCommand";
 
 pub fn producer(cluster: &Cluster, id: &str) -> anyhow::Result<BaseProducer> {
-    let mut config = real::config(cluster.bootstrap());
+    producer_at(cluster.bootstrap(), id)
+}
+
+pub fn producer_at(bootstrap: &str, id: &str) -> anyhow::Result<BaseProducer> {
+    let mut config = real::config(bootstrap);
     config.set("transactional.id", id);
     let producer: BaseProducer = config.create()?;
     producer.init_transactions(LIMIT)?;
@@ -42,7 +46,11 @@ pub fn send(producer: &BaseProducer, topic: &str, partition: i32, value: &str) -
 
 /// The values of a partition that a consumer of this isolation level sees, up to its end.
 pub fn read(cluster: &Cluster, topic: &str, partition: i32, isolation: &str) -> anyhow::Result<Vec<String>> {
-    let mut config = real::config(cluster.bootstrap());
+    read_at(cluster.bootstrap(), topic, partition, isolation)
+}
+
+pub fn read_at(bootstrap: &str, topic: &str, partition: i32, isolation: &str) -> anyhow::Result<Vec<String>> {
+    let mut config = real::config(bootstrap);
     config.set("group.id", "by-hand").set("enable.auto.commit", "false").set("isolation.level", isolation);
     config.set("enable.partition.eof", "true").set("fetch.wait.max.ms", "50");
     let consumer: BaseConsumer = config.create()?;
