@@ -90,6 +90,17 @@ pages! {
     migrating: "migrating.md",
 }
 
+/// The second page continues with the nodes of the first.
+const COMBINED_PAGES: [&str; 2] = ["combined-growth.md", "combined-recovery.md"];
+
+#[test]
+fn combined_nodes_grow_and_recover() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let place = GuideDirectory::new()?;
+    let mut reader = place.reader()?;
+    COMBINED_PAGES.iter().try_for_each(|name| reader.follow(&GuidePage::read(name)?))
+}
+
 /// The tests of the frameworks run the first two pages, those of the log check the third, those of `cli/filter` run the fourth,
 /// and [`securing`] runs the next three. Six more have no commands. The cases of the same names run the last five.
 const RUN_ELSEWHERE: [&str; 18] = [
@@ -336,7 +347,10 @@ fn every_page_is_listed_and_tested() -> anyhow::Result<()> {
             continue;
         }
         ensure!(listed.contains(&name), "docs/guide/README.md does not list {name}");
-        ensure!([PAGES, &RUN_ELSEWHERE, &RUN_INSTALLED].concat().contains(&name.as_str()), "no test follows {name}");
+        ensure!(
+            [PAGES, &COMBINED_PAGES, &RUN_ELSEWHERE, &RUN_INSTALLED].concat().contains(&name.as_str()),
+            "no test follows {name}"
+        );
     }
     for path in markdown_in(&repository().join("docs/reference"))? {
         let link = format!("../{}", path.strip_prefix(repository().join("docs"))?.display());
