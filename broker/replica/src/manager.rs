@@ -131,8 +131,7 @@ impl ReplicaManager {
         let found = Arc::new(FoundLogs::default());
         let checkpoints =
             Arc::new(DirectoryCheckpoints::new(world.clone(), dirs.clone(), partition_map.clone(), found.clone()));
-        let directories =
-            Arc::new(ReplicaDirectories::new(world.clone(), partition_map.clone(), config.replication.lag_time_max));
+        let directories = Arc::new(ReplicaDirectories::new(world.clone(), partition_map.clone()));
         let flusher = Arc::new(LogFlusher::new(world.clone(), dirs.clone(), partition_map.clone()));
 
         // Replication.

@@ -59,7 +59,8 @@ impl Decider {
     /// - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION or INVALID_REQUEST.
     /// - FENCED_LEADER_EPOCH or INVALID_UPDATE_VERSION if the leader's metadata is stale.
     /// - NOT_CONTROLLER if the leader has newer metadata than this controller.
-    /// - INELIGIBLE_REPLICA if a member is not registered with the given epoch, is fenced or is shutting down.
+    /// - INELIGIBLE_REPLICA if a member is not registered with the given epoch, is fenced or is shutting down, or if
+    ///   a new member is in an offline log directory.
     /// - NEW_LEADER_ELECTED if the change was applied and has moved the leadership to another replica.
     pub fn alter_partition(
         &mut self,
@@ -166,9 +167,12 @@ fn check(
     }
 
     let eligible = |(id, epoch): &(BrokerId, BrokerEpoch)| {
-        image
-            .broker(*id)
-            .is_some_and(|member| member.is_active() && (*epoch == BrokerEpoch::NONE || *epoch == member.epoch))
+        image.broker(*id).is_some_and(|member| {
+            let is_online = partition.directory(*id).is_none_or(|directory| member.has_online_directory(directory));
+            member.is_active()
+                && (*epoch == BrokerEpoch::NONE || *epoch == member.epoch)
+                && (is_online || partition.isr.contains(id))
+        })
     };
     if change.new_isr.iter().all(eligible) { Ok(()) } else { Err(ErrorCode::IneligibleReplica) }
 }

@@ -190,6 +190,12 @@ impl LeaderState {
             return self.start(brokers, now);
         }
 
+        for index in 0..self.followers.len() {
+            let id = self.followers[index].id;
+            if self.is_in_maximal_isr(id) && !registration.isr.contains(&id) {
+                self.followers[index].on_removed(self.log_end);
+            }
+        }
         self.partition_epoch = registration.partition_epoch;
         self.isr = registration.isr.clone();
         // The partition epoch has moved on, so any pending change has either succeeded or lost its compare-and-set.
@@ -492,6 +498,9 @@ impl LeaderState {
                 self.followers.push(FollowerProgress::new(*id));
             }
         }
+        for follower in &mut self.followers {
+            follower.directory = registration.directory(follower.id).unwrap_or(follower.directory);
+        }
         assert!(self.followers.iter().all(|follower| follower.id != self.local), "a leader does not follow itself");
     }
 
@@ -530,7 +539,7 @@ impl LeaderState {
             let end = follower.log_end.unwrap_or(Offset::NONE);
             let counts = || {
                 self.is_in_maximal_isr(follower.id)
-                    || (follower.is_caught_up(self.log_end, now, self.lag_max) && follower.is_eligible(brokers))
+                    || (follower.is_caught_up(self.log_end, now, self.lag_max) && follower.may_join(brokers))
             };
             if end < lowest_end && counts() {
                 lowest_end = end;
@@ -556,7 +565,7 @@ impl LeaderState {
 
         let is_in_sync = follower.log_end.is_some_and(|end| end >= self.high_watermark && end >= self.epoch_start)
             || active(Bug::IsrAdmittedTooEarly);
-        if !is_in_sync || !follower.is_eligible(brokers) {
+        if !is_in_sync || !follower.may_join(brokers) {
             return None;
         }
 

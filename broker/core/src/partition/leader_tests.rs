@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use odradek_metadata::DirectoryId;
+use odradek_metadata::directory::{LOST, UNASSIGNED};
+
 use super::*;
 use crate::partition::{EpochCheckError, check_leader_epoch};
 
@@ -29,6 +32,10 @@ impl Brokers for Cluster {
 
     fn active_epoch(&self, broker: BrokerId) -> Option<BrokerEpoch> {
         self.0.get(&broker.0).filter(|(_, active)| *active).map(|(epoch, _)| BrokerEpoch(*epoch))
+    }
+
+    fn is_online(&self, _: BrokerId, directory: DirectoryId) -> bool {
+        directory != LOST
     }
 }
 
@@ -504,4 +511,34 @@ fn the_cleaner_waits_for_a_vouched_follower_only_while_its_broker_is_active() {
     assert_eq!(scene.leader.tombstone_removal_limit(&scene.cluster), None);
     scene.leader.on_tombstones_removed(Offset(31));
     assert_eq!(told(&mut scene, 40), Some(50));
+}
+
+#[test]
+fn a_follower_that_left_with_a_full_disk_delays_nothing_and_rejoins_only_after_progress() {
+    let mut scene = Scene::new(&[1, 2, 3], 2, 10, 10);
+    scene.fetch(2, 10);
+    scene.fetch(3, 10);
+    scene.append(20);
+    scene.leader.on_metadata(&registration(&[1, 2, 3], &[1, 2], 5, 8), &scene.cluster, scene.now);
+
+    assert_eq!(scene.fetch(3, 10).proposal, None, "it is at the high watermark, but has appended nothing");
+    assert_eq!(moved(&scene.fetch(2, 20)), Some(20));
+    assert!(scene.fetch(3, 20).proposal.is_some());
+}
+
+#[test]
+fn a_follower_in_a_failed_directory_delays_nothing_and_does_not_rejoin() {
+    let mut scene = Scene::new(&[1, 2, 3], 2, 10, 10);
+    scene.fetch(3, 10);
+    let located = |third, partition_epoch| PartitionRegistration {
+        directories: [UNASSIGNED, UNASSIGNED, third].into_iter().collect(),
+        ..registration(&[1, 2, 3], &[1, 2], 5, partition_epoch)
+    };
+    scene.leader.on_metadata(&located(LOST, 8), &scene.cluster, scene.now);
+
+    assert_eq!(scene.fetch(3, 10).proposal, None, "a fetch from before the failure");
+    scene.append(20);
+    assert_eq!(moved(&scene.fetch(2, 20)), Some(20));
+    scene.leader.on_metadata(&located(UNASSIGNED, 9), &scene.cluster, scene.now);
+    assert!(scene.fetch(3, 20).proposal.is_some());
 }

@@ -35,6 +35,10 @@ impl Brokers for Registrations {
     fn active_epoch(&self, broker: BrokerId) -> Option<BrokerEpoch> {
         self.0.get(&broker.0).filter(|(_, active)| *active).map(|(epoch, _)| BrokerEpoch(*epoch))
     }
+
+    fn is_online(&self, _: BrokerId, _: odradek_metadata::DirectoryId) -> bool {
+        true
+    }
 }
 
 #[derive(Clone)]

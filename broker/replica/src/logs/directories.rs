@@ -5,12 +5,10 @@
 //! failed individually and for a full disk, provided that other replicas are in sync. When the resulting metadata
 //! arrives, the real directory is reported again.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use odradek_broker_storage::LogDir;
-use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::directory;
 use odradek_node::{Backoff, World};
@@ -29,29 +27,16 @@ const CHOSEN_MAX: usize = 100_000;
 pub struct ReplicaDirectories {
     world: World,
     partition_map: Arc<PartitionMap>,
-    /// `replica.lag.time.max.ms`
-    lag_max: Duration,
     /// The reports that wait for the next request, at most one for each replica.
     waiting: Mutex<BTreeMap<TopicIdPartition, Uuid>>,
     notify: Notify,
-    /// The start of the current period of `lag_max`, and the replicas that have left the ISR in it because of a full
-    /// disk.
-    without_room: Mutex<(Instant, BTreeSet<TopicIdPartition>)>,
     /// The directories that AlterReplicaLogDirs has chosen for partitions that this broker does not have yet.
     chosen: Mutex<HashMap<TopicPartition, Uuid>>,
 }
 
 impl ReplicaDirectories {
-    pub fn new(world: World, partition_map: Arc<PartitionMap>, lag_max: Duration) -> Self {
-        Self {
-            world,
-            partition_map,
-            lag_max,
-            waiting: Mutex::default(),
-            notify: Notify::new(),
-            without_room: Mutex::default(),
-            chosen: Mutex::default(),
-        }
+    pub fn new(world: World, partition_map: Arc<PartitionMap>) -> Self {
+        Self { world, partition_map, waiting: Mutex::default(), notify: Notify::new(), chosen: Mutex::default() }
     }
 
     /// Remembers the log directory in which to create a partition that this broker does not have yet.
@@ -105,9 +90,9 @@ impl ReplicaDirectories {
 
     /// Makes a replica leave the ISR because its disk has no space for the log or for the leader's records. Otherwise
     /// produce requests with `acks=all` would wait until it had lagged for `replica.lag.time.max.ms`. Does nothing if
-    /// no other replica is in sync, or if `may_leave` refuses.
+    /// no other replica is in sync.
     pub fn leave_isr_without_room(&self, partition: &Partition) {
-        if self.partition_map.is_in_sync_with_others(partition.id) && self.may_leave(partition.id) {
+        if self.partition_map.is_in_sync_with_others(partition.id) {
             tracing::warn!(
                 event = "isr.left_full_disk", partition = %partition.name,
                 dir = partition.saved_dir().map(|dir| dir.path.display().to_string()),
@@ -115,19 +100,6 @@ impl ReplicaDirectories {
             );
             self.report(partition.id, directory::LOST);
         }
-    }
-
-    /// Returns true at most once for each replica in each period of `replica.lag.time.max.ms`, to keep it from
-    /// flapping. If the ISR is too small, the high watermark stands still, and the leader readmits a replica that has
-    /// reached it, even one with a full disk.
-    fn may_leave(&self, partition: TopicIdPartition) -> bool {
-        let now = self.world.instant();
-        let mut guard = self.without_room.lock();
-        let (since, left) = &mut *guard;
-        if now.saturating_since(*since) >= self.lag_max {
-            (*since, *left) = (now, BTreeSet::new());
-        }
-        left.insert(partition)
     }
 
     // ---- sending ----

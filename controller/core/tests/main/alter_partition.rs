@@ -1,8 +1,9 @@
 //! ISR changes: who may ask, and for what.
 
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::alter_partition::{AlterPartition, IsrChange, IsrState};
-use odradek_metadata::LeaderRecoveryState;
+use odradek_controller_core::directories::AssignDirectories;
+use odradek_metadata::{LeaderRecoveryState, directory};
 
 use crate::cluster::{Broker, Cluster, code};
 
@@ -105,4 +106,19 @@ fn a_recovering_leader_confirms_with_its_first_change() {
     assert_eq!(cluster.state("t"), "leader 1 isr [1] recovering");
     set_isr(&mut cluster, &one, "t", &[1]).expect("valid");
     assert_eq!(cluster.state("t"), "leader 1 isr [1]");
+}
+
+#[test]
+fn a_replica_in_an_offline_directory_is_not_readmitted() {
+    let (mut cluster, brokers) = Cluster::with_brokers(3);
+    let at = TopicIdPartition { topic_id: cluster.create_on("t", &[1, 2, 3]).id, partition: PartitionIndex(0) };
+    let third = &brokers[2];
+    let online = cluster.image.broker(third.id).expect("registered").log_dirs[0];
+    for (directory, expected) in [(directory::LOST, Err(ErrorCode::IneligibleReplica)), (online, Ok(()))] {
+        let request =
+            AssignDirectories { broker_id: third.id, broker_epoch: third.epoch, replicas: vec![(at, directory)] };
+        cluster.run(|decider, context| decider.assign_directories(context, &request)).expect("current epoch");
+        assert_eq!(cluster.state("t"), "leader 1 isr [1,2]");
+        assert_eq!(set_isr(&mut cluster, &brokers[0], "t", &[1, 2, 3]).map(drop), expected);
+    }
 }

@@ -117,6 +117,10 @@ impl Brokers for RunningBrokers {
     fn active_epoch(&self, broker: BrokerId) -> Option<BrokerEpoch> {
         self.epoch(broker)
     }
+
+    fn is_online(&self, _: BrokerId, _: odradek_common::Uuid) -> bool {
+        true
+    }
 }
 
 #[derive(Clone)]

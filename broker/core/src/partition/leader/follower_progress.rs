@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, Offset};
+use odradek_metadata::{DirectoryId, directory};
 
 use crate::Brokers;
 
@@ -33,6 +34,7 @@ pub enum FollowerFetchError {
 #[derive(Clone, Debug)]
 pub(super) struct FollowerProgress {
     pub id: BrokerId,
+    pub directory: DirectoryId,
     /// The follower's log end offset. It is `None` until its first fetch in this leader epoch, and again if the leader
     /// has truncated below it.
     pub log_end: Option<Offset>,
@@ -43,6 +45,8 @@ pub(super) struct FollowerProgress {
     last_fetch: Option<Instant>,
     /// The leader's log end offset at the follower's previous fetch, or at a later truncation of the leader's log.
     leader_end_at_last_fetch: Offset,
+    /// The offset that the follower must reach before it may rejoin the ISR. See [`Self::on_removed`].
+    rejoin_from: Offset,
     pub broker_epoch: Option<BrokerEpoch>,
     /// True if the follower is known not to have missed any tombstone or marker that the leader's cleaner has removed.
     pub has_all_tombstones: bool,
@@ -52,11 +56,13 @@ impl FollowerProgress {
     pub fn new(id: BrokerId) -> Self {
         Self {
             id,
+            directory: directory::UNASSIGNED,
             log_end: None,
             log_start: Offset::NONE,
             last_caught_up: None,
             last_fetch: None,
             leader_end_at_last_fetch: Offset::NONE,
+            rejoin_from: Offset::NONE,
             broker_epoch: None,
             has_all_tombstones: false,
         }
@@ -77,7 +83,30 @@ impl FollowerProgress {
         }
     }
 
+    /// Returns true if a follower outside the ISR may join it once it has reached the high watermark.
+    pub fn may_join(&self, brokers: &dyn Brokers) -> bool {
+        self.log_end >= Some(self.rejoin_from)
+            && self.is_eligible(brokers)
+            && brokers.is_online(self.id, self.directory)
+    }
+
+    /// Records that the controller has removed the follower from the ISR, for example because its disk is full.
+    ///
+    /// ```text
+    /// leader     ... 8  9  10 11    high watermark 10
+    /// follower   ... 8  9           cannot append offset 10, and keeps fetching it
+    /// ```
+    ///
+    /// The follower is still at the high watermark, and was caught up a moment ago. It would be readmitted at once, and
+    /// hold back `acks=all` writes for `replica.lag.time.max.ms`. So it must first append what the leader has now.
+    pub fn on_removed(&mut self, leader_end: Offset) {
+        self.rejoin_from = leader_end.max(self.leader_end_at_last_fetch);
+        self.last_caught_up = None;
+        self.last_fetch = None;
+    }
+
     pub fn on_leader_truncated(&mut self, leader_end: Offset) {
+        self.rejoin_from = self.rejoin_from.min(leader_end);
         self.log_end.take_if(|end| *end > leader_end);
         self.leader_end_at_last_fetch = leader_end;
     }
