@@ -15,7 +15,7 @@ use odradek_metadata::schema_registry::SCHEMA_REGISTRY_GENERATION;
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_proto::admin::ExpectedConfigs;
 
-use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
 use crate::schema_registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
@@ -256,7 +256,7 @@ impl Decider {
         }
 
         check_exists(&draft.image, resource)?;
-        if draft.records.len() + wanted.len() > RECORDS_PER_REQUEST_MAX {
+        if !draft.has_room_for(wanted.len()) {
             return Err(too_large());
         }
 

@@ -7,7 +7,7 @@ use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::{PartitionRegistration, partition_record};
 
-use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft};
 use crate::mirrors::check_not_mirrored;
 use crate::topics::{
     TopicOutcome, all_refused, check_assignment, check_partitions_in_total, duplicates, first_epoch, manual_partition,
@@ -122,7 +122,7 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
     check_not_mirrored(&draft.image, topic)?;
 
     let additional = wanted.count - existing;
-    if draft.records.len() + additional as usize > RECORDS_PER_REQUEST_MAX {
+    if !draft.has_room_for(additional as usize) {
         return Err(too_large());
     }
 

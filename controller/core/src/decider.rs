@@ -22,6 +22,7 @@ use odradek_metadata::balance::Goal;
 use odradek_metadata::plan::{Takers, Usage};
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
 use odradek_metadata::{BrokerRegistration, Image, ResourceType};
+use prost::Message as _;
 
 use crate::access::Access;
 use crate::balance::BalanceState;
@@ -41,6 +42,10 @@ use crate::unclean_recovery::{HighWatermarks, IntactReplicas, LogEnds, restarted
 /// The limit on the metadata records of a bulk request, such as CreateTopics. It keeps the Raft entry small. A topic
 /// with 10,000 partitions and its configs fits.
 pub const RECORDS_PER_REQUEST_MAX: usize = 10_240;
+
+/// A bulk request takes on no further item once its records have this size. The item that crosses the limit is
+/// completed, so the limit is well below that of a Raft message.
+const BYTES_PER_REQUEST_MAX: usize = 16 * 1024 * 1024;
 
 /// How long after becoming active a controller expects brokers that started at the same time to register.
 const BROKERS_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -391,6 +396,7 @@ impl Decider {
             image: self.overlay.clone(),
             replicas: self.replicas.clone(),
             records: Vec::new(),
+            bytes: 0,
             events: Vec::new(),
             offset: context.next_offset,
             time: context.now.wall,
@@ -454,6 +460,8 @@ pub(crate) struct Draft {
     pub(crate) image: Image,
     pub(crate) replicas: ReplicaIndex,
     pub(crate) records: Vec<Record>,
+    /// The encoded size of `records`.
+    bytes: usize,
     pub(crate) events: Vec<Event>,
     /// The metadata offset of the Raft entry that will hold `records`.
     pub(crate) offset: i64,
@@ -499,7 +507,13 @@ impl Draft {
         if let Err(error) = self.image.replay(&record, self.offset) {
             panic!("a decision wrote a record that does not fit the metadata: {error}: {record:?}");
         }
+        self.bytes += record.encoded_len();
         self.records.push(record);
+    }
+
+    /// Returns true if the Raft entry can take a further item with this many records.
+    pub(crate) fn has_room_for(&self, records: usize) -> bool {
+        self.records.len() + records <= RECORDS_PER_REQUEST_MAX && self.bytes < BYTES_PER_REQUEST_MAX
     }
 
     /// Returns the partitions that have a replica on the broker, ordered by topic ID and index.

@@ -18,7 +18,7 @@ use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId};
 
 use crate::damage::DamageReport;
-use crate::decider::{Context, Decider, Decision, Draft, Event, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::liveness::{FenceReason, StreamId, TICK_INTERVAL, TICK_INTERVAL_MAX, Verdict};
 use crate::settings::Settings;
 
@@ -206,7 +206,7 @@ impl Decider {
                 Verdict::Silent(silence) => FenceReason::Silent { millis: millis(silence) },
             };
 
-            if draft.records.len() >= RECORDS_PER_REQUEST_MAX {
+            if !draft.has_room_for(1) {
                 self.liveness.tick_due = now;
                 return self.decide(draft, ());
             }

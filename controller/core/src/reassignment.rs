@@ -24,7 +24,7 @@ use odradek_metadata::plan::{DiskOutlook, Layout, preview_moves};
 use odradek_metadata::{Image, PartitionRegistration, Replicas, Topic};
 
 use crate::balance::balance_config;
-use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::TopicSettings;
 use crate::elections::can_lead;
 use crate::settings::Settings;
@@ -158,7 +158,7 @@ impl Decider {
                 (TopicIdPartition { topic_id: topic.id, partition: partition.partition }, found.balance_goal)
             });
             let result = match replicas {
-                _ if draft.records.len() >= RECORDS_PER_REQUEST_MAX => Err(too_large()),
+                _ if !draft.has_room_for(1) => Err(too_large()),
                 None => draft.cancel_reassignment(partition, &self.settings),
                 Some(target) => {
                     let checked = check_reassignment(&draft, partition, target, allow_replication_factor_change);

@@ -24,7 +24,7 @@ use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_r
 use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
 use crate::configs::config_record;
-use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft};
 use crate::mirrors::check_not_mirrored;
 use crate::topic_name;
 use crate::topics::{check_assignment, first_epoch, manual_partition, place, too_large};
@@ -138,7 +138,7 @@ impl Decider {
         let count = topic.partitions.saturating_sub(existing.unwrap_or(0));
         let heads = topic.stored.iter().flat_map(|stored| &stored.heads);
         let heads = Vec::from_iter(heads.filter(|(index, _)| (first..topic.partitions).contains(&(index.0 as usize))));
-        if draft.records.len() + 1 + configs.len() + count + heads.len() > RECORDS_PER_REQUEST_MAX {
+        if !draft.has_room_for(1 + configs.len() + count + heads.len()) {
             return Err(too_large());
         }
 

@@ -145,8 +145,7 @@ impl Decider {
             manual_assignments(&draft.image, topic)?
         };
 
-        let records = draft.records.len() + 1 + configs.len() + assignments.len();
-        if records > RECORDS_PER_REQUEST_MAX {
+        if !draft.has_room_for(1 + configs.len() + assignments.len()) {
             return Err(too_large());
         }
         if !validate_only {

@@ -16,6 +16,7 @@ use odradek_node::{Shutdown, World};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::{Instant as _, ServerState};
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::DeciderOptions;
@@ -25,11 +26,15 @@ use super::leadership::{EntryEvent, Leadership, Proposal, ProposalOutcome};
 use super::membership::MembershipRequest;
 use crate::raft::RaftNode;
 use crate::raft::activity::election;
+use crate::raft::network::MESSAGE_BYTES_MAX;
 use crate::raft::types::{CommittedLeaderId, EncodedBatch, TypeConfig};
 
 /// The maximum number of responses that wait for the quorum. At this limit the decider accepts no new requests, but
 /// still checks the brokers' liveness.
 const WAITING_MAX: usize = 4096;
+
+/// The size limit of a request's records. The rest of a Raft message is for the entry's notes and the entries before it.
+const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
 
 /// An error after which this controller must stop.
 #[derive(Debug, thiserror::Error)]
@@ -194,8 +199,10 @@ impl DeciderTask {
                 Some(request) = self.requests.recv(), if accepts => {
                     requests_first = requests_first.saturating_sub(1);
                     match &mut leadership {
-                        Some(leadership) if self.leading_term() == Some(leadership.term) => {
-                            self.decide(leadership, request).await?;
+                        Some(current) if self.leading_term() == Some(current.term) => {
+                            if !self.decide(current, request).await? {
+                                self.end(&mut leadership);
+                            }
                         }
                         // The leadership ends at the top of the loop.
                         _ => drop(request.refuse.send(NotActive::of(&self.node))),
@@ -308,16 +315,31 @@ impl DeciderTask {
         Ok(())
     }
 
-    async fn decide(&mut self, leadership: &mut Leadership, request: DecisionRequest) -> Result<(), FatalError> {
+    /// Returns false if the decision is too large for Raft to replicate, which would block every later entry. The
+    /// decider has already applied it, so the leadership must then begin again. The core limits bulk requests, so this
+    /// takes a single huge item.
+    async fn decide(&mut self, leadership: &mut Leadership, request: DecisionRequest) -> Result<bool, FatalError> {
         let start = self.world.instant();
         let activity = self.node.view.activity();
         activity.queue_times.record_duration(start.saturating_since(request.queued_at));
         activity.abandoned_requests.add(request.refuse.is_closed().into());
         let before = leadership.decider.image().clone();
         let decision = self.with_context(leadership, request.decide);
+        let bytes: usize = decision.records.iter().map(|record| record.encoded_len()).sum();
+        if bytes > RECORDS_BYTES_MAX {
+            tracing::error!(
+                event = "controller.change_too_large",
+                recurring = "",
+                bytes,
+                remedy = "split the request",
+                "a metadata change is too large to be replicated, and is dropped"
+            );
+            (decision.respond)(Err(NotActive::of(&self.node)));
+            return Ok(false);
+        }
         self.commit(leadership, &before, decision).await?;
         self.count_processing(start);
-        Ok(())
+        Ok(true)
     }
 
     fn count_processing(&self, start: Instant) {

@@ -35,10 +35,10 @@ impl Decider {
 
 impl Draft {
     /// # Errors
-    /// POLICY_VIOLATION if the request has more than [`RECORDS_MAX`] records by now.
+    /// POLICY_VIOLATION if the request has more than [`RECORDS_MAX`] records by now, or they are too large.
     pub(super) fn check_size(&self) -> Result<(), ApiError> {
         if self.records.len() <= RECORDS_MAX {
-            return Ok(());
+            return if self.has_room_for(0) { Ok(()) } else { Err(crate::topics::too_large()) };
         }
         let message = format!(
             "Unable to perform excessively large batch operation. Send at most {RECORDS_MAX} changes at a time."

@@ -21,7 +21,7 @@ use odradek_metadata::{
 use super::checks::check_topic_count;
 use super::findings::stop;
 use super::{MirrorNote, MirrorNoteKind, refused, written_by};
-use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::decider::{Context, Decider, Decision, Draft};
 use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
 use crate::topics::place;
@@ -253,7 +253,7 @@ impl TopicRound<'_> {
     }
 
     fn check_room(&self, partitions: usize) -> Result<(), ApiError> {
-        if self.draft.records.len() + RECORDS_PER_TOPIC + partitions > RECORDS_PER_REQUEST_MAX {
+        if !self.draft.has_room_for(RECORDS_PER_TOPIC + partitions) {
             return Err(refused("It follows after the topics before it."));
         }
         Ok(())

@@ -273,3 +273,26 @@ fn the_generation_of_the_registry_only_rises() {
     let one = ConfigResource { kind: ResourceType::Broker, name: "1".into() };
     assert!(alter(&mut cluster, &one, &[(SCHEMA_REGISTRY_GENERATION, set("20"))]).is_err());
 }
+
+#[test]
+fn a_request_stops_before_its_raft_entry_is_too_large_to_send() {
+    let (mut cluster, _) = Cluster::with_brokers(1);
+    let replicas = ["1000000000:1000000000"; 1_400].join(",");
+    let mut changes = Vec::new();
+    for number in 0..600 {
+        let name = format!("t{number}");
+        cluster.create_on(&name, &[1]);
+        let operations = vec![("leader.replication.throttled.replicas".to_owned(), set(&replicas))];
+        changes.push(ConfigChange { resource: ConfigResource::topic(&*name), operations });
+    }
+
+    let outcomes = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes, false));
+    let changed = outcomes.iter().take_while(|outcome| outcome.result.is_ok()).count();
+    assert_eq!((changed * replicas.len()).div_ceil(1 << 20), 16, "{changed} topics");
+    assert_eq!(cluster.records.len(), changed);
+    for outcome in &outcomes[changed..] {
+        assert_eq!(outcome.result.as_ref().map_err(|error| error.code), Err(ErrorCode::PolicyViolation));
+    }
+    let rest = cluster.run(|decider, context| decider.incremental_alter_configs(context, &changes[changed..], false));
+    assert!(rest.iter().all(|outcome| outcome.result.is_ok()));
+}
