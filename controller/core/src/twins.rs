@@ -95,7 +95,7 @@ impl Decider {
     /// Checks that a new process may replace the `existing` registration of its broker ID.
     ///
     /// # Errors
-    /// DUPLICATE_BROKER_REGISTRATION if the registered process is or may be running, or if the new one may be a stale
+    /// DUPLICATE_BROKER_REGISTRATION if the registered process is running, or if the new one may be a stale
     /// copy. BROKER_NOT_AVAILABLE if that will become clear within a few seconds.
     pub(crate) fn check_successor(
         &mut self,
@@ -107,10 +107,8 @@ impl Decider {
         let id = existing.id;
         let may_be_copy = request.may_be_copy_of(existing);
         let taken = |message: String| Err(ApiError::new(ErrorCode::DuplicateBrokerRegistration, message));
-        let alive = || {
-            format!(
-                "Another broker is registered with id {id} and is alive. Give this one another node.id, or stop the other."
-            )
+        let undecided = || {
+            Err(ApiError::new(ErrorCode::BrokerNotAvailable, format!("The last process of broker {id} may still run.")))
         };
 
         // A copy may have been rejected too briefly to be listed as a twin. It is then recognized because its metadata
@@ -138,14 +136,16 @@ impl Decider {
                     draft.push(Kind::BrokerRegistrationChange(change));
                 }
             }
-            return taken(alive());
+            return taken(format!(
+                "Another broker is registered with id {id} and is alive. Give this one another node.id, or stop the other."
+            ));
         }
 
         let verdict = self.liveness.verdict(id, now);
         let is_in_session = matches!(verdict, Verdict::Alive | Verdict::Silent(_));
         if !may_be_copy {
             let is_gone = existing.fenced || request.shares_directory_with(existing) || !is_in_session;
-            return if is_gone { Ok(()) } else { taken(alive()) };
+            return if is_gone { Ok(()) } else { undecided() };
         }
 
         if request.is_elsewhere_than(existing)
@@ -172,11 +172,7 @@ impl Decider {
         let may_run = is_in_session
             && (!existing.fenced || existing.fenced_by_operator)
             && (request.is_elsewhere_than(existing) || !self.liveness.is_overdue(id, now));
-        if may_run {
-            let message = format!("The last process of broker {id} may still run.");
-            return Err(ApiError::new(ErrorCode::BrokerNotAvailable, message));
-        }
-        Ok(())
+        if may_run { undecided() } else { Ok(()) }
     }
 }
 

@@ -106,12 +106,26 @@ fn one_incarnation_lives_per_id() {
     assert_eq!(code(cluster.register(&request)), ErrorCode::DuplicateBrokerRegistration);
     // Its connection is gone, but it has the grace to be back: another directory cannot prove its end.
     cluster.kill(one);
-    assert_eq!(code(cluster.register(&request)), ErrorCode::DuplicateBrokerRegistration);
+    assert_eq!(code(cluster.register(&request)), ErrorCode::BrokerNotAvailable);
     cluster.pass(Duration::from_secs(1), &mut []);
     let epoch = cluster.register(&request).expect("the old one is fenced");
     // And the old one is refused from then on.
     assert_eq!(code(cluster.beat(one)), ErrorCode::StaleBrokerEpoch);
     assert!(epoch > one.epoch);
+}
+
+/// The broker gives up on DUPLICATE_BROKER_REGISTRATION after one session timeout, but each new controller waits anew.
+#[test]
+fn an_empty_disk_is_told_to_wait_while_controllers_restart() {
+    let (mut cluster, _) = Cluster::with_brokers(1);
+    let request = RegisterBroker { log_dirs: vec![Uuid([55; 16])], ..cluster.registration(1) };
+    for _ in 0..3 {
+        cluster.change_leader(settings(&[]));
+        cluster.pass(Duration::from_secs(6), &mut []);
+        assert_eq!(code(cluster.register(&request)), ErrorCode::BrokerNotAvailable);
+    }
+    cluster.pass(Duration::from_secs(4), &mut []);
+    cluster.register(&request).expect("the former session has expired");
 }
 
 #[test]
