@@ -169,6 +169,16 @@ impl Decider {
         self.liveness.refused(broker, stream, now.instant);
     }
 
+    /// Records when another controller last reached this one. `None` means that there is no other voter.
+    pub fn set_called_at(&mut self, at: Option<Instant>) {
+        self.liveness.called_at = at;
+    }
+
+    /// Returns true if neither the other controllers nor most brokers reach this controller, so that it must step down.
+    pub fn is_unreachable(&self, now: Instant) -> bool {
+        self.liveness.is_uncalled(now) && self.liveness.misses_most_brokers(&self.overlay, now)
+    }
+
     /// Returns when [`Decider::tick`] should next be called. Any other operation may bring this time forward.
     pub fn tick_due(&self) -> Instant {
         self.liveness.tick_due
@@ -190,6 +200,7 @@ impl Decider {
             draft.event(Event::ControllerStalled { millis: millis(stalled) });
         }
 
+        let misses_most = self.liveness.misses_most_brokers(&self.overlay, now);
         let unfenced: Vec<_> = self.overlay.alive_brokers().cloned().collect();
         for broker in unfenced {
             let reason = match self.liveness.verdict(broker.id, now) {
@@ -201,6 +212,11 @@ impl Decider {
                 },
                 Verdict::ConnectionLost => FenceReason::ConnectionLost,
                 Verdict::ProcessGone => FenceReason::ProcessGone,
+                Verdict::Dead(_) | Verdict::Silent(_)
+                    if misses_most && self.liveness.may_be_cut_off_from(broker.id) =>
+                {
+                    continue;
+                }
                 Verdict::Dead(silence) => FenceReason::Silent { millis: millis(silence) },
                 Verdict::Silent(_) if draft.is_last_in_some_isr(broker.id) => continue,
                 Verdict::Silent(silence) => FenceReason::Silent { millis: millis(silence) },

@@ -16,6 +16,10 @@
 //! Time during which the controller itself was paused, or owed the broker a response, does not count against the
 //! broker. A newly active controller restarts all timers. It waits the whole session timeout for brokers that it has
 //! not heard from yet, unless another broker reports them.
+//!
+//! If most brokers fall silent together, the fault may be this controller's: a firewall that drops the packets to its
+//! port lets it keep leading, because Raft uses its outgoing connections. It then fences nobody for silence until
+//! another controller has reached it, and steps down if none does.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,6 +48,9 @@ const MISSED_MESSAGES: u32 = 4;
 /// The maximum number of competing processes remembered for one broker ID. A service manager that keeps restarting a
 /// rejected process creates a new one each time.
 const RIVALS_MAX: usize = 8;
+
+/// Controllers call each other every four seconds. One that has missed two such rounds counts as unreachable.
+const UNCALLED_MAX: Duration = Duration::from_secs(8);
 
 /// The id of one stream between a broker and this controller. Later streams have greater ids.
 pub type StreamId = u64;
@@ -225,6 +232,9 @@ pub(crate) struct Liveness {
     pub(crate) brokers: BTreeMap<BrokerId, BrokerLiveness>,
     /// The time of the next check.
     pub(crate) tick_due: Instant,
+    active_since: Instant,
+    /// When another controller last reached this one, or `None` if there is no other voter.
+    pub(crate) called_at: Option<Instant>,
 }
 
 impl Liveness {
@@ -236,7 +246,7 @@ impl Liveness {
             silence_min: settings.silence_min.min(settings.session_timeout),
             session_timeout: settings.session_timeout,
         };
-        Self { limits, brokers, tick_due: now }
+        Self { limits, brokers, tick_due: now, active_since: now, called_at: None }
     }
 
     /// Resets a broker's liveness state for a new registration.
@@ -362,6 +372,26 @@ impl Liveness {
         } else {
             Verdict::Alive
         }
+    }
+
+    /// Returns true if there are no unfenced brokers, or the heartbeats of more than half of them are late. A single
+    /// broker proves little, because it may run on this controller's machine.
+    pub(crate) fn misses_most_brokers(&self, image: &Image, now: Instant) -> bool {
+        let is_late = |id| self.silence(id, now) > self.limits.silence_min / 2;
+        let late = image.alive_brokers().filter(|broker| is_late(broker.id)).count();
+        let all = image.alive_brokers().count();
+        all == 0 || 2 * late > all
+    }
+
+    /// Returns true unless another controller has reached this one since the broker's heartbeat became late.
+    pub(crate) fn may_be_cut_off_from(&self, id: BrokerId) -> bool {
+        let late_from = self.brokers.get(&id).map(|broker| broker.last_heard + broker.silence_max(&self.limits) / 2);
+        self.called_at.is_some() && self.called_at < late_from
+    }
+
+    /// Returns true if the other controllers have not reached this one for too long.
+    pub(crate) fn is_uncalled(&self, now: Instant) -> bool {
+        self.called_at.is_some_and(|at| now.saturating_since(at.max(self.active_since)) > UNCALLED_MAX)
     }
 
     /// Whether the broker holds its stream and is not silent.

@@ -1,5 +1,6 @@
 //! The decider's loop.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,9 @@ const WAITING_MAX: usize = 4096;
 /// The size limit of a request's records. The rest of a Raft message is for the entry's notes and the entries before it.
 const RECORDS_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
 
+/// The pause between the attempts of an unreachable controller to transfer its leadership.
+const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(4);
+
 /// An error after which this controller must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
@@ -65,6 +69,7 @@ pub struct DeciderTask {
     /// same term.
     balance_memory: Option<(u64, BalanceMemory)>,
     on_active: Option<oneshot::Sender<()>>,
+    next_step_down: Instant,
 }
 
 impl DeciderTask {
@@ -90,6 +95,7 @@ impl DeciderTask {
             unsettled: SelectAll::new(),
             balance_memory: None,
             on_active: None,
+            next_step_down: Instant::default(),
         }
     }
 
@@ -308,10 +314,17 @@ impl DeciderTask {
     async fn tick(&mut self, leadership: &mut Leadership) -> Result<(), FatalError> {
         let start = self.world.instant();
         leadership.decider.excuse_waiting_brokers(leadership.applied, start);
+        let called_at = Instant(self.node.called_at.load(Ordering::Relaxed));
+        leadership.decider.set_called_at((!self.node.roster.is_alone()).then_some(called_at));
         let before = leadership.decider.image().clone();
         let decision = self.with_context(leadership, |decider, context| decider.tick(context));
         self.commit(leadership, &before, PendingDecision::without_caller(decision).0).await?;
         self.count_processing(start);
+
+        if start >= self.next_step_down && leadership.decider.is_unreachable(start) {
+            self.next_step_down = start + STEP_DOWN_INTERVAL;
+            self.node.step_down().await;
+        }
         Ok(())
     }
 

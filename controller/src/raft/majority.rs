@@ -61,6 +61,21 @@ impl RaftNode {
         }
     }
 
+    /// Starts a leadership transfer because no other node reaches this controller. Unlike [`Self::hand_over`], it does
+    /// not wait, because this controller will not hear from its successor.
+    pub async fn step_down(&self) {
+        let Some(successor) = successor(&self.raft) else { return };
+        tracing::warn!(
+            event = "controller.unreachable",
+            recurring = "",
+            successor,
+            remedy = "check the firewall in front of this controller's port, and its DNS record",
+            "neither controllers nor brokers reach this controller, so it transfers its leadership"
+        );
+        // An error means that Raft has stopped, which the decider reports.
+        let _ = self.raft.trigger().transfer_leader(successor).await;
+    }
+
     /// Completes when this controller has been without a majority for a while.
     pub async fn is_cut_off(&self, world: &World) {
         let mut silent = 0;

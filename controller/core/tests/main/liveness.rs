@@ -185,3 +185,38 @@ fn a_broker_is_fenced_until_it_has_caught_up_and_when_it_asks() {
     let reply = cluster.heartbeat(&two, Heartbeat { want_fence: true, ..at(two.epoch.0) }).expect("registered");
     assert!(reply.is_fenced && !reply.should_shut_down);
 }
+
+#[test]
+fn a_controller_that_nobody_reaches_fences_nobody_and_steps_down() {
+    for has_local_broker in [false, true] {
+        let (mut cluster, mut brokers) = Cluster::with_brokers(3);
+        let [one, two, three] = &mut brokers[..] else { panic!("three") };
+        cluster.decider.set_called_at(Some(cluster.now));
+        cluster.pass(10 * SECOND, &mut [one, two, three]);
+        assert!(!cluster.decider.is_unreachable(cluster.now), "the brokers reach it");
+
+        cluster.decider.set_called_at(Some(cluster.now));
+        let mut heard = if has_local_broker { vec![one] } else { Vec::new() };
+        cluster.pass(7 * SECOND, &mut heard);
+        assert!(!cluster.decider.is_unreachable(cluster.now));
+        cluster.pass(20 * SECOND, &mut heard);
+        assert!(cluster.decider.is_unreachable(cluster.now));
+        assert!(cluster.fenced().is_empty());
+
+        // Another controller gets through, so the brokers are really gone.
+        cluster.decider.set_called_at(Some(cluster.now));
+        cluster.pass(SECOND, &mut heard);
+        assert!(!cluster.decider.is_unreachable(cluster.now));
+        assert_eq!(cluster.fenced(), [1, 2, 3][usize::from(has_local_broker)..]);
+    }
+}
+
+#[test]
+fn one_silent_broker_is_fenced_without_a_call_from_another_controller() {
+    let (mut cluster, mut brokers) = Cluster::with_brokers(2);
+    let [one, two] = &mut brokers[..] else { panic!("two") };
+    cluster.decider.set_called_at(Some(cluster.now));
+    cluster.pass(5 * SECOND, &mut [one, two]);
+    cluster.pass(4 * SECOND, &mut [two]);
+    assert_eq!(cluster.fenced(), [1]);
+}
