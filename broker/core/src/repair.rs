@@ -499,9 +499,14 @@ pub struct RecentRepairs<'a> {
     pub now: Timestamp,
 }
 
+/// Returns true if the stored time `at` is recent. A time far in the future stems from a wrong clock, and is not.
+pub fn is_within_a_day(at: Timestamp, now: Timestamp) -> bool {
+    now.0.abs_diff(at.0) < DAY_MS.unsigned_abs()
+}
+
 impl RecentRepairs<'_> {
     fn is_recent(&self, at: Timestamp) -> bool {
-        self.now.0.saturating_sub(at.0) < DAY_MS
+        is_within_a_day(at, self.now)
     }
 
     pub fn count(&self) -> usize {

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use odradek_broker_core::repair::{DAY_MS, RepairState};
+use odradek_broker_core::repair::{RepairState, is_within_a_day};
 use odradek_broker_storage::{DamageKind, DamageMark, LogDir, LogDirs, ScrubCheckpoint};
 use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, Offset, TopicIdPartition, Uuid};
@@ -122,7 +122,7 @@ impl DirRepairs {
     /// never flag a disk that damages the same few again and again.
     fn keeps_failing(&self, now: Timestamp) -> bool {
         let found_at = self.found_at.lock();
-        found_at.iter().filter(|at| now.0.saturating_sub(at.0) < DAY_MS).count() == FINDINGS_OF_A_FAILING_DISK
+        found_at.iter().filter(|at| is_within_a_day(**at, now)).count() == FINDINGS_OF_A_FAILING_DISK
     }
 }
 

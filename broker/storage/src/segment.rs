@@ -355,9 +355,12 @@ impl Segment {
                 Err(ScanError::Batch(..)) => None,
             };
         }
+        // Times in the future must not keep the segment active, and so exempt from retention and compaction.
+        let since_creation = now.0.saturating_sub(self.created.0).saturating_abs();
         Ok(match self.first_timestamp {
+            Some(first) if first > now.0 => timestamp.0.saturating_sub(first).max(since_creation),
             Some(first) if first >= 0 => timestamp.0.saturating_sub(first),
-            _ => now.0.saturating_sub(self.created.0),
+            _ => since_creation,
         })
     }
 

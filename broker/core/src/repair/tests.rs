@@ -284,4 +284,5 @@ fn a_directory_repairs_a_limited_number_of_partitions_in_a_day() {
     let allows = |now, index, max| RecentRepairs { repaired: &repaired, now: Timestamp(now) }.allows(id(index), max);
     assert_eq!([allows(2_000, 2, 3), allows(2_000, 2, 2), allows(2_000, 1, 2)], [true, false, true]);
     assert_eq!([allows(DAY_MS, 2, 2), allows(2_000, 1, 0)], [true, false]);
+    assert!(allows(-DAY_MS, 2, 2), "the times were stored by a clock that was ahead");
 }

@@ -208,7 +208,7 @@ impl ShareStateShard {
         }
         let now = turn.wall();
         for (key, entry) in &self.entries {
-            let is_old = now.0.saturating_sub(entry.snapshot.written.0) >= COLD_AFTER_MS;
+            let is_old = now.0.abs_diff(entry.snapshot.written.0) >= COLD_AFTER_MS.unsigned_abs();
             if is_old || self.end.0 - entry.base.0 > 2 * live + COLD_AFTER_RECORDS {
                 append(key, entry.next_snapshot(entry.snapshot.created, now, ranges_max), turn);
             }

@@ -614,6 +614,7 @@ impl Bench {
                 }
                 self.set_time(end);
             }
+            "set-back" => self.now.wall.0 -= words.number::<i64>(1),
             "share" => self.run_share(&words),
             "streams" => self.run_streams(&words),
             "keep" | "restore" | "purge" => self.change_deleted_topic(&words),

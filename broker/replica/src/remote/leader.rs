@@ -531,7 +531,7 @@ fn export_if_due(
             return Ok(None);
         };
         let newer_bytes = tiers.pending.bytes - bytes + tiers.pending.active_bytes;
-        let is_old = config.copy_lag_ms >= 0 && now.0.saturating_sub(since.0) >= config.copy_lag_ms;
+        let is_old = u64::try_from(config.copy_lag_ms).is_ok_and(|lag| now.0.abs_diff(since.0) >= lag);
         let is_behind = u64::try_from(config.copy_lag_bytes).is_ok_and(|lag| newer_bytes >= lag);
         if !is_old && !is_behind {
             return Ok(None);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::repair::{DAY_MS, RecentRepairs};
+use odradek_broker_core::repair::{RecentRepairs, is_within_a_day};
 use odradek_broker_storage::{CheckScope, ScrubCheckpoint, ScrubPosition};
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Timestamp};
@@ -249,7 +249,7 @@ impl Repairs {
             return;
         }
         let now = self.context.partition_map.deletion_time();
-        let is_expired = |_: &TopicIdPartition, at: &mut Timestamp| now.0.saturating_sub(at.0) >= DAY_MS;
+        let is_expired = |_: &TopicIdPartition, at: &mut Timestamp| !is_within_a_day(*at, now);
         let expired = Vec::from_iter(dir.checkpoint.lock().repaired.extract_if(.., is_expired));
         for (id, _) in &expired {
             // If the log is not open now, a later scrub round deletes its files.

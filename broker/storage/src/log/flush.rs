@@ -131,16 +131,19 @@ impl Log {
     /// Returns true if `flush.messages` or `flush.ms` requires a flush now.
     pub fn is_flush_due(&self, now: Timestamp) -> bool {
         let unflushed = self.log_end.0 - self.durable_end.0;
-        unflushed > 0
-            && (unflushed >= self.config.flush_messages
-                || now.0.saturating_sub(self.last_flush.0) >= self.config.flush_ms)
+        unflushed > 0 && (unflushed >= self.config.flush_messages || self.flush_age_ms(now) >= self.config.flush_ms)
+    }
+
+    /// Returns the time since the last flush. If the clock was set back since, the jump counts as time that has passed.
+    fn flush_age_ms(&self, now: Timestamp) -> i64 {
+        now.0.saturating_sub(self.last_flush.0).saturating_abs()
     }
 
     /// Returns the milliseconds until `flush.ms` requires a flush, or `None` if `flush.ms` is unlimited or all records
     /// are durable.
     pub fn flush_wait_ms(&self, now: Timestamp) -> Option<i64> {
         let waits = self.durable_end < self.log_end && self.config.flush_ms < i64::MAX;
-        waits.then(|| (self.last_flush.0.saturating_add(self.config.flush_ms)).saturating_sub(now.0).max(0))
+        waits.then(|| self.config.flush_ms.saturating_sub(self.flush_age_ms(now)).max(0))
     }
 
     /// Creates a job that syncs all records in their segments, and lets later flushes use the journal. Returns `None`

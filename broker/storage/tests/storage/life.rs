@@ -293,6 +293,8 @@ fn a_flush_moves_the_recovery_point_unless_the_log_was_truncated_meanwhile() {
     log.complete_flush(flushed);
     assert_eq!(log.recovery_point(), Offset(4));
     assert!(!log.is_flush_due(Timestamp(NOW.0 + 499)) && log.is_flush_due(Timestamp(NOW.0 + 500)));
+    let set_back = Timestamp(NOW.0 - 7_200_000);
+    assert_eq!((log.is_flush_due(set_back), log.flush_wait_ms(set_back)), (true, Some(0)));
     let job = log.flush_job(NOW).expect("collected").expect("something to do");
     log.truncate_to(Offset(2), NOW).expect("truncated");
     append(&mut log, &batch(2, 20, NOW)).expect("appended");

@@ -236,6 +236,12 @@ impl RuleAlarms {
                 return true;
             }
 
+            // If the clock was set back, the waits start again instead of lasting until it has caught up.
+            let starts = [Some(&mut alarm.since_ms), alarm.normal_since_ms.as_mut(), alarm.causes_since_ms.as_mut()];
+            for start_ms in starts.into_iter().flatten() {
+                *start_ms = now_ms.min(*start_ms);
+            }
+
             if let Some(normal_since_ms) = alarm.normal_since_ms {
                 let is_resolved = now_ms - normal_since_ms >= settling_ms;
                 if is_resolved {
@@ -408,6 +414,15 @@ mod tests {
         ] {
             assert_eq!(run(&settings(duration_s), script), expected, "{script}");
         }
+    }
+
+    #[test]
+    fn a_breach_that_began_under_a_clock_that_was_ahead_fires() {
+        let settings = settings(2);
+        let mut engine = AlarmEngine::default();
+        let read = |_: &AlarmRule| listed(vec![reading("g", Some(11.0))]);
+        let events = [7_200, 1, 2, 3].map(|second| engine.evaluate(&settings, read, second * 1000).events.len());
+        assert_eq!(events, [0, 0, 0, 1]);
     }
 
     #[test]

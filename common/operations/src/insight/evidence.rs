@@ -43,7 +43,8 @@ impl ReadingTime {
     }
 
     pub fn is_expired(self, now_ms: i64) -> bool {
-        now_ms > self.expires_ms
+        // A reading from the future stems from a wrong clock, so its age is unknown.
+        now_ms > self.expires_ms || now_ms < self.at_ms - LATENESS_MS_MAX
     }
 }
 

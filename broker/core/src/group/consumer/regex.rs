@@ -67,7 +67,8 @@ impl ConsumerGroup {
         }
 
         let regexes = self.regexes_after(change);
-        let since = self.resolved.values().map(|resolved| resolved.timestamp).max();
+        // A time in the future stems from a wrong clock, and says nothing about the age of the resolution.
+        let since = self.resolved.values().map(|resolved| resolved.timestamp).max().filter(|since| *since <= now_ms);
         if regexes.is_empty() || since.is_some_and(|since| now_ms <= since.saturating_add(RESOLUTION_INTERVAL_MS)) {
             return Ok(RegexRevision { is_due: false, ..revision });
         }
