@@ -11,6 +11,7 @@ mod failover;
 mod flush;
 mod identities;
 mod linger;
+mod links;
 mod loss;
 mod many_partitions;
 mod mistakes;

@@ -56,6 +56,10 @@ pub enum LinkEnd {
 struct LinkRules {
     /// (from, to): no byte goes there.
     blocked: HashSet<(LinkEnd, LinkEnd)>,
+    /// The nodes whose ports drop all packets. Their outgoing connections work.
+    closed: HashSet<LinkEnd>,
+    /// The addresses that new connections to a node reach, instead of its own.
+    redirects: HashMap<LinkEnd, String>,
     /// The bytes of any link take this much longer.
     delay: Duration,
     /// In both directions. They outlast a healing.
@@ -156,6 +160,16 @@ impl Network {
         self.change(|rules| _ = rules.blocked.insert((from, to)));
     }
 
+    /// Blocks all connections to a node's port, as a firewall does.
+    pub fn close_port(&self, node: LinkEnd) {
+        self.change(|rules| _ = rules.closed.insert(node));
+    }
+
+    /// Leads new connections to a node to `target`, as a stale DNS record does. Open ones stay as they are.
+    pub fn redirect(&self, node: LinkEnd, target: &str) {
+        self.change(|rules| _ = rules.redirects.insert(node, target.to_owned()));
+    }
+
     /// Blocks all links of a node, in both directions.
     pub fn isolate(&self, node: usize) {
         let others =
@@ -176,6 +190,7 @@ impl Network {
     pub fn heal(&self, reset: bool) {
         self.change(|rules| {
             rules.delay = Duration::ZERO;
+            rules.closed.clear();
             for link in rules.blocked.drain().filter(|_| reset) {
                 *rules.resets.entry(link).or_default() += 1;
             }
@@ -225,6 +240,9 @@ impl ProxiedConnection {
 
     /// Whether it is blocked: there, or back.
     async fn is_blocked(&self, rules: &LinkRules, is_back: bool) -> bool {
+        if rules.closed.contains(&self.to) {
+            return true;
+        }
         if !rules.blocked.iter().any(|(from, to)| self.to == if is_back { *from } else { *to }) {
             return false;
         }
@@ -301,7 +319,7 @@ async fn carry(ends: &ProxiedConnection, mut client: TcpStream, target: &str) ->
     // TCP's handshake, and the way of the first bytes.
     let rules = there.borrow().clone();
     sleep_until(Instant::now() + ends.shape(&rules).await.round_trip * 3 / 2).await;
-    let mut server = TcpStream::connect(target).await?;
+    let mut server = TcpStream::connect(rules.redirects.get(&ends.to).map_or(target, String::as_str)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     server.write_all(&ends.first).await?;
