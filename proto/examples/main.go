@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/encoding/gzip"
 	_ "google.golang.org/grpc/health" // Enables the health checks of the service config.
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/protobuf/proto"
@@ -35,6 +36,7 @@ func connect(addresses string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("odradek:///controllers",
 		grpc.WithResolvers(controllers),
 		grpc.WithDefaultServiceConfig(serviceConfig),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.UseCompressor(gzip.Name)),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 }

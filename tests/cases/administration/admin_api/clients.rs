@@ -40,3 +40,17 @@ fn a_python_program_works() {
         run_ok(python, LIMIT * 2).map(drop)
     });
 }
+
+#[test]
+#[ignore = "long: waits for a keepalive of 15 s"]
+fn the_python_example_notices_a_frozen_controller() {
+    let Some(programs) = install("grpc") else { return };
+    spec(1, 1).run(|cluster| {
+        let controller = cluster.active_controller()?;
+        let installed = repository().join("target/interop/grpc");
+        let mut python = Command::new(installed.join("bin/python"));
+        python.arg(programs.join("frozen.py")).env("PYTHONPATH", installed.join("present"));
+        python.arg(&controller.address).arg(controller.pid().expect("it runs").to_string());
+        run_ok(python, Duration::from_secs(60)).map(drop)
+    });
+}
