@@ -2,7 +2,8 @@
 //!
 //! `variables` maps the environment to configs, `settings` layers them over the mounted file and the defaults, and
 //! `roles` divides the result between a controller and a broker. `bitnami` and `zookeeper` translate the variables of
-//! other images. `mounts` finds the volume, and `volume` formats new storage. This process then execs
+//! other images. `mounts` finds the volume, `persistence` checks that it is used, and `volume` formats new storage.
+//! This process then execs
 //! `odradek container node`, so that the node starts with its own environment and receives the container's signals
 //! directly. `companion` runs alongside the node, and does what other images do in the background.
 //! `kafka_tools` stands in for Kafka's command-line tools.
@@ -18,6 +19,7 @@ mod kafka_format;
 pub mod kafka_tools;
 mod levels;
 mod mounts;
+mod persistence;
 mod roles;
 mod settings;
 #[cfg(test)]
@@ -62,6 +64,8 @@ pub(crate) struct ContainerSources {
     pub variables: BTreeMap<String, String>,
     /// Config names with their literal values, in which no escape sequences are interpreted.
     pub overrides: Vec<(String, String)>,
+    /// True in Odradek's image, and false if the command runs directly on a machine.
+    pub is_image: bool,
 }
 
 impl ContainerSources {
@@ -69,7 +73,13 @@ impl ContainerSources {
     pub fn of_process() -> Self {
         let variables = std::env::vars_os();
         let variables = variables.map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()));
-        Self { config: None, secrets: SECRETS_DIR.into(), variables: variables.collect(), overrides: Vec::new() }
+        Self {
+            config: None,
+            secrets: SECRETS_DIR.into(),
+            variables: variables.collect(),
+            overrides: Vec::new(),
+            is_image: Path::new(volume::REQUESTED_ID_FILE).is_symlink(),
+        }
     }
 
     /// Returns the trimmed value of an environment variable. An empty variable counts as unset, as in Kafka's scripts.
@@ -113,9 +123,9 @@ pub fn combined_texts(file: &Path, sets: &[String]) -> Result<[String; 2], Clien
     let overrides = sets.iter().filter_map(|set| set.split_once('='));
     let sources = ContainerSources {
         config: Some(file.to_owned()),
-        secrets: SECRETS_DIR.into(),
         variables: BTreeMap::new(),
         overrides: overrides.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(),
+        ..ContainerSources::of_process()
     };
     Ok(roles::combined_texts(&ContainerSettings::read(&sources)?))
 }
@@ -151,12 +161,16 @@ fn try_start(sources: &ContainerSources) -> Result<(), StartError> {
     }
 
     let node = ContainerNode::of(&settings, sources).map_err(refusal).map_err(StartError::Refused)?;
+    node.check_omissions(&settings).map_err(refusal).map_err(StartError::Refused)?;
     let (cluster_id, warning) = volume::cluster_id(sources, &settings, &node).map_err(StartError::Refused)?;
     if let Some(warning) = warning {
         log(&log::line(Level::WARN, "container.variable_ignored", &warning));
     }
 
     let storage = volume::check(&RealFs, &node, &cluster_id)?;
+    if sources.is_image && storage.is_new() && sources.variable(persistence::TEMPORARY_VARIABLE) != Some("true") {
+        persistence::check(&settings, &volume::dirs_of(&node)).map_err(StartError::Refused)?;
+    }
     for dir in volume::format(&World::real(), &node, &cluster_id, &storage).map_err(StartError::Failed)? {
         let message = format!("formatted {} for node {} of cluster {cluster_id}", dir.display(), node.node_id);
         log(&log::line(Level::INFO, "container.formatted", &message));

@@ -8,9 +8,13 @@ use std::path::{Path, PathBuf};
 use odradek_client::error::ClientError;
 use odradek_client::text::input::read_text;
 use odradek_common::Uuid;
-use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, Properties, joint_warnings};
+use odradek_common::config::{
+    BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, Omissions, Properties, joint_warnings,
+    refusal_of_first_users,
+};
 use odradek_common::fs::Fs;
 use odradek_common::meta_properties::{self, MetaProperties};
+use odradek_common::security::NodeKind;
 use odradek_node::program::config_sources;
 use odradek_terminal::output;
 use serde::Serialize;
@@ -78,6 +82,10 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), ClientEr
     let mut formatted =
         FormatReport { cluster_id: spelling(fs, &command.cluster_id, cluster_id, &nodes), directories: Vec::new() };
     let first_users = first_users::read(fs, command, &formatted.cluster_id)?;
+    let mut controllers = nodes.iter().filter_map(|node| node.controller.as_ref());
+    if first_users.is_some() && controllers.any(|config| config.security.is_open_controller()) {
+        return Err(ClientError::failed(refusal_of_first_users().to_string()));
+    }
     let quorum = |node: &NodeLocation| {
         node.controller.as_ref().map(|config| FirstQuorum::of(&context.world, &command.quorum, config))
     };
@@ -196,7 +204,8 @@ fn directories(fs: &dyn Fs, file: &Path, command: &StorageFormatArgs) -> Result<
         // new directories are formatted when the combined node starts.
         roles.truncate(1);
     }
-    let (mut nodes, warnings): (Vec<_>, Vec<_>) = roles.into_iter().map(location).collect::<Result<_, _>>()?;
+    let (mut nodes, warnings): (Vec<_>, Vec<_>) =
+        roles.into_iter().map(|role| location(fs, role)).collect::<Result<_, _>>()?;
     for warning in warnings.into_iter().reduce(joint_warnings).unwrap_or_default() {
         eprintln!("odradek: {warning}");
     }
@@ -218,17 +227,23 @@ fn directories(fs: &dyn Fs, file: &Path, command: &StorageFormatArgs) -> Result<
     Ok(nodes)
 }
 
-fn location(properties: Properties) -> Result<(NodeLocation, Vec<ConfigWarning>), ClientError> {
+fn location(fs: &dyn Fs, properties: Properties) -> Result<(NodeLocation, Vec<ConfigWarning>), ClientError> {
     let properties = properties.without_need_of_secrets();
     let fail = |errors: ConfigErrors| ClientError::failed(errors.to_string());
-    if is_controller(&properties) {
+    let (kind, node, warnings) = if is_controller(&properties) {
         let (config, warnings) = ControllerConfig::from_properties(&properties).map_err(fail)?;
         let dirs = vec![config.metadata_log_dir.clone()];
-        Ok((NodeLocation { node_id: config.node_id.0, dirs, controller: Some(config) }, warnings))
+        (NodeKind::Controller, NodeLocation { node_id: config.node_id.0, dirs, controller: Some(config) }, warnings)
     } else {
         let (config, warnings) = BrokerConfig::from_properties(&properties).map_err(fail)?;
-        Ok((NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, controller: None }, warnings))
-    }
+        (
+            NodeKind::Broker,
+            NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, controller: None },
+            warnings,
+        )
+    };
+    Omissions::read(kind, &properties).check_dirs(fs, &node.dirs).map_err(|error| fail(error.into()))?;
+    Ok((node, warnings))
 }
 
 /// Returns true if `process.roles` is `controller`. A file without that config belongs to a controller if

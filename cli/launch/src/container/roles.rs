@@ -8,12 +8,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use odradek_client::error::ClientError;
-use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, Properties};
+use odradek_common::config::{
+    BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, OPEN_CONTROLLERS, Omissions, Properties,
+};
+use odradek_common::fs::RealFs;
 use odradek_common::meta_properties::CONTROLLER_SUBDIR;
+use odradek_common::security::NodeKind;
 
 use super::bitnami::FirstUser;
 use super::settings::{
     ADVERTISED, BOOTSTRAP_SERVERS, ContainerSettings, LISTENERS, METRICS_LISTENER, ROLES, VOTERS, items,
+    listener_address, listener_name,
 };
 use super::variables::variable_name;
 use super::{ContainerSources, zookeeper};
@@ -43,6 +48,7 @@ pub struct RoleFile {
     pub is_alone: bool,
     /// The SCRAM users that a founding controller creates in a new cluster.
     pub first_users: Vec<FirstUser>,
+    omissions: Omissions,
 }
 
 type ConfigRead<C> = fn(&Properties) -> Result<(C, Vec<ConfigWarning>), ConfigErrors>;
@@ -77,6 +83,13 @@ impl ContainerNode {
             ))]),
         }
     }
+
+    /// Fails if a role would refuse to start for a missing setting. Call this before its directories are formatted.
+    pub fn check_omissions(&self, settings: &ContainerSettings) -> Result<(), Vec<ClientError>> {
+        let mut roles = self.broker.iter().chain(&self.controller);
+        let checked = roles.try_for_each(|role| role.omissions.clone().check_start(&RealFs, &role.dirs));
+        checked.map_err(|errors| problems(settings, errors))
+    }
 }
 
 /// Returns the config files of a combined node's controller and broker, without validating them.
@@ -85,8 +98,60 @@ pub fn combined_texts(settings: &ContainerSettings) -> [String; 2] {
     [controller_part(settings, &dirs), broker_part(settings)].map(|part| part.text_on_own_lines())
 }
 
+/// Moves the open controller of a secured single node to loopback, where only its own machine reaches it. Compose files
+/// for Kafka commonly secure the clients' listener alone, and their node would otherwise be refused.
+pub fn close_single_controller(settings: &mut ContainerSettings) {
+    let omissions = |kind, part: ContainerSettings| {
+        Properties::parse(&part.text(), "container").map(|properties| Omissions::read(kind, &properties))
+    };
+    let Some((name, address)) = single_controller(settings) else { return };
+    let is_needed = omissions(NodeKind::Broker, broker_part(settings)).is_ok_and(|found| found.is_closed_broker)
+        && omissions(NodeKind::Controller, controller_part(settings, &[])).is_ok_and(|found| found.is_open_controller);
+    // A certificate would not be valid for another address.
+    if !is_needed || settings.protocol_of(&name) == "SSL" && !address.is_loopback() {
+        return;
+    }
+
+    settings.set(OPEN_CONTROLLERS, "true");
+    if address.is_loopback() {
+        return;
+    }
+    let address = HostPort::text("127.0.0.1", address.port);
+    for list in [LISTENERS, ADVERTISED] {
+        let moved = items(settings.get(list)).map(|item| match listener_name(item) {
+            own if own.eq_ignore_ascii_case(&name) => format!("{own}://{address}"),
+            _ => item.to_owned(),
+        });
+        let moved = moved.collect::<Vec<_>>().join(",");
+        if !moved.is_empty() {
+            settings.set(list, &moved);
+        }
+    }
+    for (list, value) in
+        [(VOTERS, format!("{}@{address}", settings.node_id().unwrap_or_default())), (BOOTSTRAP_SERVERS, address)]
+    {
+        if settings.get(list).is_some() {
+            settings.set(list, &value);
+        }
+    }
+}
+
+/// Returns the name and the address of the controller listener, if this is a combined node that names no other
+/// controller.
+fn single_controller(settings: &ContainerSettings) -> Option<(String, HostPort)> {
+    let is_local = |server: &str| server.parse().is_ok_and(|server: HostPort| server.is_loopback());
+    let is_single = match items(settings.get(VOTERS)).count() {
+        0 => items(settings.get(BOOTSTRAP_SERVERS)).map(is_local).eq([true]),
+        1 => settings.own_voter().is_some() && items(settings.get(BOOTSTRAP_SERVERS)).count() <= 1,
+        _ => false,
+    };
+    let listener = items(settings.get(LISTENERS)).find(|item| settings.is_of_controllers(item))?;
+    let found = (listener_name(listener).to_owned(), listener_address(listener)?);
+    (is_single && settings.has_role("broker") && settings.has_role("controller")).then_some(found)
+}
+
 fn broker_file(settings: &ContainerSettings, sources: &ContainerSources) -> Result<(i32, RoleFile), Vec<ClientError>> {
-    let (config, file) = checked(settings, sources, BrokerConfig::from_properties)?;
+    let (config, file) = checked(settings, sources, NodeKind::Broker, BrokerConfig::from_properties)?;
     Ok((config.node_id.0, RoleFile { dirs: config.log_dirs, ..file }))
 }
 
@@ -94,7 +159,7 @@ fn controller_file(
     settings: &ContainerSettings,
     sources: &ContainerSources,
 ) -> Result<(i32, RoleFile), Vec<ClientError>> {
-    let (config, file) = checked(settings, sources, ControllerConfig::from_properties)?;
+    let (config, file) = checked(settings, sources, NodeKind::Controller, ControllerConfig::from_properties)?;
     let is_founder = config.voters.iter().any(|voter| voter.id == config.node_id.0);
     let first_users = if is_founder { settings.first_users.clone() } else { Vec::new() };
     let own_hosts = [config.advertised.host.as_str(), "localhost", "127.0.0.1"];
@@ -107,6 +172,7 @@ fn controller_file(
 fn checked<C>(
     settings: &ContainerSettings,
     sources: &ContainerSources,
+    kind: NodeKind,
     read: ConfigRead<C>,
 ) -> Result<(C, RoleFile), Vec<ClientError>> {
     let located = |errors| problems(settings, errors);
@@ -122,6 +188,7 @@ fn checked<C>(
             is_founder: false,
             is_alone: false,
             first_users: Vec::new(),
+            omissions: Omissions::read(kind, &properties),
         },
     ))
 }

@@ -11,7 +11,7 @@ use odradek_common::fs::{Fs, RealFs};
 
 use super::bitnami::{self, FirstUser};
 use super::variables::{self, PASSWORD_FILES, STORE_FILES, VariableEffect};
-use super::{ContainerSources, mounts, zookeeper};
+use super::{ContainerSources, mounts, roles, zookeeper};
 
 /// The paths at which Apache's and Bitnami's images expect a mounted config. The first file that exists is read.
 const MOUNTED_FILES: [&str; 3] = [
@@ -22,6 +22,7 @@ const MOUNTED_FILES: [&str; 3] = [
 /// The default metrics address, which the health check needs. It is loopback, so that other hosts can read the metrics
 /// only if the user chooses another address.
 const METRICS_ADDRESS: &str = "127.0.0.1:9404";
+const OPEN_LISTENER: &str = "PLAINTEXT://:9092";
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub const ROLES: &str = "process.roles";
@@ -96,11 +97,16 @@ impl ContainerSettings {
             zookeeper::remove_unused_voter(&mut settings);
         }
         settings.add_defaults(sources);
+        roles::close_single_controller(&mut settings);
 
         if settings.get("log.dirs").or(settings.get("log.dir")).is_none() {
-            let (dir, warning) = mounts::log_dir(&mounts::table(), names_zookeeper, &mounts::formatted_dirs())?;
-            settings.set("log.dirs", dir);
-            settings.warnings.extend(warning);
+            let formatted = mounts::formatted_dirs();
+            let (dir, warning) = mounts::log_dir(&mounts::table(), names_zookeeper, &formatted)?;
+            // Outside the image, a new node has no default directory.
+            if sources.is_image || formatted.iter().any(|other| other == dir) {
+                settings.set("log.dirs", dir);
+                settings.warnings.extend(warning);
+            }
         }
 
         settings.is_for_zookeeper = settings.is_single && names_zookeeper;
@@ -297,8 +303,10 @@ impl ContainerSettings {
         if self.find(METRICS_LISTENER).is_none() {
             self.set(METRICS_LISTENER, METRICS_ADDRESS);
         }
+        // The image is open, as Kafka's is. Elsewhere each role keeps its own default, which is loopback.
+        let is_open = sources.is_image || self.get(LISTENERS).or(self.get(ADVERTISED)).is_some();
         if [ROLES, VOTERS, BOOTSTRAP_SERVERS].iter().all(|name| self.get(name).is_none()) {
-            self.add_single_node();
+            self.add_single_node(is_open);
         }
         // Bitnami's image defaults these configs to 1 in any cluster. With three or more controllers, we assume that
         // there are enough brokers for Kafka's safer defaults.
@@ -306,22 +314,25 @@ impl ContainerSettings {
         if self.is_single || bitnami::is_meant(sources) && controllers < 3 {
             OF_SINGLE_NODE.iter().for_each(|name| self.set_if_unset(name, "1"));
         }
-        if self.has_role("broker") && self.has_role("controller") {
-            self.add_controller_listener();
+        if is_open {
+            self.add_listeners();
         }
         zookeeper::replace_authorizer(self);
     }
 
     /// Adds the settings that make this node a single-node cluster. Kafka's image does that only if it is given no
     /// config at all.
-    fn add_single_node(&mut self) {
+    fn add_single_node(&mut self, is_open: bool) {
         self.is_single = true;
         self.set(ROLES, "broker,controller");
         if self.node_id().is_none() {
             self.set("node.id", "1");
         }
+        if !is_open {
+            return self.set(VOTERS, &format!("{}@127.0.0.1:9093", self.node_id().unwrap_or_default()));
+        }
         if self.get(LISTENERS).is_none() {
-            self.set(LISTENERS, "PLAINTEXT://:9092");
+            self.set(LISTENERS, OPEN_LISTENER);
             self.set_if_unset(ADVERTISED, "PLAINTEXT://localhost:9092");
         }
         let own = items(self.get(LISTENERS)).find(|item| self.is_of_controllers(item)).and_then(listener_address);
@@ -345,16 +356,27 @@ impl ContainerSettings {
         address
     }
 
-    /// Adds a controller listener on the port of this node's entry in the voters, if `listeners` has none.
-    fn add_controller_listener(&mut self) {
-        let listeners = self.get(LISTENERS).unwrap_or("PLAINTEXT://:9092").to_owned();
-        if items(Some(&listeners)).any(|item| self.is_of_controllers(item)) {
+    /// Adds the listener of each role that has none. A controller's has the port of this node's entry in the voters.
+    fn add_listeners(&mut self) {
+        if self.has_role("broker") {
+            self.set_if_unset(LISTENERS, OPEN_LISTENER);
+        }
+        let mut listeners = Vec::from_iter(items(self.get(LISTENERS)).map(str::to_owned));
+        if !self.has_role("controller") || listeners.iter().any(|item| self.is_of_controllers(item)) {
             return;
         }
+        let Some(own) = self.own_voter() else { return };
+        let name = self.controller_listener_names().next().unwrap_or_default();
+        // A dedicated controller without listeners binds its own address, also outside the image.
+        let host = if self.has_role("broker") { String::new() } else { own.address.host };
+        listeners.push(format!("{name}://{}", HostPort::text(&host, own.address.port)));
+        self.set(LISTENERS, &listeners.join(","));
+    }
+
+    /// Returns this node's entry in `controller.quorum.voters`.
+    pub fn own_voter(&self) -> Option<Voter> {
         let is_own = |voter: &Voter| Some(voter.id.to_string().as_str()) == self.node_id();
-        let Some(own) = items(self.get(VOTERS)).filter_map(|item| item.parse().ok()).find(is_own) else { return };
-        let name = self.controller_listener_names().next().unwrap_or_default().to_owned();
-        self.set(LISTENERS, &format!("{listeners},{name}://:{}", own.address.port));
+        items(self.get(VOTERS)).filter_map(|item| item.parse().ok()).find(is_own)
     }
 }
 

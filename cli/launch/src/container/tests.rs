@@ -20,7 +20,13 @@ const COMBINED: [(&str, &str); 4] = [
 
 fn sources(variables: &[(&str, &str)]) -> ContainerSources {
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    ContainerSources { config: Some("/dev/null".into()), secrets: "/dev/null".into(), variables, overrides: Vec::new() }
+    ContainerSources {
+        config: Some("/dev/null".into()),
+        secrets: "/dev/null".into(),
+        variables,
+        overrides: Vec::new(),
+        is_image: true,
+    }
 }
 
 fn node(sources: &ContainerSources) -> Result<ContainerNode, String> {
@@ -68,6 +74,51 @@ fn without_variables_one_node_has_both_roles() {
     check(&[("KAFKA_NUM_PARTITIONS", "3"), ("KAFKA_LISTENERS", "")], &controller, &broker);
     let advertised = [("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://[::1]:29092"), ("KAFKA_BROKER_ID", "7")];
     check(&advertised, &["controller.quorum.voters=7@127.0.0.1:9093"], &["listeners=PLAINTEXT://:29092"]);
+}
+
+#[test]
+fn only_the_image_listens_on_all_interfaces_by_default() {
+    let alone = |role, id| vec![("KAFKA_PROCESS_ROLES", role), ("KAFKA_NODE_ID", id), COMBINED[2]];
+    for (variables, in_image) in [
+        (Vec::new(), "PLAINTEXT://:9092,CONTROLLER://:9093"),
+        (alone("broker,controller", "1"), "PLAINTEXT://:9092,CONTROLLER://:9093"),
+        (alone("broker", "4"), "PLAINTEXT://:9092"),
+        (alone("controller", "1"), "CONTROLLER://a:9093"),
+    ] {
+        assert_eq!(written(&sources(&variables), "listeners").as_deref(), Some(in_image));
+        let on_machine = ContainerSources { is_image: false, ..sources(&variables) };
+        assert_eq!(written(&on_machine, "listeners"), None);
+        assert_eq!(node(&on_machine).err(), None);
+    }
+}
+
+#[test]
+fn the_open_controller_of_a_secured_single_node_moves_to_loopback() {
+    let waiver = "odradek.controller.plaintext.enable=true";
+    let secured = |voters, more| {
+        vec![
+            ("KAFKA_NODE_ID", "1"),
+            COMBINED[1],
+            ("KAFKA_CONTROLLER_QUORUM_VOTERS", voters),
+            ("KAFKA_LISTENERS", "INTERNAL://:19092,CLIENTS://:9092,CONTROLLER://0.0.0.0:9093"),
+            ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "INTERNAL:PLAINTEXT,CLIENTS:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT"),
+            ("KAFKA_INTER_BROKER_LISTENER_NAME", "INTERNAL"),
+            ("KAFKA_SASL_ENABLED_MECHANISMS", "SCRAM-SHA-256"),
+            more,
+        ]
+    };
+    let nothing = ("KAFKA_NUM_PARTITIONS", "1");
+    check(
+        &secured("1@kafka:9093", nothing),
+        &["listeners=CONTROLLER://127.0.0.1:9093", "controller.quorum.voters=1@127.0.0.1:9093", waiver],
+        &["controller.quorum.bootstrap.servers=127.0.0.1:9093", waiver],
+    );
+
+    // Other nodes need these controllers.
+    let open = ["listeners=CONTROLLER://0.0.0.0:9093"];
+    check(&secured("1@kafka:9093", ("ODRADEK_CONTROLLER_PLAINTEXT_ENABLE", "true")), &open, &[waiver]);
+    let of_several = sources(&secured("1@kafka:9093,2@b:9093,3@c:9093", nothing));
+    assert_eq!(written(&of_several, "odradek.controller.plaintext.enable"), None);
 }
 
 #[test]

@@ -152,6 +152,7 @@ fn special_names() -> impl Iterator<Item = &'static str> {
     let files = STORE_FILES.into_iter().chain(PASSWORD_FILES).map(|(variable, _)| variable);
     files
         .chain([levels::ROOT_LEVEL, levels::LOGGERS, topics::TOPICS, topics::SEPARATOR])
+        .chain([super::persistence::TEMPORARY_VARIABLE])
         .chain(OF_TOOLS)
         .chain(volume::OTHER_ID_VARIABLES)
         .chain(zookeeper::ADDRESS_VARIABLES)

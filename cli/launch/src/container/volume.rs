@@ -88,7 +88,7 @@ fn check_id(id: &str) -> Result<(), ClientError> {
 
 /// Returns all of the node's directories. The controller's comes first, so that an interrupted format never leaves a
 /// formatted broker without its controller.
-fn dirs_of(node: &ContainerNode) -> Vec<PathBuf> {
+pub fn dirs_of(node: &ContainerNode) -> Vec<PathBuf> {
     node.controller.iter().chain(&node.broker).flat_map(|role| role.dirs.clone()).collect()
 }
 
@@ -97,6 +97,12 @@ pub struct CheckedStorage {
     formatted: Vec<PathBuf>,
     /// Set if the node has a controller, and this is its first start after Kafka's tool has formatted the directories.
     kafka_format: Option<KafkaFormat>,
+}
+
+impl CheckedStorage {
+    pub fn is_new(&self) -> bool {
+        self.formatted.is_empty()
+    }
 }
 
 /// Checks that the node may start on its directories, without writing anything.
