@@ -136,6 +136,8 @@ pub struct NodeFacts {
     pub log_file_fault: Option<String>,
     /// The process that is running this node, if there is one.
     pub running: Option<RunningNode>,
+    /// True if the running process has one of the node's ports on all interfaces.
+    pub serves_network: bool,
 }
 
 /// The outcome of a probe of a broker's object store.

@@ -61,11 +61,13 @@ pub fn gather(files: Vec<NodeFile>, load: ExpectedLoad, limit: Duration) -> Fact
             exposed_files: exposed_files(&node).into_iter().map(Path::to_owned).collect(),
             log_file_fault: node.logging().file.as_deref().and_then(|file| storage::append_fault(Path::new(file))),
             running: None,
+            serves_network: false,
             node,
         };
 
         let holder = of_node.usable_dirs().find_map(|(_, dir)| dir.holder_as(of_node.node.identity().id));
         of_node.running = holder.map(|holder| process::read_running(holder.pid));
+        of_node.serves_network = of_node.running.is_some() && of_node.ports.iter().any(network::is_on_all_interfaces);
         facts.nodes.push(of_node);
     }
 

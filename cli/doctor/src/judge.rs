@@ -7,6 +7,7 @@ mod files;
 mod kerberos;
 mod machine;
 pub(crate) mod names;
+mod omissions;
 mod ports;
 mod quorum;
 mod remote;
@@ -45,6 +46,7 @@ pub fn judge(facts: &Facts, wording: Wording) -> Diagnosis {
         files::judge_node(node, earlier, out);
         cluster::judge(facts, &node.node, out);
         quorum::judge(facts, &node.node, out);
+        omissions::judge(facts, node, out);
         settings::judge(&node.node, out);
         storage::judge(facts, node, earlier, out);
         machine::judge_file_times(facts, node, out);

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 
 use odradek_common::config::{
-    BrokerConfig, ConfigError, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, LoggingConfig, Properties,
-    SecurityConfig, TopicConfig, Voter, joint_warnings,
+    BrokerConfig, ConfigError, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, LoggingConfig, Omissions,
+    Properties, SecurityConfig, TopicConfig, Voter, joint_warnings,
 };
 use odradek_common::security::{NodeKind, NodeName};
 
@@ -41,6 +41,7 @@ pub struct Node {
     pub path: PathBuf,
     pub properties: Properties,
     pub config: NodeConfig,
+    pub omissions: Omissions,
     /// False if the config could be loaded only by ignoring its secrets, in which case its key stores cannot be opened.
     pub has_secrets: bool,
 }
@@ -67,11 +68,21 @@ impl NodeFile {
             };
             (loaded.unfilled, loaded.errors) = errors.into_iter().partition(is_provided);
         }
+        let omissions = Omissions::read(kind, &properties);
+        let further = Vec::from_iter(omissions.refusals.iter().filter(|error| !loaded.errors.contains(error)).cloned());
+        loaded.errors.extend(further);
         let Ok((config, warnings)) = result else { return (loaded, None) };
 
-        let is_reported = |name: &String| loaded.errors.iter().chain(&loaded.unfilled).any(|error| error.name == *name);
+        let is_reported = |name: &String| {
+            loaded
+                .errors
+                .iter()
+                .chain(&loaded.unfilled)
+                .chain(&omissions.closed_metrics)
+                .any(|error| error.name == *name)
+        };
         loaded.warnings = warnings.into_iter().filter(|warning| !is_reported(&warning.name)).collect();
-        (loaded, Some(Node { path: self.path, properties, config, has_secrets }))
+        (loaded, Some(Node { path: self.path, properties, config, omissions, has_secrets }))
     }
 }
 

@@ -216,6 +216,10 @@ pub struct RollArgs {
     /// Accept that partitions with too few replicas, or a quorum of two controllers, are unavailable during a restart.
     #[arg(long)]
     pub allow_unavailable: bool,
+    /// Confirm that the config files now have the lines that this version needs. The roll sees only the configs with
+    /// which the nodes are running. Default: true if $ODRADEK_CONFIGS_UPDATED is `true`.
+    #[arg(long)]
+    pub configs_updated: bool,
     /// The pause between two nodes, so that clients can reconnect and caches can warm up.
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     pub pause: Option<Duration>,

@@ -70,6 +70,12 @@ pub fn read_ports(node: &Node, lookups: &BTreeMap<String, Lookup>) -> Vec<PortFa
     each.collect()
 }
 
+/// Returns true if a socket listens at this port on all interfaces, and so also at a loopback address that no config
+/// names.
+pub fn is_on_all_interfaces(port: &PortFacts) -> bool {
+    matches!(state(SocketAddr::new(Ipv4Addr::new(127, 0, 0, 254).into(), port.port)), PortState::Listening(_))
+}
+
 fn state(address: SocketAddr) -> PortState {
     match bind(address) {
         Ok(()) => PortState::Free,

@@ -26,14 +26,6 @@ pub fn judge(node: &Node, out: &mut Diagnosis) {
         }
         NodeConfig::Controller(config) => judge_controller(node, config, out),
     }
-    if !["log.dirs", "log.dir", "metadata.log.dir"].iter().any(|name| node.sets(name)) {
-        out.warning(
-            "config.default_dir",
-            "no data directory is set, so the data goes below /tmp",
-            "the system deletes files there, at a reboot or after some days",
-            "set log.dirs for a broker, and metadata.log.dir for a controller",
-        );
-    }
     out.pass("config", node.path.display().to_string());
 }
 
@@ -233,7 +225,6 @@ mod tests {
             // With a controller elsewhere, the number of brokers is unknown.
             check_configs(&[&format!("{BROKER}controller.quorum.voters=101@10.0.0.2:9093\n{lines}")], expected);
         }
-        check_configs(&[&BROKER.replace("log.dirs", "#")], "warning config.default_dir");
     }
 
     #[test]

@@ -21,7 +21,8 @@ pub const BROKER: &str = "process.roles=broker\nnode.id=1\ncontroller.quorum.vot
 pub const SECOND_BROKER: &str = "process.roles=broker\nnode.id=2\ncontroller.quorum.voters=101@10.0.0.1:9093\n\
     listeners=PLAINTEXT://10.0.0.1:9094\nlog.dirs=/data/second\n\
     offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n";
-pub const CONTROLLER: &str = "process.roles=controller\nnode.id=101\ncontroller.quorum.voters=101@10.0.0.1:9093\nmetadata.log.dir=/data/controller\n";
+pub const CONTROLLER: &str = "process.roles=controller\nnode.id=101\ncontroller.quorum.voters=101@10.0.0.1:9093\nmetadata.log.dir=/data/controller\n\
+    advertised.listeners=CONTROLLER://10.0.0.1:9093\n";
 
 /// An empty config stands for a machine without nodes.
 #[track_caller]
@@ -136,6 +137,7 @@ fn sound_node(node: Node) -> NodeFacts {
         exposed_files: Vec::new(),
         log_file_fault: None,
         running: None,
+        serves_network: false,
     }
 }
 

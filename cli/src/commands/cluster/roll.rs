@@ -3,12 +3,14 @@
 //!
 //! - `survey` reads the state of the cluster, and `preflight` determines from it whether a node can be stopped safely.
 //! - `plan` orders the nodes, and refuses a roll that cannot succeed.
+//! - `configs` names the nodes that this version would not start with their present configs.
 //! - `step` restarts one node, and `witness` detects that a controller's old process has exited.
 //! - `listeners` checks that clients can reach the brokers.
 //! - `journal` persists the progress, so that an interrupted roll can be resumed.
 //!
 //! Every decision is based on a fresh survey, because the cluster changes during a roll.
 
+mod configs;
 mod journal;
 mod listeners;
 mod plan;
@@ -93,7 +95,9 @@ impl RollRun<'_> {
         let began = context.world.instant();
         let survey = self.survey_with_quorum(SurveyDepth::MinimumIsrs, context.options.timeout).await?;
         self.nodes = plan::select(args, &survey)?;
-        let plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
+        let mut plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
+        let pending = plan::pending(&self.nodes, &survey, &self.journal);
+        plan.refusals.extend(configs::check(context, args, &survey, &pending).await);
         output::print_verdict(context.output, &plan, RollPlan::page)?;
         output::fail_with_all(plan.refusals.into_iter().map(ClientError::failed).collect())?;
 
@@ -109,7 +113,7 @@ impl RollRun<'_> {
         let unproven = survey.brokers.keys().copied();
         let unproven = unproven.filter(|id| !survey.is_serving(*id) || self.journal.step(*id).is_some());
         self.listeners = call.into_expected(unproven);
-        self.left = plan::pending(&self.nodes, &survey, &self.journal);
+        self.left = pending;
         self.add_replicas(&plan.additions).await?;
 
         while !self.left.is_empty() {

@@ -1,0 +1,90 @@
+//! Findings about missing lines whose effect depends on more than the node's own file: on its data, on its running
+//! process, or on the other nodes. They name the nodes that an upgrade would stop or cut off.
+
+use odradek_common::config::refusal_beside_broker;
+
+use super::cannot_start;
+use super::files::is_one_cluster;
+use crate::diagnosis::{Diagnosis, Severity};
+use crate::facts::{Facts, NodeFacts};
+use crate::node::Node;
+
+const REMEDY: &str = "add that line before the node's next start";
+
+pub fn judge(facts: &Facts, own: &NodeFacts, out: &mut Diagnosis) {
+    let node = &own.node;
+    if let Some(omission) = &node.omissions.default_dir {
+        if own.usable_dirs().any(|(_, dir)| dir.meta.is_some()) {
+            out.warning(
+                "config.default_dir",
+                "no data directory is set, so the data is below /tmp",
+                "the system deletes files there, at a reboot or after some days",
+                &format!("stop the node, move the directory, and set {}", omission.name),
+            );
+        } else {
+            out.error("config.default_dir", &omission.to_string(), &cannot_start(node), REMEDY);
+        }
+    }
+
+    if let Some(omission) = &node.omissions.loopback {
+        let severity = if own.serves_network || facts.spans_machines(node) { Severity::Error } else { Severity::Note };
+        let effect = "from its next start on, other machines cannot reach this broker";
+        out.add(
+            severity,
+            "config.loopback",
+            &omission.to_string(),
+            effect,
+            "add that line, unless all clients are local",
+        );
+    }
+    if let Some(omission) = &node.omissions.closed_metrics {
+        out.warning("config.closed_metrics", &omission.to_string(), "nobody can scrape this node's metrics", REMEDY);
+    }
+
+    let others = facts.nodes.iter().map(|other| &other.node).filter(|other| is_one_cluster(node, other));
+    judge_beside(node, &Vec::from_iter(others), out);
+}
+
+/// Applies the checks that controllers make with the registered brokers to the files of the `cluster`.
+fn judge_beside(node: &Node, cluster: &[&Node], out: &mut Diagnosis) {
+    let refusal = cluster.iter().filter_map(|other| other.broker()).find_map(|broker| {
+        refusal_beside_broker(broker.node_id.0, broker.advertised_listeners.iter().map(|listener| listener.protocol))
+    });
+    if node.omissions.is_open_controller
+        && let Some(refusal) = refusal
+    {
+        out.error("config.open_controller", &refusal.to_string(), &cannot_start(node), REMEDY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{BROKER, CONTROLLER, check, check_configs};
+
+    #[test]
+    fn the_default_directory_is_an_error_only_before_the_first_start() {
+        let broker = BROKER.replace("log.dirs", "#");
+        check(&broker, |_| (), "warning config.default_dir");
+        check(&broker, |facts| facts.dir().meta = None, "error config.default_dir, note storage.unformatted");
+    }
+
+    #[test]
+    fn a_broker_that_would_leave_the_network_is_an_error() {
+        let broker = BROKER.replace("listeners", "#");
+        check(&broker, |_| (), "note config.loopback");
+        check(&broker, |facts| facts.nodes[0].serves_network = true, "error config.loopback");
+        check(&CONTROLLER.replace("advertised.listeners", "#"), |_| (), "error config.invalid");
+    }
+
+    #[test]
+    fn both_sides_of_an_open_controller_are_named() {
+        let broker = format!(
+            "{BROKER}listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT\nsasl.enabled.mechanisms=PLAIN\n\
+             sasl.mechanism.inter.broker.protocol=PLAIN\nlistener.name.plaintext.plain.sasl.jaas.config=\
+             org.apache.kafka.common.security.plain.PlainLoginModule required username=a password=b user_a=b;\n"
+        );
+        check_configs(&[CONTROLLER, &broker], "error config.invalid, error config.open_controller");
+        let waived = [CONTROLLER, &broker].map(|text| format!("{text}odradek.controller.plaintext.enable=true"));
+        check_configs(&[&waived[0], &waived[1]], "");
+    }
+}

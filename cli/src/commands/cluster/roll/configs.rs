@@ -1,0 +1,128 @@
+//! Finds the nodes that this version would refuse to start, or would confine to loopback, before a roll stops any node.
+//!
+//! The checks are those of a node's start. They are applied to the settings that each running node reports, because its
+//! config file is on another machine. An edit of that file is therefore invisible, and `--configs-updated` confirms it.
+
+use futures::future::join_all;
+use odradek_client::error::ClientError;
+use odradek_common::config::{HostPort, OPEN_CONTROLLERS, Omissions, Properties, refusal_beside_broker};
+use odradek_common::security::{NodeKind, NodeName};
+use odradek_node::diagnostics::NodeQuery;
+use odradek_operations::cluster::discovery::{NodeAddress, NodeClient};
+use odradek_operations::cluster::{BrokerClient, brokers, configs};
+use odradek_proto::admin::{ConfigResourceType, ConfigSource};
+use odradek_terminal::output;
+
+use super::survey::{ClusterSurvey, RollNode};
+use crate::args::cluster::RollArgs;
+use crate::commands::Context;
+
+const UPDATED_VARIABLE: &str = "ODRADEK_CONFIGS_UPDATED";
+
+/// What the config of one role of a running node lacks.
+struct RunningConfig {
+    name: NodeName,
+    omissions: Omissions,
+}
+
+/// Returns the reasons why the roll of the `pending` nodes must not begin, and prints warnings.
+pub async fn check(context: &Context, args: &RollArgs, survey: &ClusterSurvey, pending: &[RollNode]) -> Vec<String> {
+    if args.configs_updated || std::env::var(UPDATED_VARIABLE).is_ok_and(|value| value == "true") {
+        return Vec::new();
+    }
+    let is_pending = |name: &NodeName| pending.iter().any(|node| node.id == name.id);
+    let nodes = addresses(context, survey);
+    let answers = join_all(nodes.iter().map(|(name, address)| read(context, survey, *name, address))).await;
+    let mut running = Vec::new();
+    for ((name, _), answer) in nodes.iter().zip(answers) {
+        match answer {
+            Ok(config) => running.push(config),
+            Err(error) if is_pending(name) => output::note(&format!(
+                "warning: the config of {} is not checked: {error}. Run `odradek doctor` on its machine.",
+                shown(*name)
+            )),
+            Err(_) => {}
+        }
+    }
+
+    let mut refusals = Vec::new();
+    for node in running.iter().filter(|node| is_pending(&node.name)) {
+        if let Some(omission) = &node.omissions.closed_metrics {
+            output::note(&format!("warning: {}: {omission}", shown(node.name)));
+        }
+        refusals.extend(refusals_of(node, survey));
+    }
+    if !refusals.is_empty() {
+        refusals.push(format!(
+            "add these lines to the config files, check them with `odradek doctor`, and repeat with --configs-updated \
+             or {UPDATED_VARIABLE}=true"
+        ));
+    }
+    refusals
+}
+
+/// Returns each role of each node that is up, with an address at which this command can ask it.
+fn addresses(context: &Context, survey: &ClusterSurvey) -> Vec<(NodeName, HostPort)> {
+    let controllers = survey.controllers.iter().filter(|(_, controller)| controller.responds);
+    let controllers =
+        controllers.map(|(id, one)| (NodeName { kind: NodeKind::Controller, id: *id }, one.address.clone()));
+    let protocol = brokers::dialed_protocol(&context.world);
+    let serving = survey.brokers.iter().filter(|(id, _)| survey.is_serving(**id)).filter_map(|(id, broker)| {
+        let address = brokers::addresses_for(broker, protocol).into_iter().next().or_else(|| survey.address(*id))?;
+        Some((NodeName { kind: NodeKind::Broker, id: *id }, address))
+    });
+    controllers.chain(serving).collect()
+}
+
+async fn read(
+    context: &Context,
+    survey: &ClusterSurvey,
+    name: NodeName,
+    address: &HostPort,
+) -> Result<RunningConfig, ClientError> {
+    let node = NodeAddress { role: name.kind, id: Some(name.id), address: address.clone() };
+    let client = NodeClient::new(&context.world, context.options.timeout);
+    let settings = client.query(&node, NodeQuery::Settings).await?;
+    let lines = Vec::from_iter(String::from_utf8_lossy(&settings).lines().map(str::to_owned));
+    let properties = Properties::load("", "", &lines).map_err(|error| ClientError::failed(error.to_string()))?;
+    let mut omissions = Omissions::read(name.kind, &properties);
+
+    // A node does not report a line that has the default value, such as `listeners=PLAINTEXT://:9092`.
+    let is_local = survey.address(name.id).is_some_and(|address| address.is_loopback());
+    if omissions.loopback.is_some() && (is_local || has_listeners(context, name.id, address).await) {
+        omissions.loopback = None;
+    }
+    Ok(RunningConfig { name, omissions })
+}
+
+/// Returns true if the broker confirms that its config file sets `listeners`.
+async fn has_listeners(context: &Context, id: i32, address: &HostPort) -> bool {
+    let mut broker = BrokerClient::new(&context.world, vec![address.clone()], context.options.timeout);
+    let resources = [(ConfigResourceType::Broker, id.to_string())];
+    let results = configs::describe(&mut broker, &resources, &["listeners"]).await.unwrap_or_default();
+    let mut described = results.iter().flat_map(|result| &result.configs);
+    described.any(|config| config.config_source == ConfigSource::StaticBrokerConfig as i8)
+}
+
+fn refusals_of(node: &RunningConfig, survey: &ClusterSurvey) -> Vec<String> {
+    let RunningConfig { name, omissions } = node;
+    let mut errors = omissions.refusals.clone();
+    if omissions.is_open_controller {
+        errors.extend(survey.brokers.iter().find_map(|(id, broker)| {
+            refusal_beside_broker(*id, broker.endpoint_protocols.iter().filter_map(|protocol| protocol.parse().ok()))
+        }));
+    }
+    // A combined node that is its cluster's only node closes its controller by itself.
+    if survey.nodes().len() == 1 {
+        errors.retain(|error| error.name != OPEN_CONTROLLERS);
+    }
+
+    let name = shown(*name);
+    let refused = errors.iter().map(|error| format!("{name} would not start: {}: {}", error.name, error.problem));
+    let confined = omissions.loopback.iter().map(|error| format!("{name} would become unreachable: {error}"));
+    refused.chain(confined).collect()
+}
+
+fn shown(name: NodeName) -> String {
+    format!("{} {}", name.kind, name.id)
+}
