@@ -3,6 +3,7 @@
 mod features;
 mod load;
 mod mixed;
+mod refusals;
 mod remedies;
 mod replicas;
 mod too_old;

@@ -222,11 +222,13 @@ fn secured_roles(engine: &Engine) -> anyhow::Result<()> {
         "process.roles=controller\r\nnode.id=7\r\nlisteners=CONTROLLER://:9093\r\n",
     )?;
     let voters = ("KAFKA_CONTROLLER_QUORUM_VOTERS", "1@kafka-1:9093");
+    let open = ("ODRADEK_CONTROLLER_PLAINTEXT_ENABLE", "true");
     let mut controller =
-        engine.spec("kafka-1")?.with(&[voters, ("KAFKA_NODE_ID", "1"), ("ODRADEK_METRICS_LISTENER", "")]);
+        engine.spec("kafka-1")?.with(&[voters, open, ("KAFKA_NODE_ID", "1"), ("ODRADEK_METRICS_LISTENER", "")]);
     controller.mounts.push((config, "/mnt/shared/config".to_owned(), false));
     let mut broker = engine.spec("kafka-2")?.with(&[
         voters,
+        open,
         ("KAFKA_NODE_ID", "2"),
         ("KAFKA_PROCESS_ROLES", "broker"),
         ("KAFKA_ADVERTISED_LISTENERS", "SASL_SSL://kafka-2:9092"),
@@ -283,6 +285,8 @@ fn other_commands(engine: &Engine) -> anyhow::Result<()> {
         let (code, output) = run(command)?;
         ensure!(code == Some(expected_code) && output.contains(expected), "{command}: {code:?}\n{output}");
     }
+    let (code, output) = engine.run(&engine.spec("single")?.with(&[("KAFKA_LOG_DIRS", "/tmp/kraft-combined-logs")]))?;
+    ensure!(code == Some(1) && output.contains("is not on the volume at /var/lib/kafka/data"), "{code:?}\n{output}");
     for (path, part) in [
         ("etc/ssl/certs/ca-certificates.crt", "BEGIN CERTIFICATE"),
         ("etc/os-release", "ID="),

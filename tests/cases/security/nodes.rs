@@ -6,6 +6,7 @@ mod certificates;
 mod followers;
 pub mod groups;
 mod logins;
+mod omissions;
 mod operators;
 mod sessions;
 

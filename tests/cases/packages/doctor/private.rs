@@ -31,8 +31,7 @@ for dir in /run/nscd /etc/odradek; do if [ -d $dir ]; then mount -t tmpfs none $
 unset container KUBERNETES_SERVICE_HOST
 "#;
 
-const BROKER: &str =
-    r"printf '%s\n' node.id=1 controller.quorum.voters=101@kafka1:9093 log.dirs=$PWD/data > broker.properties";
+const BROKER: &str = r"printf '%s\n' node.id=1 controller.quorum.voters=101@kafka1:9093 log.dirs=$PWD/data listeners=PLAINTEXT://:9092 > broker.properties";
 
 struct PrivateMachine {
     shell: GuideReader,

@@ -81,6 +81,7 @@ fn first_users_come_from_a_file_and_acls_need_an_authorizer() {
         let command = |more: &[&str]| {
             let mut command = odradek("storage format --cluster-id");
             command.args([&cluster.cluster_id, "--add-scram-file"]).arg(&file);
+            command.args(["--set", "odradek.controller.plaintext.enable=true"]);
             command.args(cluster.nodes().iter().flat_map(|node| ["--config".into(), node.config()])).args(more);
             command
         };
