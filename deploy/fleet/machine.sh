@@ -212,6 +212,8 @@ odradek_with_input() { # TEXT ARGUMENT...
 # Only the operator reaches all machines. So the roll's command waits for a line on the input, while deploy/hosts restarts the node.
 roll() { # ARGUMENT...
     trap 'rm -rf "$dir/.roll.$$"' EXIT
+    # The doctor has checked the staged configs, which the running nodes do not show yet.
+    export ODRADEK_CONFIGS_UPDATED=true
     odradek cluster roll --output=json --start-over --state-dir="$dir/.roll.$$" --command='read -r _ <&3' "$@" 3<&0
 }
 

@@ -93,7 +93,10 @@ impl RollRun<'_> {
         let args = self.args;
         let context = self.context;
         let began = context.world.instant();
-        let survey = self.survey_with_quorum(SurveyDepth::MinimumIsrs, context.options.timeout).await?;
+        let survey = match self.survey_with_quorum(SurveyDepth::MinimumIsrs, context.options.timeout).await {
+            Ok(survey) => survey,
+            Err(error) => return self.fail_with_refusals(error).await,
+        };
         self.nodes = plan::select(args, &survey)?;
         let mut plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
         let pending = plan::pending(&self.nodes, &survey, &self.journal);
@@ -139,6 +142,16 @@ impl RollRun<'_> {
             None,
             &format!("the roll of {} is complete after {duration}", counted(self.nodes.len(), "node")),
         )
+    }
+
+    /// Fails with `error`, after naming the nodes that this version would refuse. The two go together if only the
+    /// brokers require credentials, because one set of credentials then does not reach all nodes.
+    async fn fail_with_refusals(&mut self, error: ClientError) -> Result<(), ClientError> {
+        let mut refusals = Vec::new();
+        if let Ok(survey) = self.surveyor.survey(SurveyDepth::Nodes).await {
+            refusals = configs::check(self.context, self.args, &survey, &survey.nodes()).await;
+        }
+        output::fail_with_all(refusals.into_iter().map(ClientError::failed).chain([error]).collect())
     }
 
     async fn survey_with_quorum(&mut self, depth: SurveyDepth, limit: Duration) -> Result<ClusterSurvey, ClientError> {
