@@ -135,13 +135,15 @@ impl JavaPattern {
         self.group_numbers.get(name).copied()
     }
 
-    /// Replaces every match like Java's `replaceAll`, which also finds an empty match directly after another match. The
-    /// callback `replacement` receives the text of each group, indexed by group number.
-    pub fn replace_all(&self, text: &str, replacement: impl Fn(&[&str]) -> String) -> Result<String, MatchLimitError> {
-        self.replace(text, usize::MAX, replacement)
+    /// Returns the text of each group by number if the whole of `text` matches, like Java's `Matcher.matches`. A group
+    /// that took no part in the match is empty.
+    pub fn groups<'a>(&self, text: &'a str) -> Result<Option<Vec<&'a str>>, MatchLimitError> {
+        let groups = self.whole.captures(text).map_err(|_| MatchLimitError)?;
+        Ok(groups.map(|groups| groups.iter().map(|group| group.map_or("", |group| group.as_str())).collect()))
     }
 
-    /// Like [`Self::replace_all`], but replaces only the first `count` matches.
+    /// Replaces the first `count` matches like Java's `replaceAll`, which also finds an empty match directly after
+    /// another match. The callback `replacement` receives the text of each group, indexed by group number.
     pub fn replace(
         &self,
         text: &str,

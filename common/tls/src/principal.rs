@@ -2,6 +2,9 @@
 //!
 //! Rules are separated by commas. Each is `DEFAULT`, or `RULE:pattern/replacement/` with an optional `L` or `U`. The
 //! first rule whose pattern matches the whole subject applies. Patterns and replacements have Java's syntax.
+//!
+//! The name is the replacement alone, with the groups of that whole match. Kafka 4.4 searches the subject again, and
+//! keeps the text that a lazy group then leaves over: `CN=(.*?),OU=(.*?)/$1/` would turn `CN=ann,OU=ex` into `annex`.
 
 use odradek_common::pattern::{JavaPattern, JavaReplacement, MatchLimitError};
 
@@ -41,10 +44,10 @@ impl PrincipalRules {
     /// an error, because skipping to a later rule might map the subject to another user.
     pub fn apply(&self, subject: &str) -> Result<Option<String>, MatchLimitError> {
         for rule in &self.0 {
-            match rule {
-                None => return Ok(Some(subject.to_owned())),
-                Some(rule) if rule.pattern.matches(subject)? => return rule.rewrite(subject).map(Some),
-                Some(_) => {}
+            let Some(rule) = rule else { return Ok(Some(subject.to_owned())) };
+            if let Some(groups) = rule.pattern.groups(subject)? {
+                let name = rule.replacement.expand(&groups);
+                return Ok(Some(rule.change_case.map_or_else(|| name.clone(), |change| change(&name))));
             }
         }
         Ok(None)
@@ -92,11 +95,4 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
         }
     }
     None
-}
-
-impl MappingRule {
-    fn rewrite(&self, subject: &str) -> Result<String, MatchLimitError> {
-        let name = self.pattern.replace_all(subject, |groups| self.replacement.expand(groups))?;
-        Ok(self.change_case.map_or_else(|| name.clone(), |change| change(&name)))
-    }
 }

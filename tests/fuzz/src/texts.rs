@@ -29,7 +29,7 @@ pub fn properties_seeds() -> Vec<Vec<u8>> {
 pub fn patterns(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let _ = Re2Pattern::new(&text).map(|pattern| pattern.matches(&text));
-    let _ = JavaPattern::new(&text).map(|pattern| pattern.replace_all(&text, |groups| groups.concat()));
+    let _ = JavaPattern::new(&text).map(|pattern| pattern.replace(&text, usize::MAX, |groups| groups.concat()));
 }
 
 pub fn patterns_seeds() -> Vec<Vec<u8>> {

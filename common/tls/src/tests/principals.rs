@@ -21,8 +21,11 @@ fn the_first_matching_rule_maps_a_subject() {
         (r"RULE:^CN=(.*)\/(.*)$/$2\/$1\$/", "CN=a/b", Some("b/a$")),
         ("RULE:^CN=(a{1,2}),(.*)$/$10$3$0/", "CN=aa,b", Some("aa0$3CN=aa,b")),
         ("RULE:^CN=(?<user>.*)$/${user}_x/", "CN=a", Some("a_x")),
-        // Java replaces the empty match at the end, too.
-        ("RULE:(.*)/<$1>/", "CN=ü", Some("<CN=ü><>")),
+        // Only the match of the whole subject counts, even where a search would find a shorter one, or several.
+        ("RULE:CN=(.*?),OU=(.*?)/$1/", "CN=ann,OU=ex", Some("ann")),
+        ("RULE:CN=(.*?),OU=(.*?)/$1@$2/", "CN=ann,OU=ex", Some("ann@ex")),
+        ("RULE:CN=(a|ab)/<$1>/", "CN=ab", Some("<ab>")),
+        ("RULE:(.*)/<$1>/", "CN=ü", Some("<CN=ü>")),
         (r"RULE:^CN=([\w.]+)$/$1/", "CN=a.b", Some("a.b")),
         (r"RULE:^CN=(\w+|\p{Alpha}+)$/$1/", "CN=ü", None),
         (r"RULE:^CN=(?!admin)([\w-.]+)$/$1/", "CN=a-b.c", Some("a-b.c")),
