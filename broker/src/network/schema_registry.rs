@@ -25,6 +25,7 @@ use odradek_broker_services::schema_registry::{SchemaRegistryCall, SchemaRegistr
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
 use odradek_node::http::accept::{self, LastActivity};
+use odradek_node::http::hosts::{FOREIGN_HOST, KnownHosts};
 use odradek_node::log::audit::AuditedLogin;
 use odradek_node::security::sasl::HttpLogins;
 use odradek_node::world::Socket;
@@ -63,6 +64,8 @@ struct SchemaRegistryServer {
     api: Arc<Api>,
     authenticator: Option<Arc<ListenerAuthenticator>>,
     logins: Option<HttpLogins>,
+    /// The names that browsers may use. `None` if TLS or a login already stops DNS rebinding.
+    hosts: Option<KnownHosts>,
     memory: RequestMemory,
     /// The maximum number of bytes that one body is charged to `memory`.
     share_bytes: usize,
@@ -94,12 +97,15 @@ struct CountedBody {
 pub(super) async fn serve(api: Arc<Api>, bound: BoundListener) {
     let world = api.world.clone();
     let logins = bound.authenticator.as_ref().and_then(|authenticator| authenticator.sasl.clone()).map(HttpLogins::new);
+    let has_tls = bound.authenticator.as_ref().is_some_and(|authenticator| authenticator.tls.is_some());
+    let advertised = api.config.advertised_listeners.iter().map(|listener| listener.address.host.clone());
+    let hosts = (!has_tls && logins.is_none()).then(|| KnownHosts::new(advertised.chain([world.host_name()])));
     let memory = api.counters.memory.get().expect("the other listeners are served first").clone();
     let config = &api.config.network;
     let budget = config.queued_request_bytes_max.unwrap_or(config.request_memory());
     let share_bytes = usize::try_from(budget / BUDGET_FRACTION).unwrap_or(usize::MAX);
     let server =
-        Arc::new(SchemaRegistryServer { api, authenticator: bound.authenticator, logins, memory, share_bytes });
+        Arc::new(SchemaRegistryServer { api, authenticator: bound.authenticator, logins, hosts, memory, share_bytes });
 
     let converse = move |socket, activity| server.clone().converse(socket, activity);
     accept::serve(world, bound.listener, "schema registry", CONNECTIONS_MAX, converse).await;
@@ -207,7 +213,10 @@ impl SchemaRegistryServer {
             return self.api.schema_registry.check_ready().await.map(|()| Bytes::from_static(b"{}"));
         }
 
-        let identified = match origins::check(&head.headers, connection.peer.ip()) {
+        let identified = match origins::check(&head.headers) {
+            _ if self.hosts.as_ref().is_some_and(|hosts| hosts.refuses_browser(&head.headers)) => {
+                Err(Problem::Denied.because(FOREIGN_HOST))
+            }
             Err(error) if !is_read => Err(error),
             _ => self.identify(connection, &head.headers).await,
         };

@@ -5,6 +5,7 @@
 //! redirects nor retries. It honours the proxy environment variables (see `proxy`).
 
 pub mod accept;
+pub mod hosts;
 mod proxy;
 mod url;
 

@@ -2,27 +2,21 @@
 //!
 //! A browser sends a POST with a simple media type to any address without a CORS preflight, and names the page in
 //! `Origin`. Other clients send no such header. A user interface that a proxy serves from the schema registry's own
-//! origin is allowed. If the request comes from a loopback address, that origin must be localhost or an IP address.
-
-use std::net::IpAddr;
+//! origin is allowed.
 
 use hyper::header::{HOST, ORIGIN};
 use hyper::{HeaderMap, Uri};
 use odradek_registry::{Problem, RegistryError};
 
-pub(super) fn check(headers: &HeaderMap, peer: IpAddr) -> Result<(), RegistryError> {
+pub(super) fn check(headers: &HeaderMap) -> Result<(), RegistryError> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let Some(origin) = text(ORIGIN.as_str()) else { return Ok(()) };
     let page = origin.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());
     let is_allowed = page.as_ref().and_then(Uri::authority).is_some_and(|page| {
-        let is_same = text("sec-fetch-site").map_or_else(
+        text("sec-fetch-site").map_or_else(
             || text(HOST.as_str()).is_some_and(|host| host.eq_ignore_ascii_case(page.as_str())),
             |site| site == "same-origin",
-        );
-        // Any site can point its own name to the visitor's machine (DNS rebinding).
-        let name = page.host().trim_matches(['[', ']']);
-        let is_fixed = name == "localhost" || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok();
-        is_same && (is_fixed || !peer.to_canonical().is_loopback())
+        )
     });
     if is_allowed {
         return Ok(());
@@ -38,17 +32,15 @@ mod tests {
 
     #[test]
     fn only_a_page_of_the_same_address_may_write() {
-        for (origin, host, site, peer, expected) in [
-            ("", "localhost:8081", "", "127.0.0.1", true),
-            ("http://localhost:8081", "localhost:8081", "", "127.0.0.1", true),
-            ("http://[::1]:8081", "[::1]:8081", "same-origin", "::1", true),
-            ("http://localhost:3000", "localhost:8081", "same-site", "127.0.0.1", false),
-            ("https://other.example", "localhost:8081", "", "127.0.0.1", false),
-            ("null", "null", "", "192.0.2.1", false),
-            ("http://other.example:8081", "other.example:8081", "same-origin", "127.0.0.1", false),
-            ("http://ui.example", "ui.example", "", "192.0.2.1", true),
-            ("https://ui.example", "broker:8081", "same-origin", "192.0.2.1", true),
-            ("https://other.example", "broker:8081", "cross-site", "192.0.2.1", false),
+        for (origin, host, site, expected) in [
+            ("", "localhost:8081", "", true),
+            ("http://localhost:8081", "localhost:8081", "", true),
+            ("http://[::1]:8081", "[::1]:8081", "same-origin", true),
+            ("http://localhost:3000", "localhost:8081", "same-site", false),
+            ("https://other.example", "localhost:8081", "", false),
+            ("null", "null", "", false),
+            ("https://ui.example", "broker:8081", "same-origin", true),
+            ("https://other.example", "broker:8081", "cross-site", false),
         ] {
             let mut headers = HeaderMap::new();
             for (name, value) in [("origin", origin), ("host", host), ("sec-fetch-site", site)] {
@@ -56,7 +48,7 @@ mod tests {
                     headers.insert(name, value.parse().expect("a header"));
                 }
             }
-            assert_eq!(check(&headers, peer.parse().expect("an address")).is_ok(), expected, "{origin} to {host}");
+            assert_eq!(check(&headers).is_ok(), expected, "{origin} to {host}");
         }
     }
 }

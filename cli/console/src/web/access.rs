@@ -13,8 +13,8 @@ use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderName, header};
+use odradek_node::http::hosts::KnownHosts;
 
 use crate::args::WebArgs;
 
@@ -22,8 +22,7 @@ use crate::args::WebArgs;
 pub const TOKEN_FIELD: &str = "_token";
 
 pub struct AccessPolicy {
-    /// The allowed host names, in lower case.
-    hosts: Vec<String>,
+    hosts: KnownHosts,
     public_origin: Option<String>,
     is_https: bool,
     user_header: Option<HeaderName>,
@@ -34,10 +33,9 @@ pub struct AccessPolicy {
 
 impl AccessPolicy {
     pub fn new(args: &WebArgs) -> anyhow::Result<Self> {
-        let own = ["localhost".to_owned(), args.listen.host.to_ascii_lowercase()];
         let public = args.url.iter().map(|url| url.host.clone());
         Ok(Self {
-            hosts: own.into_iter().chain(public).chain(args.allow_host.iter().cloned()).collect(),
+            hosts: KnownHosts::new(public.chain([args.listen.host.clone()]).chain(args.allow_host.iter().cloned())),
             public_origin: args.url.as_ref().map(|url| url.origin.clone()),
             is_https: args.is_https(),
             user_header: args.user_header.clone(),
@@ -47,13 +45,8 @@ impl AccessPolicy {
         })
     }
 
-    /// Returns true if the `Host` header is an allowed name or any IP address. An IP address is safe, because DNS
-    /// rebinding needs a name.
     pub(super) fn allows_host(&self, headers: &HeaderMap) -> bool {
-        text(headers, header::HOST.as_str()).and_then(|host| host.parse::<Authority>().ok()).is_some_and(|authority| {
-            let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-            self.hosts.contains(&host) || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        })
+        self.hosts.allows(headers)
     }
 
     /// Returns true if `Sec-Fetch-Site` or `Origin` shows that another site caused the request. Clients other than

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::guard::ScrapeGuard;
 use super::otlp::OtlpTarget;
 use super::{Metrics, process, server};
+use crate::http::hosts::KnownHosts;
 use crate::log;
 use crate::security::tls::expiry_metric;
 use crate::world::{TaskHandle, World};
@@ -90,7 +91,8 @@ impl MetricsExporter {
             let port = listener.local_addr().map_or(address.port, |bound| bound.port());
             let address = HostPort { host: address.host.clone(), port };
             tracing::info!(event = "metrics.listening", %address, "metrics are served at /metrics");
-            tasks.push(server::serve(world, listener, guard, metrics.clone(), readiness.clone()));
+            let hosts = KnownHosts::new([address.host, world.host_name()]);
+            tasks.push(server::serve(world, listener, guard, hosts, metrics.clone(), readiness.clone()));
         }
 
         Ok(Self { world: world.clone(), metrics, readiness, start, otlp, tasks })

@@ -63,6 +63,11 @@ impl ScrapeGuard {
         Ok(guard)
     }
 
+    /// Returns true if a scraper needs neither TLS nor a password, either of which would stop DNS rebinding.
+    pub fn is_open(&self) -> bool {
+        self.tls.is_none() && self.rule.login.is_none()
+    }
+
     /// Performs the TLS handshake if TLS is configured and the client starts one. Returns the socket with its security
     /// level, or `None` if the connection closed or the handshake failed.
     pub async fn greet(&self, world: &World, mut socket: Socket) -> Option<(Socket, ScraperProof)> {

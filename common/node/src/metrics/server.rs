@@ -29,6 +29,7 @@ use super::guard::{ScrapeGuard, ScraperProof};
 use super::text::{TextFormat, render};
 use super::{Metrics, gzip};
 use crate::http::accept::{self, LastActivity};
+use crate::http::hosts::{FOREIGN_HOST, KnownHosts};
 use crate::world::{Listener, Socket, TaskHandle, World};
 
 const CONNECTIONS_MAX: usize = 64;
@@ -51,6 +52,7 @@ struct ScrapeSlot {
 struct MetricsServer {
     world: World,
     guard: ScrapeGuard,
+    hosts: KnownHosts,
     metrics: Metrics,
     readiness: ReadinessProbe,
     scrapes: Arc<Semaphore>,
@@ -61,12 +63,14 @@ pub(super) fn serve(
     world: &World,
     listener: Box<dyn Listener>,
     guard: ScrapeGuard,
+    hosts: KnownHosts,
     metrics: Metrics,
     readiness: ReadinessProbe,
 ) -> TaskHandle {
     let server = Arc::new(MetricsServer {
         world: world.clone(),
         guard,
+        hosts,
         metrics,
         readiness,
         scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
@@ -115,6 +119,9 @@ impl MetricsServer {
                 let mut refused = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET is served\n");
                 refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
                 refused
+            }
+            "/metrics" if self.guard.is_open() && self.hosts.refuses_browser(&head.headers) => {
+                response(StatusCode::FORBIDDEN, TEXT, format!("{FOREIGN_HOST}\n"))
             }
             "/metrics" => match self.guard.refusal(peer, proof, head.headers.get(AUTHORIZATION)) {
                 None => self.scrape(&head.headers, slot).await,
@@ -212,7 +219,7 @@ mod tests {
         });
         let listener = world.net.bind("127.0.0.1", 0).await.expect("bound");
         let port = listener.local_addr().expect("bound").port();
-        serve(&world, listener, ScrapeGuard::default(), metrics, ReadinessProbe::default());
+        serve(&world, listener, ScrapeGuard::default(), KnownHosts::default(), metrics, ReadinessProbe::default());
         port
     }
 
@@ -235,7 +242,9 @@ mod tests {
         let long = [b"GET /".to_vec(), vec![b'x'; 3 * REQUEST_BYTES_MAX], b" HTTP/1.1\r\n\r\n".to_vec()].concat();
         let many: Vec<u8> = (0..3000).flat_map(|n| format!("a{n}: b\r\n").into_bytes()).collect();
         let many = [b"GET /metrics HTTP/1.1\r\n".to_vec(), many, b"\r\n".to_vec()].concat();
-        let cases: [(&[u8], &str); 9] = [
+        let cases: [(&[u8], &str); 11] = [
+            (b"GET /metrics HTTP/1.1\r\nhost: a\r\naccept-language: en\r\n\r\n", "HTTP/1.1 403 Forbidden"),
+            (b"GET /metrics HTTP/1.1\r\nhost: localhost\r\naccept-language: en\r\n\r\n", "HTTP/1.1 200 OK"),
             (b"GET /metrics HTTP/1.1\r\nhost: a\r\n\r\n", "HTTP/1.1 200 OK"),
             (b"GET /metrics?x=1 HTTP/1.0\r\n\r\n", "HTTP/1.0 200 OK"),
             (b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", "HTTP/1.1 404 Not Found"),
