@@ -7,6 +7,7 @@ use std::sync::Arc;
 use odradek_common::ErrorCode;
 use odradek_common::security::QuotaEntity;
 use odradek_metadata::Image;
+use odradek_metadata::acls::is_same_host;
 use odradek_metadata::quota_entity::{self, CLIENT_ID, IP, USER};
 use odradek_wire::describe_client_quotas_request::ComponentData;
 use odradek_wire::describe_client_quotas_response::{EntityData, EntryData, ValueData};
@@ -79,7 +80,11 @@ fn describe(image: &Image, request: &DescribeClientQuotasRequest) -> Result<Vec<
 fn matches(entity: &QuotaEntity, filters: &BTreeMap<&str, NameFilter<'_>>, is_strict: bool) -> bool {
     let parts = || quota_entity::parts(entity);
     let matching = parts().filter(|(kind, name)| {
-        filters.get(kind).is_some_and(|filter| [NameFilter::Any, NameFilter::Exact(*name)].contains(filter))
+        filters.get(kind).is_some_and(|filter| match (*filter, *name) {
+            (NameFilter::Any, _) => true,
+            (NameFilter::Exact(Some(wanted)), Some(name)) if *kind == IP => is_same_host(wanted, name),
+            (NameFilter::Exact(wanted), name) => wanted == name,
+        })
     });
     matching.count() == filters.len() && (!is_strict || parts().count() == filters.len())
 }

@@ -9,6 +9,7 @@ use odradek_client::access::rights::{self, AclRights, ResourcePattern};
 use odradek_client::access::selection::{AclSelection, applies_to};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::security::{AclBinding, AclPermission, Operation, Resource};
+use odradek_metadata::acls::is_same_host;
 use odradek_operations::cluster::{BrokerClient, acls, users};
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse};
 use odradek_terminal::denials::word_for;
@@ -239,7 +240,7 @@ async fn revoke(context: &Context, brokers: &mut BrokerClient, command: AclRevok
         *acl.principal == **principal
             && (patterns.is_empty() || patterns.iter().any(|pattern| pattern.is_of(acl)))
             && (is_any_right || given.operations(acl.resource_kind).any(|one| one == acl.operation))
-            && (host.is_empty() || host.iter().any(|host| **host == *acl.host))
+            && (host.is_empty() || host.iter().any(|host| is_same_host(host, &acl.host)))
     });
     if chosen.is_empty() {
         let noun = if command.denied { "denial" } else { "grant" };

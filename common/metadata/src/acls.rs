@@ -19,7 +19,9 @@ use odradek_common::security::{
 };
 
 use self::hosts::HostKey;
-pub use self::hosts::{InvalidRange, check_range, host_text};
+pub use self::hosts::{
+    InvalidRange, check_range, host_address, host_range, host_text, is_same_host, matches_no_client,
+};
 pub use self::policy::{AclPolicy, Caller, Denial, MatchedAcl, Verdict};
 use self::prefix_tree::PrefixTree;
 /// The client of a request that a broker forwards.

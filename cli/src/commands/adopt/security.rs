@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use odradek_common::security::{QuotaEntity, QuotaKey, QuotaName};
 use odradek_launch::container::scram_credential;
+use odradek_metadata::acls::{host_address, host_text};
 use odradek_metadata::features::{ACL_RANGE_LEVEL, METADATA_VERSION};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{Image, quota_entity, quota_record};
@@ -114,13 +115,20 @@ pub fn notes(image: &Image) -> Vec<String> {
             acl.host, acl.principal
         )
     });
+    let is_respelt = |host: &str| !host.contains('%') && host_address(host).is_some_and(|it| host_text(it) != host);
+    let addresses = image.acls().filter(|(_, acl)| is_respelt(&acl.host)).map(|(_, acl)| {
+        format!(
+            "the host {:?} in an ACL of {:?} matched no client in this Kafka; here it matches",
+            acl.host, acl.principal
+        )
+    });
     let hosts = image.all_quotas().filter_map(|(entity, _)| match entity {
         QuotaEntity::Ip(QuotaName::Named(host)) if host.parse::<IpAddr>().is_err() => {
             Some(format!("the quota of the host {host:?} has no effect here: set it for the host's address"))
         }
         _ => None,
     });
-    Vec::from_iter(BTreeSet::from_iter(ranges.chain(hosts)))
+    Vec::from_iter(BTreeSet::from_iter(ranges.chain(addresses).chain(hosts)))
 }
 
 fn acl(record: &wire::AccessControlEntryRecord) -> proto::AclRecord {

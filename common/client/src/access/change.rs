@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use odradek_common::security::{AclBinding, AclPermission, Identity, Operation, PatternKind, Resource, group_name};
 use odradek_common::{ApiError, ErrorCode};
-use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
+use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict, host_range};
 use odradek_proto::admin::{AccessGains, AccessLoss, AlterAclsResponse};
 
 use super::decision::{UNNAMED_ADDRESS, subject};
@@ -319,7 +319,7 @@ fn narrower<'a>(one: &'a AclBinding, other: &'a AclBinding) -> Option<&'a AclBin
 
 /// Returns the IP address in an ACL's `host`, [`UNNAMED_ADDRESS`] for `*`, or `None` if it has none, as in a host name.
 fn address_in(host: &str) -> Option<IpAddr> {
-    if host == "*" { Some(UNNAMED_ADDRESS) } else { host.split('/').next()?.trim_matches(['[', ']']).parse().ok() }
+    if host == "*" { Some(UNNAMED_ADDRESS) } else { host_range(host).map(|range| range.addr()) }
 }
 
 /// Returns the first and the last address of an ACL's `host`, as IPv6 bits. One unnamed address stands for `*`.

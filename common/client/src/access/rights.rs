@@ -345,8 +345,8 @@ pub fn operation(text: &str) -> Result<Operation, AccessInputError> {
     known.ok_or(AccessInputError::UnknownOperation)
 }
 
-/// Validates and normalises the host of an ACL. A host name, or a non-canonical spelling of an address, would never
-/// match.
+/// Validates and normalises the host of an ACL. An address gets Java's spelling, the only one that matches in Apache
+/// Kafka. A host name would never match.
 pub fn host(text: &str) -> Result<String, AccessInputError> {
     match text.parse() {
         Ok(address) => Ok(host_text(address)),

@@ -1,8 +1,8 @@
 //! The hosts of ACLs: `*`, an address, or a range in CIDR notation (KIP-1276).
 //!
-//! Kafka compares an ACL's address as text with Java's formatting of the client's address. So `0:0:0:0:0:0:0:1`
-//! matches, whereas `::1` and host names match no client. A range may be abbreviated, but must not be IPv4-mapped. An
-//! IPv4 client on an IPv6 socket counts as IPv4.
+//! Hosts are compared as addresses, so every spelling of one matches. Kafka compares text, and matches only Java's
+//! spelling. A host name matches no client. A range must not be IPv4-mapped. An IPv4 client on an IPv6 socket counts as
+//! IPv4.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -33,15 +33,8 @@ impl HostKey {
         if host == "*" {
             return Some(Self { bytes: [0; 129], length: 0 });
         }
-        if let Some(range) = parse_range(host) {
-            return Some(Self { length: 1 + usize::from(range.prefix_len()), ..Self::of_address(range.addr()) });
-        }
-        // Java appends the zone to a link-local address, but client addresses here have none.
-        let host = host
-            .split_once('%')
-            .filter(|(address, _)| address.starts_with("fe80:"))
-            .map_or(host, |(address, _)| address);
-        host.parse().ok().filter(|address| host_text(*address) == host).map(Self::of_address)
+        let range = host_range(host)?;
+        Some(Self { length: 1 + usize::from(range.prefix_len()), ..Self::of_address(range.addr()) })
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -49,7 +42,32 @@ impl HostKey {
     }
 }
 
-/// Formats an address as ACLs must spell it, which is how Java prints it.
+/// Parses any spelling of an IP address. An IPv4-mapped address becomes IPv4.
+pub fn host_address(text: &str) -> Option<IpAddr> {
+    let text = text.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(text);
+    match text.split_once('%') {
+        // Java appends the zone to a link-local address, but client addresses here have none.
+        Some((address, _)) => address.parse().ok().filter(Ipv6Addr::is_unicast_link_local).map(IpAddr::V6),
+        None => text.parse().ok().map(|address: IpAddr| address.to_canonical()),
+    }
+}
+
+/// Returns the addresses that an ACL's host names, or `None` for `*` and for a host that matches no client.
+pub fn host_range(host: &str) -> Option<IpNet> {
+    parse_range(host).or_else(|| host_address(host).map(IpNet::from))
+}
+
+/// Returns true if an ACL with this host applies to nobody, as with a host name.
+pub fn matches_no_client(host: &str) -> bool {
+    HostKey::of_acl(host).is_none()
+}
+
+/// Returns true if two hosts are the same text, or spell the same address or range.
+pub fn is_same_host(one: &str, other: &str) -> bool {
+    one == other || host_range(one).is_some_and(|range| Some(range) == host_range(other))
+}
+
+/// Formats an address as Java prints it, which is the only spelling that matches in Kafka.
 pub fn host_text(address: IpAddr) -> String {
     match address.to_canonical() {
         IpAddr::V4(address) => address.to_string(),
@@ -98,19 +116,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_match_as_in_kafka() {
+    fn hosts_match_as_addresses() {
         for (host, address, expected) in [
             ("*", "::1", true),
             ("10.0.0.1", "10.0.0.1", true),
             ("10.0.0.1", "::ffff:10.0.0.1", true),
             ("10.0.0.1", "10.0.0.2", false),
             ("010.0.0.1", "10.0.0.1", false),
-            ("::ffff:10.0.0.1", "10.0.0.1", false),
+            ("::ffff:10.0.0.1", "10.0.0.1", true),
+            ("0:0:0:0:0:FFFF:a00:1", "10.0.0.1", true),
             ("localhost", "127.0.0.1", false),
             ("0:0:0:0:0:0:0:1", "::1", true),
-            ("::1", "::1", false),
+            ("::1", "::1", true),
+            ("[::0001]", "::1", true),
+            ("::1", "::2", false),
+            ("FE80::1%eth0", "fe80::1", true),
             ("2001:db8:0:0:0:0:0:a", "2001:db8::a", true),
-            ("2001:DB8:0:0:0:0:0:A", "2001:db8::a", false),
+            ("2001:DB8:0:0:0:0:0:A", "2001:db8::a", true),
             ("fe80:0:0:0:0:0:0:1%2", "fe80::1", true),
             ("10.0.0.1%2", "10.0.0.1", false),
             ("10.0.0.0/24", "10.0.0.0", true),
@@ -127,6 +149,21 @@ mod tests {
             let key = HostKey::of_address(address.parse().expect("an address"));
             let matches = HostKey::of_acl(host).is_some_and(|range| key.as_bytes().starts_with(range.as_bytes()));
             assert_eq!(matches, expected, "{host} and {address}");
+        }
+    }
+
+    #[test]
+    fn spellings_of_one_host_are_the_same() {
+        for (one, other, expected) in [
+            ("::1", "0:0:0:0:0:0:0:1", true),
+            ("::ffff:10.0.0.1", "10.0.0.1", true),
+            ("2001:DB8::/32", "2001:db8:0::/32", true),
+            ("gateway", "gateway", true),
+            ("gateway", "router", false),
+            ("10.0.0.1", "10.0.0.0/8", false),
+            ("*", "10.0.0.1", false),
+        ] {
+            assert_eq!(is_same_host(one, other), expected, "{one} and {other}");
         }
     }
 

@@ -6,6 +6,7 @@ use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind
 
 use super::AclId;
 use crate::Image;
+use crate::acls::is_same_host;
 
 /// A filter on ACLs, using the codes of Kafka's protocol. `None` and [`AclFilter::ANY`] match every value, and an
 /// unknown code matches none.
@@ -47,7 +48,7 @@ impl AclFilter<'_> {
             && selects(self.permission_type, acl.permission.code())
             && self.resource_name.is_none_or(has_name)
             && self.principal.is_none_or(|principal| *acl.principal == *principal)
-            && self.host.is_none_or(|host| *acl.host == *host)
+            && self.host.is_none_or(|host| is_same_host(&acl.host, host))
     }
 }
 

@@ -406,8 +406,10 @@ pub(super) async fn create(brokers: &mut BrokerClient, acls: &[AclBinding]) -> R
     Ok(())
 }
 
-/// Deletes exactly these ACLs.
+/// Deletes these ACLs. A filter also matches the other spellings of its host, so those that were not meant are created
+/// again.
 async fn delete(brokers: &mut BrokerClient, acls: &[AclBinding]) -> Result<(), ClientError> {
+    let meant = BTreeSet::from_iter(acls);
     for chunk in acls.chunks(ACLS_AT_ONCE) {
         let filters = chunk.iter().map(|acl| DeleteAclsFilter {
             resource_type_filter: acl.resource_kind.code(),
@@ -420,10 +422,16 @@ async fn delete(brokers: &mut BrokerClient, acls: &[AclBinding]) -> Result<(), C
             ..Default::default()
         });
         let request = DeleteAclsRequest { filters: filters.collect(), ..Default::default() };
-        for result in brokers.call(VERSIONS, &request).await?.filter_results {
+        let mut others = Vec::new();
+        for (acl, result) in chunk.iter().zip(brokers.call(VERSIONS, &request).await?.filter_results) {
             check(&request, result.error_code, result.error_message)?;
-            result.matching_acls.into_iter().try_for_each(|acl| check(&request, acl.error_code, acl.error_message))?;
+            for matched in result.matching_acls {
+                check(&request, matched.error_code, matched.error_message)?;
+                let deleted = AclBinding { host: matched.host.as_str().into(), ..acl.clone() };
+                others.extend((!meant.contains(&deleted)).then_some(deleted));
+            }
         }
+        create(brokers, &others).await?;
     }
     Ok(())
 }

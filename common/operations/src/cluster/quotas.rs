@@ -8,6 +8,7 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::relaying::{check, check_outcome};
 use odradek_client::text::units;
 use odradek_common::security::{Operation, QuotaEntity, QuotaKey, QuotaName};
+use odradek_metadata::acls::host_address;
 use odradek_metadata::proto::Record;
 use odradek_metadata::{Image, quota_entity, quota_record};
 use odradek_wire::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -115,7 +116,9 @@ pub fn applying(
 
     // The default IP quota sorts before the named ones, so searching from the end prefers a named one.
     let of_address = all.iter().rfind(|((entity, _), _)| match entity {
-        QuotaEntity::Ip(QuotaName::Named(address)) => ip.is_some() && address.parse().ok() == ip,
+        QuotaEntity::Ip(QuotaName::Named(address)) => {
+            ip.is_some() && host_address(address) == ip.map(|ip| ip.to_canonical())
+        }
         entity => *entity == QuotaEntity::Ip(QuotaName::Default),
     });
     Ok(of_client.chain(of_address.map(|(at, limit)| (at.clone(), *limit))).collect())

@@ -165,7 +165,7 @@ fn check_texts(binding: &AclBinding, draft: &Draft) -> Result<(), ApiError> {
              principal name)"
         )));
     }
-    check_host(host, draft)
+    check_host(host, binding.permission, draft)
 }
 
 /// Decodes an enum field of an ACL. Rejects unknown codes, and the wildcards ANY and MATCH that only filters may use.
@@ -178,13 +178,18 @@ fn concrete<T>(field: &str, code: i8, from_code: fn(i8) -> Option<T>) -> Result<
     from_code(code).ok_or_else(|| invalid(format!("Invalid {field} {name}")))
 }
 
-/// Validates an ACL's host. A host with a slash must be a CIDR range. Any other non-empty text is accepted, as in
-/// Kafka.
-fn check_host(host: &str, draft: &Draft) -> Result<(), ApiError> {
+/// Validates an ACL's host. A host with a slash must be a CIDR range. Kafka accepts any other non-empty text, which
+/// is harmless in a grant. A denial that matches no client is refused, because its author would rely on it.
+fn check_host(host: &str, permission: AclPermission, draft: &Draft) -> Result<(), ApiError> {
     if host.is_empty() {
         return Err(invalid("Host pattern cannot be null or empty"));
     }
     if !host.contains('/') {
+        if permission == AclPermission::Deny && acls::matches_no_client(host) {
+            return Err(invalid(format!(
+                "The host '{host}' matches no client, so this ACL would deny nothing. Give an IP address, a CIDR range or *."
+            )));
+        }
         return Ok(());
     }
     if !draft.has_metadata_version(ACL_RANGE_LEVEL) {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use odradek_common::ErrorCode;
 use odradek_common::api_error::ApiError;
 use odradek_common::security::{Operation, QuotaEntity, QuotaKey, QuotaName};
+use odradek_metadata::acls::{host_address, host_text};
 use odradek_metadata::quota_entity::{self, CLIENT_ID, IP, USER};
 use odradek_metadata::quota_record;
 use odradek_wire::alter_client_quotas_request::{AlterClientQuotasRequest, OpData};
@@ -90,6 +91,16 @@ impl Draft {
         self.alter_quotas(&quota_entity::parts(entity).collect(), &[change])
     }
 
+    /// Returns the entity under which the same IP address already has a quota, if that is spelt as Java or RFC 5952
+    /// spell it. Otherwise one address would have two quotas, and removing one would leave the other in force.
+    fn stored_spelling(&self, entity: QuotaEntity) -> QuotaEntity {
+        let QuotaEntity::Ip(QuotaName::Named(text)) = &entity else { return entity };
+        let Some(address) = host_address(text) else { return entity };
+        let spellings = [text.to_string(), host_text(address), address.to_string()];
+        let entities = spellings.map(|text| QuotaEntity::Ip(QuotaName::Named(text.into())));
+        entities.into_iter().find(|spelt| self.image.quotas(spelt).is_some()).unwrap_or(entity)
+    }
+
     /// Applies all quota changes of one entity, or none if any is invalid.
     fn alter_quotas(&mut self, parts: &EntityParts<'_>, changes: &[OpData]) -> Result<(), ApiError> {
         let mut keys = BTreeSet::new();
@@ -100,7 +111,7 @@ impl Draft {
             )));
         }
 
-        let entity = entity(parts)?;
+        let entity = self.stored_spelling(entity(parts)?);
         // A quota for a host name, inherited from a Kafka cluster, can be removed but not set.
         if let QuotaEntity::Ip(QuotaName::Named(ip)) = &entity
             && ip.parse::<IpAddr>().is_err()

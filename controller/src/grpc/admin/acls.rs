@@ -49,7 +49,7 @@ impl RequestedAcls {
 }
 
 pub async fn alter(call: Call, request: proto::AlterAclsRequest) -> Result<proto::AlterAclsResponse, Status> {
-    // Normalise hosts, because an address matches only in Java's notation. The fields have already been validated.
+    // Normalise hosts, so that one address has one ACL. The fields have already been validated.
     let spelt = |acl: AclBinding| Some(AclBinding { host: rights::host(&acl.host).ok()?.into(), ..acl });
     let caller = &call.grant.rights;
     let requested = Arc::new(RequestedAcls {

@@ -4,14 +4,13 @@
 //! after the plan.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use odradek_client::access::decision::UNNAMED_ADDRESS;
 use odradek_client::access::rights::AccessRight;
 use odradek_client::access::selection::applies_to_caller;
 use odradek_client::error::ClientError;
 use odradek_common::security::{AclBinding, Identity, ResourceKind};
-use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
+use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict, host_range};
 use odradek_proto::admin::AccessRule;
 
 use super::plan::ApplyPlan;
@@ -66,7 +65,7 @@ impl OwnAccess {
 
         // The caller's address is unknown, so try each address that its ACLs name, and one that stands for all others.
         let own = present.iter().chain(&plan.added_acls).filter(|acl| applies_to_caller(acl, &self.identity));
-        let named = own.filter_map(|acl| acl.host.split('/').next()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+        let named = own.filter_map(|acl| Some(host_range(&acl.host)?.addr()));
         let addresses = BTreeSet::from_iter(named.chain([UNNAMED_ADDRESS]));
 
         let mut losses = Vec::new();
