@@ -84,11 +84,13 @@ impl GroupReader {
     }
 }
 
-/// Moves a survey's results into `groups`. Idle groups that the survey skipped keep their values. Other missing groups
-/// are removed, unless the survey was incomplete, in which case they are marked stale.
+/// Moves a survey's results into `groups`. Idle groups that the survey skipped keep their values. A group that a
+/// complete list lacks is removed, because the user may no longer describe it. Others that were not read become stale.
 fn store(groups: &mut BTreeMap<String, GroupSummary>, survey: &mut LagSurvey) {
     let skipped = std::mem::take(&mut survey.skipped);
-    groups.retain(|name, _| !survey.gaps.is_empty() || skipped.contains(name));
+    let is_listed = |name: &String| survey.listed.binary_search_by(|listing| listing.group.cmp(name)).is_ok();
+    let may_exist = |name: &String| survey.is_list_partial || is_listed(name);
+    groups.retain(|name, _| !survey.gaps.is_empty() && may_exist(name) || skipped.contains(name));
     for group in groups.values_mut().filter(|group| !skipped.contains(&group.name)) {
         group.is_fresh = false;
     }

@@ -100,6 +100,10 @@ impl Visit {
         }
     }
 
+    pub fn is_logged_in(&self) -> bool {
+        matches!(self.origin.visitor, Visitor::User(_))
+    }
+
     pub(super) fn is_guest(&self) -> bool {
         matches!(self.origin.visitor, Visitor::Guest)
     }

@@ -42,6 +42,8 @@ pub struct LagSurvey {
     pub groups: Vec<GroupLag>,
     /// All groups of any protocol, sorted by name. Empty if the survey was limited to named groups.
     pub listed: Vec<GroupListing>,
+    /// True if a broker has not listed its groups, so that one which is missing from `listed` may still exist.
+    pub is_list_partial: bool,
     /// The listed groups that the caller's filter excluded from this survey.
     pub skipped: BTreeSet<String>,
     /// The errors that left groups out of this survey.
@@ -131,6 +133,7 @@ impl LagSurvey {
         if named.is_empty() {
             let listed =
                 groups::list_groups(relay, Default::default()).await.map_err(|error| refusal("groups", &error))?;
+            self.is_list_partial = !listed.failures.is_empty();
             self.gaps.extend(listed.failures.into_iter().map(|failure| ClientError::failed(failure.message)));
             self.listed = listed.groups;
             self.listed.sort_by(|one, other| one.group.cmp(&other.group));

@@ -2,9 +2,12 @@
 //!
 //! A background task fetches the changes after the end of the cache, but only when a page needs them. A page waits for
 //! the fetch up to its own timeout, after which the fetch continues in the background.
+//!
+//! The controllers filter the history by the reader's permissions at the time of the fetch. A revoked permission would
+//! leave its changes in the cache, so the cache is soon replaced as a whole, and a user is never shown an old one.
 
 use std::sync::{Arc, Once};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use odradek_client::admin::Admin;
 use odradek_operations::changes::ChangeCache;
@@ -15,6 +18,10 @@ use crate::prelude::*;
 
 /// The timeout for each request to the controllers.
 const CALL_MAX: Duration = Duration::from_secs(4);
+/// A refresh reads the whole history again if the cache is older than this many polling intervals.
+const REREAD_INTERVALS: u32 = 2;
+/// How much longer a cache that is due to be replaced may be shown to a user, while the controllers are slow or down.
+const REREAD_GRACE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum FeedStatus {
@@ -50,6 +57,8 @@ pub struct FeedReading {
     /// The value of `ChangeFeed::demands` when the last completed fetch began. Refresh requests up to this number have
     /// been served.
     served: u64,
+    /// From when on the cache is replaced instead of extended. `None` if nothing is cached.
+    reread_at: Option<Instant>,
 }
 
 /// The cached history of metadata changes, which a background task refreshes on demand.
@@ -85,7 +94,12 @@ pub async fn read(v: &Visit, timeout: Duration) -> FeedReading {
 
     let mut readings = feed.reading.subscribe();
     drop(v.console.world.timeout(timeout, readings.wait_for(|reading| reading.served >= demand)).await);
-    feed.reading.borrow().clone()
+    let reading = feed.reading.borrow().clone();
+    if v.is_logged_in() && reading.reread_at.is_some_and(|at| at.elapsed() > REREAD_GRACE) {
+        let status = if reading.status == FeedStatus::Current { FeedStatus::Pending } else { reading.status };
+        return FeedReading { status, ..Default::default() };
+    }
+    reading
 }
 
 async fn follow(console: &Console) {
@@ -128,17 +142,28 @@ impl HistoryReader {
             None => self.connect(console).await?,
         };
         let reading = &console.changes.reading;
+        let began = Instant::now();
+        let is_reread = reading.borrow().reread_at.is_none_or(|at| at <= began);
+        let mut cache: Arc<ChangeCache> = if is_reread { Arc::default() } else { reading.borrow().cache.clone() };
         loop {
-            let after_offset = reading.borrow().cache.last_offset;
             admin.renew();
-            let page = admin.call("changes", ListChangesRequest { after_offset, ..Default::default() }).await?;
+            let request = ListChangesRequest { after_offset: cache.last_offset, ..Default::default() };
+            let page = admin.call("changes", request).await?;
             let more = page.more;
-            reading.send_modify(|reading| Arc::make_mut(&mut reading.cache).append(page));
+            Arc::make_mut(&mut cache).append(page);
             if !more {
-                self.admin = Some(admin);
-                return Ok(());
+                break;
             }
         }
+
+        self.admin = Some(admin);
+        reading.send_modify(|reading| {
+            reading.cache = cache;
+            if is_reread {
+                reading.reread_at = Some(began + console.watcher.interval() * REREAD_INTERVALS);
+            }
+        });
+        Ok(())
     }
 
     /// Connects to the controllers. Clears the cache if their addresses now belong to another cluster.
