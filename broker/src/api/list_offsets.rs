@@ -132,25 +132,37 @@ impl Api {
         ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
     }
 
-    /// Authorizes a topic of the request. A follower needs only CLUSTER_ACTION. A denied request for a batch header
-    /// fails with CLUSTER_AUTHORIZATION_FAILED, because the follower would take TOPIC_AUTHORIZATION_FAILED, like a
-    /// missing header, to mean that there is nothing to compare.
+    /// Authorizes a topic of the request. Any replica ID but a consumer's reveals offsets beyond the high watermark, and
+    /// needs CLUSTER_ACTION instead of DESCRIBE. The debugging ID, with which `odradek` verifies replicas and previews
+    /// elections, is also open to those who may read the topic or describe the cluster.
+    ///
+    /// A denied request for a batch header fails with CLUSTER_AUTHORIZATION_FAILED, because the follower would take
+    /// TOPIC_AUTHORIZATION_FAILED, like a missing header, to mean that there is nothing to compare.
     fn authorize_listing(
         &self,
         context: &RequestContext,
         reader: Reader,
         asked: &ListOffsetsTopic,
     ) -> Result<(), ErrorCode> {
-        if reader == Reader::Follower && self.allows(context, Operation::ClusterAction, Resource::Cluster) {
-            return Ok(());
-        }
+        let topic = Resource::Topic(&asked.name);
+        let is_client = match reader {
+            Reader::Client(_) => true,
+            _ if self.allows(context, Operation::ClusterAction, Resource::Cluster) => return Ok(()),
+            Reader::Debugger => {
+                self.allows(context, Operation::Read, topic)
+                    || self.allows(context, Operation::Describe, Resource::Cluster)
+            }
+            Reader::Follower => false,
+        };
         let compares = |partition: &ListOffsetsPartition| {
             own::field(&partition.unknown_tagged_fields, own::BATCH_HEADER).is_some()
         };
         let (operation, resource, refusal) = if asked.partitions.iter().any(compares) {
             (Operation::ClusterAction, Resource::Cluster, ErrorCode::ClusterAuthorizationFailed)
+        } else if is_client {
+            (Operation::Describe, topic, ErrorCode::TopicAuthorizationFailed)
         } else {
-            (Operation::Describe, Resource::Topic(&asked.name), ErrorCode::TopicAuthorizationFailed)
+            (Operation::ClusterAction, Resource::Cluster, ErrorCode::TopicAuthorizationFailed)
         };
         if self.authorize(context, ApiKey::ListOffsets, operation, resource) { Ok(()) } else { Err(refusal) }
     }

@@ -11,6 +11,7 @@ use super::*;
 const TOPIC: &str = "followed";
 const FOLLOWER: i32 = 2;
 const CONSUMER: i32 = -1;
+const DEBUGGER: i32 = -2;
 
 /// Bob's ListOffsets. Returns the error, and whether the response has a batch's header.
 fn list(cluster: &Cluster, replica_id: i32, compares: bool) -> anyhow::Result<(ErrorCode, bool)> {
@@ -24,9 +25,9 @@ fn list(cluster: &Cluster, replica_id: i32, compares: bool) -> anyhow::Result<(E
     Ok((ErrorCode::from_code(listed.error_code), header.is_some()))
 }
 
-fn wait_listed(cluster: &Cluster, compares: bool) -> anyhow::Result<()> {
+fn wait_listed(cluster: &Cluster, replica_id: i32, compares: bool) -> anyhow::Result<()> {
     wait_for("the grant", LIMIT, || {
-        ensure_eq!(list(cluster, FOLLOWER, compares)?, (ErrorCode::None, compares));
+        ensure_eq!(list(cluster, replica_id, compares)?, (ErrorCode::None, compares));
         Ok(Some(()))
     })
 }
@@ -42,13 +43,20 @@ fn with_one_record(case: fn(&Cluster) -> anyhow::Result<()>) {
 
 /// A follower that took a refusal for "nothing to compare" would keep its fork if the permission came before its next fetch.
 #[test]
-fn a_refused_comparison_never_looks_like_a_missing_batch() {
+fn a_client_is_no_follower_and_a_refused_comparison_never_looks_like_a_missing_batch() {
     with_one_record(|cluster| {
         let refused = (ErrorCode::ClusterAuthorizationFailed, false);
         ensure_eq!(list(cluster, FOLLOWER, true)?, refused);
         allow(cluster, [("bob", Operation::Describe, Resource::Topic(TOPIC))])?;
-        wait_listed(cluster, false)?;
+        wait_listed(cluster, CONSUMER, false)?;
         ensure_eq!(list(cluster, FOLLOWER, true)?, refused);
+
+        // DESCRIBE shows no offsets beyond the high watermark, and READ only those that `topic verify` needs.
+        let denied = (ErrorCode::TopicAuthorizationFailed, false);
+        ensure_eq!([list(cluster, FOLLOWER, false)?, list(cluster, DEBUGGER, false)?], [denied; 2]);
+        allow(cluster, [("bob", Operation::Read, Resource::Topic(TOPIC))])?;
+        wait_listed(cluster, DEBUGGER, false)?;
+        ensure_eq!(list(cluster, FOLLOWER, false)?, denied);
         Ok(())
     });
 }
@@ -60,7 +68,7 @@ fn cluster_action_suffices_only_for_a_followers_lookups() {
         let refused = (ErrorCode::TopicAuthorizationFailed, false);
         ensure_eq!(list(cluster, FOLLOWER, false)?, refused);
         allow(cluster, [("bob", Operation::ClusterAction, Resource::Cluster)])?;
-        wait_listed(cluster, true)?;
+        wait_listed(cluster, FOLLOWER, true)?;
         ensure_eq!(list(cluster, FOLLOWER, false)?, (ErrorCode::None, false));
         ensure_eq!(list(cluster, CONSUMER, false)?, refused);
         Ok(())
