@@ -24,6 +24,8 @@ use super::error_fields;
 use super::security::check_length;
 use crate::decider::{Context, Decider, Decision, Draft};
 
+const SALT_BYTES_MAX: usize = 1_024;
+
 /// One item of a request.
 #[derive(Clone, Copy)]
 enum CredentialChange<'a> {
@@ -131,13 +133,17 @@ fn credential_record(upsertion: &ScramCredentialUpsertion) -> Result<Kind, ApiEr
     if iterations > ITERATIONS_MAX {
         return Err(unacceptable("Too many iterations"));
     }
-    // Anyone could derive the keys from an empty salted password.
-    if salted_password.is_empty() {
-        return Err(unacceptable("The salted password must not be empty"));
+    if salt.len() > SALT_BYTES_MAX {
+        return Err(unacceptable("Salt is too long"));
+    }
+    // The salted password and the stored key are both outputs of the mechanism's hash function. No password derives a
+    // secret of another length, and a short one can be guessed.
+    let credential = credential_of_salted(mechanism, salted_password, salt, iterations);
+    if salted_password.len() != credential.stored_key.len() {
+        return Err(unacceptable("Invalid salted password length"));
     }
     check_length("user name", name.len(), ErrorCode::UnacceptableCredential)?;
-    check_length("salt", salt.len(), ErrorCode::UnacceptableCredential)?;
-    Ok(scram_record(name, mechanism, &credential_of_salted(mechanism, salted_password, salt, iterations)))
+    Ok(scram_record(name, mechanism, &credential))
 }
 
 fn mechanism_of(user: &str, code: i8) -> Result<ScramMechanism, ApiError> {
