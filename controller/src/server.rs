@@ -175,7 +175,13 @@ impl Front {
             security.clone(),
         );
         let (accepting, incoming) = port.serve(listener);
-        let mirrors = MirrorManager::new(self.world.clone(), node.clone(), handle.clone(), security.route.clone());
+        let mirrors = MirrorManager::new(
+            self.world.clone(),
+            node.clone(),
+            handle.clone(),
+            security.route.clone(),
+            security.authorizer.clone(),
+        );
         let balancer = BalancerTask { world: self.world.clone(), node: node.clone(), decider: handle.clone() };
         let admin = AdminApi::new(
             self.world.clone(),

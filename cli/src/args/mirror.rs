@@ -147,10 +147,10 @@ pub struct NewMirrorArgs {
     /// Exclude these topics.
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern)]
     pub exclude_topics: Vec<String>,
-    /// The groups whose committed offsets are copied.
+    /// The groups whose committed offsets and configs are copied.
     #[arg(long, alias = "group", value_name = "PATTERN,...", value_delimiter = ',', value_parser = pattern, default_value = "*")]
     pub groups: Vec<String>,
-    /// Do not copy committed offsets.
+    /// Do not copy committed offsets or group configs.
     #[arg(long, conflicts_with = "groups")]
     pub no_groups: bool,
     /// Do not copy ACLs.
@@ -159,6 +159,9 @@ pub struct NewMirrorArgs {
     /// Do not copy quotas.
     #[arg(long)]
     pub no_quotas: bool,
+    /// Copy from a source with an authorizer although this cluster has none. Everybody can then read the copy.
+    #[arg(long)]
+    pub allow_unprotected: bool,
     /// The total bytes per second across all brokers, such as 50MiB/s.
     #[arg(long, value_name = "RATE", value_parser = throttle, default_value = "off")]
     pub throttle: ThrottleRate,
@@ -177,10 +180,10 @@ pub struct MirrorAlterArgs {
     /// Exclude these topics. '' excludes none.
     #[arg(long, group = "change", value_name = "PATTERN,...", value_delimiter = ',', value_parser = topic_pattern_or_none)]
     pub exclude_topics: Option<Vec<String>>,
-    /// The groups whose committed offsets are copied.
+    /// The groups whose committed offsets and configs are copied.
     #[arg(long, group = "change", value_name = "PATTERN,...", value_delimiter = ',', value_parser = pattern)]
     pub groups: Option<Vec<String>>,
-    /// Stop copying committed offsets.
+    /// Stop copying committed offsets and group configs.
     #[arg(long, group = "change", conflicts_with = "groups")]
     pub no_groups: bool,
     /// Copy ACLs.
@@ -195,6 +198,9 @@ pub struct MirrorAlterArgs {
     /// Stop copying quotas.
     #[arg(long, group = "change", conflicts_with = "quotas")]
     pub no_quotas: bool,
+    /// Copy from a source with an authorizer although this cluster has none. Everybody can then read the copy.
+    #[arg(long, group = "change")]
+    pub allow_unprotected: bool,
 }
 
 #[derive(Debug, Args)]

@@ -24,6 +24,7 @@ use crate::args::mirror::{MirrorAlterArgs, MirrorCommand};
 
 /// The maximum number of notes or problems of one kind that text output shows.
 const REMARKS_SHOWN: usize = 20;
+const SEE_NOTES: &str = "the notes say what they need";
 
 pub async fn execute(context: &Context, command: MirrorCommand) -> Result<(), ClientError> {
     let of = |name| AlterMirrorRequest { name, ..Default::default() };
@@ -68,6 +69,7 @@ fn alteration(context: &Context, args: MirrorAlterArgs) -> Result<AlterMirrorReq
         groups: args.groups.or(args.no_groups.then(Vec::new)).map(list),
         copies_acls: (args.acls || args.no_acls).then_some(args.acls),
         copies_quotas: (args.quotas || args.no_quotas).then_some(args.quotas),
+        allows_unprotected: args.allow_unprotected.then_some(true),
         source_addresses: source.addresses.unwrap_or_default(),
         source_settings: source.settings,
         ..Default::default()
@@ -77,7 +79,20 @@ fn alteration(context: &Context, args: MirrorAlterArgs) -> Result<AlterMirrorReq
 async fn alter(context: &Context, request: AlterMirrorRequest, outcome: &str) -> Result<(), ClientError> {
     let name = request.name.clone();
     let response = call(context, &name, request).await?;
-    json::print::<AlterMirrorRequest>(context, &response, None, Page::of(format!("mirror {name} {outcome}")))
+    json::print::<AlterMirrorRequest>(context, &response, None, Page::of(format!("mirror {name} {outcome}")))?;
+    check_skipped(&response.skipped_topics, &format!("`odradek mirror status {name}` says what they need"))
+}
+
+/// Fails if a command that has taken effect left out some of its topics, so that no script takes the copy for complete.
+fn check_skipped(topics: &[String], advice: &str) -> Result<(), ClientError> {
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let count = counted(topics.len(), "topic");
+    Err(ClientError::failed(format!(
+        "the change is made, but the mirror skips {count} ({}); {advice}",
+        some_of(topics)
+    )))
 }
 
 async fn delete(context: &Context, name: &str, force: bool, flags: LossFlags) -> Result<(), ClientError> {

@@ -38,8 +38,12 @@ pub struct Mirror {
     pub source_settings: PackedSettings,
     pub topics: NamePatterns,
     pub excluded_topics: NamePatterns,
-    /// The groups whose offsets are copied.
+    /// The groups whose offsets and configs are copied.
     pub groups: NamePatterns,
+    /// The configs that follow the source, by group. An operator may have changed them since.
+    pub group_configs: BTreeMap<Arc<str>, Configs>,
+    /// True if an operator lets the mirror copy from a source with an authorizer while this cluster has none.
+    pub allows_unprotected: bool,
     pub copies_acls: bool,
     pub copies_quotas: bool,
     /// The replication throttle, or 0 for no limit.

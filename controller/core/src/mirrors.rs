@@ -1,6 +1,6 @@
 //! Creation, modification and deletion of mirrors, which replicate topics from a source cluster.
 //!
-//! `topics` and `access` bring this cluster in line with a description of the source, `findings` persists what
+//! `topics`, `configs` and `access` bring this cluster in line with the source, `findings` persists what
 //! partition leaders report, `readiness` checks whether a promotion can proceed, and `promotion` ends the mirroring of
 //! topics. Each decision identifies its mirror by ID and checks the mirror's state again, because that may have changed
 //! while the caller was reading from the source. The admin API checks permissions.
@@ -10,6 +10,7 @@
 
 mod access;
 mod checks;
+mod configs;
 mod findings;
 mod promotion;
 pub mod readiness;
@@ -34,7 +35,8 @@ use odradek_metadata::{Image, Topic};
 pub use self::access::SourceAccess;
 pub use self::checks::check_mirror;
 pub(crate) use self::checks::check_not_mirrored;
-pub use self::findings::{MirrorFinding, MirrorFindingKind};
+pub use self::configs::SourceGroupConfigs;
+pub use self::findings::{MirrorFinding, MirrorFindingKind, UNPROTECTED};
 pub use self::promotion::{MirrorPromotion, PROMOTION_EPOCH_GAP};
 pub use self::topics::SourceTopic;
 use crate::decider::{Context, Decider, Decision, Draft};
@@ -66,6 +68,7 @@ pub struct MirrorChange {
     pub groups: Option<NamePatterns>,
     pub copies_acls: Option<bool>,
     pub copies_quotas: Option<bool>,
+    pub allows_unprotected: Option<bool>,
     pub source_addresses: Option<Vec<HostPort>>,
     pub source_settings: Option<PackedSettings>,
     pub truncations: Vec<(TopicIdPartition, PermittedTruncation)>,
@@ -75,7 +78,7 @@ pub struct MirrorChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MirrorNote {
     pub kind: MirrorNoteKind,
-    /// The name of a topic, the names of user groups, or a description of an ACL or a quota.
+    /// The name of a topic or a group, the names of user groups, or a description of an ACL or a quota.
     pub subject: String,
     pub reason: String,
 }
@@ -90,6 +93,8 @@ pub enum MirrorNoteKind {
     Topic,
     /// A config or the replication factor of a topic differs from the source.
     Config,
+    /// A config of a group differs from the source, or names a topic that is missing here.
+    GroupConfig,
     Acl,
     /// ACLs for user groups were copied. The groups may have different members in this cluster.
     CopiedGroups,
@@ -241,6 +246,7 @@ impl MirrorChange {
             groups: change.groups.unwrap_or(old.groups),
             copies_acls: change.copies_acls.unwrap_or(old.copies_acls),
             copies_quotas: change.copies_quotas.unwrap_or(old.copies_quotas),
+            allows_unprotected: change.allows_unprotected.unwrap_or(old.allows_unprotected),
             source_addresses: change.source_addresses.unwrap_or(old.source_addresses),
             source_settings: change.source_settings.unwrap_or(old.source_settings),
             ..old

@@ -238,7 +238,7 @@ impl SurvivingMetadata {
 /// promotion, and a mirror that kept running would then overwrite configs, ACLs and offsets that are in use.
 fn stop_after_recovery() -> proto::MirrorStop {
     let detail = "the quorum was recovered, and a promotion may be lost; fail over if there was one, or else resume";
-    proto::MirrorStop { kind: proto::MirrorStopKind::Restored.into(), detail: detail.to_owned(), timestamp_ms: 0 }
+    proto::MirrorStop { kind: proto::MirrorStopKind::Restored.into(), detail: detail.to_owned(), ..Default::default() }
 }
 
 fn contains(copy: &MetadataCopy, position: LogPosition) -> bool {

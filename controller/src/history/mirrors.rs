@@ -46,6 +46,8 @@ fn mirror_summary(old: &Mirror, new: &Mirror) -> String {
         (old.source_settings != new.source_settings, "source settings"),
         (old.topics != new.topics || old.excluded_topics != new.excluded_topics, "topics"),
         (old.groups != new.groups, "groups"),
+        (old.group_configs != new.group_configs, "copied group configs"),
+        (old.allows_unprotected != new.allows_unprotected, "permission to copy without an authorizer"),
         (old.copies_acls != new.copies_acls, "copying of ACLs"),
         (old.copies_quotas != new.copies_quotas, "copying of quotas"),
         (old.throttle_bytes_per_second != new.throttle_bytes_per_second, "throttle"),

@@ -39,13 +39,16 @@ use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::{Mirror, MirrorId};
 use odradek_node::World;
+use odradek_node::security::authorizer::Authorizer;
 use odradek_node::world::TaskHandle;
+use odradek_operations::cluster::acls;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use self::offsets::OffsetCopier;
 use self::sides::MirrorSides;
+use self::source::SourceError;
 use self::status::MirrorKnowledge;
 use crate::decider::DeciderHandle;
 use crate::raft::RaftNode;
@@ -63,6 +66,7 @@ pub struct MirrorManager {
     node: RaftNode,
     decider: DeciderHandle,
     route: Arc<BrokerRoute>,
+    authorizer: Authorizer,
     memories: Arc<Mutex<BTreeMap<MirrorId, Arc<MirrorMemory>>>>,
 }
 
@@ -89,8 +93,14 @@ impl Drop for TaskGuard {
 }
 
 impl MirrorManager {
-    pub fn new(world: World, node: RaftNode, decider: DeciderHandle, route: Arc<BrokerRoute>) -> Self {
-        Self { world, node, decider, route, memories: Arc::default() }
+    pub fn new(
+        world: World,
+        node: RaftNode,
+        decider: DeciderHandle,
+        route: Arc<BrokerRoute>,
+        authorizer: Authorizer,
+    ) -> Self {
+        Self { world, node, decider, route, authorizer, memories: Arc::default() }
     }
 
     /// Starts and stops the mirrors' tasks whenever the metadata or the quorum's leader changes. Never returns.
@@ -141,6 +151,20 @@ impl MirrorManager {
             async { SourceSettings::decode(mirror.source_settings.expose())?.open(&self.world, &mirror.name).await };
         let world = opening.await.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.message))?;
         Ok(BrokerClient::new(&world, mirror.source_addresses.clone(), SOURCE_TIMEOUT))
+    }
+
+    /// Returns true if the mirror must not copy, because its source has an authorizer, this cluster has none, and no
+    /// operator has allowed that. An authorizer without ACLs counts too, because it admits only super users by default.
+    pub async fn is_unprotected(&self, source: &mut BrokerClient, mirror: &Mirror) -> Result<bool, SourceError> {
+        if mirror.allows_unprotected || self.authorizer.is_enabled() {
+            return Ok(false);
+        }
+        match acls::list(source).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => Ok(true),
+            Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub async fn sides(&self, mirror: &Mirror) -> Result<MirrorSides, ApiError> {

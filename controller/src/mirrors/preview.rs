@@ -18,7 +18,7 @@ use odradek_operations::cluster::users;
 use odradek_proto::admin::{CreateMirrorResponse, MirrorRemark, PlannedMirrorTopic, SourceGrant};
 use odradek_wire::ListGroupsRequest;
 
-use super::reconcile::{FollowDecision, by_decision};
+use super::reconcile::{FollowDecision, by_decision, names_of};
 use super::remarks::{MirrorRemarks, on_topic, remark};
 use super::source::{SourceError, SourceReader, SourceState, by_name};
 use super::status::count;
@@ -31,7 +31,7 @@ const REHEARSALS_MAX: usize = 6;
 impl MirrorManager {
     pub async fn preview(&self, mirror: &Mirror) -> Result<CreateMirrorResponse, ApiError> {
         let client = &mut self.source(mirror).await?;
-        let SourceState { topics, access: SourceAccess { acls, quotas }, mut remarks, .. } =
+        let SourceState { topics, group_configs, access: SourceAccess { acls, quotas }, mut remarks, .. } =
             SourceReader { client, mirror }.read(&self.local()).await?;
         let for_groups = &mut client.sibling();
         let (planned, group_count) =
@@ -47,6 +47,7 @@ impl MirrorManager {
         remarks.notes.extend(hidden_schemas_note(client, mirror).await?);
         remarks.notes.extend(users_note(client).await);
 
+        let names = names_of(&topics);
         for topics in by_decision(topics) {
             self.rehearse(mirror, &mut remarks, move |copy, context, id| {
                 copy.follow_source_topics(context, id, &topics)
@@ -54,10 +55,15 @@ impl MirrorManager {
             .await?;
         }
         if let Some(acls) = acls {
-            let set = self
-                .rehearse(mirror, &mut remarks, move |copy, context, id| copy.follow_source_acls(context, id, &acls));
+            let set = self.rehearse(mirror, &mut remarks, move |copy, context, id| {
+                copy.follow_source_acls(context, id, &acls, &names)
+            });
             response.acl_count = set.await?.map(|entries| count(entries.acls.len()));
         }
+        self.rehearse(mirror, &mut remarks, move |copy, context, id| {
+            copy.follow_source_groups(context, id, &group_configs)
+        })
+        .await?;
         if let Some(quotas) = quotas {
             let set = self.rehearse(mirror, &mut remarks, move |copy, context, id| {
                 copy.follow_source_quotas(context, id, &quotas)
@@ -67,6 +73,7 @@ impl MirrorManager {
 
         let hindered = BTreeSet::from_iter(remarks.problems.iter().map(|problem| &problem.topic));
         response.topics.retain(|topic| !hindered.contains(&topic.name));
+        response.skipped_topics = hindered.into_iter().filter(|topic| !topic.is_empty()).cloned().collect();
         response.notes = [remarks.problems, remarks.notes].concat();
         Ok(response)
     }
@@ -167,7 +174,8 @@ fn grants(mirror: &Mirror) -> Vec<SourceGrant> {
     };
     let topics =
         covering(&mirror.topics).map(|name| grant("topic", name, &["Read", "DescribeConfigs"], "records and configs"));
-    let groups = covering(&mirror.groups).map(|name| grant("group", name, &["Describe"], "committed offsets"));
+    let groups = covering(&mirror.groups)
+        .map(|name| grant("group", name, &["Describe", "DescribeConfigs"], "committed offsets and configs"));
     let acls =
         mirror.copies_acls.then(|| grant("cluster", ("", false), &["Describe"], "ACLs, and the sizes of topics"));
     let quotas = mirror.copies_quotas.then(|| grant("cluster", ("", false), &["DescribeConfigs"], "quotas"));

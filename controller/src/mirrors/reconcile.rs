@@ -5,7 +5,7 @@ use std::sync::Arc;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::relay::Relay;
 use odradek_common::{ApiError, ErrorCode};
-use odradek_controller_core::mirrors::{MirrorFinding, MirrorNote, SourceAccess, SourceTopic};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorNote, SourceAccess, SourceTopic, UNPROTECTED};
 use odradek_controller_core::{Context, Decider, Decision};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind};
 
@@ -41,10 +41,14 @@ impl MirrorManager {
     ) -> MirrorRemarks {
         let memory = self.memory(mirror.id);
         let _turn = memory.reconciling.lock().await;
-        let state = SourceReader { client, mirror }.read(local).await;
+        let state = self.read_protected(mirror, client, local).await;
         *memory.source.lock() = Some((mirror.clone(), client.sibling()));
         let outcome = match state {
-            Ok(state) => {
+            Ok(None) => {
+                let stopped = self.decide(mirror, |decider, context, id| decider.stop_unprotected_mirror(context, id));
+                stopped.await.map(|()| MirrorRemarks::of_problem(remark("source", UNPROTECTED, "")))
+            }
+            Ok(Some(state)) => {
                 let followed = self.follow(mirror, state).await;
                 followed.inspect(|remarks| memory.knowledge.lock().last_reading = Some(remarks.clone()))
             }
@@ -58,19 +62,36 @@ impl MirrorManager {
         remarks
     }
 
+    /// Reads the source's state, or returns `None` if the mirror [must not copy](Self::is_unprotected) it.
+    async fn read_protected(
+        &self,
+        mirror: &Mirror,
+        client: &mut BrokerClient,
+        local: &Relay,
+    ) -> Result<Option<SourceState>, SourceError> {
+        let state = SourceReader { client, mirror }.read(local).await?;
+        Ok((!self.is_unprotected(client, mirror).await?).then_some(state))
+    }
+
     async fn follow(&self, mirror: &Mirror, state: SourceState) -> Result<MirrorRemarks, ApiError> {
-        let SourceState { topics, losses, access: SourceAccess { acls, quotas }, mut remarks } = state;
+        let SourceState { topics, losses, group_configs, access: SourceAccess { acls, quotas }, mut remarks } = state;
         self.note_findings(mirror, losses).await?;
         // Copy ACLs before the topics that they protect. If the source's ACLs cannot be read, the topics are copied
         // anyway.
         if let Some(acls) = acls {
+            let names = names_of(&topics);
             let left_out =
-                self.settle(mirror, move |decider, context, id| decider.follow_source_acls(context, id, &acls));
+                self.settle(mirror, move |decider, context, id| decider.follow_source_acls(context, id, &acls, &names));
             remarks.add_left_out(mirror, left_out.await?);
         }
         for topics in by_decision(topics) {
             let left_out =
                 self.decide(mirror, move |decider, context, id| decider.follow_source_topics(context, id, &topics));
+            remarks.add_left_out(mirror, left_out.await?);
+        }
+        if !group_configs.is_empty() {
+            let left_out = self
+                .settle(mirror, move |decider, context, id| decider.follow_source_groups(context, id, &group_configs));
             remarks.add_left_out(mirror, left_out.await?);
         }
         if let Some(quotas) = quotas {
@@ -97,7 +118,7 @@ impl MirrorManager {
                 return Ok(left_out);
             }
         }
-        Err(ApiError::new(ErrorCode::PolicyViolation, "its ACLs or quotas take more than one round"))
+        Err(ApiError::new(ErrorCode::PolicyViolation, "its ACLs, quotas or group configs take more than one round"))
     }
 
     /// Turns a failure to read the source into a remark, and stops the mirror if the source is now a different cluster.
@@ -147,6 +168,10 @@ impl MirrorManager {
         });
         decided.await.map_err(|refusal| ApiError::new(ErrorCode::NotController, refusal.to_string()))?
     }
+}
+
+pub(super) fn names_of(topics: &[SourceTopic]) -> Vec<String> {
+    topics.iter().map(|topic| topic.name.clone()).collect()
 }
 
 /// Splits `topics` into parts of up to `RECORDS_PER_DECISION` records. A larger topic gets a part of its own.

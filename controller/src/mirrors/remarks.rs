@@ -31,6 +31,10 @@ impl MirrorRemarks {
                 MirrorNoteKind::Topic => self.problems.push(of_topic("topic", String::new())),
                 MirrorNoteKind::DeletedHere => self.notes.push(of_topic("topic", String::new())),
                 MirrorNoteKind::Config => self.notes.push(of_topic("config", String::new())),
+                MirrorNoteKind::GroupConfig => {
+                    let note = remark("group_configs", format!("group {subject}: {reason}"), "");
+                    self.notes.push(on_group(&subject, note));
+                }
                 MirrorNoteKind::Acl => {
                     self.notes.push(remark("acl", format!("ACL {subject} does not follow: {reason}"), ""))
                 }

@@ -1,10 +1,11 @@
-//! Reads what a mirror copies besides records and offsets: the source's topics with their configs, its ACLs and its
-//! quotas.
+//! Reads what a mirror copies besides records and offsets: the source's topics with their configs, the configs of
+//! its groups, its ACLs and its quotas.
 //!
 //! What cannot be read is treated as unknown, never as absent. One broker's metadata may be stale, so a topic counts as
 //! deleted or recreated only if all live brokers report that twice.
 
 mod configs;
+mod group_configs;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,9 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::{AttemptFailure, BrokerClient};
 use odradek_client::relay::Relay;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, TopicId};
-use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceAccess, SourceTopic};
+use odradek_controller_core::mirrors::{
+    MirrorFinding, MirrorFindingKind, SourceAccess, SourceGroupConfigs, SourceTopic,
+};
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, MirroredState, is_pattern, matches_pattern};
 use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
 use odradek_metadata::{Image, Topic};
@@ -73,7 +76,7 @@ impl SourceError {
     }
 }
 
-/// The source's topics, ACLs and quotas, as read in one pass.
+/// The source's topics, group configs, ACLs and quotas, as read in one pass.
 #[derive(Default)]
 pub(super) struct SourceState {
     /// The topics to follow, ordered by name: those in the `Mirroring` state, and selected ones that the mirror does
@@ -82,6 +85,7 @@ pub(super) struct SourceState {
     pub topics: Vec<SourceTopic>,
     /// A finding for each topic in the `Mirroring` state whose deletion or recreation the source has confirmed.
     pub losses: Vec<MirrorFinding>,
+    pub group_configs: SourceGroupConfigs,
     pub access: SourceAccess,
     pub remarks: MirrorRemarks,
 }
@@ -109,6 +113,7 @@ impl SourceReader<'_> {
         configs::read(self.client, local, &mut state).await?;
         state.topics.retain(|topic| topic.configs.is_some() || image.topic_id(&topic.name).is_some());
         self.confirm_losses(doubted, &mut state).await;
+        group_configs::read(self.client, self.mirror, &mut state).await?;
         self.read_access(&mut state).await?;
         Ok(state)
     }

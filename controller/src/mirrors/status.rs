@@ -240,6 +240,10 @@ impl MirrorJudge<'_> {
     fn stopped(&self, subject: &str, stop: &MirrorStop) -> MirrorRemark {
         let name = &self.mirror.name;
         let remedy = match stop.kind() {
+            _ if stop.is_unprotected => format!(
+                "set authorizer.class.name on this cluster's nodes or run `odradek mirror alter {name} --allow-unprotected`, and \
+                 resume the mirror"
+            ),
             MirrorStopKind::OtherCluster => {
                 format!("correct the addresses with `odradek mirror alter {name} --source ...`, and resume the mirror")
             }

@@ -212,6 +212,7 @@ impl PlannedTruncations {
     fn leave_out(&mut self, topic: &str, reason: &str, remedy: &str) {
         let message = format!("topic {topic} is left as it is: {reason}");
         self.preview.notes.push(on_topic(topic, remark("topic", message, remedy)));
+        self.preview.skipped_topics.push(topic.to_owned());
     }
 
     /// Completes the preview with what else these topics lose: records that the source has already deleted, and

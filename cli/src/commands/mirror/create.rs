@@ -9,7 +9,7 @@ use odradek_proto::admin::{
 };
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, quote};
 
-use super::{Context, call, extent, json, remarks};
+use super::{Context, SEE_NOTES, call, check_skipped, extent, json, remarks};
 use crate::args::mirror::{NewMirrorArgs, SourceFlags};
 
 pub struct SourceInput {
@@ -51,6 +51,7 @@ pub fn request(context: &Context, args: NewMirrorArgs) -> Result<CreateMirrorReq
         groups: if args.no_groups { Vec::new() } else { args.groups },
         copies_acls: !args.no_acls,
         copies_quotas: !args.no_quotas,
+        allows_unprotected: args.allow_unprotected,
         throttle_bytes_per_second: args.throttle.0.unwrap_or(0),
         ..Default::default()
     })
@@ -67,7 +68,8 @@ pub async fn create(context: &Context, args: NewMirrorArgs, is_dry_run: bool) ->
             .fields(remarks("note", &plan.notes))
             .line(format!("`{}` shows the progress.", command("mirror status", &name)))
     };
-    json::print::<CreateMirrorRequest>(context, &plan, Some(!is_dry_run), page)
+    json::print::<CreateMirrorRequest>(context, &plan, Some(!is_dry_run), page)?;
+    if is_dry_run { Ok(()) } else { check_skipped(&plan.skipped_topics, SEE_NOTES) }
 }
 
 fn summary(plan: &CreateMirrorResponse) -> String {

@@ -13,7 +13,7 @@ use odradek_proto::admin::{
 };
 use odradek_terminal::output::{self, Page, Table, counted, some_of};
 
-use super::{Context, call, create, extent, json, remarks};
+use super::{Context, SEE_NOTES, call, check_skipped, create, extent, json, remarks};
 use crate::args::mirror::{ExecuteFlags, MirrorPromoteArgs, MirrorSelection, NewMirrorArgs};
 
 const STRANDED_GROUPS: &str = "Reset each group that the mirror does not copy, if it has read these records: it would skip new records at their offsets.";
@@ -98,7 +98,8 @@ pub async fn reverse(context: &Context, args: NewMirrorArgs, mode: ExecuteFlags)
     let request = ReverseMirrorRequest { mirror, validate_only: !mode.execute, ..Default::default() };
     let cuts = call(context, &name, request).await?;
     let verb = if mode.execute { "takes over" } else { "would take over" };
-    json::print::<ReverseMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))
+    json::print::<ReverseMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))?;
+    if mode.execute { check_skipped(&cuts.skipped_topics, SEE_NOTES) } else { Ok(()) }
 }
 
 pub async fn truncate(context: &Context, selection: MirrorSelection, mode: ExecuteFlags) -> Result<(), ClientError> {
@@ -107,7 +108,8 @@ pub async fn truncate(context: &Context, selection: MirrorSelection, mode: Execu
         TruncateMirrorRequest { name: name.clone(), topics, validate_only: !mode.execute, ..Default::default() };
     let cuts = call(context, &name, request).await?;
     let verb = if mode.execute { "resumes" } else { "would resume" };
-    json::print::<TruncateMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))
+    json::print::<TruncateMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))?;
+    if mode.execute { check_skipped(&cuts.skipped_topics, SEE_NOTES) } else { Ok(()) }
 }
 
 /// Renders a truncation plan, with one row for each range of offsets whose records consumers can no longer read

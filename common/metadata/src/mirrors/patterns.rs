@@ -31,6 +31,11 @@ impl NamePatterns {
             || heads.any(|head| head.starts_with(prefix) || prefix.starts_with(head))
     }
 
+    /// Returns the prefix of each pattern that matches all names with that prefix, such as `shop-*`.
+    pub fn prefixes(&self) -> impl Iterator<Item = &str> {
+        self.patterns.iter().filter_map(|pattern| pattern.strip_suffix('*')).filter(|prefix| !is_pattern(prefix))
+    }
+
     /// Whether the name is listed in full.
     pub fn has_name(&self, name: &str) -> bool {
         self.names.contains(name)

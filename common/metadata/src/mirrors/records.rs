@@ -34,6 +34,13 @@ pub fn producer_id_floor_record(floor: i64) -> Kind {
 impl Mirror {
     /// Returns the record that stores this mirror, except for its `entries`.
     pub fn record(&self) -> Kind {
+        let group_configs = self.group_configs.iter().flat_map(|(group, configs)| {
+            configs.iter().map(move |(name, value)| proto::MirroredGroupConfig {
+                group: group.to_string(),
+                name: name.to_string(),
+                value: value.to_string(),
+            })
+        });
         Kind::Mirror(Box::new(proto::MirrorRecord {
             mirror_id: self.id.0.to_vec(),
             name: self.name.to_string(),
@@ -43,6 +50,8 @@ impl Mirror {
             topics: self.topics.to_vec(),
             excluded_topics: self.excluded_topics.to_vec(),
             groups: self.groups.to_vec(),
+            group_configs: group_configs.collect(),
+            allows_unprotected: self.allows_unprotected,
             copies_acls: self.copies_acls,
             copies_quotas: self.copies_quotas,
             throttle_bytes_per_second: self.throttle_bytes_per_second,

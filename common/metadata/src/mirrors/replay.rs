@@ -2,6 +2,7 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_common::security::QuotaKey;
@@ -16,13 +17,17 @@ use super::{
     TopicPromotion,
 };
 use crate::replay::{raised, uuid};
-use crate::{Image, ReplayError, Topic, quota_entity};
+use crate::{Configs, Image, ReplayError, Topic, quota_entity};
 
 impl Image {
     pub(crate) fn replay_mirror(&mut self, record: &proto::MirrorRecord) -> Result<(), ReplayError> {
         let id = uuid("mirror_id", &record.mirror_id)?;
         let address = |text: &String| text.parse().map_err(|_| ReplayError::Address(text.clone()));
         let settings = record.source_settings.as_ref().map(|secret| PackedSettings::new(&secret.packed));
+        let mut group_configs = BTreeMap::<Arc<str>, Configs>::new();
+        for proto::MirroredGroupConfig { group, name, value } in &record.group_configs {
+            group_configs.entry(group.as_str().into()).or_default().insert(name.as_str().into(), value.as_str().into());
+        }
         let mirror = Mirror {
             id,
             name: record.name.as_str().into(),
@@ -32,6 +37,8 @@ impl Image {
             topics: NamePatterns::new(&record.topics),
             excluded_topics: NamePatterns::new(&record.excluded_topics),
             groups: NamePatterns::new(&record.groups),
+            group_configs,
+            allows_unprotected: record.allows_unprotected,
             copies_acls: record.copies_acls,
             copies_quotas: record.copies_quotas,
             throttle_bytes_per_second: record.throttle_bytes_per_second,

@@ -18,7 +18,12 @@ const MIRROR: Uuid = Uuid([3; 16]);
 const CHOICES: u32 = 12;
 
 fn stop() -> MirrorStop {
-    MirrorStop { kind: MirrorStopKind::Diverged.into(), detail: "at offset 7".to_owned(), timestamp_ms: 5 }
+    MirrorStop {
+        kind: MirrorStopKind::Diverged.into(),
+        detail: "at offset 7".to_owned(),
+        timestamp_ms: 5,
+        is_unprotected: false,
+    }
 }
 
 fn mirror() -> Mirror {
@@ -31,6 +36,8 @@ fn mirror() -> Mirror {
         topics: NamePatterns::new(["*", "__chosen"]),
         excluded_topics: NamePatterns::new(["test-*"]),
         groups: NamePatterns::new(["billing"]),
+        group_configs: Default::default(),
+        allows_unprotected: false,
         copies_acls: true,
         copies_quotas: true,
         throttle_bytes_per_second: 9,
@@ -104,6 +111,15 @@ fn the_records_of_mirrors_stay_readable_and_a_promotion_outlives_its_mirror() {
         [(5, 1); 2]
     );
     assert_eq!((image.has_mirrors(), image.producer_id_floor(), image.next_producer_id()), (false, 1 << 40, 1 << 40));
+}
+
+#[test]
+fn a_mirror_keeps_its_group_configs_and_its_waiver() {
+    let configs = [("share.auto.offset.reset".into(), "earliest".into())].into();
+    let stored = Mirror { group_configs: [("billing".into(), configs)].into(), allows_unprotected: true, ..mirror() };
+    let mut image = Image::new();
+    image.replay(&record(stored.record()), 1).expect("valid");
+    assert_eq!(image.mirror(MIRROR).map(|it| &**it), Some(&stored));
 }
 
 #[test]

@@ -2,11 +2,13 @@
 //! has adopted along with existing topics.
 //!
 //! Control of the source's ACLs must not give control of this cluster. ACLs on the cluster, on users or on delegation
-//! tokens are therefore never copied, nor are grants that cover a non-internal topic that did not come from the source.
+//! tokens are therefore never copied, and `wide_grants` narrows the grants that cover more than is mirrored.
 //!
 //! Operators lock applications out of the source after migrating them. Once topics are promoted, no change is therefore
 //! copied that could lock their clients out of this cluster, nor any change that would then leave access wider than it
 //! is in either cluster.
+
+mod wide_grants;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,8 +44,8 @@ pub struct SourceAccess {
 
 impl Decider {
     /// Adds and removes local ACLs to match the source, and returns notes on those that are not copied. `acls` must be
-    /// all ACLs of the source. Changes that do not fit into one Raft entry are left for the next call. Does nothing
-    /// unless the mirror is running and copies ACLs.
+    /// all ACLs of the source, and `topics` names its topics that the mirror is about to create. Changes that do not
+    /// fit into one Raft entry are left for the next call. Does nothing unless the mirror is running and copies ACLs.
     ///
     /// # Errors
     /// RESOURCE_NOT_FOUND.
@@ -52,6 +54,7 @@ impl Decider {
         context: &mut Context<'_>,
         id: MirrorId,
         acls: &[AclBinding],
+        topics: &[String],
     ) -> Decision<Result<Vec<MirrorNote>, ApiError>> {
         self.decide_on_mirror(context, id, |decider, draft, context, mirror| {
             if !mirror.is_running() || !mirror.copies_acls {
@@ -61,10 +64,13 @@ impl Decider {
             let image = &decider.overlay;
             let scope = AclScope::new(image, mirror);
             let at_source = BTreeSet::from_iter(acls);
-            let missing = scope.selection(&at_source).into_iter().filter(|acl| image.acl_id(acl).is_none());
+            let too_wide = Vec::from_iter(at_source.iter().copied().filter(|acl| scope.is_too_wide(acl)));
+            let (parts, mut notes) = scope.narrow(&too_wide, topics);
+            let whole = scope.selection(&at_source).into_iter().filter(|acl| !scope.is_too_wide(acl));
+            let missing = BTreeSet::from_iter(whole.chain(&parts).filter(|acl| image.acl_id(acl).is_none()));
             let copied = mirror.entries.acls.iter().filter_map(|id| Some((image.acl(*id)?, Some(*id))));
-            let surplus = copied.filter(|(acl, _)| !at_source.contains(acl));
-            let mut changes = Vec::from_iter(missing.map(|acl| (acl, None)).chain(surplus));
+            let surplus = copied.filter(|(acl, _)| scope.is_surplus(acl, at_source.contains(acl), &too_wide));
+            let mut changes = Vec::from_iter(missing.into_iter().map(|acl| (acl, None)).chain(surplus));
 
             // Changes that narrow access come first, so that no intermediate state permits more than both the old and
             // the new ACLs.
@@ -72,7 +78,6 @@ impl Decider {
             let withheld = changes.iter().filter(|(acl, removed)| scope.may_shut_out(acl, removed.is_some()));
             let withheld = Vec::from_iter(withheld.map(|(acl, removed)| (*acl, removed.is_some())));
 
-            let mut notes = Vec::new();
             for (acl, removed) in changes {
                 if let Some(reason) = scope.obstacle(acl, removed.is_some(), &withheld) {
                     notes.push(acl_note(acl, reason));
@@ -137,7 +142,7 @@ impl Decider {
             };
 
             for _ in 0..REHEARSALS_MAX {
-                let acls = source.acls.as_ref().map(|acls| copy.follow_source_acls(context, id, acls));
+                let acls = source.acls.as_ref().map(|acls| copy.follow_source_acls(context, id, acls, &[]));
                 let quotas = source.quotas.as_ref().map(|quotas| copy.follow_source_quotas(context, id, quotas));
                 if acls.iter().chain(&quotas).all(|decision| decision.records.is_empty()) {
                     break;
@@ -300,8 +305,15 @@ impl<'a> AclScope<'a> {
         Some(acl_note(left_out.first()?, &reason))
     }
 
+    /// Returns true if the ACL covers a resource that is not mirrored. Internal topics, whose names begin with `__`,
+    /// count even before they are created.
     fn exceeds_mirror(&self, acl: &AclBinding) -> bool {
-        is_of_cluster(acl) || acl.resource_kind == ResourceKind::Topic && covers_any(acl, self.own_topics())
+        match (acl.resource_kind, prefix(acl)) {
+            (ResourceKind::Topic, Some(start)) if start.starts_with("__") || "__".starts_with(start) => true,
+            (ResourceKind::Topic, _) => covers_any(acl, self.own_topics()),
+            (ResourceKind::Group, Some(start)) => !self.mirror.groups.prefixes().any(|head| start.starts_with(head)),
+            _ => is_of_cluster(acl),
+        }
     }
 
     /// Returns true if this change adds a denial or removes a grant that could lock out a client of a promoted topic.
@@ -324,9 +336,6 @@ impl<'a> AclScope<'a> {
             // wide without it.
             (false, true) if self.may_shut_out(acl, false) => {
                 "it could shut out the clients of promoted topics; create it here if it should"
-            }
-            (false, false) if self.exceeds_mirror(acl) => {
-                "it also covers topics that are not mirrored; grant it here if it should"
             }
             (false, false) if is_tied() => "a denial that limits it is not copied; grant it here if it is needed",
             (true, false) if self.may_shut_out(acl, true) => {

@@ -22,6 +22,9 @@ use crate::decider::{Context, Decider, Decision};
 /// retention keeps producing new gaps.
 const GAPS_PER_PARTITION_MAX: usize = 4;
 const DETAIL_CHARACTERS_MAX: usize = 500;
+/// Why a mirror is refused or stopped if it would lay a protected source open.
+pub const UNPROTECTED: &str =
+    "the source has an authorizer and this cluster has none, so everybody could read the copy";
 
 #[derive(Clone, Debug)]
 pub struct MirrorFinding {
@@ -58,6 +61,26 @@ impl Decider {
         self.decide_on_mirror(context, id, |_, draft, context, mirror| {
             if mirror.stop.is_none() && !mirror.is_promoted {
                 draft.push(Mirror { stop: Some(stop(kind, detail, context.now.wall)), ..mirror.clone() }.record());
+            }
+            Ok(())
+        })
+    }
+
+    /// Stops a mirror whose source has an authorizer while this cluster has none, unless an operator has allowed that.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND.
+    pub fn stop_unprotected_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+    ) -> Decision<Result<(), ApiError>> {
+        self.decide_on_mirror(context, id, |_, draft, context, mirror| {
+            if mirror.is_running() && !mirror.allows_unprotected {
+                let stop = stop(MirrorStopKind::Unspecified, UNPROTECTED, context.now.wall);
+                draft.push(
+                    Mirror { stop: Some(MirrorStop { is_unprotected: true, ..stop }), ..mirror.clone() }.record(),
+                );
             }
             Ok(())
         })
@@ -115,7 +138,12 @@ impl MirrorFinding {
 }
 
 pub(super) fn stop(kind: MirrorStopKind, detail: &str, at: Timestamp) -> MirrorStop {
-    MirrorStop { kind: kind.into(), detail: detail.chars().take(DETAIL_CHARACTERS_MAX).collect(), timestamp_ms: at.0 }
+    MirrorStop {
+        kind: kind.into(),
+        detail: detail.chars().take(DETAIL_CHARACTERS_MAX).collect(),
+        timestamp_ms: at.0,
+        is_unprotected: false,
+    }
 }
 
 /// Appends `gap` to `gaps` unless one of them contains it, merging it with those that it touches. Gaps at higher

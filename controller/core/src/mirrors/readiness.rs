@@ -19,7 +19,7 @@ use std::sync::Arc;
 use odradek_common::TopicPartition;
 use odradek_common::security::{AclPermission, ResourceKind};
 use odradek_metadata::mirrors::{Mirror, NamePatterns, is_pattern};
-use odradek_metadata::{ConfigResource, Image, Topic};
+use odradek_metadata::{Image, Topic};
 
 pub use self::facts::{
     CompactingSides, GroupFacts, KeptOffset, LeaderFacts, PartitionFacts, SharedHistory, SourceFacts, TopicFacts,
@@ -157,9 +157,6 @@ pub enum PromotionWarning {
         furthest: KeptOffset,
     },
     SourceMembers {
-        group: String,
-    },
-    ShareConfigs {
         group: String,
     },
     /// A description of a copied deny ACL, which may have been meant only to lock clients out of the source.
@@ -301,10 +298,6 @@ impl PromotionJudge<'_> {
 
         if facts.has_members {
             self.warnings.push(PromotionWarning::SourceMembers { group: group() });
-        }
-        let configs = self.scope.image.resource_configs(&ConfigResource::group(name));
-        if facts.is_share && configs.is_none_or(|own| own.is_empty()) {
-            self.warnings.push(PromotionWarning::ShareConfigs { group: group() });
         }
     }
 

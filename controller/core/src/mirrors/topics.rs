@@ -1,10 +1,9 @@
 //! Keeps a mirror's topics in line with the source: their existence, partitions, configs and leader epochs.
 //!
-//! A config follows the source as long as it is unset locally or still has the value that the mirror set. Any other
-//! value was set by an operator, and is kept. Configs for replication throttles and tiered storage, and those that this
-//! cluster rejects, are not copied. A topic that the source does not list is left unchanged.
+//! Configs for replication throttles and tiered storage, and those that this cluster rejects, are not copied. A topic
+//! that the source does not list is left unchanged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_common::api_error::ApiError;
@@ -262,41 +261,8 @@ impl TopicRound<'_> {
     fn follow_configs(&mut self, source: &SourceTopic, copied: &mut Configs) {
         let Some(configs) = &source.configs else { return };
         let resource = ConfigResource::topic(&*source.name);
-        let local = self.draft.image.resource_configs(&resource).cloned().unwrap_or_default();
-        copied.retain(|name, value| local.get(name) == Some(value));
-
-        let mut changes = BTreeMap::new();
-        for name in BTreeSet::from_iter(configs.keys().map(String::as_str).chain(copied.keys().map(|name| &**name))) {
-            let wanted = configs.get(name).map(String::as_str);
-            let present = local.get(name).map(|value| &**value);
-            let invalidity = || validate_topic_config(name, wanted?).err();
-            if wanted == present {
-                continue;
-            } else if is_of_cluster(name) {
-                self.note_config(source, name, "it depends on the brokers or the object store of its cluster");
-            } else if present.is_some() && !copied.contains_key(name) {
-                self.note_config(source, name, "it has another value here; unset that to follow the source");
-            } else if let Some(problem) = invalidity() {
-                self.note_config(source, name, &problem.to_string());
-            } else {
-                changes.insert(name.to_owned(), wanted.map(str::to_owned));
-            }
-        }
-
-        // Some configs are valid only in combination, so try all of them together first. If that fails, apply them one
-        // by one, so that a rejected config does not block the others.
-        if !changes.is_empty() && self.decider.write_configs(self.draft, &resource, changes.clone()).is_err() {
-            changes.retain(|name, value| {
-                let written = self.decider.write_configs(self.draft, &resource, [(name.clone(), value.clone())].into());
-                written.inspect_err(|error| self.note_config(source, name, &error.message)).is_ok()
-            });
-        }
-
-        for (name, value) in changes {
-            match value {
-                Some(value) => copied.insert(name.into(), value.into()),
-                None => copied.remove(name.as_str()),
-            };
+        for reason in self.decider.follow_configs(self.draft, &resource, configs, copied, config_obstacle) {
+            self.note(MirrorNoteKind::Config, source, reason);
         }
     }
 
@@ -306,10 +272,6 @@ impl TopicRound<'_> {
                 format!("the replication factor is {here} here, and {} at the source", source.replication_factor);
             self.note(MirrorNoteKind::Config, source, reason);
         }
-    }
-
-    fn note_config(&mut self, source: &SourceTopic, name: &str, reason: &str) {
-        self.note(MirrorNoteKind::Config, source, format!("{name:.100} is not copied: {reason:.400}"));
     }
 
     fn note(&mut self, kind: MirrorNoteKind, source: &SourceTopic, reason: impl Into<String>) {
@@ -375,6 +337,14 @@ pub(super) fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, ApiError> 
 pub(super) fn followed_configs(image: &Image, topic: &Topic) -> Configs {
     let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone())).cloned().unwrap_or_default();
     Arc::unwrap_or_clone(configs).into_iter().filter(|(name, _)| !is_of_cluster(name)).collect()
+}
+
+/// Returns why a topic config cannot take the source's value, or `None` if it can.
+fn config_obstacle(name: &str, wanted: Option<&str>) -> Option<String> {
+    if is_of_cluster(name) {
+        return Some("it depends on the brokers or the object store of its cluster".to_owned());
+    }
+    validate_topic_config(name, wanted?).err().map(|problem| problem.to_string())
 }
 
 /// Whether a config names brokers, or is about tiered storage.

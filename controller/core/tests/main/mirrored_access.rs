@@ -6,6 +6,7 @@ use odradek_common::security::{
 use odradek_controller_core::Settings;
 use odradek_controller_core::mirrors::{MirrorChange, MirrorPromotion, SourceAccess, TopicTakeOver};
 use odradek_metadata::acl_record;
+use odradek_metadata::mirrors::NamePatterns;
 use odradek_metadata::proto::Record;
 
 use crate::mirrors::{MirroringCluster, ORDERS, named, wanted};
@@ -36,7 +37,7 @@ fn prefixed(name: &str) -> AclBinding {
 
 /// Returns the numbers of this cluster's ACLs, and of notes.
 fn follow(site: &mut MirroringCluster, acls: &[AclBinding]) -> (usize, usize) {
-    let notes = site.cluster.run(|decider, context| decider.follow_source_acls(context, site.id, acls));
+    let notes = site.cluster.run(|decider, context| decider.follow_source_acls(context, site.id, acls, &[]));
     (site.cluster.image.acl_count(), notes.expect("a mirror").len())
 }
 
@@ -44,6 +45,7 @@ fn follow(site: &mut MirroringCluster, acls: &[AclBinding]) -> (usize, usize) {
 fn the_source_grants_nothing_on_this_cluster_or_its_own_topics() {
     const COPIED: (usize, usize) = (1, 0);
     const NAMED: (usize, usize) = (0, 1);
+    const NARROWED: (usize, usize) = (1, 1);
     const IGNORED: (usize, usize) = (0, 0);
     let mut site = MirroringCluster::new();
     site.cluster.create_on("own", &[1]);
@@ -51,13 +53,14 @@ fn the_source_grants_nothing_on_this_cluster_or_its_own_topics() {
         (topic("orders"), COPIED),
         (topic("own"), IGNORED),
         (topic("unselected"), IGNORED),
-        (topic("*"), NAMED),
+        (topic("*"), NARROWED),
         (AclBinding { permission: AclPermission::Deny, ..topic("*") }, COPIED),
         (prefixed("or"), COPIED),
-        (prefixed("o"), NAMED),
+        (prefixed("o"), NARROWED),
         (prefixed("u"), IGNORED),
         (allow(ResourceKind::Group, "billing"), COPIED),
         (allow(ResourceKind::Group, "other"), IGNORED),
+        (allow(ResourceKind::Group, "*"), NARROWED),
         (allow(ResourceKind::TransactionalId, "shop"), COPIED),
         (allow(ResourceKind::Cluster, "kafka-cluster"), NAMED),
         (AclBinding { principal: "alice".into(), ..topic("orders") }, NAMED),
@@ -67,12 +70,55 @@ fn the_source_grants_nothing_on_this_cluster_or_its_own_topics() {
     assert!(site.cluster.image.mirror(site.id).expect("a mirror").entries.acls.is_empty());
 }
 
+fn resources(site: &MirroringCluster) -> Vec<String> {
+    site.cluster
+        .image
+        .acls()
+        .map(|(_, acl)| format!("{} {} {}", acl.resource_kind, acl.pattern, acl.resource_name))
+        .collect()
+}
+
 #[test]
-fn an_internal_topic_does_not_keep_a_wildcard_grant_from_being_copied() {
+fn a_wide_grant_covers_only_what_is_mirrored() {
     let mut site = MirroringCluster::new();
-    site.cluster.create_on("__consumer_offsets", &[1]);
-    assert_eq!(follow(&mut site, &[topic("__consumer_offsets")]), (0, 0));
-    assert_eq!(follow(&mut site, &[topic("*")]), (1, 0));
+    let groups = Some(NamePatterns::new(["billing", "shop-*", "*-eu"]));
+    site.alter(MirrorChange { groups, topics: Some(NamePatterns::new(["*"])), ..Default::default() }).expect("changed");
+    // No internal topic exists yet, and `payments` has its ACL before it is created.
+    let acls = [topic("*"), prefixed("_"), allow(ResourceKind::Group, "*")];
+    let coming = ["payments".to_owned(), "__consumer_offsets".to_owned()];
+    site.cluster
+        .run(|decider, context| decider.follow_source_acls(context, site.id, &acls, &coming))
+        .expect("a mirror");
+    let expected = ["TOPIC LITERAL orders", "TOPIC LITERAL payments", "GROUP LITERAL billing", "GROUP PREFIXED shop-"];
+    assert_eq!(resources(&site), expected);
+    assert_eq!(follow(&mut site, &acls), (4, 3));
+    assert_eq!(site.cluster.records, []);
+    assert_eq!(follow(&mut site, &[]), (0, 0));
+}
+
+#[test]
+fn a_copied_prefix_is_narrowed_for_a_later_local_topic_unless_clients_have_moved() {
+    for (is_promoted, expected) in [(false, "TOPIC LITERAL orders"), (true, "TOPIC PREFIXED or")] {
+        let mut site = MirroringCluster::new();
+        assert_eq!(follow(&mut site, &[prefixed("or")]), (1, 0));
+        if is_promoted {
+            site.promote(MirrorPromotion::default()).expect("promoted");
+        }
+        site.cluster.create_on("originals", &[1]);
+        follow(&mut site, &[prefixed("or")]);
+        assert_eq!(resources(&site), [expected]);
+    }
+}
+
+#[test]
+fn an_unprotected_mirror_stops_unless_that_is_allowed() {
+    for is_allowed in [false, true] {
+        let mut site = MirroringCluster::new();
+        site.alter(MirrorChange { allows_unprotected: Some(is_allowed), ..Default::default() }).expect("changed");
+        site.cluster.run(|decider, context| decider.stop_unprotected_mirror(context, site.id)).expect("a mirror");
+        let mirror = site.cluster.image.mirror(site.id).expect("a mirror");
+        assert_eq!(mirror.stop.as_ref().map(|stop| stop.is_unprotected), (!is_allowed).then_some(true));
+    }
 }
 
 #[test]
@@ -152,15 +198,17 @@ fn a_later_mirror_grants_nothing_on_the_topics_of_a_deleted_one() {
 fn a_wide_grant_brings_its_denials_of_subjects_and_the_other_grants_are_named() {
     let mut site = MirroringCluster::new();
     let of_bob = |acl| AclBinding { principal: "User:bob".into(), ..acl };
-    let acls = [topic("*"), deny(topic("salaries")), deny(prefixed("sa")), of_bob(deny(topic("sa"))), topic("shared")];
+    site.alter(MirrorChange { topics: Some(NamePatterns::new(["orders"])), ..Default::default() }).expect("changed");
+    let acls = [prefixed("o"), deny(topic("offers")), deny(prefixed("of")), of_bob(deny(topic("of"))), topic("shared")];
     assert_eq!(follow(&mut site, &acls), (3, 0));
-    let topics = Some(odradek_metadata::mirrors::NamePatterns::new(["o*", "_schemas"]));
+    let topics = Some(NamePatterns::new(["orders", "_schemas"]));
     site.alter(MirrorChange { topics, ..Default::default() }).expect("changed");
     site.follow(&[named("_schemas")]);
     assert_eq!(follow(&mut site, &acls), (3, 1));
     // The source has no say over a topic of this cluster's own.
     site.cluster.create_on("own", &[1]);
-    assert_eq!(follow(&mut site, &[topic("*"), deny(topic("own"))]), (1, 0));
+    follow(&mut site, &[prefixed("o"), deny(topic("own"))]);
+    assert_eq!(resources(&site), ["TOPIC LITERAL orders"]);
 }
 
 #[test]

@@ -408,3 +408,41 @@ fn an_early_raise_of_the_delete_retention_is_forgotten_when_the_next_one_covers_
         [5_999, 6_000].map(|now_ms| FormerDeleteRetention::after_raise(former, 6_000, Timestamp(now_ms)).ms);
     assert_eq!(lowest_at, [10, 6_000]);
 }
+
+const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
+
+/// Gives two groups this dead-letter topic at the source. Returns that of `billing` here, and the number of notes.
+fn follow_dead_letters(site: &mut MirroringCluster, topic: Option<&str>) -> (Option<String>, usize) {
+    let configs = || topic.map(|topic| (DEAD_LETTERS.to_owned(), topic.to_owned())).into_iter().collect();
+    let groups = [("billing".to_owned(), configs()), ("unselected".to_owned(), configs())].into();
+    let notes = site.cluster.run(|decider, context| decider.follow_source_groups(context, site.id, &groups));
+    let of =
+        |group: &str| site.cluster.image.resource_configs(&ConfigResource::group(group))?.get(DEAD_LETTERS).cloned();
+    assert_eq!(of("unselected"), None);
+    (of("billing").map(|topic| topic.to_string()), notes.expect("a mirror").len())
+}
+
+#[test]
+fn a_groups_configs_follow_until_an_operator_sets_them_or_its_clients_move() {
+    let mut site = MirroringCluster::new();
+    site.alter(MirrorChange { topics: Some(NamePatterns::new(["o*", "dlq.o*"])), ..Default::default() })
+        .expect("changed");
+    let set = |topic: &str, notes: usize| (Some(topic.to_owned()), notes);
+    assert_eq!(follow_dead_letters(&mut site, Some("dlq.orders")), set("dlq.orders", 0));
+    assert_eq!(follow_dead_letters(&mut site, Some("dlq.orders")), set("dlq.orders", 0));
+    assert_eq!(site.cluster.records, []);
+    assert_eq!(follow_dead_letters(&mut site, Some("dlq.unselected")), set("dlq.unselected", 1));
+    assert_eq!(follow_dead_letters(&mut site, None), (None, 0));
+
+    let operations = vec![(DEAD_LETTERS.to_owned(), ConfigOperation::Set("dlq.own".to_owned()))];
+    let change = ConfigChange { resource: ConfigResource::group("billing"), operations };
+    site.cluster.run(|decider, context| decider.incremental_alter_configs(context, &[change], false));
+    assert_eq!(follow_dead_letters(&mut site, Some("dlq.orders")), set("dlq.own", 1));
+    assert_eq!(follow_dead_letters(&mut site, None), set("dlq.own", 0));
+
+    // The value follows again once both clusters have it, but is not removed after a promotion.
+    follow_dead_letters(&mut site, Some("dlq.own"));
+    assert_eq!(follow_dead_letters(&mut site, Some("dlq.orders")), set("dlq.orders", 0));
+    site.promote(MirrorPromotion::default()).expect("promoted");
+    assert_eq!(follow_dead_letters(&mut site, None), set("dlq.orders", 1));
+}

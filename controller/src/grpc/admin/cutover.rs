@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::codegen::BoxStream;
 
 use super::Call;
-use super::mirrors::{NOTES_MAX, find, limit, refused, require_active, wanted};
+use super::mirrors::{NOTES_MAX, check_resumption, find, limit, refused, require_active, wanted};
 use crate::mirrors::promote::{MirrorPromoter, PromotionOutlook};
 use crate::mirrors::remarks::of_take_over;
 use crate::mirrors::truncation::{plan_reversal, plan_truncation};
@@ -165,6 +165,7 @@ pub async fn truncate(call: Call, request: proto::TruncateMirrorRequest) -> Resu
     let planning = async {
         let mirror = find(&manager.image(), &request.name)?;
         let topics = select(&manager.image(), &mirror, &request.topics, |_| true)?;
+        check_resumption(&call, Mirror::clone(&mirror)).await?;
         let plan =
             async move { Ok((plan_truncation(manager.sides(&mirror).await?, &mirror, topics).await?, mirror.id)) };
         call.api.mirrors.apart(plan).await?.map_err(|error| unread(&error))

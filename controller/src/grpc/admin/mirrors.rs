@@ -5,6 +5,7 @@
 //! successful call receives the first outcome.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_client::mirror_source::SourceSettings;
@@ -12,7 +13,7 @@ use odradek_client::relay::status::{status, status_of_state, status_with};
 use odradek_common::config::HostPort;
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{ApiError, ErrorCode};
-use odradek_controller_core::mirrors::MirrorChange;
+use odradek_controller_core::mirrors::{MirrorChange, UNPROTECTED};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::{Mirror, NamePatterns, PackedSettings, is_pattern};
 use odradek_proto::admin::{self as proto, MirrorRemark};
@@ -24,6 +25,8 @@ use crate::mirrors::remarks::remark;
 use crate::mirrors::source::SourceReader;
 use crate::mirrors::status::MirrorStatus;
 
+/// How long a resumption waits for the source, which may well be down.
+const RESUMPTION_GRACE: Duration = Duration::from_secs(2);
 const PROBLEMS_MAX: usize = 100;
 pub(super) const NOTES_MAX: usize = 1_000;
 
@@ -60,10 +63,6 @@ async fn plan(
         let remedy = "give the mirror a user of its own, and delete that user after the move";
         preview.notes.insert(0, remark("settings", message, remedy));
     }
-    if preview.acl_count() > 0 && !call.grant.rights.authorizer.is_enabled() {
-        let message = "the source has ACLs, and this cluster lets everybody read the copy";
-        preview.notes.insert(0, remark("acl", message, "set authorizer.class.name to enforce them"));
-    }
     limit(&mut preview.notes, NOTES_MAX);
     Ok((mirror, preview))
 }
@@ -80,6 +79,7 @@ pub(super) async fn wanted(call: &Call, request: &mut proto::CreateMirrorRequest
         groups: NamePatterns::new(&request.groups),
         copies_acls: request.copies_acls,
         copies_quotas: request.copies_quotas,
+        allows_unprotected: request.allows_unprotected,
         throttle_bytes_per_second: request.throttle_bytes_per_second,
         ..Default::default()
     };
@@ -87,7 +87,39 @@ pub(super) async fn wanted(call: &Call, request: &mut proto::CreateMirrorRequest
     let checked =
         call.api.decider.decide(move |decider, _| decider.answer(decider.check_new_mirror(&mirror).map(|()| mirror)));
     let mirror = checked.await.map_err(not_active)?.map_err(|error| refused(&error))?;
-    Ok(Mirror { source_cluster_id: identify(call, mirror.clone()).await?, ..mirror })
+    let mirror = Mirror { source_cluster_id: identify(call, mirror.clone()).await?, ..mirror };
+    check_protection(call, mirror.clone(), None).await?;
+    Ok(mirror)
+}
+
+/// Refuses to start a mirror that would let everybody read a protected source's records. If the source gives no answer
+/// within `grace`, the mirror may start, and its task checks later. Without `grace`, an answer is required.
+async fn check_protection(call: &Call, mirror: Mirror, grace: Option<Duration>) -> Result<(), Status> {
+    let manager = call.api.mirrors.clone();
+    let checked = call.api.mirrors.apart(async move {
+        let asked = async {
+            let source = &mut manager.source(&mirror).await?;
+            manager.is_unprotected(source, &mirror).await.map_err(ApiError::from)
+        };
+        match grace {
+            Some(grace) => Ok(matches!(manager.world.timeout(grace, asked).await, Ok(Ok(true)))),
+            None => asked.await,
+        }
+    });
+    if checked.await?.map_err(|error| status_of_state(&error))? {
+        let message = format!(
+            "{UNPROTECTED}; set authorizer.class.name on this cluster's nodes, or give the mirror --allow-unprotected \
+             (`allows_unprotected` in the API)"
+        );
+        return Err(status_of_state(&ApiError::new(ErrorCode::InvalidRequest, message)));
+    }
+    Ok(())
+}
+
+/// Checks the protection of a mirror that is about to be resumed, because brokers fetch before its task looks again.
+pub(super) async fn check_resumption(call: &Call, mirror: Mirror) -> Result<(), Status> {
+    let was_unprotected = mirror.stop.as_ref().is_some_and(|stop| stop.is_unprotected);
+    check_protection(call, mirror, (!was_unprotected).then_some(RESUMPTION_GRACE)).await
 }
 
 async fn identify(call: &Call, mirror: Mirror) -> Result<Arc<str>, Status> {
@@ -109,35 +141,45 @@ pub async fn alter(call: Call, mut request: proto::AlterMirrorRequest) -> Result
         groups: patterns(&request.groups),
         copies_acls: request.copies_acls,
         copies_quotas: request.copies_quotas,
+        allows_unprotected: request.allows_unprotected,
         source_addresses: Some(addresses(&request.source_addresses)).filter(|addresses| !addresses.is_empty()),
         source_settings: take_settings(&mut request.source_settings),
         ..Default::default()
     };
 
     let checked = check_change(&call, &request.name, &change).await;
-    let decided = call.decide(request, move |decider, context, _| match checked {
-        Ok(mirror) => decider
-            .alter_mirror(context, mirror.id, change)
-            .map(|result| result.map(|()| proto::AlterMirrorResponse::default()).map_err(|error| refused(&error))),
+    let decided = call.decide(request, move |decider, context, request| match checked {
+        Ok(mirror) => {
+            let altered = decider.alter_mirror(context, mirror.id, change);
+            let topics = decider.image().topics_of_mirror(mirror.id);
+            let stopped = topics.filter(|(_, it)| request.is_paused == Some(false) && it.stop().is_some());
+            let skipped_topics = stopped.map(|(topic, _)| topic.name.to_string()).collect();
+            let response = proto::AlterMirrorResponse { skipped_topics, ..Default::default() };
+            altered.map(|result| result.map(|()| response).map_err(|error| refused(&error)))
+        }
         Err(refusal) => decider.answer(Err(refusal)),
     });
     decided.await
 }
 
-/// Returns the mirror `name`, after checking that new addresses or settings still reach the same source cluster. The
-/// stored settings, which hold credentials, are never sent to a new address.
+/// Returns the mirror `name`, after checking that new addresses or settings still reach the same source cluster, and
+/// that it may be resumed. The stored settings, which hold credentials, are never sent to a new address.
 async fn check_change(call: &Call, name: &str, change: &MirrorChange) -> Result<Arc<Mirror>, Status> {
     require_active(call).await?;
     let mirror = find(&call.api.mirrors.image(), name)?;
-    let source_settings = match (&change.source_settings, &change.source_addresses) {
-        (Some(settings), _) => settings.clone(),
-        (None, Some(_)) if mirror.source_settings.expose().is_empty() => PackedSettings::default(),
-        // Nothing to probe: either the addresses are unchanged, or the decision rejects new addresses without new
-        // settings.
-        (None, _) => return Ok(mirror),
-    };
-    let source_addresses = change.source_addresses.as_ref().unwrap_or(&mirror.source_addresses).clone();
-    identify(call, Mirror { source_addresses, source_settings, ..Mirror::clone(&mirror) }).await?;
+    let mut changed = Mirror::clone(&mirror);
+    changed.allows_unprotected = change.allows_unprotected.unwrap_or(mirror.allows_unprotected);
+
+    // New addresses without the settings that they need are not probed, because the decision rejects them.
+    let has_no_settings = mirror.source_settings.expose().is_empty();
+    if change.source_settings.is_some() || change.source_addresses.is_some() && has_no_settings {
+        changed.source_settings = change.source_settings.clone().unwrap_or_default();
+        changed.source_addresses = change.source_addresses.clone().unwrap_or(changed.source_addresses);
+        identify(call, changed.clone()).await?;
+    }
+    if change.is_paused == Some(false) && !mirror.is_promoted {
+        check_resumption(call, changed).await?;
+    }
     Ok(mirror)
 }
 

@@ -222,12 +222,6 @@ impl PromotionFindings {
                 );
                 self.add_on_group("source_members", &group, message);
             }
-            ShareConfigs { group } => {
-                let message = format!(
-                    "the configs of share group {group} are not copied; if it has dead letters or delays, set them here first"
-                );
-                self.add_on_group("group_configs", &group, message);
-            }
             Denial { acl } => {
                 self.add("denial", format!("the ACL {acl} was copied; if its only purpose was to close the source, revoke it here after the promotion"));
             }
@@ -242,6 +236,9 @@ impl PromotionFindings {
             _ => false,
         };
         notes.iter().filter(matters).for_each(|note| self.add_on_topic(&note.kind, &note.topic, note.message.clone()));
+        for note in notes.iter().filter(|note| note.kind == "group_configs") {
+            self.add_on_group(&note.kind, &note.group, note.message.clone());
+        }
     }
 }
 
