@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use odradek_broker_core::partition::{IsrCommitted, IsrProposal};
 use odradek_common::remote::RemoteHead;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid};
+use odradek_metadata::CommittedStart;
 use odradek_metadata::losses::Loss;
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
@@ -46,12 +47,13 @@ pub struct HeadChange {
     pub head: RemoteHead,
 }
 
-/// Tiered storage changes for the controller to commit to the metadata.
+/// Log starts and tiered storage changes for the controller to commit to the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteCommit {
     /// The ID (*incarnation*) under which this broker has claimed the object store for the cluster.
     pub claim: Option<Uuid>,
     pub heads: Vec<HeadChange>,
+    pub log_starts: Vec<(TopicIdPartition, CommittedStart)>,
     /// Deleted topics whose objects have all been removed from the store.
     pub purged: Vec<TopicId>,
     /// The metadata offset of the oldest backup in the store, or 0 to leave it unchanged.
@@ -89,7 +91,7 @@ pub trait ControllerChannel: Send + Sync {
     /// Adds entries to the data loss ledger.
     fn report_losses(&self, losses: Vec<Loss>) -> BoxFuture<Result<(), ErrorCode>>;
 
-    /// Commits tiered storage changes, and returns one error code for each of `commit.heads`.
+    /// Commits the changes, and returns one error code for each of `commit.heads`, and then one for each log start.
     fn commit_remote(&self, commit: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>>;
 }
 

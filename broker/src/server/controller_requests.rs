@@ -1,11 +1,12 @@
 //! The broker's requests to the active controller: ISR changes, log directory assignments, reports of logs and data
-//! loss, commits of tiered storage state, and producer ID allocation.
+//! loss, commits of log starts and tiered storage state, and producer ID allocation.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use odradek_broker_core::partition::IsrCommitted;
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_metadata::CommittedStart;
 use odradek_metadata::losses::Loss;
 use odradek_node::world::BoxFuture;
 use odradek_proto::broker as proto;
@@ -146,6 +147,7 @@ impl ControllerChannel for ControllerRequests {
             oldest_backup_offset: commit.oldest_backup_offset,
             backup_sequence: commit.backup_sequence,
             backup_timestamp_ms: commit.backup_timestamp_ms,
+            log_starts: commit.log_starts.iter().map(log_start_change).collect(),
         };
         let client = self.client.clone();
         Box::pin(async move {
@@ -186,6 +188,14 @@ fn failure_code(error: ControllerError) -> ErrorCode {
 
 fn error_code(code: i32) -> ErrorCode {
     i16::try_from(code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code)
+}
+
+fn log_start_change((partition, start): &(TopicIdPartition, CommittedStart)) -> proto::LogStartChange {
+    proto::LogStartChange {
+        topic_id: partition.topic_id.0.to_vec(),
+        partition: partition.partition.0,
+        start: Some((*start).into()),
+    }
 }
 
 fn head_change(change: &HeadChange) -> proto::RemoteHeadChange {

@@ -51,7 +51,7 @@ pub use records::{partition_record, register_broker_record};
 pub use replay::{ReplayError, registered_epoch};
 pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};
 pub use types::{
-    BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,
-    FlushChange, LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,
+    BrokerPast, BrokerRegistration, CommittedStart, ConfigResource, ControllerRegistration, DirectoryId, Endpoint,
+    FeatureRange, FlushChange, LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,
     is_under_replicated,
 };

@@ -206,6 +206,7 @@ impl Image {
             leader_recovery_state: recovery_state(record.leader_recovery_state)?,
             leader_epoch: LeaderEpoch(record.leader_epoch),
             partition_epoch: PartitionEpoch(record.partition_epoch),
+            log_start: record.log_start.map(Into::into),
             remote: self.partition(id, partition.partition).and_then(|old| old.remote.clone()),
         });
 
@@ -405,6 +406,7 @@ impl PartitionRegistration {
             },
             leader_epoch: LeaderEpoch(raised(self.leader_epoch.0, change.leader.is_some())?),
             partition_epoch: PartitionEpoch(raised(self.partition_epoch.0, true)?),
+            log_start: change.log_start.map(Into::into).or(self.log_start),
             remote: self.remote.clone(),
         })
     }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use odradek_common::config::SecurityProtocol;
 use odradek_common::remote::RemoteHead;
-use odradek_common::{BrokerEpoch, BrokerId, ControllerId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid};
+use odradek_common::{
+    BrokerEpoch, BrokerId, ControllerId, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicId, Uuid,
+};
 use odradek_proto::metadata as proto;
 use smallvec::SmallVec;
 
@@ -64,6 +66,32 @@ impl LeaderRecoveryState {
     }
 }
 
+/// The start of a partition's log, as its leader in `leader_epoch` has committed it.
+///
+/// Starts are ordered by epoch first. After an unclean election, a later leader may start at a lower offset.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct CommittedStart {
+    pub leader_epoch: LeaderEpoch,
+    pub offset: Offset,
+}
+
+impl CommittedStart {
+    /// The start of a new partition.
+    pub const FIRST: Self = Self { leader_epoch: LeaderEpoch(0), offset: Offset::ZERO };
+}
+
+impl From<proto::LogStart> for CommittedStart {
+    fn from(start: proto::LogStart) -> Self {
+        Self { leader_epoch: LeaderEpoch(start.leader_epoch), offset: Offset(start.offset) }
+    }
+}
+
+impl From<CommittedStart> for proto::LogStart {
+    fn from(start: CommittedStart) -> Self {
+        Self { offset: start.offset.0, leader_epoch: start.leader_epoch.0 }
+    }
+}
+
 /// The state of one partition in the metadata (Kafka's `PartitionRegistration`).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionRegistration {
@@ -87,6 +115,8 @@ pub struct PartitionRegistration {
     pub leader_recovery_state: LeaderRecoveryState,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
+    /// `None` until a leader commits a start, for a partition that this cluster's controllers did not create empty.
+    pub log_start: Option<CommittedStart>,
     /// The partition's offsets and manifest in the object store, or `None` if it has never had any. Changing it does
     /// not bump any epoch.
     pub remote: Option<Box<RemoteHead>>,

@@ -165,12 +165,15 @@ pub const REPAIR_BATCHES: u32 = 10_084;
 /// A tag in the response to [`REPAIR_QUERY`], with the headers of the intact batches just before and after the
 /// requested offsets.
 pub const REPAIR_NEIGHBOURS: u32 = 10_085;
-/// A tag that a follower sends in a DeleteRecords partition with offset 0. It holds an
-/// `odradek.broker.v1.InterruptedDeletion`.
+/// Reserved. Followers of release 0.6.0 send this tag in a DeleteRecords partition with offset 0, which deletes
+/// nothing if the tag is ignored.
 pub const INTERRUPTED_DELETION: u32 = 10_095;
 /// A tag in a DeleteRecords partition with the 16-byte ID of its topic. The leader responds with UNKNOWN_TOPIC_ID if
 /// the name now belongs to another topic.
 pub const EXPECTED_TOPIC_ID: u32 = 10_096;
+/// A tag in ApiVersions with a number of milliseconds. If the connection's next request comes later than that, the
+/// broker closes the connection instead of executing it.
+pub const NEXT_REQUEST_WITHIN: u32 = 10_097;
 
 /// An empty tag in ElectLeaders with which the operator accepts possible data loss, like `confirms_loss` in the admin
 /// API.

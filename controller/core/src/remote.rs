@@ -5,7 +5,8 @@
 //! generation, fenced by the broker epoch and the leader epoch. Replicas delete local segments only below a committed
 //! head, so the checks here keep a faulty broker from dropping records that exist nowhere else.
 //!
-//! Heads change constantly in a large cluster, so committing one scans no topics or partitions, and logs no event.
+//! The same request commits the log starts of other partitions, with the same fencing. Heads and starts change
+//! constantly in a large cluster, so committing one scans no topics or partitions, and logs no event.
 
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
@@ -13,12 +14,12 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::remote::{claim_record, head_from_proto, head_record};
-use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration};
+use odradek_metadata::{CommittedStart, ConfigResource, Configs, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft};
 use crate::tiering::{REMOTE_LOG_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_on};
 
-/// A broker's request to commit the changes that it has made in the object store.
+/// A broker's request to commit log starts, and the changes that it has made in the object store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CommitRemote {
     pub broker_id: BrokerId,
@@ -27,6 +28,7 @@ pub struct CommitRemote {
     /// already has one.
     pub claimed_incarnation: Option<Uuid>,
     pub heads: Vec<RemoteHeadChange>,
+    pub log_starts: Vec<(TopicIdPartition, CommittedStart)>,
     /// Removed topics whose objects the broker has deleted. Topics with no pending purge are ignored.
     pub purged_topics: Vec<TopicId>,
     /// The metadata offset of the oldest backup in the store. Ignored unless it is higher than the recorded one.
@@ -53,7 +55,7 @@ impl Decider {
     ///
     /// # Errors
     /// The whole request fails with STALE_BROKER_EPOCH, or
-    /// INVALID_REQUEST for a zero claim. Each head, in request order, can fail with:
+    /// INVALID_REQUEST for a zero claim. Each head, and then each log start, in request order, can fail with:
     /// - UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION or INVALID_REQUEST.
     /// - FENCED_LEADER_EPOCH or INVALID_UPDATE_VERSION if the leader's metadata is stale.
     /// - NOT_CONTROLLER if the leader has newer metadata than this controller.
@@ -74,7 +76,9 @@ impl Decider {
             draft.push(Kind::RemoteBackups(news));
         }
 
-        let results = request.heads.iter().map(|change| swap_head(&mut draft, request.broker_id, change)).collect();
+        let broker = request.broker_id;
+        let mut results = Vec::from_iter(request.heads.iter().map(|change| swap_head(&mut draft, broker, change)));
+        results.extend(request.log_starts.iter().map(|(at, start)| move_start(&mut draft, broker, *at, *start)));
         for id in &request.purged_topics {
             if draft.image.has_remote_purge(*id) {
                 draft.push(Kind::RemotePurge(proto::RemotePurgeRecord { topic_id: id.0.to_vec(), is_pending: false }));
@@ -137,6 +141,31 @@ fn swap_head(draft: &mut Draft, broker: BrokerId, change: &RemoteHeadChange) -> 
     }
     head.generation = generation;
     draft.push(head_record(at.topic_id, at.partition, &head));
+    Ok(())
+}
+
+/// Commits a leader's log start. A repeated or late request succeeds, and changes nothing.
+fn move_start(
+    draft: &mut Draft,
+    broker: BrokerId,
+    at: TopicIdPartition,
+    start: CommittedStart,
+) -> Result<(), ErrorCode> {
+    let topic = draft.image.topic(at.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let partition = topic.partition(at.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    check_leader(partition, broker, start.leader_epoch)?;
+    if start.offset.0 < 0 {
+        return Err(ErrorCode::InvalidRequest);
+    }
+
+    if partition.log_start < Some(start) {
+        draft.push(Kind::PartitionChange(proto::PartitionChangeRecord {
+            topic_id: at.topic_id.0.to_vec(),
+            partition: at.partition.0,
+            log_start: Some(start.into()),
+            ..Default::default()
+        }));
+    }
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
 use odradek_controller_core::request_outcomes::Attempt;
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport};
 use odradek_metadata::plan::{DiskUsage, ReplicaUsage};
-use odradek_metadata::{Endpoint, FeatureRange, LeaderRecoveryState, SecurityProtocol};
+use odradek_metadata::{CommittedStart, Endpoint, FeatureRange, LeaderRecoveryState, SecurityProtocol};
 use odradek_proto::broker as proto;
 use odradek_proto::metadata as metadata_proto;
 use tonic::Status;
@@ -237,7 +237,14 @@ pub(super) fn remote_commit(request: proto::CommitRemoteRequest) -> Result<Commi
         backup_sequence: request.backup_sequence,
         backup_timestamp_ms: request.backup_timestamp_ms,
         heads: request.heads.into_iter().map(head_change).collect::<Result<_, _>>()?,
+        log_starts: request.log_starts.iter().map(log_start_change).collect::<Result<_, _>>()?,
     })
+}
+
+fn log_start_change(change: &proto::LogStartChange) -> Result<(TopicIdPartition, CommittedStart), Status> {
+    let topic_id = uuid(&change.topic_id, "topic_id")?;
+    let start = change.start.ok_or_else(|| Status::invalid_argument("start is missing"))?;
+    Ok((TopicIdPartition { topic_id, partition: PartitionIndex(change.partition) }, start.into()))
 }
 
 fn head_change(change: proto::RemoteHeadChange) -> Result<RemoteHeadChange, Status> {

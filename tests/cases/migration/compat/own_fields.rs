@@ -251,6 +251,9 @@ impl<'a> Conversation<'a> {
         };
         let response = self.call(3, &request)?;
         self.received(&response.unknown_tagged_fields);
+        let unknown_tagged_fields = self.sent([own::numbers_field(own::NEXT_REQUEST_WITHIN, [2_000])]);
+        let response = self.call(3, &wire::ApiVersionsRequest { unknown_tagged_fields, ..request })?;
+        self.received(&response.unknown_tagged_fields);
 
         for field in
             [empty(own::CONTROLLER_ADDRESSES), empty(own::OWN_PRINCIPALS), raw(own::REGISTRY_CALL, "\"Witness\"\n")]
