@@ -49,11 +49,14 @@ audit_line() { # NODE
     printf 'odradek.audit.file=%s\n' "$dir/$1/audit"
 }
 
+secure_listeners_line() { # BROKER
+    printf 'listeners=CLIENTS://%s,INTERNAL://%s:%s\n' "${address_of[$1]}" "$host" \
+        $((port + internal_port_offset - 1 + ${1#broker-}))
+}
+
 security_lines() { # NODE
     local role=${1%-*} mechanism
     if [[ $role == broker ]]; then
-        printf 'listeners=CLIENTS://%s,INTERNAL://%s:%s\n' "${address_of[$1]}" "$host" \
-            $((port + internal_port_offset - 1 + ${1#broker-}))
         printf '%s\n' listener.name.internal.ssl.client.auth=required sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256
         for mechanism in scram-sha-512 scram-sha-256; do
             printf 'listener.name.clients.%s.sasl.jaas.config=%s required;\n' "$mechanism" \

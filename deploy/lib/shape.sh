@@ -78,11 +78,11 @@ save_shape() {
     replace_file "$dir/cluster"
 }
 
-# Any controller may become the active one, so a further one takes the settings and secrets of this file.
-model_controller_file() {
+# Any controller may become the active one, and any broker a leader, so a further node takes the settings and secrets of this file.
+model_file() { # ROLE
     local node
-    for node in "${controller_nodes[@]}"; do
-        [[ -f $dir/$node/server.properties ]] || continue
+    for node in "${nodes[@]}"; do
+        [[ $node == "$1"-* && -f $dir/$node/server.properties ]] || continue
         printf '%s' "$dir/$node/server.properties"
         return
     done
@@ -92,7 +92,8 @@ write_properties() { # NODE
     local at=$dir/$1 role=${1%-*} replicas=$((brokers < 3 ? brokers : 3)) model=''
     local own='#|process\.roles|node\.id|controller\.(quorum\.voters|listener\.names)|(advertised\.)?listeners'
     own+='|metadata\.log\.dir|log\.dirs?|odradek\.(metrics\.listener|(logging|audit)\.file)|ssl\.keystore\.location'
-    [[ $role == broker ]] || model=$(model_controller_file)
+    own+='|broker\.id|cordoned\.log\.dirs|odradek\.registry\.listener'
+    model=$(model_file "$role")
     (
         ((!secure)) || umask 077
         exec >"$at/server.properties.new"
@@ -103,7 +104,7 @@ write_properties() { # NODE
         if [[ $role == controller ]]; then
             printf 'listeners=CONTROLLER://%s\nmetadata.log.dir=%s/data\n' "${address_of[$1]}" "$at"
         else
-            ((secure)) || printf 'listeners=PLAINTEXT://%s\n' "${address_of[$1]}"
+            if ((secure)); then secure_listeners_line "$1"; else printf 'listeners=PLAINTEXT://%s\n' "${address_of[$1]}"; fi
             printf 'log.dirs=%s/data\n' "$at"
         fi
         printf 'odradek.metrics.listener=%s\n' "${metrics_of[$1]}"

@@ -137,6 +137,8 @@ fn settings_reach_the_nodes() -> anyhow::Result<()> {
     ensure!(said.contains("until they are restarted"), "{said}");
     run_ok(script(dir, &["restart", "broker-1"]), LIMIT)?;
     let said = run_ok(script(dir, &["up", "--brokers", "2"]), LIMIT)?;
+    let added = fs::read_to_string(dir.join("broker-2/server.properties"))?;
+    ensure!(added.lines().any(|line| line == "num.partitions=5"), "a later broker lacks an earlier --set:\n{added}");
     let urls = [320, 321].map(|offset| format!("http://127.0.0.1:{}", first_port + offset));
     let env = fs::read_to_string(dir.join("env"))?;
     ensure!(env.contains(&format!("\nSCHEMA_REGISTRY={}\n", urls.join(","))) && said.contains(&urls[1]), "{env}{said}");
