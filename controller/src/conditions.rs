@@ -5,6 +5,7 @@
 //! report is valid until the node's next report, or until it expires.
 
 mod claims;
+mod shared_configs;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use odradek_proto::admin::NodeCondition;
 use parking_lot::Mutex;
 
 pub use self::claims::ReportedClaims;
+pub use self::shared_configs::SharedConfigConditions;
 
 /// The age at which a node's report expires. Controllers report every 4 s, and brokers more often.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);

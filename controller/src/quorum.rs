@@ -91,13 +91,14 @@ pub fn lag(quorum: &Quorum, progress: &FollowerProgress) -> i64 {
 }
 
 /// Returns the problems that nodes have reported to this controller, such as security settings that they cannot apply,
-/// and any mismatch in their groups claims.
+/// and any mismatch in their groups claims or shared configs.
 pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
     let own_id = node.raft.server_metrics().borrow_watched().id;
     let own_id = number(own_id).0;
     let activity = node.view.activity();
     let mut conditions = activity.node_conditions.all(own_id, &world.problems, world.instant());
     conditions.extend(activity.groups_claims.conditions(own_id, world.instant(), world.timestamp()));
+    conditions.extend(activity.shared_configs.check(&node.view.image(), world.timestamp()));
     conditions
 }
 

@@ -7,15 +7,16 @@ pub mod probation;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use odradek_client::relay::BrokerRoute;
-use odradek_common::BrokerId;
 use odradek_common::config::{
-    ClientAuth, ConfigError, ControllerConfig, HostPort, ListenerSecurity, SaslServerSettings, SecurityConfig,
-    SecurityProtocol, refusal_beside_broker,
+    Authorization, ClientAuth, ConfigError, ControllerConfig, HostPort, ListenerSecurity, MissingAuthorizer,
+    SaslServerSettings, SecurityConfig, SecurityProtocol, refusal_beside_broker,
 };
 use odradek_common::security::{Identity, NodeName};
+use odradek_common::{ApiError, BrokerId, ErrorCode};
 use odradek_metadata::{Endpoint, Image};
 use odradek_node::metrics::Metric;
 use odradek_node::security::authorizer::{Authorizer, groups_claims};
@@ -28,10 +29,14 @@ use odradek_proto::admin::{GroupsClaim, NodeCondition};
 use parking_lot::Mutex;
 
 use self::probation::Probation;
+use crate::raft::RaftNode;
+use crate::raft::types::WatchReceiver;
 use crate::raft::view::MetadataView;
 
 /// The size limit of a SASL message on a listener without SASL settings. SCRAM needs a few hundred bytes.
 const SCRAM_BYTES_MAX: usize = 16 * 1024;
+
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a `World` that connects to brokers and other controllers with this controller's credentials.
 pub async fn dialing(world: &World, node: &ControllerConfig) -> anyhow::Result<World> {
@@ -108,6 +113,7 @@ pub struct ControllerSecurity {
     /// Verifies `authorization` headers. Present whenever `sasl` is.
     pub http_logins: Option<HttpLogins>,
     pub authorizer: Authorizer,
+    authorization: Authorization,
     pub route: Arc<BrokerRoute>,
     /// True if the credentials for connecting to brokers differ from those for connecting to controllers.
     has_credentials_for_brokers: bool,
@@ -171,6 +177,7 @@ impl ControllerSecurity {
             http_logins: sasl.clone().map(HttpLogins::new),
             sasl,
             authorizer: Authorizer::new(config.authorizer.as_ref()),
+            authorization: config.authorization(),
             route: Arc::new(BrokerRoute {
                 listener: config.broker_listener.clone(),
                 protocol: config.to_brokers.protocol(),
@@ -212,6 +219,44 @@ impl ControllerSecurity {
     /// denial is not final.
     pub fn has_metadata(&self) -> bool {
         !self.view.image().cluster_id().is_empty()
+    }
+
+    /// Completes if this controller has no authorizer although its cluster enforces ACLs, according to its stored
+    /// metadata or to the metadata with which it first catches up.
+    ///
+    /// Later changes do not stop it, or one broker's file could stop the whole quorum. [`Self::check_operators`] covers
+    /// those.
+    pub async fn refused(&self, node: &RaftNode) -> MissingAuthorizer {
+        let is_caught_up = || {
+            let committed = node.raft.metrics().borrow_watched().cluster_committed.as_ref().map(|id| id.index);
+            let applied = u64::try_from(self.view.progress().offset).ok();
+            committed.is_some() && applied >= committed && node.hears_majority(self.world.instant())
+        };
+        if self.authorization == Authorization::Missing && self.check_authorizer().is_ok() {
+            while !is_caught_up() {
+                self.world.sleep(CATCH_UP_CHECK_INTERVAL).await;
+            }
+        }
+
+        let Err(missing) = self.check_authorizer() else { return std::future::pending().await };
+        program::refuse_restart();
+        missing
+    }
+
+    /// Fails while this controller must serve no operators, because it would not enforce the cluster's ACLs.
+    pub fn check_operators(&self) -> Result<(), ApiError> {
+        self.check_authorizer().map_err(|missing| {
+            tracing::error!(
+                event = "controller.no_authorizer", recurring = "", remedy = %missing,
+                "this controller refuses operators"
+            );
+            ApiError::new(ErrorCode::ClusterAuthorizationFailed, format!("the controller refuses the call: {missing}"))
+        })
+    }
+
+    fn check_authorizer(&self) -> Result<(), MissingAuthorizer> {
+        let image = self.image();
+        self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)
     }
 
     /// Completes when the ACLs differ from those of `known`.

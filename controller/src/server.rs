@@ -199,12 +199,13 @@ impl Front {
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .http2_max_header_list_size(HEADERS_BYTES_MAX)
             .serve_with_incoming(
-                AccessControl::new(routes, security, node.stale_copy_detector.clone(), addressees),
+                AccessControl::new(routes, security.clone(), node.stale_copy_detector.clone(), addressees),
                 incoming,
             );
 
         let result = tokio::select! {
             biased;
+            missing = security.refused(&node) => Err(missing.into()),
             () = accepting => Err(anyhow::anyhow!("the thread of handshakes ended")),
             served = serving => served.context("the gRPC server failed"),
             Ok(fatal) = failure => Err(fatal.into()),

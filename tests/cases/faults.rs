@@ -20,4 +20,5 @@ mod power;
 mod refused_starts;
 mod restart;
 mod returning;
+mod shared_configs;
 mod soak;

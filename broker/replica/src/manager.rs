@@ -475,6 +475,11 @@ impl ReplicaManager {
         }
     }
 
+    /// Returns the configs in force, which include the dynamic ones and those that the cluster shares.
+    pub fn live_config(&self) -> Arc<BrokerConfig> {
+        self.configs.live()
+    }
+
     fn apply_balance_config(&self, config: &BrokerConfig) {
         self.dirs.dirs().for_each(|dir| dir.set_cordoned(config.cordoned_dirs.contains(&dir.path)));
         self.assignments.quotas.set_balancer_rate(config.balance.bytes_per_second, self.world.instant());

@@ -34,7 +34,7 @@ impl Publish for Publisher {
         let offset = delta.after.offset();
         self.schema_registry.publish_rules(&delta);
         self.cache.set_image(Arc::new(delta.after.clone()));
-        if self.config.is_touched(&delta) {
+        if delta.touches_shared_configs() {
             let config = self.config.publish(&delta.after);
             self.replicas.set_dynamic_config(&config, &delta.after);
         }

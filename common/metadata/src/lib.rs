@@ -14,6 +14,7 @@
 //! - [`losses`] is the data loss ledger.
 //! - [`plan`] plans replica moves, and [`balance`] holds the balancer's persistent state.
 //! - [`schema_registry`] has the queries that concern the schema registry.
+//! - [`shared_configs`] collects the brokers' values of the configs that belong to the whole cluster.
 //!
 //! This crate makes no controller decisions and reads no clock. A record that does not fit the image, for example from
 //! a corrupt disk or the wrong peer, is an error and leaves the image unchanged.
@@ -37,6 +38,7 @@ mod removed;
 mod replay;
 pub mod schema_registry;
 mod security;
+pub mod shared_configs;
 pub mod snapshot;
 mod types;
 

@@ -38,6 +38,7 @@ mod remote;
 mod sections;
 mod security;
 mod share;
+mod shared;
 mod streams;
 mod support;
 mod threads;
@@ -89,10 +90,12 @@ pub use security::{
     SignedAssertion, StoreFormat, TlsSettings, TlsVersion, TokenSettings, TokenSource, TrustStoreSettings,
     UnsecuredJwtSettings, is_secret_config, is_secret_value,
 };
+pub use security::{Authorization, MissingAuthorizer};
 pub use security::{CertificateDemand, TlsDuty};
 pub use security::{DependentLogins, UnusableSecurityConfig, is_security_config};
 pub use security::{SIGN_IN_PREFIX, SignInSettings};
 pub use share::{DELIVER_AFTER_HEADER, DELIVER_AT_HEADER, ShareConfig, ShareGroupSettings, ShareOffsetReset};
+pub use shared::{SHARED_CONFIGS, SharedConfig, SharingRule};
 pub use streams::{StreamsConfig, StreamsGroupSettings};
 pub use support::{ConfigOwner, Support, broker_support, documentation, topic_support};
 pub use tiering::check_remote_change;

@@ -30,6 +30,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "The number of audit log files to keep, including the current one. The oldest is deleted first.",
     ),
     own(
+        "odradek.authorizer.required",
+        ConfigType::Boolean,
+        "true",
+        "",
+        "If true, a node without authorizer.class.name is refused by a cluster that enforces ACLs. Set it to false to \
+         switch ACLs off on purpose.",
+    ),
+    own(
         "odradek.balance.absence.ms",
         ConfigType::Long,
         "1800000",

@@ -2,8 +2,10 @@
 //! finalized features (Kafka's `ClusterControlManager.registerBroker`, KIP-631, KIP-866, KIP-966).
 
 use odradek_common::api_error::ApiError;
+use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
+use odradek_metadata::shared_configs::authorization_of;
 use odradek_metadata::{
     BrokerRegistration, DirectoryId, Endpoint, FeatureRange, Image, directory, register_broker_record,
 };
@@ -189,7 +191,17 @@ impl Decider {
         if !request.has_remote_storage {
             check_broker_without_store(&self.overlay, id)?;
         }
-        Ok(())
+        self.check_authorization(request)
+    }
+
+    /// Refuses a broker without an authorizer if the cluster enforces ACLs. The broker's previous registration counts
+    /// too, so a cluster's only broker cannot lose its authorizer unnoticed.
+    fn check_authorization(&self, request: &RegisterBroker) -> Result<(), ApiError> {
+        let Some(authorization) = authorization_of(&request.features) else { return Ok(()) };
+        let controller = NodeName { kind: NodeKind::Controller, id: self.settings.controller_id.0 };
+        let others = self.overlay.broker_authorizations().chain([(controller, Some(self.settings.authorization))]);
+        let checked = authorization.check(others, self.overlay.acl_count() > 0);
+        checked.map_err(|missing| ApiError::new(ErrorCode::InvalidRegistration, missing.to_string()))
     }
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use odradek_common::ControllerId;
-use odradek_common::config::{BalanceConfig, ControllerConfig, GroupLimits, TokenSettings, TopicDefaults};
+use odradek_common::config::{
+    Authorization, BalanceConfig, ControllerConfig, GroupLimits, TokenSettings, TopicDefaults,
+};
 use odradek_common::quota::QuotaWindows;
 
 /// Static settings. [`crate::effective::TopicSettings`] adds the overrides of a topic and of the cluster.
@@ -44,6 +46,8 @@ pub struct Settings {
     pub mutation_windows: QuotaWindows,
     /// `delegation.token.*`
     pub tokens: TokenSettings,
+    /// `authorizer.class.name` and its options.
+    pub authorization: Authorization,
 }
 
 impl Default for Settings {
@@ -65,6 +69,7 @@ impl Default for Settings {
             leader_imbalance_check_interval: Duration::from_secs(300),
             balance: BalanceConfig::default(),
             tokens: TokenSettings::default(),
+            authorization: Authorization::Missing,
             mutation_windows: QuotaWindows::default(),
         }
     }
@@ -92,6 +97,7 @@ impl From<&ControllerConfig> for Settings {
                 length: config.quotas.controller_window,
             },
             tokens: config.security.tokens.clone(),
+            authorization: config.security.authorization(),
         }
     }
 }

@@ -72,6 +72,8 @@ mod replica_index;
 mod room;
 #[path = "main/security.rs"]
 mod security;
+#[path = "main/shared_configs.rs"]
+mod shared_configs;
 #[path = "main/starts.rs"]
 mod starts;
 #[path = "main/tokens.rs"]

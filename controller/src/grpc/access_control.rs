@@ -184,6 +184,9 @@ impl CallGrant {
             return Err(self.wrong_certificate(needed));
         }
 
+        if matches!(self.permission, Permission::Login | Permission::PerItem | Permission::OnCluster(_)) {
+            self.security.check_operators().map_err(|refusal| status(&refusal))?;
+        }
         if self.operation().is_none() {
             return Ok(());
         }

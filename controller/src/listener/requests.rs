@@ -77,7 +77,8 @@ impl KafkaRequests {
         let authorize = |operation| {
             let authorizer = self.security.authorizer.clone();
             let rights = CallRights { identity: identity.clone(), address, authorizer, method: key.name() };
-            let checked = rights.authorize(&self.security.image(), operation, Resource::Cluster);
+            let checked = self.security.check_operators();
+            let checked = checked.and_then(|()| rights.authorize(&self.security.image(), operation, Resource::Cluster));
             checked.map_err(|denial| (denial.code, denial.message))
         };
         let audited = is_served(&frame).then(|| audit::kafka_change(&frame, (identity, address))).flatten();

@@ -13,7 +13,7 @@ use odradek_node::metrics::{Counter, Histogram};
 use odradek_proto::admin::BalanceStatus;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::conditions::{ReportedClaims, ReportedConditions};
+use crate::conditions::{ReportedClaims, ReportedConditions, SharedConfigConditions};
 
 /// A broker is listed as diverged for this long after its last rejected call. It retries several times a second.
 const DIVERGED_FOR: Duration = Duration::from_secs(5);
@@ -48,6 +48,7 @@ pub struct ControllerActivity {
     pub snapshot_written_at: AtomicU64,
     pub node_conditions: ReportedConditions,
     pub groups_claims: ReportedClaims,
+    pub shared_configs: SharedConfigConditions,
     /// The result of the balancer's last round, while this controller is active.
     pub balance: Mutex<Option<BalanceStatus>>,
     /// The total time spent in balancer rounds.

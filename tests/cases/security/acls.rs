@@ -1,6 +1,7 @@
 //! Authorisation: each API beside Apache Kafka (`table`, `comparison`), and the rules that only Odradek has (`own`).
 
 mod comparison;
+mod missing_authorizer;
 mod own;
 mod requests;
 mod table;

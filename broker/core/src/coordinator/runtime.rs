@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::BrokerConfig;
 use odradek_common::rng::Rng;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now};
@@ -124,6 +125,10 @@ impl<S: Shard> Runtime<S> {
 
     pub fn set_clock_doubted(&mut self, is_doubted: bool) {
         self.shard.set_clock_doubted(is_doubted);
+    }
+
+    pub fn set_expiry(&mut self, config: &BrokerConfig) {
+        self.shard.set_expiry(config);
     }
 
     /// Returns the offset after the last record that has been replayed into the state.

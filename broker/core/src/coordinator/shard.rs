@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::BrokerConfig;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Now, Timestamp};
 use odradek_common::{
@@ -97,6 +98,10 @@ pub trait Shard {
     /// Sets whether the wall clock is suspected to be wrong ([`crate::deletion_clock`]). While it is, the periodic
     /// expiry of offsets, groups and transactional IDs is skipped.
     fn set_clock_doubted(&mut self, _is_doubted: bool) {}
+
+    /// Takes the time after which unused state expires from the broker's current configs. It changes while the broker
+    /// runs, because it is the longest among all brokers.
+    fn set_expiry(&mut self, _config: &BrokerConfig) {}
 
     /// Returns true if clients act irrevocably on this response although no record was written for it. A coordinator
     /// that was replaced without noticing must not send such a response, so [`Runtime::confirm`] checks the leadership

@@ -74,7 +74,7 @@ impl TransactionShard {
     /// Writes tombstones for transactional IDs that have been idle for `transactional.id.expiration.ms`.
     pub(super) fn expire(&mut self, turn: &mut TransactionTurn<'_>) {
         turn.divisible();
-        let before = turn.wall().0.saturating_sub(self.config.id_expiration_ms);
+        let before = turn.wall().0.saturating_sub(self.id_expiration_ms);
         let expired = self
             .transactions
             .iter()

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::BrokerConfig;
 use odradek_common::time::Now;
 use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId};
 use odradek_wire::{ApiKey, EncodeError, describe_transactions_response, list_transactions_response};
@@ -239,11 +240,14 @@ pub struct TransactionShard {
     /// True once the log has been loaded. No markers are sent before then.
     is_loaded: bool,
     is_clock_doubted: bool,
+    /// The current `transactional.id.expiration.ms`, which may be longer than that in `config`.
+    id_expiration_ms: i64,
 }
 
 impl TransactionShard {
     pub fn new(config: Arc<TransactionConfig>, level: TransactionVersion) -> Self {
         Self {
+            id_expiration_ms: config.id_expiration_ms,
             config,
             level,
             transactions: TimelineMap::default(),
@@ -426,6 +430,10 @@ impl Shard for TransactionShard {
 
     fn set_clock_doubted(&mut self, is_doubted: bool) {
         self.is_clock_doubted = is_doubted;
+    }
+
+    fn set_expiry(&mut self, config: &BrokerConfig) {
+        self.id_expiration_ms = i64::try_from(config.transactions.id_expiration.as_millis()).unwrap_or(i64::MAX);
     }
 
     fn on_timer(&mut self, timer: TransactionTimer, turn: &mut TransactionTurn<'_>) {

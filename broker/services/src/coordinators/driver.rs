@@ -513,6 +513,7 @@ impl<S: DrivenShard> Driver<S> {
         let now = self.world.now();
         // Read after `now`, so that a clock jump that `now` includes is detected.
         let is_clock_doubted = self.replicas.deletion_time().0 < now.wall.0;
+        let config = self.replicas.live_config();
 
         let mut state = self.state.lock();
         if let Some(mut runtime) = loaded
@@ -526,6 +527,7 @@ impl<S: DrivenShard> Driver<S> {
 
         let done = state.step(self, |runtime, rng, log| {
             runtime.set_clock_doubted(is_clock_doubted);
+            runtime.set_expiry(&config);
             step(runtime, now, rng, log)
         });
         self.leave(state, done.unwrap_or_default());

@@ -11,6 +11,7 @@ use odradek_metadata::broker_copy::FILE_NAME;
 use odradek_metadata::schema_registry::{
     SCHEMA_REGISTRY_FEATURE, SCHEMA_REGISTRY_LISTENER_FEATURE, SCHEMA_REGISTRY_LOG_FEATURE,
 };
+use odradek_metadata::shared_configs::shared_features;
 use odradek_node::World;
 use odradek_proto::broker::RegisterBrokerRequest;
 use odradek_proto::metadata::{Endpoint, FeatureRange};
@@ -159,13 +160,18 @@ pub fn request(
         previous.has_schemas.then_some(SCHEMA_REGISTRY_LOG_FEATURE),
     ];
     let range = |name: &str| FeatureRange { name: name.to_owned(), min_level: 0, max_level: 1 };
+    let shared = shared_features(config).map(|name| range(&name));
 
     RegisterBrokerRequest {
         cluster_id: cluster_id.to_owned(),
         broker_id: config.node_id.0,
         incarnation_id: incarnation.0.to_vec(),
         endpoints,
-        features: supported_features().into_iter().chain(announced.into_iter().flatten().map(range)).collect(),
+        features: supported_features()
+            .into_iter()
+            .chain(announced.into_iter().flatten().map(range))
+            .chain(shared)
+            .collect(),
         rack: config.rack.clone(),
         has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),

@@ -1,4 +1,5 @@
-//! The broker's effective configs: its config file, overlaid with the dynamic configs in the metadata (KIP-226).
+//! The broker's effective configs: its config file, overlaid with the dynamic configs in the metadata (KIP-226), and
+//! with the safer values that other brokers have for the configs that the cluster shares.
 //!
 //! The metadata publisher updates them. Between its deltas, they change only when config provider placeholders are
 //! resolved again, because a secret was unreadable or unusable. Code that depends on a dynamic config reads it at each
@@ -46,6 +47,8 @@ pub struct LiveConfig {
     /// The dynamic configs in the metadata, including ignored ones. `None` until they are first published, and while
     /// the publisher is changing them. Its lock is held for every change of `current`.
     published: Arc<Mutex<Option<Arc<DynamicConfigs>>>>,
+    /// The safest values of the shared configs among all brokers, as of `published`.
+    of_cluster: Arc<Mutex<Overrides>>,
     /// True if the last attempt to resolve a config provider placeholder failed.
     lacks_texts: Arc<watch::Sender<bool>>,
     security_check: Arc<OnceLock<SecurityCheck>>,
@@ -64,6 +67,7 @@ impl fmt::Debug for LiveConfig {
 struct LoggedConfigs {
     ignored_configs: Vec<IgnoredConfig>,
     warnings: Vec<String>,
+    replacements: Overrides,
 }
 
 /// All configs that the metadata holds for a resource.
@@ -81,6 +85,7 @@ impl LiveConfig {
             file,
             provided,
             published: Arc::default(),
+            of_cluster: Arc::default(),
             lacks_texts: Arc::default(),
             security_check: Arc::default(),
             current,
@@ -110,8 +115,8 @@ impl LiveConfig {
         self.file.node_id
     }
 
-    /// Whether a delta may change this broker's configs.
-    pub fn is_touched(&self, delta: &Delta) -> bool {
+    /// Whether a delta may change this broker's dynamic configs.
+    fn is_touched(&self, delta: &Delta) -> bool {
         let own = ConfigResource::broker(self.broker_id());
         delta.configs.iter().any(|resource| *resource == own || *resource == ConfigResource::cluster())
     }
@@ -214,17 +219,20 @@ impl LiveConfig {
         }
     }
 
-    /// Applies the dynamic configs in `image`, and returns the new effective config. Invalid configs are ignored and
+    /// Applies the dynamic and shared configs in `image`, and returns the new effective config. Invalid configs are ignored and
     /// logged.
     pub fn publish(&self, image: &Image) -> Arc<BrokerConfig> {
         let cluster = overrides(image, &ConfigResource::cluster());
         let own = overrides(image, &ConfigResource::broker(self.broker_id()));
         let mut published = self.published.lock();
+        *self.of_cluster.lock() = image.safest_configs();
         self.put_in_force(published.insert(Arc::new(DynamicConfigs { cluster, own })))
     }
 
     fn put_in_force(&self, DynamicConfigs { cluster, own }: &DynamicConfigs) -> Arc<BrokerConfig> {
-        let (config, mut ignored_configs) = self.provided().with_dynamic(cluster, own);
+        let (mut config, mut ignored_configs) = self.provided().with_dynamic(cluster, own);
+        let replacements = config.apply_shared(&self.of_cluster.lock());
+        self.log_replacements(replacements);
         // Unusable security configs do not fall back to another value, and are logged separately with their own remedy.
         ignored_configs.retain(|ignored| config.security.unusable.iter().all(|unusable| unusable.name != ignored.name));
         self.log_ignored_configs(ignored_configs, own);
@@ -242,6 +250,18 @@ impl LiveConfig {
             self.current.send_replace(config.clone());
         }
         config
+    }
+
+    fn log_replacements(&self, replacements: Overrides) {
+        let mut logged = self.logged.lock();
+        if logged.replacements != replacements {
+            tracing::info!(
+                event = "config.shared",
+                ?replacements,
+                "the values that replace this broker's own, because other brokers differ, have changed"
+            );
+            logged.replacements = replacements;
+        }
     }
 
     fn log_ignored_configs(&self, ignored_configs: Vec<IgnoredConfig>, own: &Overrides) {

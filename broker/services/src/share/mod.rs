@@ -58,7 +58,7 @@ pub struct ShareParts {
 
 impl ShareParts {
     fn policy(&self, image: &Image, group: &str) -> Arc<SharePolicy> {
-        let settings = self.config.group_limits.share(image.group_configs(self.config.node_id, group));
+        let settings = self.replicas.live_config().group_limits.share(image.group_configs(self.config.node_id, group));
         Arc::new(SharePolicy { settings, has_dead_letters: self.dead_letters.is_enabled(group) })
     }
 }

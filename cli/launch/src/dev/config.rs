@@ -143,7 +143,7 @@ impl ClusterLayout {
         let in_sync = replicas.div_ceil(2);
         // The internal topics have few partitions, because a client waits for their creation. The short deletion delay
         // frees memory soon. Controlled shutdown is off, because all brokers stop together and none could take over a
-        // leadership.
+        // leadership. A directory may be used with an authorizer in one run, and without in the next.
         format!(
             "controller.quorum.voters={CONTROLLER_ID}@{}\n\
              default.replication.factor={replicas}\n\
@@ -156,6 +156,7 @@ impl ClusterLayout {
              group.initial.rebalance.delay.ms=0\n\
              group.streams.initial.rebalance.delay.ms=0\n\
              log.segment.delete.delay.ms=1000\n\
+             odradek.authorizer.required=false\n\
              controlled.shutdown.enable=false\n",
             self.controller,
         )

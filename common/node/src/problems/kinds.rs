@@ -15,6 +15,8 @@ pub enum TroubleArea {
     Writes,
     /// A second process is trying to register with a running broker's ID.
     Twin,
+    /// The brokers differ in a config that belongs to the whole cluster.
+    Config,
 }
 
 impl TroubleArea {
@@ -28,6 +30,7 @@ impl TroubleArea {
             Self::Registry => "registry",
             Self::Writes => "writes",
             Self::Twin => "twin",
+            Self::Config => "config",
         }
     }
 }
@@ -75,6 +78,7 @@ problem_kinds! {
         SaslKerberosNoTicket: event = "sasl.kerberos_no_ticket",
         SaslOwnPasswordOutdated: event = "sasl.own_password_outdated",
         SaslTokenRefreshFailed: event = "sasl.token_refresh_failed",
+        SecurityConfigDiffers: event = "security.config_differs",
         SecurityGroupsClaimDiffers: event = "security.groups_claim_differs",
         SecurityNotApplied: event = "security.not_applied",
         SecuritySecretUnreadable: event = "security.secret_unreadable",
@@ -128,6 +132,10 @@ problem_kinds! {
     }
     Some(TroubleArea::Twin) => {
         BrokerTwin: event = "broker.twin",
+    }
+    Some(TroubleArea::Config) => {
+        ConfigDiffers: event = "config.differs",
+        ConfigUnknown: event = "config.unknown",
     }
     None => {
         RequestRackUnused: event = "request.rack_unused",

@@ -5,6 +5,7 @@
 //! honoured prevents startup if a listener or connection uses it, and causes a warning otherwise. A controller's
 //! settings for connecting to brokers are an exception, and so are a single controller's for connecting to its peers.
 
+mod authorization;
 mod client;
 mod duty;
 pub(super) mod jaas;
@@ -26,6 +27,8 @@ mod tests;
 
 use std::time::Duration;
 
+use authorization::AUTHORIZER_REQUIRED;
+pub use authorization::{Authorization, MissingAuthorizer};
 pub use client::{ClientConfig, ClientSecurity};
 pub use duty::{CertificateDemand, TlsDuty};
 use kerberos::KerberosLogin;
@@ -72,6 +75,8 @@ pub struct SecurityConfig {
     /// `odradek.controller.plaintext.enable`.
     pub accepts_controller_plaintext: bool,
     pub authorizer: Option<AuthorizerSettings>,
+    /// True if `odradek.authorizer.required` is false.
+    pub waives_authorizer: bool,
     pub tokens: TokenSettings,
     pub metrics: MetricsSecurity,
     /// The SCRAM mechanisms that a controller's listener offers if it has TLS and no SASL settings.
@@ -159,6 +164,7 @@ impl SecurityConfig {
         "odradek.metrics.password",
         "odradek.metrics.ssl.enable",
         "odradek.metrics.user",
+        AUTHORIZER_REQUIRED,
         NODE_CERTIFICATES,
     ];
 
@@ -233,6 +239,7 @@ impl SecurityConfig {
             has_node_certificates: reader.value(NODE_CERTIFICATES),
             accepts_controller_plaintext: reader.value("odradek.controller.plaintext.enable"),
             authorizer: AuthorizerSettings::read(reader),
+            waives_authorizer: !reader.value::<bool>(AUTHORIZER_REQUIRED),
             tokens: TokenSettings::read(reader),
             metrics: MetricsSecurity::read(reader, &listeners),
             listeners,

@@ -38,7 +38,7 @@ fn ask<Q: Request>(cluster: &mut Cluster, access: Access, request: &Q) -> Q::Res
     Q::Response::decode(&mut Decoder::new(response.expect("answered")), version).expect("decodable")
 }
 
-fn acl(topic: &str) -> AclCreation {
+pub fn acl(topic: &str) -> AclCreation {
     AclCreation {
         resource_type: 2,
         resource_name: topic.into(),
@@ -51,7 +51,7 @@ fn acl(topic: &str) -> AclCreation {
 }
 
 /// The code and the message for each ACL.
-fn create(cluster: &mut Cluster, access: Access, creations: Vec<AclCreation>) -> Vec<(ErrorCode, String)> {
+pub fn create(cluster: &mut Cluster, access: Access, creations: Vec<AclCreation>) -> Vec<(ErrorCode, String)> {
     let results = ask(cluster, access, &CreateAclsRequest { creations, ..Default::default() }).results.into_iter();
     results.map(|one| (ErrorCode::from_code(one.error_code), one.error_message.unwrap_or_default().into())).collect()
 }

@@ -145,11 +145,11 @@ fn a_later_log_start_is_a_difference_unless_retention_explains_it() {
     spec.set_broker(2, "log.retention.check.interval.ms", 100).run(|cluster| {
         let cli = cluster.cli();
         fill(cluster, "orders", &[1, 2])?;
-        cli.ok("config set broker/2 log.retention.bytes=50000")?;
+        cli.ok("config set topic/orders retention.bytes=50000")?;
         wait_for("only the follower applies retention", LIMIT, || {
             Ok((segments(cluster, 2, "orders", 0)?.len() < 6).then_some(()))
         })?;
-        cli.ok("config unset broker/2 log.retention.bytes")?;
+        cli.ok("config unset topic/orders retention.bytes")?;
         wait_for("the difference is reported", LIMIT, || {
             cli.says(
                 "topic verify orders",

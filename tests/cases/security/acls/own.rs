@@ -58,6 +58,7 @@ fn a_broker_keeps_its_secrets_also_before_a_controller_without_an_authorizer() {
         .set("auto.create.topics.enable", true)
         .set("group.consumer.assignment.interval.ms", 0)
         .set_broker(1, "odradek.metrics.listener", "127.0.0.1:0")
+        .set("odradek.authorizer.required", false)
         .set_broker(1, "authorizer.class.name", STANDARD_AUTHORIZER)
         .set_broker(1, "super.users", "User:admin;User:ANONYMOUS");
     spec.secured(Security::beside_plaintext().without_authorizer()).run(|cluster| {

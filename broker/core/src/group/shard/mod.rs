@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::BrokerConfig;
 use odradek_common::time::Now;
 use odradek_common::{ErrorCode, Offset, ProducerId};
 use odradek_metadata::Image;
@@ -76,6 +77,8 @@ pub struct GroupShard {
     is_loaded: bool,
     now_ms: i64,
     is_clock_doubted: bool,
+    /// The current `offsets.retention.minutes`, which may be longer than that in `config`.
+    retention_ms: i64,
 }
 
 /// Bundles the configs and topic metadata that decisions about consumer groups depend on.
@@ -93,6 +96,7 @@ impl GroupShard {
                 config.journal_bytes_max,
                 config.journal_shard_bytes_max,
             ),
+            retention_ms: config.retention_ms,
             config,
             groups: BTreeMap::new(),
             consumers: BTreeMap::new(),
@@ -424,6 +428,10 @@ impl Shard for GroupShard {
 
     fn set_clock_doubted(&mut self, is_doubted: bool) {
         self.is_clock_doubted = is_doubted;
+    }
+
+    fn set_expiry(&mut self, config: &BrokerConfig) {
+        self.retention_ms = i64::try_from(config.offsets.retention.as_millis()).unwrap_or(i64::MAX);
     }
 
     fn on_timer(&mut self, timer: GroupTimer, turn: &mut GroupTurn<'_>) {

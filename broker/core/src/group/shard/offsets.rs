@@ -380,7 +380,7 @@ impl GroupShard {
 
     /// Returns a predicate for the offsets of a group that have outlived their retention.
     fn retention_rule(&self, id: &str, now_ms: i64) -> impl Fn(&CommittedOffset) -> bool {
-        let retention_ms = self.config.retention_ms;
+        let retention_ms = self.retention_ms;
         let classic = self.groups.get(id);
         let consumer = self.consumers.get(id);
         let streams = self.streams.get(id);

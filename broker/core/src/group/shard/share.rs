@@ -144,7 +144,7 @@ impl GroupShard {
     pub(super) fn expire_share_groups(&mut self, turn: &mut GroupTurn<'_>) -> usize {
         self.shares.values_mut().for_each(|group| group.is_verified = false);
         self.forget_share_topics(|id| self.topics.image().is_removed_topic(id), turn);
-        let limit_ms = turn.wall().0.saturating_sub(self.config.retention_ms);
+        let limit_ms = turn.wall().0.saturating_sub(self.retention_ms);
         let mut count = 0;
         for (id, group) in &self.shares {
             if group.members.is_empty() && group.topics.is_empty() && group.members.raised_ms <= limit_ms {

@@ -32,6 +32,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut refuses_writes = false;
     let mut has_registry_trouble = false;
     let mut has_twin = false;
+    let mut has_config_trouble = false;
     let mut is_balancer_stuck = false;
 
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
@@ -85,6 +86,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 TroubleArea::Registry => has_registry_trouble = true,
                 TroubleArea::Writes => refuses_writes = true,
                 TroubleArea::Twin => has_twin = true,
+                TroubleArea::Config => has_config_trouble = true,
             },
             _ => {}
         }
@@ -109,6 +111,9 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
         has_registry_trouble.then(|| v.t("the schema registry needs attention", "Schema 注册中心需要处理").to_owned()),
     );
     clauses.extend(has_twin.then(|| v.t("a broker id is used twice", "有 Broker 存在重复进程").to_owned()));
+    clauses.extend(
+        has_config_trouble.then(|| v.t("the brokers' configs need attention", "Broker 配置需要处理").to_owned()),
+    );
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(corrupt, "disk has corrupted data", "disks have corrupted data", "块磁盘出现数据损坏"));
@@ -240,6 +245,7 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Html {
         }
         TroubleArea::Writes => (v.t("writes", "写入"), v.t("a problem with writes", "写入问题")),
         TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("rejected a duplicate broker id", "重复的 Broker 进程")),
+        TroubleArea::Config => (v.t("config", "配置"), v.t("a problem with its configs", "配置问题")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
     };
 

@@ -1,0 +1,114 @@
+//! The brokers' values of the configs that belong to the whole cluster ([`SHARED_CONFIGS`]).
+//!
+//! A broker registers each value from its file as a feature range named `odradek.shared:NAME=VALUE`, because
+//! controllers of all releases store those, also in their snapshots. The features are never finalized. A registration
+//! outlasts its process, so a broker's values count until it registers again or is unregistered. The values of a
+//! broker of release 0.6.0 are unknown, and so are those of a registration adopted from Kafka.
+
+use std::collections::BTreeMap;
+
+use odradek_common::BrokerId;
+use odradek_common::config::{
+    Authorization, BrokerConfig, Overrides, SHARED_CONFIGS, SharedConfig, UpdateMode, update_mode,
+};
+use odradek_common::security::{NodeKind, NodeName};
+
+use crate::{BrokerRegistration, ConfigResource, Delta, FeatureRange, Image, ResourceType};
+
+const FEATURE_PREFIX: &str = "odradek.shared:";
+
+/// Returns the names of the features with which a broker registers the values in its `file`.
+pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
+    let feature =
+        |config: &SharedConfig| Some(format!("{FEATURE_PREFIX}{}={}", config.name, file.shared_value(*config)?));
+    SHARED_CONFIGS.iter().filter_map(feature)
+}
+
+/// Returns the authorization of a broker that registers these features, or `None` if it is unknown.
+pub fn authorization_of(features: &[FeatureRange]) -> Option<Authorization> {
+    shared_values(features).next()?;
+    Some(match shared_value(features, SharedConfig::AUTHORIZER) {
+        None => Authorization::Waived,
+        Some("") => Authorization::Missing,
+        Some(_) if shared_value(features, SharedConfig::ALLOW_EVERYONE) == Some("true") => {
+            Authorization::AllowByDefault
+        }
+        Some(_) => Authorization::DenyByDefault,
+    })
+}
+
+fn shared_values(features: &[FeatureRange]) -> impl Iterator<Item = (&str, &str)> {
+    features.iter().filter_map(|range| range.name.strip_prefix(FEATURE_PREFIX)?.split_once('='))
+}
+
+fn shared_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
+    shared_values(features).find(|(name, _)| *name == config.name).map(|(_, value)| value)
+}
+
+/// A shared config whose known values differ between brokers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigDisagreement {
+    pub config: SharedConfig,
+    /// The brokers by their values. Invariant: there are at least two values.
+    pub brokers: BTreeMap<String, Vec<BrokerId>>,
+}
+
+impl Image {
+    /// Returns the safest value among all registered brokers of each shared config that has one.
+    pub fn safest_configs(&self) -> Overrides {
+        let safest = SHARED_CONFIGS.iter().filter_map(|config| {
+            let values = self.brokers().map(|broker| self.wanted_value(broker, *config));
+            Some((config.name.to_owned(), config.safest(values)?))
+        });
+        safest.collect()
+    }
+
+    pub fn config_disagreements(&self) -> Vec<ConfigDisagreement> {
+        let mut disagreements = Vec::new();
+        for config in SHARED_CONFIGS.iter().copied() {
+            let mut brokers = BTreeMap::<_, Vec<_>>::new();
+            for broker in self.brokers() {
+                if let Some(value) = self.wanted_value(broker, config) {
+                    brokers.entry(config.normalized(value)).or_default().push(broker.id);
+                }
+            }
+            if brokers.len() > 1 {
+                disagreements.push(ConfigDisagreement { config, brokers });
+            }
+        }
+        disagreements
+    }
+
+    /// Returns the brokers that have registered without the values in their files.
+    pub fn brokers_with_unknown_configs(&self) -> impl Iterator<Item = BrokerId> {
+        self.brokers().filter(|broker| shared_values(&broker.features).next().is_none()).map(|broker| broker.id)
+    }
+
+    /// Returns the authorization of each registered broker, for [`Authorization::check`].
+    pub fn broker_authorizations(&self) -> impl Iterator<Item = (NodeName, Option<Authorization>)> {
+        self.brokers()
+            .map(|broker| (NodeName { kind: NodeKind::Broker, id: broker.id.0 }, authorization_of(&broker.features)))
+    }
+
+    /// Returns the value that a broker would use if it were alone: a dynamic one, or else that of its file.
+    fn wanted_value<'a>(&'a self, broker: &'a BrokerRegistration, config: SharedConfig) -> Option<&'a str> {
+        let dynamic = match update_mode(config.name) {
+            Some(UpdateMode::ClusterWide) if config.deletes() => self.broker_config(broker.id, config.name),
+            Some(UpdateMode::ClusterWide) => self.config(&ConfigResource::cluster(), config.name),
+            _ => None,
+        };
+        dynamic.or_else(|| shared_value(&broker.features, config))
+    }
+}
+
+impl Delta {
+    /// Returns true if [`Image::safest_configs`] may have changed.
+    pub fn touches_shared_configs(&self) -> bool {
+        let has_other_values = |id: &BrokerId| {
+            self.before.broker(*id).map(|broker| &broker.features)
+                != self.after.broker(*id).map(|broker| &broker.features)
+        };
+        let is_of_brokers = |resource: &ConfigResource| resource.kind == ResourceType::Broker;
+        self.configs.iter().any(is_of_brokers) || self.brokers.iter().any(has_other_values)
+    }
+}

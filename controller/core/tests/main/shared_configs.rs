@@ -1,0 +1,169 @@
+//! Configs that brokers read from their own files, but that belong to the whole cluster.
+
+use std::time::Duration;
+
+use odradek_common::config::{BrokerConfig, CleanupPolicy, Overrides, STANDARD_AUTHORIZER};
+use odradek_common::{BrokerId, ErrorCode, Uuid};
+use odradek_controller_core::ApiError;
+use odradek_metadata::shared_configs::shared_features;
+use odradek_metadata::{ConfigResource, Delta, FeatureRange};
+
+use crate::cluster::{Cluster, settings};
+use crate::configs::{alter, set};
+use crate::security::{acl, create, user};
+
+const WEEK_MS: i64 = 604_800_000;
+const WAIVER: &str = "odradek.authorizer.required=false";
+
+fn file(lines: &str) -> BrokerConfig {
+    let text = format!("node.id=1\ncontroller.quorum.voters=101@localhost:9093\nlog.dirs=d\n{lines}\n");
+    BrokerConfig::load(&text, "test.properties", &[]).expect("a valid file").0
+}
+
+/// Registers a broker with these lines in its file, or with none as release 0.6.0 does. It stays fenced.
+fn register(cluster: &mut Cluster, id: u8, lines: Option<&str>) -> Result<(), ApiError> {
+    let mut request = cluster.registration(id.into());
+    request.incarnation = Uuid([id; 16]);
+    if let Some(file) = lines.map(file) {
+        request.features.extend(shared_features(&file).map(|name| FeatureRange { name, min_level: 0, max_level: 1 }));
+    }
+    cluster.register(&request).map(drop)
+}
+
+fn cluster_of(files: &[Option<&str>]) -> Cluster {
+    let mut cluster = Cluster::new(settings(&[]));
+    for (id, lines) in (1..).zip(files) {
+        register(&mut cluster, id, *lines).expect("registered");
+    }
+    cluster
+}
+
+/// Returns the configs that a broker with these lines and without dynamic configs uses.
+fn in_force(cluster: &Cluster, lines: &str) -> BrokerConfig {
+    let mut config = file(lines);
+    config.apply_shared(&cluster.image.safest_configs());
+    config
+}
+
+fn retention_ms(cluster: &Cluster, lines: &str) -> i64 {
+    in_force(cluster, lines).topics.config().retention_ms
+}
+
+fn differing(cluster: &Cluster) -> Vec<&'static str> {
+    cluster.image.config_disagreements().iter().map(|one| one.config.name).collect()
+}
+
+#[test]
+fn a_broker_without_the_lines_keeps_what_the_others_keep() {
+    let lines = "log.retention.hours=-1\nlog.cleaner.delete.retention.ms=999999999\nlog.cleaner.min.compaction.lag.ms=5\n\
+                 offsets.retention.minutes=20000\nproducer.id.expiration.ms=99999999\n\
+                 transactional.id.expiration.ms=999999999\nlog.cleanup.policy=compact\nmessage.max.bytes=2000000\n\
+                 group.share.delivery.count.limit=9";
+    let odd = "log.retention.bytes=1000\nlog.cleaner.max.compaction.lag.ms=4";
+    let cluster = cluster_of(&[Some(lines), Some(odd)]);
+
+    let config = in_force(&cluster, odd);
+    let topics = config.topics.config();
+    assert_eq!((topics.retention_ms, topics.retention_bytes, topics.delete_retention_ms), (-1, -1, 999_999_999));
+    assert_eq!((topics.min_compaction_lag_ms, topics.max_compaction_lag_ms), (5, i64::MAX));
+    assert_eq!(topics.cleanup_policy, CleanupPolicy { delete: false, compact: false });
+    assert_eq!(topics.max_message_bytes, 2_000_000);
+    assert_eq!(config.offsets.retention, Duration::from_mins(20_000));
+    assert_eq!(config.log.producer_id_expiration, Duration::from_millis(99_999_999));
+    assert_eq!(config.transactions.id_expiration, Duration::from_millis(999_999_999));
+    assert_eq!(config.group_limits.share(|_| None).delivery_count_max, 9);
+    assert_eq!(differing(&cluster).len(), 10);
+    // A topic's own limit still applies.
+    assert_eq!(config.topics.effective_config([("retention.ms", "5")]).config.retention_ms, 5);
+}
+
+#[test]
+fn equivalent_values_are_no_disagreement() {
+    let first = "log.retention.hours=1\nlog.cleanup.policy=compact,delete\nlog.retention.bytes=-2";
+    let second = "log.retention.ms=3600000\nlog.cleanup.policy=delete, compact";
+    let cluster = cluster_of(&[Some(first), Some(second)]);
+    assert_eq!(differing(&cluster), [""; 0]);
+    assert_eq!(in_force(&cluster, first), file(first));
+}
+
+#[test]
+fn a_longer_retention_applies_with_the_first_broker_and_a_shorter_one_with_the_last() {
+    let short = "log.retention.ms=1000";
+    let mut cluster = cluster_of(&[Some(""), Some(""), Some("")]);
+    for (id, lines, expected) in [(1, short, WEEK_MS), (2, short, WEEK_MS), (3, short, 1_000), (1, "", WEEK_MS)] {
+        let before = cluster.image.clone();
+        register(&mut cluster, id, Some(lines)).expect("registered");
+        assert!(Delta::between(&before, &cluster.image).touches_shared_configs());
+        assert_eq!(retention_ms(&cluster, short), expected, "broker {id} with {lines:?}");
+    }
+
+    cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(1))).expect("unregistered");
+    assert_eq!(retention_ms(&cluster, short), 1_000);
+}
+
+#[test]
+fn an_unknown_value_deletes_nothing_unless_a_dynamic_default_overrides_it() {
+    let mut cluster = cluster_of(&[None, Some("")]);
+    let config = in_force(&cluster, "");
+    let topics = config.topics.config();
+    assert_eq!((topics.retention_ms, topics.min_compaction_lag_ms), (-1, i64::MAX));
+    assert_eq!((topics.cleanup_policy.delete, topics.max_message_bytes), (true, 1_048_588));
+    assert!(config.offsets.retention > Duration::from_hours(24 * 365_000));
+    assert_eq!(Vec::from_iter(cluster.image.brokers_with_unknown_configs()), [BrokerId(1)]);
+
+    alter(&mut cluster, &ConfigResource::cluster(), &[("log.retention.ms", set("5000"))]).expect("set");
+    assert_eq!(cluster.image.safest_configs()["log.retention.ms"], "5000");
+}
+
+#[test]
+fn a_dynamic_config_of_one_broker_shortens_no_retention() {
+    let mut cluster = cluster_of(&[Some(""), Some("")]);
+    let own = [("log.retention.ms", "5000"), ("message.max.bytes", "1000")];
+    alter(&mut cluster, &ConfigResource::broker(BrokerId(1)), &own.map(|(name, value)| (name, set(value))))
+        .expect("set");
+    assert_eq!(differing(&cluster), ["log.retention.ms"]);
+
+    let own = Overrides::from(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let (mut config, _) = file("").with_dynamic(&Overrides::new(), &own);
+    config.apply_shared(&cluster.image.safest_configs());
+    assert_eq!((config.topics.config().retention_ms, config.topics.config().max_message_bytes), (WEEK_MS, 1_000));
+}
+
+fn assert_refused(result: Result<(), ApiError>, reason: &str) {
+    let ApiError { code, message, .. } = result.expect_err(reason);
+    assert_eq!(code, ErrorCode::InvalidRegistration);
+    for words in [reason, STANDARD_AUTHORIZER, WAIVER] {
+        assert!(message.contains(words), "{message}");
+    }
+}
+
+#[test]
+fn a_broker_without_an_authorizer_cannot_join_a_cluster_that_enforces_acls() {
+    let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
+    let mut cluster = cluster_of(&[Some(&strict)]);
+    for lines in ["", "authorizer.class.name=", &format!("authorizer.class={STANDARD_AUTHORIZER}")] {
+        assert_refused(register(&mut cluster, 2, Some(lines)), "broker 1 last ran with an authorizer");
+    }
+    assert_refused(register(&mut cluster, 1, Some("")), "broker 1 last ran with an authorizer");
+
+    // The first broker of a new cluster meets only the controller.
+    let mut cluster = Cluster::new(settings(&[&strict]));
+    assert_refused(register(&mut cluster, 1, Some("")), "controller 1 last ran with an authorizer");
+}
+
+#[test]
+fn a_cluster_moves_to_acls_and_back_one_broker_at_a_time() {
+    let permissive = format!("authorizer.class.name={STANDARD_AUTHORIZER}\nallow.everyone.if.no.acl.found=true");
+    let mut cluster = cluster_of(&[Some(&permissive), Some(""), None]);
+    assert_eq!(differing(&cluster), ["authorizer.class.name"]);
+
+    assert_eq!(create(&mut cluster, user("admin"), vec![acl("payments")])[0].0, ErrorCode::None);
+    assert_refused(register(&mut cluster, 2, Some("")), "broker 1 last ran with an authorizer");
+    register(&mut cluster, 2, Some(&format!("{permissive}\nsuper.users=User:eve"))).expect("converted");
+    assert_eq!(differing(&cluster), ["super.users"]);
+
+    (1..=2).for_each(|id| register(&mut cluster, id, Some(WAIVER)).expect("waived"));
+    assert_refused(register(&mut cluster, 1, Some("")), "which broker 3 may enforce");
+    register(&mut cluster, 3, Some(WAIVER)).expect("waived");
+    register(&mut cluster, 1, Some("")).expect("nobody enforces the remaining ACLs");
+}

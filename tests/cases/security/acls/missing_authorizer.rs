@@ -1,0 +1,78 @@
+//! Nodes whose files lack the authorizer, while a cluster moves to ACLs and back.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use odradek_common::config::STANDARD_AUTHORIZER;
+use odradek_common::security::{AclPermission, Operation, Resource};
+use odradek_tests::cluster::Node;
+use odradek_tests::secure::Security;
+use odradek_tests::{Cluster, Spec, wait_for};
+
+use super::{LIMIT, UserConnection, acl};
+
+const WAIVER: &str = "odradek.authorizer.required=false";
+
+/// Restarts a node with `lines` in place of those of the previous call.
+fn start_with(node: &Node, lines: &str) -> Result<()> {
+    const MARK: &str = "# The authorizer\n";
+    if node.is_running() {
+        node.stop()?;
+    }
+    let text = fs::read_to_string(node.config())?;
+    fs::write(node.config(), format!("{}{MARK}{lines}\n", text.split(MARK).next().unwrap_or_default()))?;
+    node.start()
+}
+
+fn serve_with(cluster: &Cluster, node: &Node, lines: &str) -> Result<()> {
+    start_with(node, lines)?;
+    cluster.active_controller()?;
+    cluster.wait_served()
+}
+
+fn check_refused(node: &Node, lines: &str) -> Result<()> {
+    let logged = node.log_text().len();
+    start_with(node, lines)?;
+    ensure!(!node.wait_exit(LIMIT)?.success(), "{} ended with success", node.name);
+    let log = node.log_text().split_off(logged);
+    ensure!(log.contains(&format!("Add authorizer.class.name={STANDARD_AUTHORIZER}")) && log.contains(WAIVER), "{log}");
+    ensure!(!log.contains("broker.serving"), "{log}");
+    Ok(())
+}
+
+#[test]
+fn a_node_without_an_authorizer_does_not_serve_a_cluster_that_enforces_acls() {
+    let permissive = format!(
+        "authorizer.class.name={STANDARD_AUTHORIZER}\nallow.everyone.if.no.acl.found=true\n\
+         super.users=User:admin;User:ANONYMOUS"
+    );
+    Spec::new(1, 2).secured(Security::beside_plaintext().without_authorizer()).run(|cluster| {
+        let controller = cluster.node("controller-1");
+        let [first, second] = [1, 2].map(|id| cluster.broker(id));
+        let await_answer = |line: &str, code: i32, words: &str| {
+            wait_for(&format!("{line} says {words}"), LIMIT, || cluster.cli().says(line, code, words).map(Some))
+        };
+
+        // Nothing is denied yet, so nodes that are not converted may restart.
+        serve_with(cluster, first, &permissive)?;
+        serve_with(cluster, controller, "")?;
+        serve_with(cluster, second, "")?;
+        await_answer("status", 1, "the brokers differ in authorizer.class.name")?;
+
+        let grant = acl(AclPermission::Allow, "alice", Operation::Read, Resource::Topic("payments"));
+        UserConnection::of(cluster.secured(), "admin")?.create_acls(vec![grant])?;
+        let refused = cluster.cli().run("topic create unchecked")?;
+        ensure!(refused.code != Some(0) && refused.err.contains("this node has no authorizer"), "{refused}");
+        check_refused(controller, "")?;
+        serve_with(cluster, controller, &permissive)?;
+        check_refused(second, &permissive.replace("authorizer.class.name", "authorizer.classname"))?;
+        serve_with(cluster, second, &permissive)?;
+        await_answer("status", 0, "all data is safe")?;
+
+        // ACLs are switched off on purpose. Afterwards, the waiver is no longer needed.
+        for lines in [WAIVER, ""] {
+            cluster.nodes().iter().try_for_each(|node| serve_with(cluster, node, lines))?;
+        }
+        await_answer("status", 0, "all data is safe")
+    });
+}
