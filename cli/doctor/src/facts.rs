@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::config::{ControllerConfig, HostPort};
+use odradek_common::config::{Authorization, ControllerConfig, HostPort};
 use odradek_common::meta_properties::{MetaProperties, MetaPropertiesError};
 use odradek_common::remote::StoreError;
 use odradek_common::security::NodeName;
@@ -204,6 +204,10 @@ pub struct DirFacts {
     /// True if this controller directory overrides the configured voters, because it belongs to a dynamic quorum or was
     /// formatted with initial controllers.
     pub ignores_voters: bool,
+    /// The authorization of each registered broker, from a broker's copy of the metadata.
+    pub authorizations: Vec<(NodeName, Option<Authorization>)>,
+    /// True if that copy has an ACL.
+    pub has_acls: bool,
     pub partitions: u64,
     pub newest_file: Option<(PathBuf, Timestamp)>,
     pub lock_holder: Option<Holder>,

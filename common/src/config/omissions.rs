@@ -10,7 +10,7 @@ use super::listener::{Listener, SecurityProtocol};
 use super::node::{LOOPBACK, controller_listener_names, is_confined, is_set, node_id, protocols, voters};
 use super::properties::Properties;
 use super::reader::{ConfigError, ConfigErrors, ConfigReader};
-use super::security::{ClientAuth, ListenerSecurity, SecurityConfig};
+use super::security::{Authorization, ClientAuth, ListenerSecurity, SecurityConfig};
 use super::{broker, controller};
 use crate::fs::Fs;
 use crate::meta_properties::MetaProperties;
@@ -34,6 +34,8 @@ pub struct Omissions {
     pub is_closed_broker: bool,
     /// See [`SecurityConfig::is_open_controller`].
     pub is_open_controller: bool,
+    /// Whether a missing authorizer prevents the start depends on the other nodes, as [`Authorization::check`] decides.
+    pub authorization: Authorization,
 }
 
 impl Omissions {
@@ -88,7 +90,15 @@ impl Omissions {
             omission("listeners", problem)
         });
         let default_dir = default_dir(reader, &["log.dirs", "log.dir"]);
-        Self { refusals: Vec::from_iter(refusal), default_dir, loopback, is_closed_broker, ..Self::default() }
+        let authorization = security.authorization();
+        Self {
+            refusals: Vec::from_iter(refusal),
+            default_dir,
+            loopback,
+            is_closed_broker,
+            authorization,
+            ..Self::default()
+        }
     }
 
     fn of_controller(reader: &mut ConfigReader<'_>) -> Self {
@@ -106,8 +116,8 @@ impl Omissions {
             );
             found.refusals.push(omission("listeners", problem));
         }
-        found.is_open_controller = SecurityConfig::of_controller(reader, &listener, false).is_open_controller();
-        found
+        let security = SecurityConfig::of_controller(reader, &listener, false);
+        Self { is_open_controller: security.is_open_controller(), authorization: security.authorization(), ..found }
     }
 }
 

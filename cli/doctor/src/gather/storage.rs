@@ -17,6 +17,7 @@ use odradek_common::fs::{Fs, RealFs};
 use odradek_common::meta_properties::{self, MetaProperties};
 use odradek_common::quorum_properties::QuorumProperties;
 use odradek_common::time::Timestamp;
+use odradek_metadata::broker_copy;
 use rustix::fs::{Access, Mode, OFlags};
 
 use super::{process, text};
@@ -50,6 +51,12 @@ pub fn read(dir: &Path) -> DirFacts {
         facts.ignores_voters = quorum.generation.is_some() || quorum.initial_controllers.is_some();
         facts.lock_holder = lock_holder(&present.join(LOCK));
         read_entries(&mut facts, &present);
+        if let Ok(file) = File::open(dir.join(broker_copy::FILE_NAME))
+            && let Ok(copy) = broker_copy::read(&mut io::BufReader::new(file))
+        {
+            facts.authorizations = copy.image.broker_authorizations().collect();
+            facts.has_acls = copy.image.acl_count() > 0;
+        }
     }
 
     if facts.access_fault.is_none() {

@@ -41,13 +41,21 @@ pub fn judge(facts: &Facts, own: &NodeFacts, out: &mut Diagnosis) {
         out.warning("config.closed_metrics", &omission.to_string(), "nobody can scrape this node's metrics", REMEDY);
     }
 
-    let others = facts.nodes.iter().map(|other| &other.node).filter(|other| is_one_cluster(node, other));
-    judge_beside(node, &Vec::from_iter(others), out);
+    let cluster = facts.nodes.iter().filter(|other| is_one_cluster(node, &other.node));
+    judge_beside(node, &Vec::from_iter(cluster), out);
 }
 
-/// Applies the checks that controllers make with the registered brokers to the files of the `cluster`.
-fn judge_beside(node: &Node, cluster: &[&Node], out: &mut Diagnosis) {
-    let refusal = cluster.iter().filter_map(|other| other.broker()).find_map(|broker| {
+/// Applies the checks that controllers make with the registered brokers to what this machine has of the `cluster`.
+fn judge_beside(node: &Node, cluster: &[&NodeFacts], out: &mut Diagnosis) {
+    let dirs = || cluster.iter().flat_map(|other| other.usable_dirs()).map(|(_, dir)| dir);
+    let files = cluster.iter().map(|other| &other.node).filter(|other| node.broker().or(other.broker()).is_some());
+    let files = files.map(|other| (other.identity(), Some(other.omissions.authorization)));
+    let registered = dirs().flat_map(|dir| dir.authorizations.iter().copied());
+    if let Err(missing) = node.omissions.authorization.check(files.chain(registered), dirs().any(|dir| dir.has_acls)) {
+        out.error("config.no_authorizer", &missing.to_string(), &cannot_start(node), REMEDY);
+    }
+
+    let refusal = cluster.iter().filter_map(|other| other.node.broker()).find_map(|broker| {
         refusal_beside_broker(broker.node_id.0, broker.advertised_listeners.iter().map(|listener| listener.protocol))
     });
     if node.omissions.is_open_controller
@@ -60,6 +68,7 @@ fn judge_beside(node: &Node, cluster: &[&Node], out: &mut Diagnosis) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{BROKER, CONTROLLER, check, check_configs};
+    use super::Facts;
 
     #[test]
     fn the_default_directory_is_an_error_only_before_the_first_start() {
@@ -74,6 +83,17 @@ mod tests {
         check(&broker, |_| (), "note config.loopback");
         check(&broker, |facts| facts.nodes[0].serves_network = true, "error config.loopback");
         check(&CONTROLLER.replace("advertised.listeners", "#"), |_| (), "error config.invalid");
+    }
+
+    #[test]
+    fn a_broker_without_an_authorizer_is_judged_by_its_copy_of_the_metadata() {
+        for (has_acls, expected) in [(false, ""), (true, "error config.no_authorizer")] {
+            let spoil = |facts: &mut Facts| {
+                facts.dir().authorizations = vec![(facts.nodes[0].node.identity(), None)];
+                facts.dir().has_acls = has_acls;
+            };
+            check(BROKER, spoil, expected);
+        }
     }
 
     #[test]

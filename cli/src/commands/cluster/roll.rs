@@ -100,7 +100,7 @@ impl RollRun<'_> {
         self.nodes = plan::select(args, &survey)?;
         let mut plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
         let pending = plan::pending(&self.nodes, &survey, &self.journal);
-        plan.refusals.extend(configs::check(context, args, &survey, &pending).await);
+        plan.refusals.extend(configs::check(context, args, &mut self.surveyor.admin, &survey, &pending).await);
         output::print_verdict(context.output, &plan, RollPlan::page)?;
         output::fail_with_all(plan.refusals.into_iter().map(ClientError::failed).collect())?;
 
@@ -149,7 +149,8 @@ impl RollRun<'_> {
     async fn fail_with_refusals(&mut self, error: ClientError) -> Result<(), ClientError> {
         let mut refusals = Vec::new();
         if let Ok(survey) = self.surveyor.survey(SurveyDepth::Nodes).await {
-            refusals = configs::check(self.context, self.args, &survey, &survey.nodes()).await;
+            refusals =
+                configs::check(self.context, self.args, &mut self.surveyor.admin, &survey, &survey.nodes()).await;
         }
         output::fail_with_all(refusals.into_iter().map(ClientError::failed).chain([error]).collect())
     }

@@ -444,7 +444,8 @@ impl MetricsSecurity {
         let has_authorizer = reader.text("authorizer.class.name").is_some_and(|class| !class.is_empty());
         let has_logins =
             listeners.iter().any(|one| one.sasl.is_some() || one.tls.as_ref().is_some_and(asks_for_certificate));
-        let is_exposed = metrics_listener(reader).is_some_and(|address| !address.is_loopback());
+        // TLS on loopback shows that the operator distrusts the machine's other users.
+        let is_exposed = metrics_listener(reader).is_some_and(|address| has_tls || !address.is_loopback());
         let allows_anonymous: bool = reader.value(ANONYMOUS);
         let refuses_anonymous = (has_authorizer || has_logins) && is_exposed && !allows_anonymous;
         if refuses_anonymous && password.is_none() && !tls.as_ref().is_some_and(asks_for_certificate) {

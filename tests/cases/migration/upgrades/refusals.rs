@@ -54,6 +54,13 @@ fn the_doctor_and_the_roll_name_the_lines_that_nodes_of_the_last_release_lack() 
             let names = |text: &str| text.contains("broker 1 would not start") && text.contains(line);
             ensure!(said.lines().any(names) && found.contains(line), "{line} in\n{said}\n{found}");
         }
+        for node in ["controller 101", "broker 1"] {
+            let lacks = format!("{node} would not start: this node has no authorizer");
+            ensure!(
+                said.contains(&lacks) && found.contains(&format!("[config.no_authorizer] {node}")),
+                "{said}\n{found}"
+            );
+        }
         ensure!(!said.contains("broker 2 would"), "{said}");
 
         unsafe_broker.set_bin(&bin_dir());

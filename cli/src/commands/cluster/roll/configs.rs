@@ -4,13 +4,15 @@
 //! config file is on another machine. An edit of that file is therefore invisible, and `--configs-updated` confirms it.
 
 use futures::future::join_all;
+use odradek_client::admin::Admin;
 use odradek_client::error::ClientError;
-use odradek_common::config::{HostPort, OPEN_CONTROLLERS, Omissions, Properties, refusal_beside_broker};
+use odradek_common::config::{Authorization, HostPort, OPEN_CONTROLLERS, Omissions, Properties, refusal_beside_broker};
 use odradek_common::security::{NodeKind, NodeName};
-use odradek_node::diagnostics::NodeQuery;
+use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
+use odradek_node::version;
 use odradek_operations::cluster::discovery::{NodeAddress, NodeClient};
 use odradek_operations::cluster::{BrokerClient, brokers, configs};
-use odradek_proto::admin::{ConfigResourceType, ConfigSource};
+use odradek_proto::admin::{ConfigResourceType, ConfigSource, ExportMetadataRequest};
 use odradek_terminal::output;
 
 use super::survey::{ClusterSurvey, RollNode};
@@ -23,10 +25,18 @@ const UPDATED_VARIABLE: &str = "ODRADEK_CONFIGS_UPDATED";
 struct RunningConfig {
     name: NodeName,
     omissions: Omissions,
+    /// False if the node runs another version than this command.
+    is_current: bool,
 }
 
 /// Returns the reasons why the roll of the `pending` nodes must not begin, and prints warnings.
-pub async fn check(context: &Context, args: &RollArgs, survey: &ClusterSurvey, pending: &[RollNode]) -> Vec<String> {
+pub async fn check(
+    context: &Context,
+    args: &RollArgs,
+    admin: &mut Admin,
+    survey: &ClusterSurvey,
+    pending: &[RollNode],
+) -> Vec<String> {
     if args.configs_updated || std::env::var(UPDATED_VARIABLE).is_ok_and(|value| value == "true") {
         return Vec::new();
     }
@@ -45,12 +55,21 @@ pub async fn check(context: &Context, args: &RollArgs, survey: &ClusterSurvey, p
         }
     }
 
+    let authorize = |node: &RunningConfig, has_acls| {
+        node.omissions.authorization.check(authorizations(node.name, &running), has_acls)
+    };
+    let depends_on_acls = running.iter().any(|node| authorize(node, false).is_ok() && authorize(node, true).is_err());
+    let has_acls = depends_on_acls && has_acls(admin).await;
+
     let mut refusals = Vec::new();
     for node in running.iter().filter(|node| is_pending(&node.name)) {
         if let Some(omission) = &node.omissions.closed_metrics {
             output::note(&format!("warning: {}: {omission}", shown(node.name)));
         }
         refusals.extend(refusals_of(node, survey));
+        if let Err(missing) = authorize(node, has_acls) {
+            refusals.push(format!("{} would not start: {missing}", shown(node.name)));
+        }
     }
     if !refusals.is_empty() {
         refusals.push(format!(
@@ -92,7 +111,12 @@ async fn read(
     if omissions.loopback.is_some() && (is_local || has_listeners(context, name.id, address).await) {
         omissions.loopback = None;
     }
-    Ok(RunningConfig { name, omissions })
+    let identity = serde_json::from_slice::<NodeIdentity>(&client.query(&node, NodeQuery::Identity).await?);
+    Ok(RunningConfig {
+        name,
+        omissions,
+        is_current: identity.is_ok_and(|identity| identity.version == version::text()),
+    })
 }
 
 /// Returns true if the broker confirms that its config file sets `listeners`.
@@ -104,8 +128,30 @@ async fn has_listeners(context: &Context, id: i32, address: &HostPort) -> bool {
     described.any(|config| config.config_source == ConfigSource::StaticBrokerConfig as i8)
 }
 
+/// Returns true if the cluster is known to have an ACL. A controller without an authorizer shows ACLs only in an export.
+async fn has_acls(admin: &mut Admin) -> bool {
+    admin.renew();
+    match admin.export(ExportMetadataRequest::default()).await {
+        Ok(parts) => parts.iter().any(|part| !part.acls.is_empty()),
+        Err(error) => {
+            output::note(&format!("warning: a node without an authorizer will not start if there are ACLs: {error}"));
+            false
+        }
+    }
+}
+
+/// Returns the authorizations with which that of the node `own` is compared when it starts. A broker of another version
+/// also appears as one that has not reported its own.
+fn authorizations(own: NodeName, running: &[RunningConfig]) -> Vec<(NodeName, Option<Authorization>)> {
+    let is_broker = |name: NodeName| name.kind == NodeKind::Broker;
+    let compared = running.iter().filter(|other| is_broker(own) || is_broker(other.name));
+    let unreported = running.iter().filter(|other| is_broker(other.name) && !other.is_current);
+    let reported = compared.map(|other| (other.name, Some(other.omissions.authorization)));
+    reported.chain(unreported.map(|other| (other.name, None))).collect()
+}
+
 fn refusals_of(node: &RunningConfig, survey: &ClusterSurvey) -> Vec<String> {
-    let RunningConfig { name, omissions } = node;
+    let RunningConfig { name, omissions, .. } = node;
     let mut errors = omissions.refusals.clone();
     if omissions.is_open_controller {
         errors.extend(survey.brokers.iter().find_map(|(id, broker)| {
