@@ -64,16 +64,17 @@ impl Api {
             request.group_id.as_deref(),
             request.member_id.as_deref(),
         );
-        let session = match key.and_then(|key| self.shares.begin(key, epoch, None).map_err(share_refusal)) {
-            Ok(session) => session,
-            Err(error) => {
-                return HandlerOutcome::Done(ShareAcknowledgeResponse {
-                    error_code: error.code.code(),
-                    error_message: Some(error.message.into()),
-                    ..ShareAcknowledgeResponse::default()
-                });
-            }
-        };
+        let session =
+            match key.and_then(|key| self.shares.begin(key, context.connection, epoch, None).map_err(share_refusal)) {
+                Ok(session) => session,
+                Err(error) => {
+                    return HandlerOutcome::Done(ShareAcknowledgeResponse {
+                        error_code: error.code.code(),
+                        error_message: Some(error.message.into()),
+                        ..ShareAcknowledgeResponse::default()
+                    });
+                }
+            };
 
         let applied = self.acknowledge_all(client, ApiKey::ShareAcknowledge, &session.key, acknowledgements(&request));
         if epoch == SHARE_EPOCH_CLOSE {

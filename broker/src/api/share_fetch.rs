@@ -137,9 +137,8 @@ impl Api {
             topic.partitions.iter().map(move |index| TopicIdPartition { topic_id, partition: PartitionIndex(*index) })
         });
         let wants_records = epoch != SHARE_EPOCH_CLOSE && request.max_records != 0 && request.max_bytes != 0;
-        let change =
-            SessionChange { connection: context.connection, added, forgotten: forgotten.collect(), wants_records };
-        self.shares.begin(key, epoch, Some(change)).map_err(share_refusal)
+        let change = SessionChange { added, forgotten: forgotten.collect(), wants_records };
+        self.shares.begin(key, context.connection, epoch, Some(change)).map_err(share_refusal)
     }
 
     fn share_fetch_params(&self, request: &ShareFetchRequest, limits: Option<&ClientLimits>) -> ShareFetchParams {

@@ -1,7 +1,7 @@
 //! Share sessions: the partitions that a member fetches from this broker, and the epoch of its next request (KIP-932).
 //!
 //! A session is never evicted. It ends when the member closes or reopens it, or when the connection that opened it
-//! closes.
+//! closes. No other connection can use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -81,12 +81,18 @@ impl<S: Default> ShareSessions<S> {
     }
 
     /// Validates the epoch of a request that continues or closes a session, advances the epoch, and returns the
-    /// session.
-    pub fn resume(&mut self, key: &ShareMemberKey, epoch: i32) -> Result<&mut ShareSession<S>, ErrorCode> {
+    /// session. Any reader of a group can learn its member IDs, so only the session's own connection finds it.
+    pub fn resume(
+        &mut self,
+        key: &ShareMemberKey,
+        connection: u64,
+        epoch: i32,
+    ) -> Result<&mut ShareSession<S>, ErrorCode> {
         if epoch == SHARE_EPOCH_OPEN {
             return Err(ErrorCode::InvalidShareSessionEpoch);
         }
-        let session = self.sessions.get_mut(key).ok_or(ErrorCode::ShareSessionNotFound)?;
+        let own = self.sessions.get_mut(key).filter(|session| session.connection == connection);
+        let session = own.ok_or(ErrorCode::ShareSessionNotFound)?;
         if epoch != SHARE_EPOCH_CLOSE && epoch != session.next_epoch {
             return Err(ErrorCode::InvalidShareSessionEpoch);
         }

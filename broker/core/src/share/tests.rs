@@ -164,7 +164,18 @@ fn a_session_that_is_opened_again_keeps_its_slot_and_leaves_its_former_connectio
     assert_eq!([1, 2, 3].map(|connection| sessions.opened_by(connection).len()), [0, 0, 1]);
     assert_eq!(["job", "jobs"].map(|group| sessions.has_group(&group.into())), [false, true]);
     assert_eq!(sessions.close(&key("a")), Some(7));
-    assert_eq!(sessions.resume(&key("a"), 1).err(), Some(ErrorCode::ShareSessionNotFound));
+    assert_eq!(sessions.resume(&key("a"), 3, 1).err(), Some(ErrorCode::ShareSessionNotFound));
+}
+
+#[test]
+fn another_connection_can_neither_continue_nor_close_a_session() {
+    let key = ShareMemberKey { group: "jobs".into(), member: "a".into() };
+    let mut sessions = ShareSessions::<()>::new(1);
+    sessions.open(&key, 1).expect("room");
+    for epoch in [1, -1] {
+        assert_eq!(sessions.resume(&key, 2, epoch).err(), Some(ErrorCode::ShareSessionNotFound));
+    }
+    assert_eq!(sessions.resume(&key, 1, 1).err(), None);
 }
 
 #[test]
@@ -174,8 +185,8 @@ fn the_partitions_of_a_session_take_turns_whatever_its_other_requests() {
     let session = sessions.open(&key, 1).expect("room");
     (0..2).for_each(|index| session.add(TopicIdPartition { topic_id: Uuid::ONE, partition: PartitionIndex(index) }));
     let firsts = [1, 3, 5].map(|epoch| {
-        sessions.resume(&key, epoch).expect("an acknowledgement");
-        sessions.resume(&key, epoch + 1).expect("a fetch").begin_fetch()[0].0.partition.0
+        sessions.resume(&key, 1, epoch).expect("an acknowledgement");
+        sessions.resume(&key, 1, epoch + 1).expect("a fetch").begin_fetch()[0].0.partition.0
     });
     assert_eq!(firsts, [0, 1, 0]);
 }

@@ -86,7 +86,6 @@ struct SessionShell {
 
 /// The changes that a ShareFetch request makes to its share session.
 pub struct SessionChange {
-    pub connection: u64,
     pub added: Vec<TopicIdPartition>,
     pub forgotten: Vec<TopicIdPartition>,
     pub wants_records: bool,
@@ -118,14 +117,15 @@ impl ShareManager {
     pub fn begin(
         &self,
         key: ShareMemberKey,
+        connection: u64,
         epoch: i32,
         change: Option<SessionChange>,
     ) -> Result<SessionRequest, ErrorCode> {
         let image = self.parts.cache.image();
         let mut table = self.table.lock();
         let session = match &change {
-            Some(change) if epoch == SHARE_EPOCH_OPEN => table.sessions.open(&key, change.connection)?,
-            _ => table.sessions.resume(&key, epoch)?,
+            Some(_) if epoch == SHARE_EPOCH_OPEN => table.sessions.open(&key, connection)?,
+            _ => table.sessions.resume(&key, connection, epoch)?,
         };
 
         let partitions = change.map_or_else(Vec::new, |change| {

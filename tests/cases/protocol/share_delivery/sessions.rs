@@ -31,6 +31,7 @@ fn sessions_hold_their_records_and_nothing_else_back() {
             kafka_19231_a_full_broker_refuses_a_session_after_its_wait,
             a_leader_notices_a_reset_and_a_deleted_group,
             a_throttled_member_gets_its_records,
+            another_connection_cannot_use_a_session,
         ];
         stories.iter().try_for_each(|story| {
             story(cluster)?;
@@ -116,6 +117,21 @@ fn waiting_fetches_get_new_and_released_records(cluster: &Cluster) -> anyhow::Re
     let mut other = join(cluster, "expiry", "other")?;
     ensure_eq!(counts(&fetch_around(&mut other, 1, || Ok(()))?)?, [2]);
     ensure_eq!(silent.try_acknowledge(&[(0, 0, &[ACCEPT])])?, ErrorCode::InvalidRecordState);
+    Ok(())
+}
+
+fn another_connection_cannot_use_a_session(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut member = queue(cluster, &NewTopic::new("owned", 1, 1), &[])?;
+    produce(cluster, "owned", 1)?;
+    member.take(1)?;
+    let requests = member.requests.clone();
+    let (own, epoch) = member.next_request()?;
+    let acknowledgement = requests.acknowledge(epoch, &[(0, 0, &[ACCEPT])]);
+    let mut client = cluster.client();
+    let other = client.connection(cluster.bootstrap())?;
+    let codes = [call(other, 2, &acknowledgement)?.error_code, call(other, 2, &requests.fetch(-1, &[]))?.error_code];
+    ensure_eq!(codes, [ErrorCode::ShareSessionNotFound.code(); 2]);
+    ensure_eq!(call(own, 2, &acknowledgement)?.responses[0].partitions[0].error_code, 0);
     Ok(())
 }
 
