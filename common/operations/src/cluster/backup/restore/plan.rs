@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::admin::PAGE;
 use odradek_client::backup::BackupPart;
 use odradek_client::backup::contents::{
-    ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry, enables_tiering,
+    AclEntry, ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry,
+    enables_tiering,
 };
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::text::{counted, ids, quote, some_of};
 use odradek_common::config::is_security_config;
+use odradek_common::security::AclPermission;
+use odradek_metadata::acls::matches_no_client;
 use odradek_metadata::schema_registry::{SCHEMA_REGISTRY_GENERATION, parse_generation};
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 
@@ -100,6 +103,12 @@ impl RestorePlan {
 
         let acls: BTreeSet<_> = present.acls.iter().collect();
         plan.missing.acls = saved.acls.iter().filter(|acl| !acls.contains(acl)).cloned().collect();
+        let denies_nothing = |acl: &mut AclEntry| {
+            acl.binding().is_some_and(|acl| acl.permission == AclPermission::Deny && matches_no_client(&acl.host))
+        };
+        plan.notes.extend(plan.missing.acls.extract_if(.., denies_nothing).map(|acl| {
+            format!("A denial for {} is left out, because its host {:?} matches no client.", acl.principal, acl.host)
+        }));
         let quotas: BTreeMap<_, _> = present.quotas.iter().map(|one| ((&one.entity, &one.key), &one.value)).collect();
         let quotas =
             saved.quotas.iter().filter(|one| is_due(options, quotas.get(&(&one.entity, &one.key)), &&one.value));
