@@ -42,7 +42,7 @@ pub fn beside(
 fn create_mirror(cluster: &Cluster, standby: &Cluster, history: &History) -> anyhow::Result<()> {
     let source = if is_secured(history) {
         let settings = cluster.secured().client_properties(&Login::certificate("admin"))?;
-        format!("{} --source-config {}", cluster.secured().bootstrap(Ssl), settings.display())
+        format!("{} --source-config {} --allow-unprotected", cluster.secured().bootstrap(Ssl), settings.display())
     } else {
         cluster.bootstrap().to_owned()
     };

@@ -12,6 +12,7 @@ mod kafka;
 mod logins;
 mod logs;
 mod metadata;
+mod protection;
 mod settings;
 mod standby;
 mod steps;

@@ -124,6 +124,7 @@ fn readers_see_and_change_only_what_their_users_may() {
         let cli = Cli::logged_in(&settings);
         let console = Console::start_at(cluster.bootstrap(), &["--command-config", &settings, "--interval", "300ms"])?;
         history::has_no_hidden_topic(&cli, &console)?;
+        history::forgets_what_is_revoked(&cli, &console)?;
         access::all(&cli, &console, &settings)
     });
 }

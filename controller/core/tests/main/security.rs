@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
-use odradek_common::security::{Identity, QuotaEntity, QuotaKey, QuotaName, ScramMechanism};
+use odradek_common::security::{Identity, Operation, QuotaEntity, QuotaKey, QuotaName, Resource, ScramMechanism};
 use odradek_controller_core::access::Access;
-use odradek_metadata::acls::AclPolicy;
+use odradek_metadata::acls::{AclPolicy, Caller};
 use odradek_metadata::proto::{ClusterRecord, FeatureLevelRecord, Record, record::Kind};
 use odradek_metadata::{Image, scram_record};
 use odradek_sasl::scram;
@@ -109,6 +109,46 @@ fn an_acl_has_one_record_however_often_it_is_named() {
 }
 
 #[test]
+fn a_denial_applies_to_its_address_however_that_is_spelt() {
+    let mut cluster = Cluster::new(Default::default());
+    let from = |host: &str, permission_type| AclCreation { host: host.into(), permission_type, ..acl("a") };
+    let results =
+        create(&mut cluster, user("admin"), vec![from("gateway", 2), from("gateway", 3), from("::1", 2), acl("a")]);
+    let codes: Vec<_> = results.iter().map(|result| result.0).collect();
+    assert_eq!(codes, [ErrorCode::InvalidRequest, ErrorCode::None, ErrorCode::None, ErrorCode::None]);
+
+    let alice = Identity::of_user("alice");
+    let may_read = |cluster: &Cluster, address: &str| {
+        let caller = Caller { identity: &alice, address: address.parse().expect("an address") };
+        AclPolicy::default()
+            .decide(cluster.image.acl_index(), caller, Operation::Read, Resource::Topic("a"))
+            .is_allowed()
+    };
+    assert_eq!([may_read(&cluster, "::1"), may_read(&cluster, "::2")], [false, true]);
+
+    let filter = DeleteAclsFilter {
+        resource_type_filter: 2,
+        resource_name_filter: None,
+        principal_filter: None,
+        host_filter: Some("0:0:0:0:0:0:0:1".into()),
+        operation: 1,
+        permission_type: 1,
+        ..Default::default()
+    };
+    ask(&mut cluster, user("admin"), &DeleteAclsRequest { filters: vec![filter], ..Default::default() });
+    assert!(may_read(&cluster, "::1"));
+}
+
+#[test]
+fn an_address_has_one_quota_however_it_is_spelt() {
+    let mut cluster = Cluster::new(Default::default());
+    for (address, rate, count) in [("0:0:0:0:0:0:0:1", Some(5.0), 1), ("::1", Some(6.0), 1), ("::0001", None, 0)] {
+        alter_quota(&mut cluster, &quota_request("ip", address, &[("connection_creation_rate", rate)]));
+        assert_eq!((cluster.records.len(), cluster.image.all_quotas().count()), (1, count), "{address}");
+    }
+}
+
+#[test]
 fn a_refused_caller_changes_nothing() {
     let mut cluster = Cluster::new(Default::default());
     assert_eq!(create(&mut cluster, user("alice"), vec![acl("a")])[0].0, ErrorCode::ClusterAuthorizationFailed);
@@ -148,11 +188,13 @@ fn a_credential_holds_the_keys_of_the_salted_password() {
         ..Default::default()
     };
     let salted = scram::salt_password(mechanism, "secret", b"salt", 4096);
-    let upsertions = vec![upsertion("alice", salted), upsertion("bob", Vec::new())];
+    let long_salt = ScramCredentialUpsertion { salt: vec![1; 1_025].into(), ..upsertion("eve", salted.clone()) };
+    let mut upsertions = vec![upsertion("alice", salted), long_salt];
+    upsertions.extend([("bob", 0), ("carol", 31), ("dave", 64)].map(|(name, length)| upsertion(name, vec![1; length])));
     let response =
         ask(&mut cluster, user("admin"), &AlterUserScramCredentialsRequest { upsertions, ..Default::default() });
     let codes: Vec<_> = response.results.iter().map(|one| ErrorCode::from_code(one.error_code)).collect();
-    assert_eq!(codes, [ErrorCode::None, ErrorCode::UnacceptableCredential]);
+    assert_eq!((codes[0], &codes[1..]), (ErrorCode::None, &[ErrorCode::UnacceptableCredential; 4][..]));
     let credential = cluster.image.scram_credential("alice", mechanism).expect("stored");
     assert!(scram::is_password_of(mechanism, credential, "secret"));
     assert!(!format!("{:?}", cluster.records).contains("key"), "{:?}", cluster.records);

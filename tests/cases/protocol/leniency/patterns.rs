@@ -153,19 +153,21 @@ fn mapping_rules_give_the_names_that_kafka_gives() -> anyhow::Result<()> {
         let start = dice.word("^CN= CN= (?i)^cn= ^.*[Cc][Nn]=");
         let pattern = format!("{start}{}{}", dice.word(VALUES), dice.word(ENDS));
         let replacement = dice.several(3, |dice| dice.word(REPLACEMENTS).to_owned());
-        format!("RULE:{pattern}/{replacement}/{}{}", dice.pick(&["", "L", "U"]), dice.pick(&[",", " , ", ",,"]))
+        format!("RULE:«{pattern}»/{replacement}/{}{}", dice.pick(&["", "L", "U"]), dice.pick(&[",", " , ", ",,"]))
     };
     let each = (0..500).map(|_| {
         let rules = dice.several(2, rule) + dice.pick(&["", "DEFAULT"]);
         let subject = format!("CN={}{}", dice.word(NAMES), dice.pick(&["", ",OU=sales", ",OU=a,O=b"]));
-        question(&["principal", &rules, &subject])
+        // Kafka 4.4 uses the match of the whole subject, as later versions do, only if the pattern is anchored.
+        let anchored = rules.replace('«', r"\A(?:").replace('»', r")\z");
+        question(&["principal", &anchored, &subject, &rules.replace(['«', '»'], "")])
     });
     compare(&each.collect::<Vec<_>>(), |asked, of_kafka| {
         // Kafka keeps a reference beyond the last group as text, and fails if there are two.
         if of_kafka.contains("No group") || of_kafka.contains("Illegal group reference") {
             return None;
         }
-        let rules = PrincipalRules::parse(&asked[1]).map_err(|error| error.to_string());
+        let rules = PrincipalRules::parse(&asked[3]).map_err(|error| error.to_string());
         let ours = rules.and_then(|rules| rules.apply(&asked[2]).ok().flatten().ok_or_else(|| "no rule".to_owned()));
         (!agree(&ours, of_kafka)).then(|| format!("{asked:?}: {ours:?}; Kafka: {of_kafka}"))
     })

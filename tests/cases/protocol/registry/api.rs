@@ -170,6 +170,14 @@ fn headers_tell_browsers_and_old_clients(cluster: &Cluster) -> Result<()> {
     };
     ensure_eq!(register(&[("origin", "https://other.example")])?["error_code"], json!(40301));
     ensure_eq!(code_of(&cluster.registry(1), "GET", "/subjects/posted/versions", Value::Null)?, 40401);
+    let status = |method: &str, more: &[(&str, &str)]| {
+        let headers = [("host", "foreign.example")].iter().chain(more);
+        let headers = BTreeMap::from_iter(headers.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+        anyhow::Ok(http::send(&address, method, "/subjects/posted/versions/1", &headers, b"")?.status)
+    };
+    // A page that has pointed its own name at the registry is refused. Other clients may use any name.
+    let page = [("accept-language", "en"), ("origin", "http://foreign.example")];
+    ensure_eq!([status("GET", &page[..1])?, status("DELETE", &page)?, status("GET", &[])?], [403, 403, 404]);
     let java = ("user-agent", "Java/1.8.0_402");
     ensure_eq!(register(&[java])?, json!({"id": 72}));
     for headers in [&[java, ("confluent-accept-unknown-properties", "true")][..], &[]] {

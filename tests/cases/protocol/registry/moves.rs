@@ -69,8 +69,8 @@ fn a_new_mirror_warns_of_schemas_that_it_leaves_out_or_cannot_see() {
             let address = east.secured().bootstrap(SecurityProtocol::SaslSsl);
             let hidden =
                 format!("mirror create m --source {address} --source-config {} --topics orders", file.display());
-            west.cli().says(&format!("{hidden} --dry-run"), 0, "the mirror may not describe it")?;
-            let open = format!("mirror create m --source {} --topics orders", east.bootstrap());
+            west.cli().says(&format!("{hidden} --allow-unprotected --dry-run"), 0, "the mirror may not describe it")?;
+            let open = format!("mirror create m --source {} --topics orders --allow-unprotected", east.bootstrap());
             west.cli().says(&open, 0, "topic _schemas is not copied, so records may name schemas")
         })
     });

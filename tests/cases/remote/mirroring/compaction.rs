@@ -125,8 +125,8 @@ fn an_aborted_record_stays_aborted_although_its_marker_is_gone() {
         for cluster in [source, target] {
             cluster.cli().ok("config set topic/accounts delete.retention.ms=1d")?;
         }
-        for _ in 0..2 {
-            cli.ok("mirror resume m")?;
+        for (code, words) in [(0, "is resumed"), (1, "the mirror skips 1 topic (accounts)")] {
+            cli.says("mirror resume m", code, words)?;
             await_status(target, "copy it again with `odradek mirror resume m --truncate`")?;
             ensure_eq!(
                 (state(target.bootstrap())?.as_str(), target.client().end_offset(TOPIC, 0)?),

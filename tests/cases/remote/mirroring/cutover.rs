@@ -111,7 +111,6 @@ fn a_promotion_waits_for_writers_and_brings_the_last_offsets() {
         cli.ok("mirror resume m")?;
         let promoted = cli.run("mirror promote m --execute")?;
         promoted.expect(0, "group moved has consumed in this cluster, and keeps its own offsets: 2 in orders-0")?;
-        promoted.expect(0, "the configs of share group queue are not copied")?;
         let end = source.client().end_offset(TOPIC, 0)?;
         ensure_eq!(write(target, 1)?, end);
         for (group, offset) in [("reader", 2), ("moved", 2), ("ahead", end)] {

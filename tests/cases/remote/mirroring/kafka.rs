@@ -82,7 +82,7 @@ fn create_secured(kafka: &KafkaNode, target: &Cluster) -> anyhow::Result<()> {
     cli.ok("acl grant alice --operation read --topic *")?;
     let file = kafka.secured().client_properties(&Login::scram("alice"))?;
     let address = kafka.secured().bootstrap(SecurityProtocol::SaslSsl);
-    create(target, &address, &format!("* --source-config {}", file.display())).map(drop)
+    create(target, &address, &format!("* --allow-unprotected --source-config {}", file.display())).map(drop)
 }
 
 /// Moves the clients by a promotion. Then Kafka dies within a transaction, and the remaining topics fail over.

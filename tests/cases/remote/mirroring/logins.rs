@@ -44,7 +44,7 @@ fn every_login_outlasts_its_files_its_session_and_a_restart() {
             fs::write(dir.join(name), format!("{text}ssl.truststore.location={}/ca.pem\n{more}", dir.display()))?;
             let flags =
                 format!("--source {} --source-config {}/{name}", secured.bootstrap(login.protocol), dir.display());
-            target.cli().run(&format!("mirror create {name} {flags} --topics {name}"))
+            target.cli().run(&format!("mirror create {name} {flags} --topics {name} --allow-unprotected"))
         };
         let refused = create("wrong", &Login::scram("alice").with_password(&format!("{secret}!")), "")?;
         ensure!(refused.code != Some(0) && refused.err.contains("check the credentials"), "{refused}");

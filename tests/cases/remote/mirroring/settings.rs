@@ -57,7 +57,7 @@ fn topics_and_configs_follow_under_any_controller() {
         ensure_eq!([&plan["notes"][0]["topic"], &plan["notes"][1]["topic"]], ["shop-own", "typo"]);
         cli.says("mirror status m", 4, "no mirror m")?;
 
-        cli.ok(&creation(source.bootstrap()))?;
+        cli.says(&creation(source.bootstrap()), 1, "the mirror skips 1 topic (shop-own)")?;
         await_status(target, "another topic has this name here")?;
         cli.ok("mirror alter m --exclude-topics shop-own")?;
         source.cli().ok("config set topic/shop-orders segment.ms=7000000 flush.ms=8000000")?;
@@ -146,7 +146,7 @@ fn acls_and_quotas_follow_and_a_lost_permission_deletes_none() {
         let unread = ["ACLs cannot be read", "quotas cannot be read", "configs of topic orders cannot be read"];
         let creation = format!("mirror create m --source {} --topics *", as_alice(source)?);
         await_output(&cli, &format!("{creation} --dry-run"), &unread, &[])?;
-        cli.ok(&creation)?;
+        cli.says(&creation, 1, "the mirror skips 2 topics")?;
         await_output(&cli, "mirror status m", &unread, &[])?;
         cli.says("topic describe orders", 4, "no topic")?;
 
@@ -155,6 +155,10 @@ fn acls_and_quotas_follow_and_a_lost_permission_deletes_none() {
         await_output(&cli, "group list", &["billing"], &[])?;
         await_output(&cli, "acl list", &["leaver"], &["boss"])?;
         await_output(&cli, "mirror status m", &["User:boss"], &unread)?;
+        for (topic, code) in [("payroll", 0), ("__consumer_offsets", 1)] {
+            let check = format!("acl check alice --operation read --topic {topic}");
+            wait_for("the narrowed grant", LIMIT, || cli.says(&check, code, "").map(Some))?;
+        }
         let bob = user("bob")?;
         await_output(&bob, "consume orders --from earliest --exit-at-end", &["orders-2"], &[])?;
         await_output(&bob, "consume payroll --exit-at-end", &["AUTHORIZATION_FAILED"], &[])?;
@@ -198,7 +202,7 @@ fn acls_and_quotas_govern_the_tiered_records_of_a_source() -> Result<()> {
         ensure_eq!(fetch("bob")?.responses[0].partitions[0].error_code, denied);
         wait_for("a throttled fetch", LIMIT, || Ok((fetch("alice")?.throttle_time_ms > 0).then_some(())))?;
 
-        create(target, &as_alice(source)?, "old")?;
+        create(target, &as_alice(source)?, "old --allow-unprotected")?;
         await_equal(source.bootstrap(), target.bootstrap(), "old")?;
         await_status(target, "remote.storage.enable is not copied").map(drop)
     });

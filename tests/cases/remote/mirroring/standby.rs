@@ -119,9 +119,10 @@ fn a_reversal_lists_all_that_it_takes_and_leaves_out_a_tiered_tail() -> Result<(
         ensure_eq!(json!(outline("uncommitted")), json!(["payments", 1, 101]));
         ensure_eq!(json!(outline("starts")), json!(["trimmed", 0, 1]));
         let done = east.cli().run(&format!("{reverse} --execute"))?;
-        done.expect(0, "aborted: 100 committed records")?;
+        done.expect(1, "the mirror skips 1 topic (orders)")?;
+        done.expect(1, "aborted: 100 committed records")?;
         done.expect(
-            0,
+            1,
             "topic orders is left as it is: orders-0 cannot be truncated at offset 1, because it is tiered",
         )?;
         await_equal(west.bootstrap(), east.bootstrap(), "payments")?;

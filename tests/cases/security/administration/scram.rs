@@ -22,6 +22,7 @@ pub fn alter(session: &mut Session<'_>, changes: &[CredentialChange<'_>]) -> any
         };
         let salted = match (mechanism, iterations) {
             (2, 4096) => salt_password(ScramMechanism::Sha512, &password(user), b"salt", 4096),
+            (2, _) => vec![7; 64],
             _ => vec![7; 32],
         };
         request.upsertions.push(ScramCredentialUpsertion {

@@ -61,3 +61,27 @@ pub fn has_no_hidden_topic(cli: &Cli, console: &Console) -> Result<()> {
     ensure_eq!(console.get("/alarms/rule?name=of-pay")?.status, 404);
     Ok(())
 }
+
+/// The console has read the topic and the group as alice, and must not go on showing them from its caches.
+pub fn forgets_what_is_revoked(cli: &Cli, console: &Console) -> Result<()> {
+    cli.ok("topic create bonuses --replication-factor 1")?;
+    cli.ok("group reset-offsets bonuses-reader --topic bonuses --to-earliest --execute")?;
+    cli.ok("acl grant alice --consumer --topic bonuses --group bonuses-reader")?;
+    log_in(console, "/", "alice", &password("alice"))?;
+    let paths = ["/timeline", "/topics", "/groups"];
+    for path in paths {
+        console.wait_for(path, "bonuses")?;
+    }
+
+    cli.ok("acl revoke alice --topic bonuses --group bonuses-reader --execute")?;
+    for path in paths.into_iter().chain(["/", "/go?q=bonu"]) {
+        wait_for(path, LIMIT, || {
+            let page = console.get(path)?;
+            ensure!(page.status == 200 && !page.body.contains("bonuses"), "{page}");
+            Ok(Some(()))
+        })?;
+    }
+    console.wait_for("/timeline", "orders")?;
+    cli.ok("group delete bonuses-reader --yes")?;
+    cli.ok("topic delete bonuses --purge --yes").map(drop)
+}

@@ -17,7 +17,10 @@ fn a_mirror_logs_in_with_a_keytab_that_is_on_no_disk() -> anyhow::Result<()> {
                 node.set_environment(vec![("KRB5_CONFIG", site.kdc.file("krb5.conf"))]);
             }
             restart()?;
-            let create = format!("mirror create m --source {} --topics orders --source-config", site.bootstrap());
+            let create = format!(
+                "mirror create m --source {} --topics orders --allow-unprotected --source-config",
+                site.bootstrap()
+            );
             target.cli().says(&format!("{create} {}", site.by_cache()?.display()), 2, "name a keytab")?;
             target.cli().ok(&format!("{create} {}", site.by_keytab("admin")?.display()))?;
             std::fs::remove_file(site.kdc.keytab("admin"))?;
