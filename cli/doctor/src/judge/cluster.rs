@@ -30,7 +30,7 @@ fn judge_defaults(facts: &Facts, config: &BrokerConfig, out: &mut Diagnosis) {
         out.warning(
             "config.differs",
             &format!("topics get {name}={own} here, and {other} on broker {}", first.node_id),
-            "a partition's behaviour depends on which broker leads it; a shorter retention deletes records on all replicas",
+            "a partition's behaviour depends on which broker leads it, except that the longest retention applies on all brokers",
             "give all brokers the same value",
         );
     }
