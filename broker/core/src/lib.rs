@@ -5,6 +5,7 @@
 //! - [`cleaning`]: which compacted log is cleaned next.
 //! - [`deletion_clock`]: the clock for retention, which distrusts large forward jumps of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
+//! - [`log_start`]: how a leader applies and commits the log start offset in the metadata.
 //! - [`log_fate`]: whether a log without a partition is deleted, kept or set aside, and whether a stray log is adopted
 //!   again.
 //! - [`stray_fate`]: when the stray log of a reassigned replica may be deleted.
@@ -45,6 +46,7 @@ pub mod group;
 pub mod lag;
 pub mod log_fate;
 pub mod log_source;
+pub mod log_start;
 pub mod mirror_source;
 pub mod missed_records;
 pub mod partition;

@@ -43,8 +43,8 @@
 //! 6. **Electing an emptied replica.** A full resync is refused while the replica is in the ISR or the ELR.
 //! 7. **A source that loses data.** A mirror's leader discards or skips records only if the metadata permits it.
 //!
-//! Retention, compaction and a leader's DeleteRecords follow a config or a request, and need no plan. `log_fate`
-//! decides about whole logs that no partition uses.
+//! Retention and compaction follow a config, and need no plan. `log_fate` decides about whole logs that no partition
+//! uses.
 
 mod history;
 mod local_log;

@@ -47,7 +47,9 @@ use super::partition_map::PartitionMap;
 use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
 use super::repair::{CheckedSegment, LastReplicaCheck, MarkedReplica, RepairContext, Repairs, ScrubDescription};
 use super::requests::{AppendEntry, AppendResult, FetchEntry, FetchParams, ListedOffset, Outcome, PartitionError};
-use super::serving::{Appends, FetchSet, IsrSender, LeaderHandovers, Reads, ReadsByThread, SessionResult};
+use super::serving::{
+    Appends, FetchSet, IsrSender, LeaderHandovers, LogStartSender, Reads, ReadsByThread, SessionResult,
+};
 use super::stray_expiry::StrayExpiry;
 use super::throttle::Quotas;
 
@@ -321,6 +323,13 @@ impl ReplicaManager {
             controller: controller.clone(),
         };
         tasks.spawn("isr changes", isr_changes.run());
+        let log_starts = LogStartSender {
+            world: world.clone(),
+            partition_map: partition_map.clone(),
+            fetchers: self.fetchers.clone(),
+            controller: controller.clone(),
+        };
+        tasks.spawn("log starts", log_starts.run());
         tasks.spawn("directories", directories.clone().run(controller.clone()));
         let losses = LogEndReporter {
             world: world.clone(),

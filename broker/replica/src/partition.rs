@@ -74,6 +74,7 @@ pub(super) use odradek_broker_core::partition::mirrored::MirrorHold;
 
 pub(super) use self::leader::appends::{Append, AppendOutcome, ProducePart, UnconfirmedRetry};
 pub use self::leader::coordinators::ReadableOffsets;
+pub(super) use self::leader::delete_records::RequestedStart;
 pub(super) use self::reads::fetch::PartitionRead;
 pub use self::reads::fetch_result::FetchResult;
 pub use self::reads::oldest_unread::OldestUnread;
@@ -161,7 +162,7 @@ pub(super) struct PartitionEffects {
     /// Set when the role is assigned: the local log does not continue the records in the object store, or the new
     /// leader must first read transaction outcomes from there.
     pub is_behind_head: bool,
-    /// Set by a fetch response: the log start offset has moved and must be checkpointed.
+    /// Set by a fetch response or new metadata: the log start offset has moved and must be checkpointed.
     pub has_new_start: bool,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The components that open, flush, clean, move and delete logs look partitions up here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use odradek_broker_core::missed_records::RefusedReads;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
 use odradek_common::unread::HarmlessDeletions;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::partition::{FetchResult, Partition, PartitionContext, PartitionPass, PassLists};
 use super::pending_losses::PendingLosses;
@@ -48,17 +49,28 @@ pub(super) struct PartitionMap {
     /// in each `Partition`.
     pub refused_reads: Mutex<BTreeMap<TopicIdPartition, RefusedReads>>,
     pub harmless_deletions: Mutex<BTreeMap<TopicIdPartition, HarmlessDeletions>>,
-    /// The last DeleteRecords that this broker applied as each partition's leader, kept in case the next leader has
-    /// missed it.
-    pub applied_deletions: Mutex<BTreeMap<TopicIdPartition, AppliedDeletion>>,
+    pub start_commits: StartCommits,
     clock: Mutex<DeletionClock>,
 }
 
-/// A DeleteRecords request that the leader of `leader_epoch` has applied, deleting the records before `offset`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct AppliedDeletion {
-    pub offset: Offset,
-    pub leader_epoch: LeaderEpoch,
+/// The partitions whose leaders may have a log start offset to commit.
+#[derive(Default)]
+pub(super) struct StartCommits {
+    waiting: Mutex<BTreeSet<TopicIdPartition>>,
+    notify: Notify,
+}
+
+impl StartCommits {
+    pub fn push(&self, id: TopicIdPartition) {
+        self.waiting.lock().insert(id);
+        self.notify.notify_one();
+    }
+
+    /// Waits for a `push`, then removes and returns all partitions.
+    pub async fn take(&self) -> BTreeSet<TopicIdPartition> {
+        self.notify.notified().await;
+        std::mem::take(&mut self.waiting.lock())
+    }
 }
 
 /// The cached result of [`PartitionMap::all`], valid until a partition is added or removed.
@@ -85,7 +97,7 @@ impl PartitionMap {
             losses: Arc::default(),
             refused_reads: Mutex::default(),
             harmless_deletions: Mutex::default(),
-            applied_deletions: Mutex::default(),
+            start_commits: StartCommits::default(),
         }
     }
 
@@ -177,7 +189,6 @@ impl PartitionMap {
         self.invalidate_list();
         self.refused_reads.lock().remove(&id);
         self.harmless_deletions.lock().remove(&id);
-        self.applied_deletions.lock().remove(&id);
         Some(taken)
     }
 

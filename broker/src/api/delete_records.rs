@@ -1,8 +1,5 @@
 //! The DeleteRecords handler (KIP-107), which advances log start offsets and responds once every live replica has
 //! followed, or the request times out.
-//!
-//! With an Odradek-specific tagged field, a former leader uses the same request to pass on a deletion that the current
-//! leader has missed.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -10,18 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
-use odradek_proto::broker::InterruptedDeletion;
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
 use odradek_wire::{ApiKey, Str, own};
-use prost::Message as _;
 
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
+use super::{Api, HandlerOutcome, Operation, Resource};
 
 /// Merges repeated topics and partitions, keeping the last offset for each partition, and drops topics without
 /// partitions. Kafka does the same by putting the request into a map.
@@ -48,19 +43,6 @@ impl Api {
         client_request: ClientRequest<DeleteRecordsRequest>,
     ) -> HandlerOutcome<DeleteRecordsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
-        if let [topic] = &*request.topics
-            && let [partition] = &*topic.partitions
-            && let Some(field) = own::field(&partition.unknown_tagged_fields, own::INTERRUPTED_DELETION)
-        {
-            let partition_index = partition.partition_index;
-            let error_code = self.complete_deletion(&context, partition_index, field).err().map_or(0, ErrorCode::code);
-            let result =
-                DeleteRecordsPartitionResult { partition_index, low_watermark: -1, error_code, ..Default::default() };
-            let result =
-                DeleteRecordsTopicResult { name: topic.name.clone(), partitions: vec![result], ..Default::default() };
-            return HandlerOutcome::Done(DeleteRecordsResponse { topics: vec![result], ..Default::default() });
-        }
-
         let image = self.cache.image();
         // The response gets one result per partition. Those of valid deletions are filled in when the deletions
         // complete.
@@ -109,16 +91,6 @@ impl Api {
             }
             response
         })
-    }
-
-    fn complete_deletion(&self, context: &RequestContext, partition: i32, field: &[u8]) -> Result<(), ErrorCode> {
-        if !self.authorize(context, ApiKey::DeleteRecords, Operation::ClusterAction, Resource::Cluster) {
-            return Err(ErrorCode::ClusterAuthorizationFailed);
-        }
-        let deletion = InterruptedDeletion::decode(field).map_err(|_| ErrorCode::InvalidRequest)?;
-        let topic_id = Uuid(deletion.topic_id.try_into().map_err(|_| ErrorCode::InvalidRequest)?);
-        let id = TopicIdPartition { topic_id, partition: PartitionIndex(partition) };
-        self.replicas.complete_deletion(id, Offset(deletion.offset), LeaderEpoch(deletion.leader_epoch))
     }
 }
 

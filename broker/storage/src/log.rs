@@ -108,6 +108,8 @@ pub struct Log {
     epochs: LeaderEpochs,
     producers: ProducerStates,
     log_start: Offset,
+    /// True while `log_start` is merely where the files begin. It is not checkpointed before [`Log::settle_start`].
+    is_start_guessed: bool,
     log_end: Offset,
     high_watermark: Offset,
     /// All records below this offset have been synced in their segments.
@@ -336,7 +338,7 @@ impl Log {
             } else {
                 self.high_watermark.min(surviving_end)
             },
-            log_start: Some(self.log_start),
+            log_start: (!self.is_start_guessed).then_some(self.log_start),
             cleaned_to: self.cleaned_to,
         }
     }

@@ -439,7 +439,8 @@ impl LogDirs {
         // An existing future replica is recovered as after a crash, because it is unknown which of its records were
         // synced.
         let recovery = Recovery { clean: !exists, ..Recovery::NEW };
-        let log = Log::open_in(path, location, topic_id, None, config, producers, recovery, now)?;
+        let mut log = Log::open_in(path, location, topic_id, None, config, producers, recovery, now)?;
+        log.settle_start(None);
         self.count(&log_dir, 1);
         Ok(log)
     }

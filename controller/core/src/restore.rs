@@ -151,6 +151,7 @@ impl Decider {
         for partition in &mut partitions {
             partition.leader_epoch = adopted_epoch.max(epoch_min).unwrap_or(partition.leader_epoch);
             if topic.stray_epoch.is_some() {
+                partition.log_start = None;
                 partition.leader = BrokerId::NONE;
                 partition.isr.clear();
             }

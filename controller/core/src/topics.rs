@@ -21,7 +21,8 @@ use odradek_common::{
 };
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{
-    DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, Topic, directory, partition_record,
+    CommittedStart, DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, Topic, directory,
+    partition_record,
 };
 
 pub use self::deletion::{DeletedTopic, TopicRef};
@@ -336,6 +337,7 @@ fn new_partition(image: &Image, replicas: Replicas) -> Option<PartitionRegistrat
         leader_recovery_state: LeaderRecoveryState::Recovered,
         leader_epoch: LeaderEpoch(0),
         partition_epoch: PartitionEpoch(0),
+        log_start: Some(CommittedStart::FIRST),
         ..PartitionRegistration::default()
     })
 }

@@ -47,6 +47,8 @@ pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
 
     let (begun, changed): (Vec<&PartitionChangeRecord>, Vec<_>) = (records())
         .filter_map(|record| if let Kind::PartitionChange(record) = record { Some(record) } else { None })
+        // Log starts move constantly, and would displace all other changes.
+        .filter(|record| record.log_start.is_none())
         .partition(|record| record.balance_goal() > 0);
     for goal in Goal::ALL {
         let own =

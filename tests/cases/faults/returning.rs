@@ -282,7 +282,9 @@ fn await_first_record(broker: &Node) -> anyhow::Result<()> {
 #[test]
 fn a_replica_gets_its_removed_first_segment_back() {
     let plain = || NewTopic::assigned(TOPIC, &[&[1, 2, 3]]).config("segment.ms", 1);
-    for (topic, is_killed) in [(plain(), true), (plain(), false), (compacted(&[1, 2, 3]), true)] {
+    for (topic, is_killed, loses_checkpoint) in
+        [(plain(), true, false), (plain(), false, true), (compacted(&[1, 2, 3]), true, true)]
+    {
         spec(3).run(|cluster| {
             let mut client = create(cluster, &topic)?;
             let expected = write_keys(&mut client)?;
@@ -293,8 +295,7 @@ fn a_replica_gets_its_removed_first_segment_back() {
                 cluster.broker(1).stop().map(drop)?
             }
             remove_first_segment(cluster.broker(1))?;
-            if !is_killed {
-                // After a clean stop, the leader epochs show the start too.
+            if loses_checkpoint {
                 fs::remove_file(cluster.broker(1).data().join("log-start-offset-checkpoint"))?;
             }
             client.wait_isr(TOPIC, 0, &[2, 3])?;
@@ -308,7 +309,7 @@ fn a_replica_gets_its_removed_first_segment_back() {
 }
 
 #[test]
-fn followers_keep_the_segment_that_their_leader_has_lost() {
+fn followers_keep_the_segment_that_their_leader_has_lost_with_its_stored_start() {
     spec(3).run(|cluster| {
         let mut client = create(cluster, &NewTopic::assigned(TOPIC, &[&[1, 2, 3]]).config("segment.ms", 1))?;
         let mut expected = write_keys(&mut client)?;
@@ -320,6 +321,7 @@ fn followers_keep_the_segment_that_their_leader_has_lost() {
         expected.push("last=1".to_owned());
         cluster.broker(1).kill()?;
         remove_first_segment(cluster.broker(1))?;
+        fs::remove_file(cluster.broker(1).data().join("log-start-offset-checkpoint"))?;
         cluster.brokers().try_for_each(Node::start)?;
         client.wait_isr(TOPIC, 0, &[1, 2, 3])?;
         write(&mut client, FILLER, Some("x"))?;
@@ -338,6 +340,7 @@ fn neither_retention_nor_a_deletion_is_undone_or_taken_for_damage_by_a_crash() {
         let broker = cluster.broker(1);
         cluster.cli().ok("records delete t --before 10")?;
         broker.kill()?;
+        fs::remove_file(broker.data().join("log-start-offset-checkpoint"))?;
         broker.start()?;
         cluster.wait_served()?;
         ensure_eq!(table(broker)?, expected[10..]);

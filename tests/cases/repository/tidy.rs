@@ -575,13 +575,9 @@ fn a_replica_truncates_only_by_a_plan() {
         ".truncate_fully_and_start_at(",
         ".restart_with_producers(",
         ".restart_keeping_records(",
+        ".delete_records_before(",
     ];
     let problems = occurrences("broker/replica/src", &words, &["broker/replica/src/partition/storage/truncation.rs"]);
-    // A leader's DeleteRecords is the request itself, and needs no plan.
-    let may_move_start =
-        ["broker/replica/src/partition/storage/truncation.rs", "broker/replica/src/partition/leader/delete_records.rs"];
-    let problems =
-        [problems, occurrences("broker/replica/src", &[".delete_records_before("], &may_move_start)].concat();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 

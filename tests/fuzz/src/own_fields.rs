@@ -11,7 +11,7 @@ use odradek_node::unserved::{StrayRemoval, UnservedLogs};
 use odradek_proto::admin::{
     ExpectedConfigs, GroupHistory, ListReassignmentsResponse, LogDirIntegrity, QuorumStatusResponse, TopicNameClaims,
 };
-use odradek_proto::broker::{InterruptedDeletion, LogReport, MirrorReports, RecordsToGiveUp};
+use odradek_proto::broker::{LogReport, MirrorReports, RecordsToGiveUp};
 use odradek_wire::{DescribeClusterRequest, RawTaggedField, own};
 use prost::Message as _;
 
@@ -48,7 +48,6 @@ pub fn own_fields(data: &[u8]) {
     let _ = LogReport::decode(data);
     let _ = TopicNameClaims::decode(data);
     let _ = QuorumStatusResponse::decode(data);
-    let _ = InterruptedDeletion::decode(data);
     let _ = MirrorReports::decode(data);
     let _ = RecordsToGiveUp::decode(data);
 }

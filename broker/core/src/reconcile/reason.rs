@@ -13,7 +13,7 @@ const ALL_OFFSETS: Range<Offset> = Offset(i64::MIN)..Offset(i64::MAX);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartEvidence {
     /// Retention or DeleteRecords has moved the log start to this offset on the leader, on an in-sync replica, at a
-    /// mirror's source or in the metadata of tiered storage.
+    /// mirror's source or in the metadata.
     Deleted(Offset),
     /// The metadata lists the records before `head_end` as uploaded, and the object store was just verified to have
     /// those before `stored_end`.

@@ -22,7 +22,6 @@
 //! The leader of a mirrored partition fetches from another cluster with the same task ([`sources`], [`mirroring`]).
 
 mod applying;
-mod deletions;
 mod forks;
 mod mirroring;
 mod requests;
@@ -153,6 +152,11 @@ impl Fetchers {
     pub fn on_role_changed(self: &Arc<Self>, partition: &Arc<Partition>, effects: PartitionEffects) {
         if effects.is_behind_head {
             self.restart_requests.push(partition.id, None);
+        }
+        if effects.has_new_start
+            && let Some(dir) = partition.saved_dir()
+        {
+            self.context.checkpoints.request_starts(dir.id);
         }
         self.context.flusher.carry_out(partition, effects);
         self.update_assignment(partition);

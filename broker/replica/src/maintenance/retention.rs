@@ -4,7 +4,7 @@
 //!
 //! Each pass advances the log start offsets of its logs, checkpoints them with one write, and only then deletes files.
 //! After a crash, segments that are missing above the checkpointed start would look like damage. On a full disk, files
-//! are deleted even if the checkpoint fails.
+//! are deleted even if the checkpoint fails. A leader also commits its start to the metadata, without waiting for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -86,7 +86,10 @@ impl Retention {
     /// Deletes some of the expired segments of these partitions. Returns the partitions that may have more.
     async fn run_pass(self: &Arc<Self>, dir: Uuid, partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
         let expire = |own: &Self, partition: Arc<Partition>, now: Timestamp| {
-            if partition.is_compacted() { None } else { own.expire(&partition, now) }
+            let expired = if partition.is_compacted() { None } else { own.expire(&partition, now) };
+            // This also commits a start that the metadata lacks for another reason, as after an upgrade.
+            own.commit_start(&partition);
+            expired
         };
         let expired = self.in_pieces(dir, partitions, expire).await;
         if expired.is_empty() {
@@ -143,7 +146,14 @@ impl Retention {
             self.request_eviction(partition.id);
         }
         let start = partition.expire(now, Offset::ZERO, |offsets| self.record_harmless_deletion(partition, offsets))?;
+        self.commit_start(partition);
         Some(ExpiredLog { start, partition: partition.clone() })
+    }
+
+    fn commit_start(&self, partition: &Partition) {
+        if partition.start_to_commit().is_some() {
+            self.partition_map.start_commits.push(partition.id);
+        }
     }
 
     /// Checkpoints the start offsets of these logs, with one write per directory, and returns those whose files may be

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use odradek_broker_core::partition::{LeaderState, LogEnds};
 use odradek_broker_core::reconcile::Upstream;
+use odradek_broker_storage::Log;
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use odradek_metadata::PartitionRegistration;
 
@@ -52,8 +53,13 @@ impl Partition {
 
         match inner.role {
             Role::Leader(_) | Role::Follower(_) => {
+                let log_start = inner.log.as_ref().map(Log::log_start);
                 let mut effects = inner.assume_role(&self.name, context);
-                // A replica that a DeleteRecords request was waiting for may have been removed.
+                if let Some(log) = inner.log.as_ref().filter(|log| Some(log.log_start()) != log_start) {
+                    self.cache_checkpoint(log);
+                    effects.has_new_start = true;
+                }
+                // A DeleteRecords request may have waited for this start, or for a replica that was removed.
                 inner.complete_deletions(context, &mut effects);
                 inner.notify_quietly();
                 effects
@@ -155,7 +161,12 @@ impl PartitionState {
                     now,
                 );
                 let effects = state.start(context.image, now);
-                self.role = Role::Leader(Box::new(LeaderRole { state, commits: None, restored_epoch: None }));
+                self.role = Role::Leader(Box::new(LeaderRole {
+                    state,
+                    commits: None,
+                    restored_epoch: None,
+                    requested_start: Offset::ZERO,
+                }));
                 (effects, true)
             }
         };
@@ -165,7 +176,10 @@ impl PartitionState {
             let start = log.log_end();
             leader.state.set_epoch_start(start);
             tracing::debug!(partition = %name, %epoch, %start, "leading");
-            if !is_mirrored {
+            if is_mirrored {
+                // A mirror may discard the log, after which the offsets of an earlier request belong to other records.
+                leader.requested_start = Offset::ZERO;
+            } else {
                 log.assign_epoch_start(epoch, start);
             }
 
@@ -181,6 +195,7 @@ impl PartitionState {
         // watermark until the next append.
         let flush = self.config.is_durable() && log.durable_end() < log.log_end();
         let mut effects = PartitionEffects { flush, ..self.apply_effects(effects) };
+        self.follow_committed_start();
         if is_new_epoch {
             // Wake the fetches that wait with the previous epoch, so that they learn the new one. The high watermark
             // cannot advance before the followers in the ISR have fetched in the new epoch.

@@ -238,6 +238,7 @@ impl Cluster {
                 directories: vec![vec![0; 16]; replicas.len()],
                 isr: replicas.to_vec(),
                 leader: replicas[0],
+                log_start: Some(proto::LogStart::default()),
                 ..proto::PartitionRecord::default()
             }));
         }

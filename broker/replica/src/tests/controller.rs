@@ -4,23 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use odradek_broker_replica::{ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, ReplicaManager};
+use odradek_broker_replica::{
+    ControllerChannel, IsrChange, IsrChangeResult, IsrCommitted, LogReport, RemoteCommit, ReplicaManager,
+};
 use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, PartitionEpoch, TopicIdPartition, Uuid};
 use odradek_metadata::losses::Loss;
-use odradek_metadata::{Delta, DeltaTracker, Image, PartitionRegistration, directory, proto};
+use odradek_metadata::{CommittedStart, Delta, DeltaTracker, Image, PartitionRegistration, directory, proto};
 use odradek_node::world::BoxFuture;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 use proto::record::Kind;
 
 pub type Managers = Arc<Mutex<BTreeMap<i32, Arc<ReplicaManager>>>>;
 
 /// Decides as the real one does, as far as these tests go, and publishes to every live broker at once.
 pub struct Controller {
+    deciding: ReentrantMutex<()>,
     tracker: Mutex<DeltaTracker>,
     managers: Managers,
     /// Of lost records.
     pub reports: Mutex<Vec<(i32, LogReport)>>,
-    /// Whether ISR changes get through.
+    /// Whether ISR changes and log starts get through.
     pub is_reachable: AtomicBool,
     /// The log directories that brokers have reported for their replicas.
     pub reported_directories: Mutex<Vec<(TopicIdPartition, Uuid)>>,
@@ -31,6 +34,7 @@ pub struct Controller {
 impl Controller {
     pub fn new(managers: Managers) -> Arc<Self> {
         Arc::new(Self {
+            deciding: ReentrantMutex::new(()),
             tracker: Mutex::default(),
             managers,
             reports: Mutex::default(),
@@ -46,6 +50,7 @@ impl Controller {
 
     pub fn apply(&self, kinds: Vec<Kind>) {
         let records: Vec<_> = kinds.into_iter().map(|kind| proto::Record { kind: Some(kind) }).collect();
+        let _deciding = self.deciding.lock();
         let mut tracker = self.tracker.lock();
         let offset = tracker.image().offset() + 1;
         tracker.apply_records(&records, offset).expect("the records fit");
@@ -110,6 +115,24 @@ impl Controller {
         let partition = self.image().partition(at.topic_id, at.partition).cloned();
         if let Some(partition) = partition.filter(|_| directory == directory::LOST) {
             self.leave_isr(broker, at, &partition);
+        }
+    }
+
+    pub fn move_start(&self, at: TopicIdPartition, start: CommittedStart) -> ErrorCode {
+        // The lock keeps the topic from being deleted between the check and the record.
+        let _deciding = self.deciding.lock();
+        let image = self.image();
+        match image.partition(at.topic_id, at.partition) {
+            Some(partition) if partition.leader_epoch == start.leader_epoch => {
+                self.apply(vec![Kind::PartitionChange(proto::PartitionChangeRecord {
+                    topic_id: at.topic_id.0.to_vec(),
+                    partition: at.partition.0,
+                    log_start: partition.log_start.max(Some(start)).map(Into::into),
+                    ..proto::PartitionChangeRecord::default()
+                })]);
+                ErrorCode::None
+            }
+            _ => ErrorCode::FencedLeaderEpoch,
         }
     }
 
@@ -225,8 +248,14 @@ impl ControllerChannel for BrokerClient {
         })
     }
 
-    /// These brokers have no store. The simulation tests tiered storage.
-    fn commit_remote(&self, _: odradek_broker_replica::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
-        Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
+    /// Commits only log starts, because these brokers have no store. The simulation tests tiered storage.
+    fn commit_remote(&self, commit: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+        let controller = self.controller.clone();
+        Box::pin(async move {
+            if !controller.is_reachable.load(Ordering::Acquire) {
+                return Err(ErrorCode::NetworkException);
+            }
+            Ok(commit.log_starts.iter().map(|(at, start)| controller.move_start(*at, *start)).collect())
+        })
     }
 }

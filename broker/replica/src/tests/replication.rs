@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use odradek_common::{ErrorCode, Offset, TopicId, TopicIdPartition};
+use odradek_metadata::CommittedStart;
 
 use super::cluster::{Cluster, LIMIT, batch, entry, idempotent_batch, tp};
 
@@ -137,20 +138,40 @@ async fn the_isr_shrinks_and_grows_with_its_followers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deletion_that_is_passed_on_spares_the_records_of_later_epochs() {
-    let mut cluster = Cluster::start(1, FAST).await;
-    let at = tp(cluster.create_topic("orders", &[&[1]], &[]), 0);
-    cluster.until_leads(1, at).await;
+async fn nothing_is_deleted_before_the_start_is_committed() {
+    let (cluster, at) = three(FAST, "1").await;
     cluster.produced(1, at, batch(&["a", "b", "c"]), -1).await;
-    cluster.elect(at, 1, &[1]);
-    let leader = cluster.manager(1);
-    let described = || leader.describe_partition(at).expect("the log is open");
-    cluster.until("a new epoch has begun", || described().leader_epoch.0 == 1).await;
-    cluster.produced(1, at, batch(&["d", "e", "f"]), -1).await;
+    let starts = || [1, 2, 3].map(|id| cluster.manager(id).describe_partition(at).map_or(-1, |it| it.log_start.0));
 
-    for (offset, epoch, start) in [(5, 9, 0), (5, -1, 0), (2, 0, 2), (5, 0, 3), (1, 0, 3), (5, 1, 5)] {
-        assert_eq!(leader.complete_deletion(at, Offset(offset), epoch.into()), Ok(()));
-        assert_eq!(described().log_start, Offset(start), "before {offset} in epoch {epoch}");
+    cluster.controller.is_reachable.store(false, Ordering::Release);
+    let deleted = cluster.manager(1).delete_records(vec![(at, Offset(2))], Duration::from_millis(300)).wait().await;
+    assert_eq!((deleted[0].error, starts()), (ErrorCode::RequestTimedOut, [0; 3]));
+    cluster.controller.is_reachable.store(true, Ordering::Release);
+    cluster.until("the deletion has reached all replicas", || starts() == [2; 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_applies_a_committed_start_and_spares_its_own_records() {
+    for (is_clean, expected) in [(true, 5), (false, 3)] {
+        let mut cluster = Cluster::start(2, FAST).await;
+        let at = tp(cluster.create_topic("t", &[&[1, 2]], &[("min.insync.replicas", "1")]), 0);
+        cluster.until_leads(1, at).await;
+        cluster.produced(1, at, batch(&["a", "b", "c"]), -1).await;
+        if is_clean {
+            cluster.produced(1, at, batch(&["d", "e", "f"]), -1).await;
+        }
+
+        // Broker 1 dies before it sees its own commit. Without a clean election, broker 2 ends before that start.
+        cluster.stop_broker(1, false).await;
+        let start = CommittedStart { leader_epoch: 0.into(), offset: Offset(5) };
+        assert_eq!(cluster.controller.move_start(at, start), ErrorCode::None);
+        cluster.elect(at, 2, &[2]);
+        cluster.until_leads(2, at).await;
+        assert_eq!(cluster.produced(2, at, batch(&["g", "h", "i"]), -1).await.error, ErrorCode::None);
+
+        cluster.start_broker(1).await;
+        let starts = || [1, 2].map(|id| cluster.manager(id).describe_partition(at).map_or(-1, |it| it.log_start.0));
+        cluster.until("both replicas have the same start", || starts() == [expected; 2]).await;
     }
 }
 

@@ -153,6 +153,17 @@ impl Log {
         Ok(log)
     }
 
+    /// Settles the start of a log that was opened without a stored one. `committed` is the partition's start in the
+    /// metadata. If the files begin later than that, the records in between are missing, and not deleted.
+    pub fn settle_start(&mut self, committed: Option<Offset>) {
+        if std::mem::take(&mut self.is_start_guessed)
+            && let Some(start) = committed.filter(|start| *start < self.log_start)
+        {
+            self.log_start = start;
+            self.dir.request_check(start);
+        }
+    }
+
     pub(super) fn of_loader(
         loader: LogLoader,
         log_end: Offset,
@@ -170,12 +181,13 @@ impl Log {
         // If the log start offset was not checkpointed, the first leader epoch's start can reveal missing first
         // segments. That file is only reliable after a clean shutdown.
         let of_epochs = epochs.entries().first().map(|entry| entry.start.max(recovery.log_start));
-        let log_start = match of_epochs {
-            _ if active(Bug::FirstFileIsStart) => first_present,
-            _ if recovery.is_start_stored => recovery.log_start,
-            Some(start) if recovery.clean && start < recovery.committed => start.min(first_present),
-            _ => first_present,
+        let known_start = match of_epochs {
+            _ if active(Bug::FirstFileIsStart) => Some(first_present),
+            _ if recovery.is_start_stored || first_present == recovery.log_start => Some(recovery.log_start),
+            Some(start) if recovery.clean && start < recovery.committed => Some(start.min(first_present)),
+            _ => None,
         };
+        let log_start = known_start.unwrap_or(first_present);
         epochs.truncate_start(first_present);
         producers.on_log_start(first_present.0);
 
@@ -204,6 +216,7 @@ impl Log {
             epochs,
             producers,
             log_start,
+            is_start_guessed: known_start.is_none(),
             log_end,
             high_watermark: log_start,
             recovery_point,

@@ -18,7 +18,7 @@ use odradek_controller_core::restore::{RestoredTopic, StoredTopic};
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration};
 use odradek_controller_core::unclean_recovery::{LogEnd, LogReport, ReportLogs};
 use odradek_metadata::remote::head_to_proto;
-use odradek_metadata::{ConfigResource, ControllerRegistration, MetadataCopy};
+use odradek_metadata::{CommittedStart, ConfigResource, ControllerRegistration, MetadataCopy};
 
 use crate::cluster::{Broker, Cluster, code, settings};
 use crate::configs::{alter, set};
@@ -507,4 +507,28 @@ fn a_topic_from_the_store_has_its_heads_and_later_epochs() {
     assert_eq!((cluster.image.remote_ancestor(), cluster.image.remote_incarnation()), (Some(INCARNATION), None));
     assert_eq!(cluster.partition("t").leader_epoch, LeaderEpoch(1_007));
     assert_eq!(current(&cluster).map(|head| (head.generation, head.start.0, head.end.0)), Some((8, 3, 10)));
+}
+
+#[test]
+fn a_log_start_is_committed_only_by_the_leader_and_is_never_taken_back() {
+    let (mut cluster, brokers) = with_stores(Cluster::new(settings(&[])), 2);
+    cluster.create_on("t", &[1, 2]);
+    assert_eq!(cluster.partition("t").log_start, Some(CommittedStart::FIRST));
+
+    for (broker, epoch, offset, expected, committed, records) in [
+        (0, 0, 7, Ok(()), 7, 1),
+        (0, 0, 7, Ok(()), 7, 0),
+        (0, 0, 3, Ok(()), 7, 0),
+        (0, 0, -1, INVALID, 7, 0),
+        (1, 0, 9, INVALID, 7, 0),
+        (0, -1, 9, Err(ErrorCode::FencedLeaderEpoch), 7, 0),
+        (0, 1, 9, Err(ErrorCode::NotController), 7, 0),
+        (0, 0, 9, Ok(()), 9, 1),
+    ] {
+        let start = CommittedStart { leader_epoch: LeaderEpoch(epoch), offset: Offset(offset) };
+        let request = CommitRemote { log_starts: vec![(at(&cluster), start)], ..Default::default() };
+        assert_eq!(commit(&mut cluster, &brokers[broker], request).expect("registered"), [expected], "{start:?}");
+        let found = cluster.partition("t").log_start.map(|start| start.offset.0);
+        assert_eq!((found, cluster.record_kinds().len()), (Some(committed), records), "{start:?}");
+    }
 }

@@ -1,7 +1,6 @@
 //! What operators do about a fault while the versions are mixed. These tagged fields do not travel in a healthy cluster.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use odradek_common::config::SecurityProtocol;
@@ -10,21 +9,16 @@ use odradek_tests::cluster::{Node, bin_dir, free_port, released_bin_dir};
 use odradek_tests::registry::RegistryClient;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
-use odradek_wire::DeleteRecordsRequest;
-use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
 use super::mixed::{elect, restart, tolerating_frozen_brokers, wait_for_words};
 use super::run_released;
 use crate::commands::records::operator::Operator;
-use crate::migration::compat::requests::ask_broker;
 use crate::protocol::transactions::LIMIT;
 use crate::security::nodes::groups::{cli_of, relayed_error, with_groups};
 use crate::values;
 
 /// The timestamp with which ListOffsets asks for the log start offset.
 const EARLIEST: i64 = -2;
-/// Twice as long as a leader holds a follower's fetch request.
-const FETCH_WAIT: Duration = Duration::from_secs(1);
 
 /// The command line of a user who cannot reach the controllers, because they do not use TLS.
 fn member_at(cluster: &Cluster, group: &str, broker: i32) -> Result<Cli> {
@@ -52,29 +46,17 @@ fn describe_held_record(cluster: &Cluster, programs: &Path, [first, second]: [i3
     wait_for_words(programs, &cluster.cli(), "group delete workers --dry-run", "(1 held for dead letters)")
 }
 
-/// The first replica applies a DeleteRecords request, and is replaced by the second, which has not learnt of it. The
-/// former leader then forwards the deletion to the new one.
-fn interrupt_deletion(cluster: &Cluster, topic: &str, [former, next]: [i32; 2]) -> Result<()> {
+/// The first replica leads during a DeleteRecords request, and the second one afterwards.
+fn delete_records(cluster: &Cluster, topic: &str, [former, next]: [i32; 2]) -> Result<()> {
     let mut client = cluster.client();
     client.create_topic(&NewTopic::assigned(topic, &[&[former, next]]))?;
     client.produce(topic, 0, &values("order", 10, 20))?;
+    cluster.cli().ok(&format!("records delete {topic} --before 4 --execute"))?;
 
-    let partitions = vec![DeleteRecordsPartition { offset: 4, ..Default::default() }];
-    let topics = vec![DeleteRecordsTopic { name: topic.into(), partitions, ..Default::default() }];
-    cluster.broker(next).pause()?;
-    std::thread::sleep(FETCH_WAIT);
-    let interrupted = ask_broker(cluster.broker(former), 2, &DeleteRecordsRequest { topics, ..Default::default() })
-        .and_then(|_| elect(cluster, topic, [next, former]));
-    cluster.broker(next).resume()?;
-    interrupted?;
-
-    // The acknowledgement shows that the former leader has fetched from the new one.
+    elect(cluster, topic, [next, former])?;
     client.produce(topic, 0, &values("later", 1, 20))?;
     ensure_eq!(client.wait_isr(topic, 0, &[former, next])?.leader, next);
-    wait_for("the forwarded deletion", LIMIT, || {
-        ensure_eq!(log_start(cluster.broker(next), topic)?, 4);
-        Ok(Some(()))
-    })?;
+    ensure_eq!(log_start(cluster.broker(next), topic)?, 4);
     cluster.cli().says(&format!("topic verify {topic}"), 0, "all replicas are intact and equal")
 }
 
@@ -108,7 +90,7 @@ fn elect_unclean(cluster: &Cluster, programs: &Path, topic: &str, [lost, behind]
 }
 
 #[test]
-fn held_records_interrupted_deletions_and_unclean_elections_work_between_the_versions() -> Result<()> {
+fn held_records_deletions_and_unclean_elections_work_between_the_versions() -> Result<()> {
     let Some(released) = released_bin_dir() else { return Ok(()) };
     let keys = tempfile::tempdir()?;
     let registries = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
@@ -134,7 +116,7 @@ fn held_records_interrupted_deletions_and_unclean_elections_work_between_the_ver
             for replicas in [[1, 2], [2, 1]] {
                 let name = format!("{round}_{}", replicas[0]);
                 describe_held_record(cluster, programs, replicas)
-                    .and_then(|()| interrupt_deletion(cluster, &format!("deleted_{name}"), replicas))
+                    .and_then(|()| delete_records(cluster, &format!("deleted_{name}"), replicas))
                     .and_then(|()| elect_unclean(cluster, programs, &format!("orders_{name}"), replicas))
                     .with_context(|| format!("replicas {replicas:?}, after the upgrade of {}", node.name))?;
             }

@@ -3,8 +3,7 @@
 
 use anyhow::ensure;
 use odradek_common::ErrorCode::{
-    ClusterAuthorizationFailed, InvalidRequest, ThrottlingQuotaExceeded, TopicAuthorizationFailed,
-    UnknownTopicOrPartition,
+    ClusterAuthorizationFailed, ThrottlingQuotaExceeded, TopicAuthorizationFailed, UnknownTopicOrPartition,
 };
 use odradek_common::config::STANDARD_AUTHORIZER;
 use odradek_common::security::AclPermission::{Allow, Deny};
@@ -18,7 +17,6 @@ use odradek_tests::{Cluster, Spec, wait_for};
 use odradek_wire::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use odradek_wire::create_acls_request::AclCreation;
 use odradek_wire::create_topics_request::CreatableReplicaAssignment;
-use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::streams_group_heartbeat_request::{Subtopology, TopicInfo, Topology};
 use odradek_wire::{
     AlterClientQuotasRequest, AlterReplicaLogDirsRequest, ConsumerGroupHeartbeatRequest, DescribeClusterRequest,
@@ -202,12 +200,6 @@ fn own_fields_show_only_visible_topics(Users { admin, bob, .. }: &mut Users) -> 
         let outcome: StrayRemoval = serde_json::from_slice(&user.call(2, &removal)?.unknown_tagged_fields[0].data)?;
         assert_eq!((outcome.is_denied, outcome.failures.len()), (is_denied, usize::from(!is_denied)));
     }
-
-    let partition = with!(DeleteRecordsPartition { unknown_tagged_fields: field(own::INTERRUPTED_DELETION) });
-    let topic = with!(DeleteRecordsTopic { name: "alice-1".into(), partitions: vec![partition] });
-    let deletion = with!(DeleteRecordsRequest { topics: vec![topic] });
-    assert_eq!(bob.errors(2, &deletion)?, [ClusterAuthorizationFailed]);
-    assert_eq!(admin.errors(2, &deletion)?, [InvalidRequest], "the field has no topic id");
 
     let diagnostics = with!(DescribeClusterRequest { unknown_tagged_fields: vec![NodeQuery::Identity.field()] });
     assert_eq!(bob.errors(2, &diagnostics)?, [ClusterAuthorizationFailed]);

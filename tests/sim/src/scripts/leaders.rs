@@ -21,7 +21,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     },
     Script {
         name: "interrupted-deletion",
-        about: "a leader is replaced after a DeleteRecords that no follower has seen",
+        about: "leaders are lost after and before they have committed a DeleteRecords",
         controllers: 1,
         brokers: 3,
         settings: &[],
@@ -83,7 +83,8 @@ fn missed_leader(cluster: &mut Cluster<'_>) {
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }
 
-/// Broker 1 deletes records, and 2 is elected before it has fetched the new start. All replicas end up with that start. (Rule 2.)
+/// Broker 1 deletes records, and 2 is elected before it has fetched the new start. All replicas get that start. Then broker 2 dies
+/// before it can commit the next deletion, and all replicas keep those records. (Rule 2.)
 fn interrupted_deletion(cluster: &mut Cluster<'_>) {
     const TOPIC: &str = "story";
     const START: i64 = 7;
@@ -103,11 +104,25 @@ fn interrupted_deletion(cluster: &mut Cluster<'_>) {
     assert!(deleted.is_err(), "the followers have not confirmed the deletion: {deleted:?}");
     prefer(cluster, TOPIC, &[2, 1, 3]);
     watcher.until_led_by(cluster, 2);
-    assert_eq!(log_starts(cluster, TOPIC), [START, 0, 0], "the starts after the election");
-
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(log_starts(cluster, TOPIC), [START; 3], "rule 2: the starts after a committed deletion");
     [2, 3].into_iter().for_each(|id| cluster.unblock_sending(&broker(1), &broker(id)));
-    cluster.run_for(Duration::from_secs(10));
-    assert_eq!(log_starts(cluster, TOPIC), [START; 3], "rule 2: the starts of the replicas");
+    watcher.until_in_sync(cluster, 3);
+
+    let controller = cluster.node_names("controller").remove(0);
+    cluster.block_sending(&broker(2), &controller);
+    let deleted = ask(cluster, "the second deletion is answered", |world| async {
+        let mut client = Client::new(world, vec![(broker(2), 9092)]);
+        client.refresh(TOPIC).await?;
+        client.delete_records(TOPIC, 0, START + 2).await
+    });
+    assert!(deleted.is_err(), "the controller has not received the deletion: {deleted:?}");
+    cluster.kill(&broker(2), Crash::Process);
+    watcher.until_led_by_another(cluster, &[2]);
+    cluster.unblock_sending(&broker(2), &controller);
+    cluster.restart(&broker(2));
+    watcher.until_in_sync(cluster, 3);
+    assert_eq!(log_starts(cluster, TOPIC), [START; 3], "rule 2: the starts after a deletion that was not committed");
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }
 

@@ -22,7 +22,6 @@ use crate::partition::{
     FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects, RefusedFetch,
     Truncation,
 };
-use crate::partition_map::AppliedDeletion;
 use crate::requests::timestamp;
 use crate::throttle::ReplicationSide;
 
@@ -35,8 +34,6 @@ enum FollowUp {
     Tiered(Arc<Partition>, Following, FetchedFrom),
     /// Truncate the log, or start it again.
     Diverging(Arc<Partition>, Following, Truncation),
-    /// Forward a DeleteRecords request that the leader has missed.
-    MissedDeletion(Arc<Partition>, AppliedDeletion),
     /// The replica's role or log end has changed, or its metadata lags. Apply the latest metadata.
     Superseded(Arc<Partition>, Following),
 }
@@ -92,7 +89,6 @@ impl FetcherTask {
         let mut out_of_range = Vec::new();
         let mut tiered = Vec::new();
         let mut truncations = Vec::new();
-        let mut deletions = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let id = TopicIdPartition { topic_id: topic.topic_id, partition: PartitionIndex(data.partition_index) };
@@ -110,7 +106,6 @@ impl FetcherTask {
                     FollowUp::Diverging(partition, following, truncation) => {
                         truncations.push((partition, following, truncation))
                     }
-                    FollowUp::MissedDeletion(partition, deletion) => deletions.push((partition, deletion)),
                     FollowUp::Superseded(partition, following) => self.on_superseded(&partition, following),
                 }
             }
@@ -132,9 +127,6 @@ impl FetcherTask {
             }
         }
         self.apply_truncations(truncations).await;
-        for (partition, deletion) in deletions {
-            self.forward_deletion(&partition, deletion).await;
-        }
         bytes
     }
 
@@ -235,15 +227,6 @@ impl FetcherTask {
         let follow_up = self.continue_after(&partition, following, result);
         if let Some((bytes, lags)) = appended {
             self.apply_throttle(&partition, bytes, lags);
-        }
-
-        // A leader whose log starts before ours may have missed a DeleteRecords request.
-        if matches!(follow_up, FollowUp::Done)
-            && error == ErrorCode::None
-            && data.log_start_offset < log_start.0
-            && let Some(deletion) = self.missed_deletion(&partition, data)
-        {
-            return FollowUp::MissedDeletion(partition, deletion);
         }
         follow_up
     }
@@ -414,7 +397,7 @@ impl FetcherTask {
         }
     }
 
-    pub(super) fn on_lookup_failed(&mut self, partition: &Partition, error: &io::Error) {
+    fn on_lookup_failed(&mut self, partition: &Partition, error: &io::Error) {
         tracing::info!(
             event = "follower.lookup_failed", partition = %partition.name, %error,
             "cannot look up the leader's offsets"

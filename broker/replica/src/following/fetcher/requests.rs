@@ -8,10 +8,7 @@ use std::time::Duration;
 use odradek_broker_core::fetch_session::ClientRequest;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition, Uuid};
 use odradek_node::Connection;
-use odradek_proto::Message as _;
-use odradek_proto::broker::InterruptedDeletion;
 use odradek_records::BatchHeader;
-use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use odradek_wire::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsResponse};
@@ -21,17 +18,14 @@ use super::{FetcherContext, FetcherId};
 use crate::following::followed::FetchTarget;
 use crate::following::source::trouble::SourceTrouble;
 use crate::partition::{FetchPosition, Partition, RestartPoint};
-use crate::partition_map::AppliedDeletion;
 use crate::requests::timestamp;
 
 /// The Fetch version that followers use. It carries topic IDs, and the replica's broker epoch and high watermark.
 pub(super) const FETCH_VERSION: i16 = 18;
 /// The first ListOffsets version that can look up the earliest local offset.
 const LIST_OFFSETS_VERSION: i16 = 8;
-/// The first DeleteRecords version with tagged fields.
-const DELETE_RECORDS_VERSION: i16 = 2;
 
-/// The timeout for connecting, and for ListOffsets and DeleteRecords requests.
+/// The timeout for connecting, and for ListOffsets requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -237,32 +231,6 @@ async fn query_offset(
         Some(listed) => Err(ErrorCode::from_code(listed.error_code)),
         None => Err(ErrorCode::UnknownServerError),
     })
-}
-
-/// Sends the leader a DeleteRecords request that it has missed. The real offset is in a tagged field.
-pub(super) async fn send_missed_deletion(
-    context: &FetcherContext,
-    connection: &mut Connection,
-    partition: &Partition,
-    deletion: AppliedDeletion,
-) -> io::Result<ErrorCode> {
-    let message = InterruptedDeletion {
-        topic_id: partition.id.topic_id.0.to_vec(),
-        offset: deletion.offset.0,
-        leader_epoch: deletion.leader_epoch.0,
-    };
-    let field = RawTaggedField { tag: own::INTERRUPTED_DELETION, data: message.encode_to_vec().into() };
-    let partitions = vec![DeleteRecordsPartition {
-        partition_index: partition.id.partition.0,
-        offset: 0,
-        unknown_tagged_fields: [field].into_iter().collect(),
-    }];
-    let topic = DeleteRecordsTopic { name: Str::from(partition.name.topic.as_str()), partitions, ..Default::default() };
-    let request = DeleteRecordsRequest { topics: vec![topic], ..Default::default() };
-
-    let response = context.world.timeout(REQUEST_TIMEOUT, connection.call(DELETE_RECORDS_VERSION, &request)).await??;
-    let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-    Ok(result.map_or(ErrorCode::UnknownServerError, |result| ErrorCode::from_code(result.error_code)))
 }
 
 /// Measures the round-trip time to the leader with an ApiVersions request, which takes it no work.

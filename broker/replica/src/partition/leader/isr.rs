@@ -78,6 +78,7 @@ impl PartitionState {
 
         self.advance_high_watermark(high_watermark, &mut effects.wake);
         self.follow_source_start();
+        self.follow_committed_start();
         if let Role::Leader(leader) = &self.role
             && let Some(commits) = &leader.commits
         {

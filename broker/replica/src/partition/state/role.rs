@@ -40,6 +40,8 @@ pub struct LeaderRole {
     /// Set while a new leader has yet to end the transactions whose markers may never arrive, as in a restored or
     /// promoted topic. In a restored topic, those began before this epoch. Other appends are refused meanwhile.
     pub restored_epoch: Option<LeaderEpoch>,
+    /// The highest offset that DeleteRecords has requested as the log start. It takes effect once it is committed.
+    pub requested_start: Offset,
 }
 
 /// The state that only a follower has.

@@ -28,6 +28,8 @@ impl Partition {
         }
 
         log.set_config(inner.config.log.clone());
+        let head_start = inner.binding_head().map(|head| head.start);
+        log.settle_start(inner.registration.log_start.map(|start| start.offset).max(head_start));
         self.cache_checkpoint(&log);
         self.may_be_unchecked.store(log.is_unchecked(), Ordering::Relaxed);
         inner.log = Some(log);
