@@ -34,6 +34,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::losses::LossCause;
+use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{Image, PartitionRegistration};
 use odradek_records::{BatchHeader, slices};
 
@@ -155,7 +156,7 @@ pub enum DamageCause {
 pub struct DamageFacts<'a> {
     pub local: BrokerId,
     pub partition: &'a PartitionRegistration,
-    pub min_insync_replicas: usize,
+    pub min_insync_replicas: MinIsr,
     /// The damaged offsets. The range is not empty, and does not begin below the local log start offset.
     pub offsets: Range<Offset>,
     pub cause: DamageCause,
@@ -370,7 +371,7 @@ impl DamageFacts<'_> {
                     || (answer.check == LogCheck::Unchecked && active(Bug::CopyFromUncheckedLeader))
             };
             let has_source = self.in_sync_answers().any(|(id, answer)| id == *leader && is_whole(answer));
-            let min_isr = self.min_insync_replicas.min(self.partition.replication_factor());
+            let min_isr = self.min_insync_replicas.of(self.partition.replication_factor());
             let may_leave = !isr.contains(&self.local) || isr.len() > min_isr;
             // The controller enforces the minimum ISR size too, but the replica stops fetching while it waits for the
             // response.

@@ -11,6 +11,7 @@ use odradek_common::BrokerId;
 use odradek_common::config::{
     BrokerConfig, CompressionType, IgnoredConfig, MessageTimestampType, TopicConfig, broker_synonym,
 };
+use odradek_metadata::replication::{MIN_INSYNC_REPLICAS, MinIsr};
 use odradek_metadata::{ConfigResource, Image, Topic};
 use odradek_records::{Codec, Compression, TimestampType};
 use parking_lot::{Mutex, RwLock};
@@ -70,7 +71,8 @@ impl ReplicaConfigs {
         self.ignored_configs.log_new(topic, settled.ignored_configs, image);
         let resolved = settled.config;
         Arc::new(PartitionConfig {
-            min_insync_replicas: usize::try_from(resolved.min_insync_replicas).unwrap_or(1),
+            min_insync_replicas: MinIsr::parse(image.topic_config(topic, MIN_INSYNC_REPLICAS))
+                .or(MinIsr::of_defaults(&live.topics)),
             log: Arc::new(log_config(&resolved)),
             leader_throttled: ThrottledPartitions::of(topic, ReplicationSide::Leader, self.local, image),
             follower_throttled: ThrottledPartitions::of(topic, ReplicationSide::Follower, self.local, image),
@@ -89,7 +91,7 @@ impl ReplicaConfigs {
         }
         let resolved = live.topics.config();
         let config = Arc::new(PartitionConfig {
-            min_insync_replicas: usize::try_from(resolved.min_insync_replicas).unwrap_or(1),
+            min_insync_replicas: MinIsr::of_defaults(&live.topics),
             log: Arc::new(log_config(resolved)),
             leader_throttled: ThrottledPartitions::None,
             follower_throttled: ThrottledPartitions::None,

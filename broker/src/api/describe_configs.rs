@@ -15,6 +15,7 @@ use odradek_common::config::{
     group_definitions, group_synonym, is_secret_value, topic_definitions, unit_synonyms, update_mode,
 };
 use odradek_common::topic_name;
+use odradek_metadata::replication::{MIN_INSYNC_REPLICAS, MinIsr};
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_node::log::loggers;
 use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -296,6 +297,17 @@ impl Api {
             if counts.is_none() {
                 entry.synonyms.extend(entry.value.clone().map(of_topic));
             }
+        }
+
+        // This default depends on the replication factor. The highest minimum of the topic's partitions is shown.
+        if definition.name == MIN_INSYNC_REPLICAS
+            && entry.synonyms.iter().all(|one| one.source == ConfigSource::Default)
+        {
+            let partitions = image.topic_by_name(topic).into_iter().flat_map(|topic| topic.partitions());
+            let factor = partitions.map(|(_, partition)| partition.replication_factor()).max().unwrap_or(1);
+            let minimum = MinIsr::Unset.of(factor).to_string();
+            entry.synonyms.iter_mut().for_each(|synonym| synonym.value.clone_from(&minimum));
+            entry.value = Some(minimum);
         }
         entry
     }

@@ -17,7 +17,7 @@ use odradek_wire::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use odradek_wire::metadata_response::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use odradek_wire::{ApiKey, Str};
+use odradek_wire::{ApiKey, Str, own};
 
 use super::counters::ErrorTally;
 use super::dispatch::ClientRequest;
@@ -220,6 +220,15 @@ impl Api {
             for topic in topics.iter_mut().filter(|topic| !is_hidden(topic)) {
                 let Some(name) = topic.name.as_deref() else { continue };
                 topic.topic_authorized_operations = self.authorizer.operations(context, Resource::Topic(name));
+            }
+        }
+
+        if own::field(&request.unknown_tagged_fields, own::DEFAULT_FACTOR).is_some() {
+            for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::None.code()) {
+                let found = topic.name.as_deref().and_then(|name| image.topic_by_name(name));
+                if found.is_some_and(|found| image.has_default_factor(found)) {
+                    topic.unknown_tagged_fields.push(own::numbers_field(own::DEFAULT_FACTOR, []));
+                }
             }
         }
 

@@ -36,6 +36,7 @@ mod records;
 pub mod remote;
 mod removed;
 mod replay;
+pub mod replication;
 pub mod schema_registry;
 mod security;
 pub mod shared_configs;

@@ -105,6 +105,7 @@ pub fn partition_record(
         elr: ids(&registration.elr),
         last_known_elr: ids(&registration.last_known_elr),
         balance_goal: Goal::number(registration.balance_goal),
+        is_factor_default: registration.is_factor_default,
         log_start: registration.log_start.map(Into::into),
     }
 }

@@ -202,6 +202,7 @@ impl Image {
             removing: replicas(&record.removing_replicas),
             adding: replicas(&record.adding_replicas),
             balance_goal: goal_of(record.balance_goal, !record.adding_replicas.is_empty()),
+            is_factor_default: record.is_factor_default,
             leader: BrokerId(record.leader),
             leader_recovery_state: recovery_state(record.leader_recovery_state)?,
             leader_epoch: LeaderEpoch(record.leader_epoch),
@@ -392,6 +393,7 @@ impl PartitionRegistration {
         let goal = change.balance_goal.unwrap_or(Goal::number(self.balance_goal));
         Ok(Self {
             balance_goal: goal_of(goal, !adding.is_empty()),
+            is_factor_default: change.is_factor_default.or(self.is_factor_default),
             directories: new_directories,
             isr: pick(&change.isr, &self.isr),
             elr: pick(&change.elr, &self.elr),

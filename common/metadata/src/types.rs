@@ -110,6 +110,9 @@ pub struct PartitionRegistration {
     pub adding: Replicas,
     /// The balancer's goal, if the balancer started the running reassignment. Invariant: `None` without a reassignment.
     pub balance_goal: Option<Goal>,
+    /// Whether the replication factor follows the number of brokers. [`crate::Image::wanted_factor`] also decides this
+    /// for `None`.
+    pub is_factor_default: Option<bool>,
     /// The leader, or [`BrokerId::NONE`] if there is none.
     pub leader: BrokerId,
     pub leader_recovery_state: LeaderRecoveryState,

@@ -51,6 +51,8 @@ pub struct ControllerConfig {
     pub brokers: BrokersConfig,
     pub balance: BalanceConfig,
     pub topic_creation: TopicCreationConfig,
+    /// True if `default.replication.factor` is set. Otherwise new topics get a replica for each broker, up to three.
+    pub has_default_replication_factor: bool,
     /// Values for configs that a topic does not set, such as `min.insync.replicas`.
     pub topics: TopicDefaults,
     /// The minimum and maximum values allowed for per-group configs.
@@ -195,6 +197,7 @@ impl ControllerConfig {
             brokers,
             balance,
             topic_creation,
+            has_default_replication_factor: reader.get("default.replication.factor").is_some(),
             topics,
             groups,
             quotas,

@@ -60,6 +60,8 @@ pub const ON_BEHALF_OF_GROUPS: u32 = 10_008;
 pub const OWN_PRINCIPALS: u32 = 10_009;
 /// An empty tag in the response to [`OWN_PRINCIPALS`]. Only a cluster below record level 5 omits it.
 pub const GROUPS_ACTIVE: u32 = 10_015;
+/// An empty tag in Metadata. The response repeats it in each topic whose replication factor nobody chose.
+pub const DEFAULT_FACTOR: u32 = 10_160;
 /// A tag in a `__transaction_state` record with the previous producer epoch. From record version 1 on, it is present if
 /// the same producer was given the current epoch but may have missed the response, so that a new coordinator can
 /// recognise the producer's retry.

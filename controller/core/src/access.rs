@@ -134,6 +134,11 @@ impl Access {
         matches!(self.rights, AccessRights::ByAcls(_))
     }
 
+    /// Returns true if the caller is a broker that acts on its own behalf.
+    pub(crate) fn is_broker(&self) -> bool {
+        matches!(self.rights, AccessRights::CoordinatorTopics)
+    }
+
     /// Returns the user and client ID whose mutation quota applies, or `None` if the caller is exempt.
     pub(crate) fn quota_holder(&self) -> Option<(&str, &Arc<str>)> {
         let client = self.client.as_ref().filter(|_| !matches!(self.rights, AccessRights::CoordinatorTopics))?;

@@ -10,6 +10,7 @@ use odradek_metadata::{Image, LeaderRecoveryState, PartitionRegistration, Replic
 
 use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::TopicSettingsCache;
+use crate::growth::is_growing;
 use crate::settings::Settings;
 
 /// ISR changes of partitions that a broker leads.
@@ -87,7 +88,15 @@ impl Decider {
         // The next moves of a decommission must count the replicas that have just caught up at their full size.
         draft.usage = self.balancer.reports.usage.clone();
         self.continue_decommissions(&mut draft, context.now);
+        if request.partitions.iter().any(|change| self.was_growing(change)) {
+            self.grow_partitions(&mut draft, context.now);
+        }
         self.decide(draft, Ok(results))
+    }
+
+    fn was_growing(&self, change: &IsrChange) -> bool {
+        let Some(topic) = self.overlay.topic(change.topic_id) else { return false };
+        topic.partition(change.partition).is_some_and(|partition| is_growing(&self.overlay, topic, partition))
     }
 
     /// Notifies the balancer of each replica that a reassignment is adding and that has joined the ISR in the image

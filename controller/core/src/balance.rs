@@ -37,7 +37,6 @@ use self::reports::UsageReports;
 pub use self::round::{BalanceReport, Balancer, BalancerState, FindingLevel, GoalProgress};
 use self::withdrawals::Withdrawal;
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::settings::Settings;
 
 /// The balancer's in-memory state on the active controller. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -142,7 +141,6 @@ pub struct Survey {
     facts: PlanFacts,
     /// The findings about racks whose brokers are all down, and about a cluster-wide outage.
     outage: Vec<Finding>,
-    settings: Settings,
     placed_by_hand: OrdMap<TopicIdPartition, Instant>,
     now: Now,
     /// How long each registered broker has been absent. An unregistered broker counts as absent since this controller
@@ -235,7 +233,6 @@ impl Decider {
             image: self.overlay.clone(),
             usage_version: self.balancer.reports.version,
             facts: self.facts_of(&situation, now),
-            settings: self.settings.clone(),
             placed_by_hand: self.balancer.placed_by_hand.clone(),
             now,
             absences: self.overlay.brokers().map(|broker| (broker.id, self.absence(broker.id, now.instant))).collect(),

@@ -350,23 +350,18 @@ fn check_balance_of_broker<'a>(
     }
 }
 
-/// Rejects per-broker changes of `min.insync.replicas`, and the removal of the cluster-wide value, while ELR is
-/// enabled. All nodes must then use the same value (KIP-966).
+/// Rejects per-broker changes of `min.insync.replicas` while ELR is enabled (KIP-966). Unlike Kafka, this allows the
+/// removal of the cluster-wide value, because the controller knows what each broker then enforces.
 fn check_min_insync_of_brokers(
     image: &Image,
     resource: &ConfigResource,
     wanted: &BTreeMap<String, Option<String>>,
 ) -> Result<(), ApiError> {
-    if image.feature_level(ELIGIBLE_LEADER_REPLICAS) < 1 {
-        return Ok(());
+    let has_elr = image.feature_level(ELIGIBLE_LEADER_REPLICAS) >= 1;
+    if has_elr && !resource.name.is_empty() && wanted.contains_key(MIN_INSYNC_REPLICAS) {
+        return Err(invalid_config("Broker-level min.insync.replicas cannot be altered while ELR is enabled."));
     }
-    match wanted.get(MIN_INSYNC_REPLICAS) {
-        Some(_) if !resource.name.is_empty() => {
-            Err(invalid_config("Broker-level min.insync.replicas cannot be altered while ELR is enabled."))
-        }
-        Some(None) => Err(invalid_config("Cluster-level min.insync.replicas cannot be removed while ELR is enabled.")),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 fn check_client_metrics(subscription: &str, configs: &BTreeMap<&str, &str>) -> Result<(), ApiError> {

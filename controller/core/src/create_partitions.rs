@@ -127,7 +127,9 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
     }
 
     let replication_factor = topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().len());
+    let is_factor_default = draft.image.has_default_factor(topic).then_some(true);
     let partitions = match &wanted.assignments {
+        None if is_factor_default.is_some() => place(draft, additional, draft.takers().default_factor(), context)?,
         None => place(draft, additional, replication_factor as i16, context)?,
         Some(assignments) if assignments.len() != additional as usize => {
             let message = format!(
@@ -148,7 +150,7 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
     };
 
     let record = |(index, partition): (i32, PartitionRegistration)| {
-        let partition = PartitionRegistration { leader_epoch: first_epoch(topic), ..partition };
+        let partition = PartitionRegistration { leader_epoch: first_epoch(topic), is_factor_default, ..partition };
         Kind::Partition(partition_record(topic.id, PartitionIndex(index), &partition))
     };
     Ok((existing..).zip(partitions).map(record).collect())

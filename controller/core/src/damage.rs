@@ -222,7 +222,7 @@ impl Draft {
         let is_in_doubt = |id: &BrokerId| self.marks.may_be_damaged(&self.image, at, partition, *id);
         let others = || partition.replicas.iter().filter(|id| **id != broker);
         let stops_producers =
-            others().filter(|id| partition.isr.contains(id)).count() < settings.min_in_sync_of(partition);
+            others().filter(|id| partition.isr.contains(id)).count() < settings.min_in_sync_of(partition, &self.image);
         let has_other_left = others().any(|id| !partition.isr.contains(id) && is_in_doubt(id));
         let is_needed = partition.isr.contains(&broker) && (stops_producers || has_other_left);
         if is_in_doubt(&partition.leader) || is_needed && !active(Bug::RepairLeavesSmallIsr) {

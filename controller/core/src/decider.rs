@@ -277,6 +277,8 @@ pub struct Decider {
     /// The metadata offset at which it was last verified that no leader on a full disk could be replaced by an ISR
     /// member with free space.
     pub(crate) room_checked_at: Option<i64>,
+    /// The metadata offset at which it was last verified that no partition has a replica to gain.
+    pub(crate) fully_grown_at: Option<i64>,
     pub(crate) marks: DamageReports,
     pub(crate) request_outcomes: RequestOutcomes,
     pub(crate) mutations: MutationQuotas,
@@ -315,6 +317,7 @@ impl Decider {
             log_ends: LogEnds::default(),
             full: FullDirectories::default(),
             room_checked_at: None,
+            fully_grown_at: None,
             marks: DamageReports::default(),
             request_outcomes,
         }

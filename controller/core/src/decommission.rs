@@ -4,6 +4,8 @@
 //! Each move is an ordinary reassignment: it is visible, throttled, and cancelled by a recommission. The decision that
 //! completes one move starts the next. A move whose target broker is gone, in maintenance or emptied is planned again.
 //! No move is started that would fill its target's disk to the point of rejecting writes.
+//!
+//! A partition whose replication factor nobody chose gives up the replica if every remaining broker has one already.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,8 @@ use odradek_common::time::Now;
 use odradek_common::{BrokerId, ErrorCode, TopicIdPartition, TopicPartition};
 use odradek_metadata::plan::{DiskOutlook, Layout};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration};
+use odradek_metadata::replication::WantedFactor;
+use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration, Topic};
 
 use crate::balance::closed_brokers;
 use crate::brokers::registered;
@@ -76,8 +79,8 @@ impl Decider {
     /// Starts to move all replicas away from a broker. A repeated request has no further effect.
     ///
     /// # Errors
-    /// BROKER_ID_NOT_REGISTERED; INVALID_REPLICATION_FACTOR when some partition could not have as many replicas without
-    /// this broker; INVALID_REQUEST when no other broker serves, or the others lack the disk space.
+    /// BROKER_ID_NOT_REGISTERED; INVALID_REPLICATION_FACTOR when some partition could not keep its chosen replication
+    /// factor without this broker; INVALID_REQUEST when no other broker serves, or the others lack the disk space.
     pub fn decommission_broker(
         &mut self,
         context: &mut Context<'_>,
@@ -180,6 +183,20 @@ fn awaited((_, _, partition): ImagePartition<'_>) -> Vec<BrokerId> {
     adding.filter(|id| !partition.isr.contains(id)).collect()
 }
 
+/// Returns the replicas that remain if the partition simply gives up the one on `leaving`. Returns `None` if its
+/// replication factor was chosen, or if a broker that stays has no replica yet, even one that cannot take it now.
+fn shrunk_target(
+    image: &Image,
+    topic: &Topic,
+    partition: &PartitionRegistration,
+    leaving: BrokerId,
+) -> Option<Vec<BrokerId>> {
+    let target = Vec::from_iter(partition.target_replicas().into_iter().filter(|id| *id != leaving));
+    let may_shrink = image.wanted_factor(topic, partition) == Some(WantedFactor::Default)
+        && image.brokers().all(|broker| broker.decommissioning || target.contains(&broker.id));
+    (may_shrink && !target.is_empty()).then_some(target)
+}
+
 /// Checks that other brokers can take all replicas of broker `id`, and returns the projected usage of the affected
 /// disks.
 fn forecast(draft: &Draft, id: BrokerId) -> Result<Vec<DiskOutlook>, ApiError> {
@@ -194,7 +211,10 @@ fn forecast(draft: &Draft, id: BrokerId) -> Result<Vec<DiskOutlook>, ApiError> {
     for (topic, index, partition) in draft.held(id) {
         let target = partition.target_replicas();
         let at = TopicIdPartition { topic_id: topic.id, partition: index };
-        if target.contains(&id) && layout.replace(at, id).is_none() {
+        if target.contains(&id)
+            && shrunk_target(image, topic, partition, id).is_none()
+            && layout.replace(at, id).is_none()
+        {
             let remedy = match closed_brokers(image, &facts).into_iter().find(|other| !target.contains(other)) {
                 Some(other) if facts.resting.contains(&other) => format!("End the maintenance of broker {other}, add"),
                 Some(other) if image.is_emptied(other) => format!("Recommission the emptied broker {other}, add"),
@@ -285,8 +305,9 @@ impl Draft {
                 continue;
             }
             let layout = layout.get_or_insert_with(|| Layout::for_decommission(&image, &facts));
+            let at = TopicIdPartition { topic_id: topic.id, partition: index };
             if let Some(target) =
-                layout.begin_replacement(TopicIdPartition { topic_id: topic.id, partition: index }, id)
+                shrunk_target(&image, topic, partition, id).or_else(|| layout.begin_replacement(at, id))
             {
                 self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, None, settings);
                 room -= usize::from(partition.has_leader());

@@ -1,15 +1,16 @@
 //! The effective settings of a topic. Its own configs take precedence over the cluster's dynamic defaults, and those
-//! over the controller's file. Invalid values are ignored, as on brokers.
+//! over the nodes' files. Invalid values are ignored, as on brokers.
 
 use odradek_common::config::validate_topic_config;
-use odradek_common::{PartitionIndex, TopicId, TopicIdPartition};
+use odradek_common::{TopicId, TopicIdPartition};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
+pub use odradek_metadata::replication::MIN_INSYNC_REPLICAS;
+use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
 
 use crate::partition_change::Election;
 use crate::settings::Settings;
 
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
 pub(crate) const FLUSH_MESSAGES: &str = "flush.messages";
 pub(crate) const BROKER_FLUSH_MESSAGES: &str = "log.flush.interval.messages";
@@ -18,8 +19,8 @@ pub(crate) const WRITE_CACHING: &str = "odradek.write.caching";
 /// The settings that the elections of a topic's partitions depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// The effective `min.insync.replicas`, capped at the number of replicas of partition 0.
-    pub min_insync_replicas: usize,
+    /// The `min.insync.replicas` in the metadata. [`Self::min_in_sync_of`] returns the minimum of a partition.
+    pub min_insync_replicas: MinIsr,
     pub unclean_leader_election: bool,
     pub elr_enabled: bool,
 }
@@ -30,16 +31,23 @@ impl TopicSettings {
         if self.unclean_leader_election { Election::Unclean } else { Election::Online }
     }
 
-    /// Returns `min.insync.replicas` capped at this partition's replication factor. If ELR is enabled, the result must
-    /// not exceed the minimum that the leader enforces, because the safety of the ELR depends on that.
-    pub fn min_in_sync_of(self, partition: &PartitionRegistration) -> usize {
-        self.min_insync_replicas.min(partition.replication_factor())
+    /// Returns the minimum ISR size of a partition. A topic has no single minimum, because its partitions may differ in
+    /// their replication factors (KAFKA-21266).
+    ///
+    /// The ELR is safe only if the result does not exceed the minimum that the leader enforces. Without a value in the
+    /// metadata, that depends on the leader's config file and release, so the lowest minimum of all replicas counts.
+    pub fn min_in_sync_of(self, partition: &PartitionRegistration, image: &Image) -> usize {
+        let factor = partition.replication_factor();
+        if self.min_insync_replicas != MinIsr::Unset {
+            return self.min_insync_replicas.of(factor);
+        }
+        let brokers = partition.replicas.iter().filter_map(|id| image.broker(*id));
+        brokers.map(|broker| broker.min_isr().of(factor)).min().unwrap_or(1)
     }
 
     pub fn of(topic: &Topic, image: &Image, settings: &Settings) -> Self {
-        let replicas = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.replicas.len());
         Self {
-            min_insync_replicas: configured_min_insync(topic, image, settings).clamp(1, replicas.max(1)),
+            min_insync_replicas: configured_min_insync(topic, image),
             unclean_leader_election: lookup(topic, UNCLEAN_LEADER_ELECTION_ENABLE, image, settings)
                 .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
             elr_enabled: image.feature_level(ELIGIBLE_LEADER_REPLICAS) >= 1,
@@ -47,9 +55,11 @@ impl TopicSettings {
     }
 }
 
-/// Returns a topic's configured `min.insync.replicas`, without capping it at the replication factor.
-pub fn configured_min_insync(topic: &Topic, image: &Image, settings: &Settings) -> usize {
-    lookup(topic, MIN_INSYNC_REPLICAS, image, settings).and_then(|value| value.trim().parse().ok()).unwrap_or(1)
+/// Returns the `min.insync.replicas` that the metadata has for a topic. The controller's file does not count, because
+/// the leaders do not know it.
+pub fn configured_min_insync(topic: &Topic, image: &Image) -> MinIsr {
+    let own = MinIsr::parse(image.topic_config(&topic.name, MIN_INSYNC_REPLICAS));
+    own.or(MinIsr::parse(image.config(&ConfigResource::cluster(), MIN_INSYNC_REPLICAS)))
 }
 
 /// The value of a config that has the same name for topics and for brokers.
@@ -71,9 +81,7 @@ impl TopicSettingsCache {
             Some((id, cached)) if id == at.topic_id => cached,
             _ => TopicSettings::of(image.topic(at.topic_id)?, image, settings),
         };
-        // Do not cache across a change of partition 0. Its replica count may change, and that caps
-        // `min_insync_replicas`.
-        self.0 = (at.partition != PartitionIndex(0)).then_some((at.topic_id, found));
+        self.0 = Some((at.topic_id, found));
         Some(found)
     }
 }

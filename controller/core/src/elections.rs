@@ -180,7 +180,7 @@ impl Draft {
             IsrDeparture::Crashed(broker) => self.mark_intact(at, &before, broker, settings),
             IsrDeparture::Unclean(broker) if self.has_survived_power_failure(at, broker) => {
                 self.mark_intact(at, &before, broker, settings);
-                stays_eligible = can_stay_in_elr(&before, settings);
+                stays_eligible = can_stay_in_elr(&before, settings, &self.image);
             }
             IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) => {
                 self.record_possible_loss(at, &before, broker)
@@ -255,7 +255,7 @@ impl Draft {
             self.guard_schema_ids_on_possible_loss(at);
         }
 
-        if after.isr.len() >= settings.min_in_sync_of(&after) && after.has_leader() {
+        if after.isr.len() >= settings.min_in_sync_of(&after, &self.image) && after.has_leader() {
             // The high watermark can now advance, so replicas outside the ISR no longer have every committed record.
             self.clear_intact(at);
         }
@@ -284,14 +284,19 @@ impl Draft {
         let awaits_comparison = |id: BrokerId| self.intact.contains(&(at, id));
         let default_directory = |id: BrokerId| default_directory(image, id);
 
-        let change =
-            PartitionChange::new(partition, at, &can_lead, settings.min_in_sync_of(partition), settings.elr_enabled)
-                .has_room(&has_room)
-                .is_undamaged(&is_whole)
-                .must_keep_old_replicas(&holds_move)
-                .can_elect_last_known(&is_furthest)
-                .awaits_comparison(&awaits_comparison)
-                .default_directory(&default_directory);
+        let change = PartitionChange::new(
+            partition,
+            at,
+            &can_lead,
+            settings.min_in_sync_of(partition, image),
+            settings.elr_enabled,
+        )
+        .has_room(&has_room)
+        .is_undamaged(&is_whole)
+        .must_keep_old_replicas(&holds_move)
+        .can_elect_last_known(&is_furthest)
+        .awaits_comparison(&awaits_comparison)
+        .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
 
         // A removed replica's log will be deleted, so it can no longer prove that nothing was lost.

@@ -185,7 +185,7 @@ impl Decider {
     }
 
     /// Does the periodic work: fences dead brokers, moves leadership off full or damaged replicas, runs due elections,
-    /// continues decommissions, and removes expired tokens and deleted topics.
+    /// continues decommissions, adds replicas, and removes expired tokens and deleted topics.
     ///
     /// Call it at [`Decider::tick_due`], before any other input that has waited as long. A pause of this process is
     /// then detected first, and not mistaken for missed heartbeats.
@@ -233,6 +233,7 @@ impl Decider {
         self.review_damage(&mut draft);
         self.run_due_elections(context, &mut draft);
         self.continue_decommissions(&mut draft, context.now);
+        self.grow_partitions(&mut draft, context.now);
         self.remove_expired_tokens(&mut draft, context.now);
         self.purge_expired_topics(&mut draft, context.now);
 

@@ -17,6 +17,7 @@
 //! - `power_failure`: decides which logs have survived the loss of a broker's page cache
 //! - [`ledger`]: maintains the data loss ledger
 //! - [`damage`]: keeps elections and reassignments from relying on corrupt replicas
+//! - `growth`: adds replicas as brokers join
 //! - [`balance`]: automatic partition reassignment
 //! - [`access`], `mutations`: authorization and mutation quotas
 //! - `tiering`, `schema_registry`: checks that protect tiered topics and the schema registry's topic
@@ -50,6 +51,7 @@ pub mod features;
 pub mod fencing;
 pub mod formation;
 mod forwarded;
+mod growth;
 pub mod guards;
 pub mod handover;
 pub mod heartbeat;

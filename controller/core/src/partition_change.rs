@@ -74,6 +74,7 @@ pub struct PartitionChange<'a> {
     removing: Replicas,
     adding: Replicas,
     balance_goal: Option<Goal>,
+    is_factor_default: Option<bool>,
     recovery_state: LeaderRecoveryState,
     /// The broker that shut down uncleanly, and so must not join the ELR.
     unclean_shutdown: Option<BrokerId>,
@@ -112,6 +113,7 @@ impl<'a> PartitionChange<'a> {
             removing: partition.removing.clone(),
             adding: partition.adding.clone(),
             balance_goal: partition.balance_goal,
+            is_factor_default: partition.is_factor_default,
             recovery_state: partition.leader_recovery_state,
             unclean_shutdown: None,
             lost_records: None,
@@ -223,6 +225,12 @@ impl<'a> PartitionChange<'a> {
     /// Tags the reassignment with the balancer's goal, or with `None` if the balancer did not start it.
     pub fn balance_goal(mut self, goal: Option<Goal>) -> Self {
         self.balance_goal = goal;
+        self
+    }
+
+    /// Records that somebody has chosen the replication factor, so that it no longer follows the cluster.
+    pub fn choose_factor(mut self) -> Self {
+        self.is_factor_default = Some(false);
         self
     }
 
@@ -413,7 +421,8 @@ impl<'a> PartitionChange<'a> {
 
     fn write_elr(&mut self, record: &mut proto::PartitionChangeRecord, elected: LeaderOutcome) {
         let unclean = matches!(elected, LeaderOutcome::LastKnown(_) | LeaderOutcome::Unclean(_));
-        if unclean || !self.elr_enabled {
+        // A leader from the ELR meets a minimum of 1 alone. It then commits records that the other members lack.
+        if unclean || !self.elr_enabled || self.isr.len() >= self.min_insync_replicas {
             self.elr.clear();
         }
         if self.elr != self.partition.elr {
@@ -483,6 +492,9 @@ impl<'a> PartitionChange<'a> {
         }
         if self.balance_goal != self.partition.balance_goal {
             record.balance_goal = Some(Goal::number(self.balance_goal));
+        }
+        if self.is_factor_default != self.partition.is_factor_default {
+            record.is_factor_default = self.is_factor_default;
         }
     }
 }

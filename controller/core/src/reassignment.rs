@@ -11,6 +11,9 @@
 //! A reassignment without new replicas, which only reorders or removes some, has nothing to copy. A new reassignment
 //! replaces a running one.
 //!
+//! An operator's reassignment that changes the number of replicas is a choice of the replication factor, which ends the
+//! partition's automatic growth (`growth`). One that only moves replicas is not.
+//!
 //! Unlike Kafka, the controller rejects a reassignment that would fill a disk to the point of rejecting writes, and
 //! avoids a broker that an operator has emptied when it places replicas itself.
 
@@ -27,6 +30,8 @@ use crate::balance::balance_config;
 use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::TopicSettings;
 use crate::elections::can_lead;
+use crate::growth::is_growing;
+use crate::partition_change::PartitionChange;
 use crate::settings::Settings;
 use crate::topics::{check_assignment, too_large};
 
@@ -155,7 +160,8 @@ impl Decider {
         let mut outcomes = Vec::with_capacity(wanted.len());
         for Reassignment { partition, replicas } in wanted {
             let before = find(&draft.image, partition).ok().map(|(topic, found)| {
-                (TopicIdPartition { topic_id: topic.id, partition: partition.partition }, found.balance_goal)
+                let is_automatic = found.balance_goal.is_some() || is_growing(&draft.image, topic, found);
+                (TopicIdPartition { topic_id: topic.id, partition: partition.partition }, is_automatic)
             });
             let result = match replicas {
                 _ if !draft.has_room_for(1) => Err(too_large()),
@@ -164,14 +170,14 @@ impl Decider {
                     let checked = check_reassignment(&draft, partition, target, allow_replication_factor_change);
                     let checked =
                         checked.and_then(|at| disks.as_mut().map_or(Ok(()), |disks| take_space(disks, at, target)));
-                    checked.map(|()| draft.reassign(partition, target, None, &self.settings))
+                    checked.map(|()| draft.reassign_by_hand(partition, target, &self.settings))
                 }
             };
 
-            // Keep the balancer from undoing what the operator has just done.
+            // Keep the balancer and automatic growth from undoing what the operator has just done.
             match (before, replicas) {
                 _ if result.is_err() => {}
-                (Some((at, Some(_))), None) => draft.hold_cancelled(at),
+                (Some((at, true)), None) => draft.hold_cancelled(at),
                 (Some((at, _)), Some(_)) => self.balancer.note_placed_by_hand(at, context.now.instant),
                 _ => {}
             }
@@ -289,14 +295,34 @@ impl Draft {
         goal: Option<Goal>,
         settings: &Settings,
     ) {
+        self.reassign_with(partition, target, settings, |change| change.balance_goal(goal));
+    }
+
+    /// Starts an operator's reassignment, under the same conditions as [`Draft::reassign`].
+    fn reassign_by_hand(&mut self, partition: &TopicPartition, target: &[BrokerId], settings: &Settings) {
+        let Ok((topic, current)) = find(&self.image, partition) else { return };
+        let may_grow = current.is_factor_default.unwrap_or_else(|| self.image.is_system_topic(&topic.name));
+        // The operator may have planned a mere move just before the partition began to grow.
+        let keeps_factor = [current.replication_factor(), current.target_replicas().len()].contains(&target.len());
+        self.reassign_with(partition, target, settings, |change| {
+            let change = change.balance_goal(None);
+            if may_grow && !keeps_factor { change.choose_factor() } else { change }
+        });
+    }
+
+    fn reassign_with(
+        &mut self,
+        partition: &TopicPartition,
+        target: &[BrokerId],
+        settings: &Settings,
+        describe: impl FnOnce(PartitionChange<'_>) -> PartitionChange<'_>,
+    ) {
         assert!(!target.is_empty(), "a reassignment leaves a replica");
         let Ok((topic, registration)) = find(&self.image, partition) else { return };
         let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
         let topic_settings = TopicSettings::of(topic, &self.image, settings);
         let ReassignmentReplicas { replicas, removing, adding } = ReassignmentReplicas::new(registration, target);
-        self.change_partition(at, topic_settings, |change| {
-            change.reassign(replicas, removing, adding).balance_goal(goal)
-        });
+        self.change_partition(at, topic_settings, |change| describe(change.reassign(replicas, removing, adding)));
     }
 
     /// Cancels the running reassignment.

@@ -49,6 +49,8 @@ pub struct RestoredTopic {
     pub partitions: usize,
     /// Used only if `assignments` is empty.
     pub replication_factor: i16,
+    /// True if nobody chose the replication factor, so that the partitions gain replicas as brokers join.
+    pub is_factor_default: bool,
     /// The replicas of the new partitions. If empty, the controller places them, unless the topic has stray logs.
     pub assignments: BTreeMap<PartitionIndex, Vec<BrokerId>>,
     pub configs: Vec<(String, Option<String>)>,
@@ -149,6 +151,7 @@ impl Decider {
         let last_epoch = topic.stray_epoch.max(topic.stored.as_ref().map(|stored| stored.last_epoch));
         let adopted_epoch = last_epoch.map(|last| LeaderEpoch(last.0.saturating_add(EPOCH_GAP)));
         for partition in &mut partitions {
+            partition.is_factor_default = topic.is_factor_default.then_some(true);
             partition.leader_epoch = adopted_epoch.max(epoch_min).unwrap_or(partition.leader_epoch);
             if topic.stray_epoch.is_some() {
                 partition.log_start = None;

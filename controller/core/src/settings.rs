@@ -15,8 +15,8 @@ pub struct Settings {
     pub controller_id: ControllerId,
     /// `num.partitions`
     pub num_partitions: i32,
-    /// `default.replication.factor`
-    pub default_replication_factor: i16,
+    /// `default.replication.factor`, if it is set.
+    pub default_replication_factor: Option<i16>,
     /// The defaults of topic configs.
     pub topics: TopicDefaults,
     /// The limits of group configs.
@@ -56,7 +56,7 @@ impl Default for Settings {
         Self {
             controller_id: ControllerId(1),
             num_partitions: 1,
-            default_replication_factor: 1,
+            default_replication_factor: None,
             topics: TopicDefaults::default(),
             groups: GroupLimits::default(),
             delete_topic_enable: true,
@@ -80,7 +80,8 @@ impl From<&ControllerConfig> for Settings {
         Self {
             controller_id: config.node_id,
             num_partitions: config.topic_creation.partitions_default,
-            default_replication_factor: config.topic_creation.replication_factor_default,
+            default_replication_factor: (config.has_default_replication_factor)
+                .then_some(config.topic_creation.replication_factor_default),
             topics: config.topics.clone(),
             groups: config.groups.clone(),
             delete_topic_enable: config.topic_creation.delete_enable,

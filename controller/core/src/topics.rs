@@ -47,7 +47,8 @@ pub struct NewTopic {
     pub name: String,
     /// The number of partitions. -1 takes it from `assignments`, or else from `num.partitions`.
     pub partitions: i32,
-    /// The replication factor. -1 takes it from `assignments`, or else from `default.replication.factor`.
+    /// The replication factor. -1 takes it from `assignments` or `default.replication.factor`, and otherwise lets it
+    /// follow the number of brokers.
     pub replication_factor: i16,
     /// The replicas of each partition, with the preferred leader first. If empty, the controller places them.
     pub assignments: Vec<(PartitionIndex, Vec<BrokerId>)>,
@@ -139,8 +140,23 @@ impl Decider {
             configs.get(CLEANUP_POLICY).map(String::as_str),
         )?;
 
+        // `default.replication.factor` does not apply to internal topics. Those that a broker creates keep following
+        // the brokers' configs, whichever value they start with.
+        let is_system = draft.image.is_system_topic(&topic.name);
+        let chosen_factor = match topic.replication_factor {
+            -1 if is_system => None,
+            -1 => self.settings.default_replication_factor,
+            chosen => Some(chosen),
+        };
+        let is_chosen = chosen_factor.is_some() || !topic.assignments.is_empty();
+        let is_factor_default = if is_system {
+            (is_chosen && !context.access.is_broker()).then_some(false)
+        } else {
+            (!is_chosen).then_some(true)
+        };
+
         let assignments = if topic.assignments.is_empty() {
-            self.place_topic(draft, context, topic)?
+            self.place_topic(draft, context, topic, chosen_factor)?
         } else {
             draft.check_cordons(topic.assignments.iter().flat_map(|(_, brokers)| brokers))?;
             manual_assignments(&draft.image, topic)?
@@ -164,8 +180,9 @@ impl Decider {
             partitions: assignments.len() as i32,
             replication_factor: assignments.first().map_or(0, |assignment| assignment.replicas.len() as i16),
         };
-        for (index, partition) in assignments.iter().enumerate() {
-            draft.push(Kind::Partition(partition_record(id, PartitionIndex(index as i32), partition)));
+        for (index, partition) in assignments.into_iter().enumerate() {
+            let partition = PartitionRegistration { is_factor_default, ..partition };
+            draft.push(Kind::Partition(partition_record(id, PartitionIndex(index as i32), &partition)));
         }
         Ok(created)
     }
@@ -175,6 +192,7 @@ impl Decider {
         draft: &Draft,
         context: &mut Context<'_>,
         topic: &NewTopic,
+        chosen_factor: Option<i16>,
     ) -> Result<Vec<PartitionRegistration>, ApiError> {
         if topic.replication_factor < -1 || topic.replication_factor == 0 {
             return Err(ApiError::new(
@@ -190,10 +208,7 @@ impl Decider {
         }
 
         let partitions = if topic.partitions == -1 { self.settings.num_partitions } else { topic.partitions };
-        let replication_factor = match topic.replication_factor {
-            -1 => self.settings.default_replication_factor,
-            chosen => chosen,
-        };
+        let replication_factor = chosen_factor.unwrap_or_else(|| draft.takers().default_factor());
         place(draft, partitions, replication_factor, context)
     }
 

@@ -192,8 +192,8 @@ impl LogEnds {
 /// Returns true if a replica that has survived a power failure stays in the ELR, or joins it.
 ///
 /// With a `min.insync.replicas` of 1, the only ELR member would be the last leader, which is remembered anyway.
-pub(crate) fn can_stay_in_elr(partition: &PartitionRegistration, settings: TopicSettings) -> bool {
-    settings.elr_enabled && settings.min_in_sync_of(partition) > 1
+pub(crate) fn can_stay_in_elr(partition: &PartitionRegistration, settings: TopicSettings, image: &Image) -> bool {
+    settings.elr_enabled && settings.min_in_sync_of(partition, image) > 1
 }
 
 /// Returns the intact replicas for a newly active controller: the ELR members whose brokers have started after a crash.
@@ -204,7 +204,7 @@ pub(crate) fn restarted_elr_members(image: &Image, settings: &Settings) -> Intac
     let mut intact = IntactReplicas::new();
     for (topic, index, partition) in image.partitions() {
         for id in partition.elr.iter().filter(has_crashed) {
-            if can_stay_in_elr(partition, TopicSettings::of(topic, image, settings)) {
+            if can_stay_in_elr(partition, TopicSettings::of(topic, image, settings), image) {
                 intact.insert((TopicIdPartition { topic_id: topic.id, partition: index }, *id));
             }
         }
@@ -279,7 +279,9 @@ impl Draft {
         settings: TopicSettings,
     ) {
         let others = before.isr.iter().filter(|id| **id != broker).count();
-        if (before.isr.contains(&broker) || before.elr.contains(&broker)) && others < settings.min_in_sync_of(before) {
+        if (before.isr.contains(&broker) || before.elr.contains(&broker))
+            && others < settings.min_in_sync_of(before, &self.image)
+        {
             self.intact.insert((at, broker));
         }
     }

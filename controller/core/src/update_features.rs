@@ -106,17 +106,19 @@ impl Decider {
 }
 
 impl Draft {
-    /// Makes `min.insync.replicas` the same on every node, as ELR requires (KIP-966). Sets the cluster-wide config if
-    /// it is missing, and removes per-broker values. Does nothing while ELR is disabled.
+    /// Makes a configured `min.insync.replicas` the same on every node, as ELR requires (KIP-966). Sets a missing
+    /// cluster-wide config from this controller's file, and removes per-broker values. Does nothing while ELR is
+    /// disabled.
     pub(crate) fn agree_on_min_insync(&mut self, settings: &Settings) {
         if self.image.feature_level(ELIGIBLE_LEADER_REPLICAS) < 1 {
             return;
         }
         let cluster = ConfigResource::cluster();
         if self.image.config(&cluster, MIN_INSYNC_REPLICAS).is_none()
-            && let Some((value, _)) = settings.topics.get(MIN_INSYNC_REPLICAS)
+            && let Some((value, Some(_))) = settings.topics.get(MIN_INSYNC_REPLICAS)
         {
             self.push(config_record(&cluster, MIN_INSYNC_REPLICAS, Some(value)));
+            self.review_elr(settings);
         }
         let is_own = |resource: &&ConfigResource| resource.kind == ResourceType::Broker && **resource != cluster;
         let resources = self.image.configs().filter(|(_, configs)| configs.contains_key(MIN_INSYNC_REPLICAS));

@@ -18,6 +18,8 @@ mod configs;
 mod damage;
 #[path = "main/decommission.rs"]
 mod decommission;
+#[path = "main/default_replication.rs"]
+mod default_replication;
 #[path = "main/failover.rs"]
 mod failover;
 #[path = "main/features.rs"]

@@ -53,16 +53,16 @@ impl<'a> PartitionHealth<'a> {
         let mut health = Self::default();
         for topic in image.topics() {
             if topic.partitions().any(|(_, partition)| is_troubled(partition)) {
-                health.add(topic, TopicSettings::of(topic, image, settings).min_insync_replicas);
+                health.add(topic, TopicSettings::of(topic, image, settings), image);
             }
         }
         health
     }
 
-    fn add(&mut self, topic: &'a Topic, min_insync_replicas: usize) {
+    fn add(&mut self, topic: &'a Topic, settings: TopicSettings, image: &Image) {
         for (index, partition) in topic.partitions().filter(|(_, partition)| is_troubled(partition)) {
             let is_led = partition.has_leader();
-            let is_short = partition.isr.len() < min_insync_replicas;
+            let is_short = partition.isr.len() < settings.min_in_sync_of(partition, image);
             let problems = [
                 (&mut self.offline, !is_led),
                 (&mut self.under_min_isr, is_short || !is_led),

@@ -39,6 +39,7 @@ use odradek_controller_core::heartbeat::Heartbeat;
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::NewTopic;
 use odradek_controller_core::{Context, Decider, Decision, Settings};
+use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{Endpoint, Image, LeaderRecoveryState, PartitionRegistration};
 use odradek_models::{Model, is_long};
 
@@ -348,7 +349,7 @@ impl ReplicationState {
                     high_watermark: Offset(broker.high_watermark as i64),
                 };
                 let epoch = BrokerEpoch(broker.epoch);
-                let min = scope.min_insync_replicas;
+                let min = MinIsr::Set(scope.min_insync_replicas as u16);
                 let mut leader = LeaderState::new(id(at), epoch, &partition, ends, min, LAG_MAX, NOW);
                 let effects = leader.start(&image, NOW);
                 broker.leader = Some(leader);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch};
+use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{PartitionRegistration, Replicas};
 
 mod compaction_horizon;
@@ -109,14 +110,16 @@ pub struct LeaderState {
     high_watermark: Offset,
     /// The offset at which this leader epoch began.
     epoch_start: Offset,
-    min_insync_replicas: u32,
+    min_insync_replicas: MinIsr,
     /// The number of replicas, not counting those that a reassignment is adding.
-    replication_factor: u32,
+    replication_factor: u16,
+    /// The number of replicas once the running reassignment has completed.
+    target_factor: u16,
     lag_max: Duration,
 }
 
-fn narrowed(replicas: usize) -> u32 {
-    u32::try_from(replicas).unwrap_or(u32::MAX)
+fn narrowed(replicas: usize) -> u16 {
+    u16::try_from(replicas).unwrap_or(u16::MAX)
 }
 
 impl LeaderState {
@@ -127,7 +130,7 @@ impl LeaderState {
         local_broker_epoch: BrokerEpoch,
         registration: &PartitionRegistration,
         log: LogEnds,
-        min_insync_replicas: usize,
+        min_insync_replicas: MinIsr,
         lag_max: Duration,
         now: Instant,
     ) -> Self {
@@ -143,8 +146,9 @@ impl LeaderState {
             log_end: log.log_end,
             high_watermark: log.high_watermark.min(log.log_end),
             epoch_start: log.log_end,
-            min_insync_replicas: narrowed(min_insync_replicas),
+            min_insync_replicas,
             replication_factor: 0,
+            target_factor: 0,
             lag_max,
         };
 
@@ -181,7 +185,7 @@ impl LeaderState {
             let log = LogEnds { log_end: self.log_end, high_watermark: self.high_watermark };
             let local = self.local;
             let epoch = self.local_broker_epoch;
-            let min_isr = self.min_insync_replicas as usize;
+            let min_isr = self.min_insync_replicas;
             let former = active(Bug::FormerFollowersCount).then(|| self.followers.clone());
             *self = Self::new(local, epoch, registration, log, min_isr, self.lag_max, now);
             if let Some(former) = former {
@@ -215,8 +219,8 @@ impl LeaderState {
     }
 
     /// Applies a change of the topic's `min.insync.replicas`.
-    pub fn set_min_insync_replicas(&mut self, replicas: usize, brokers: &dyn Brokers, now: Instant) -> Effects {
-        self.min_insync_replicas = narrowed(replicas);
+    pub fn set_min_insync_replicas(&mut self, minimum: MinIsr, brokers: &dyn Brokers, now: Instant) -> Effects {
+        self.min_insync_replicas = minimum;
         self.effects(brokers, now)
     }
 
@@ -386,6 +390,12 @@ impl LeaderState {
         self.isr = committed.isr.clone();
         self.partition_epoch = committed.partition_epoch;
         self.pending = None;
+
+        // The change that admits the last new replica completes a reassignment, and may so raise the minimum ISR size.
+        // The controller builds the ELR on the new minimum from now on, so this leader cannot wait for the metadata.
+        if self.followers.iter().all(|follower| !follower.is_added || self.isr.contains(&follower.id)) {
+            self.replication_factor = self.replication_factor.max(self.target_factor);
+        }
         IsrOutcome { effects: self.effects(brokers, now), retry: false }
     }
 
@@ -491,6 +501,7 @@ impl LeaderState {
     /// Updates the list of followers from the registration, keeping the progress of those that remain.
     fn assign(&mut self, registration: &PartitionRegistration) {
         self.replication_factor = narrowed(registration.replication_factor());
+        self.target_factor = narrowed(registration.target_replicas().len());
         self.followers.retain(|follower| registration.replicas.contains(&follower.id));
         for id in registration.replicas.iter().filter(|id| **id != self.local) {
             if !self.followers.iter().any(|follower| follower.id == *id) {
@@ -501,6 +512,10 @@ impl LeaderState {
         for follower in &mut self.followers {
             follower.directory = registration.directory(follower.id).unwrap_or(follower.directory);
         }
+        for follower in &mut self.followers {
+            follower.is_added =
+                registration.adding.contains(&follower.id) && !registration.removing.contains(&follower.id);
+        }
         assert!(self.followers.iter().all(|follower| follower.id != self.local), "a leader does not follow itself");
     }
 
@@ -508,10 +523,10 @@ impl LeaderState {
         Effects { high_watermark: self.advance_high_watermark(brokers, now), proposal: None }
     }
 
-    /// Returns `min.insync.replicas`, capped at the replication factor. Kafka's cap includes the replicas that a
+    /// Returns the minimum ISR size for the replication factor. Kafka's factor includes the replicas that a
     /// reassignment is adding, so it refuses writes to a partition with few replicas while it moves.
     fn min_isr(&self) -> usize {
-        self.min_insync_replicas.min(self.replication_factor) as usize
+        self.min_insync_replicas.of(self.replication_factor.into())
     }
 
     /// Returns true if a replica is in the ISR, or its admission has been proposed.

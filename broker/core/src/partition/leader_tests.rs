@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use odradek_metadata::DirectoryId;
 use odradek_metadata::directory::{LOST, UNASSIGNED};
+use odradek_metadata::replication::MinIsr;
 
 use super::*;
 use crate::partition::{EpochCheckError, check_leader_epoch};
@@ -65,7 +66,15 @@ impl Scene {
     fn new(isr: &[i32], min_isr: usize, log_end: i64, high_watermark: i64) -> Self {
         let ends = LogEnds { log_end: Offset(log_end), high_watermark: Offset(high_watermark) };
         let registration = registration(&[1, 2, 3], isr, 5, 7);
-        let leader = LeaderState::new(BrokerId(1), BrokerEpoch(10), &registration, ends, min_isr, LAG_MAX, at(100));
+        let leader = LeaderState::new(
+            BrokerId(1),
+            BrokerEpoch(10),
+            &registration,
+            ends,
+            MinIsr::Set(min_isr as u16),
+            LAG_MAX,
+            at(100),
+        );
         Self { cluster: Cluster::of(&[1, 2, 3]), leader, now: at(100) }
     }
 
@@ -131,6 +140,26 @@ fn a_follower_joins_with_all_that_the_leader_began_with_flushed_or_not() {
 }
 
 #[test]
+fn the_default_minimum_rises_with_the_response_that_admits_the_third_replica() {
+    let mut scene = Scene::new(&[1], 1, 0, 0);
+    let growing = PartitionRegistration { adding: [BrokerId(3)].into(), ..registration(&[1, 2, 3], &[1], 5, 7) };
+    let ends = LogEnds { log_end: Offset(0), high_watermark: Offset(0) };
+    scene.leader = LeaderState::new(BrokerId(1), BrokerEpoch(10), &growing, ends, MinIsr::Unset, LAG_MAX, scene.now);
+    assert!(scene.leader.check_append(-1).is_ok(), "a replica that is being added raises no minimum");
+
+    let expansion = scene.fetch(3, 0).proposal.expect("broker 3 has caught up");
+    scene.commit(&expansion);
+    assert!(scene.leader.check_append(-1).is_ok());
+
+    // No metadata has arrived since. The controller keeps broker 3 in the ELR, so nothing may be committed without it.
+    scene.append(5);
+    scene.now = at(200);
+    let shrink = scene.tick().expect("broker 3 lags");
+    scene.commit(&shrink);
+    assert_eq!((scene.leader.is_under_min_isr(), scene.mark()), (true, 0));
+}
+
+#[test]
 fn the_mark_is_the_least_log_end_of_the_isr() {
     let mut scene = Scene::new(&[1, 2, 3], 2, 0, 0);
     assert_eq!(scene.append(10), None);
@@ -147,7 +176,7 @@ fn the_mark_is_the_least_log_end_of_the_isr() {
 fn a_leader_alone_commits_at_once() {
     let ends = LogEnds { log_end: Offset(3), high_watermark: Offset(1) };
     let alone = registration(&[1], &[1], 1, 1);
-    let mut leader = LeaderState::new(BrokerId(1), BrokerEpoch(1), &alone, ends, 2, LAG_MAX, at(1));
+    let mut leader = LeaderState::new(BrokerId(1), BrokerEpoch(1), &alone, ends, MinIsr::Set(2), LAG_MAX, at(1));
     let cluster = Cluster::of(&[1]);
     assert_eq!(moved(&leader.start(&cluster, at(1))), Some(3));
     assert!(leader.check_append(-1).is_ok(), "the minimum is bounded by the number of replicas");

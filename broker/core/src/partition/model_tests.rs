@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::PartitionEpoch;
 use odradek_common::rng::{Rng, SplitMix64};
+use odradek_metadata::replication::MinIsr;
 
 use super::*;
 use crate::partition::follower::{self, Divergence};
@@ -214,8 +215,15 @@ impl Model {
             None => {
                 let ends = LogEnds { log_end: Offset(broker.log_end()), high_watermark: Offset(broker.high_watermark) };
                 let local_epoch = BrokerEpoch(broker.epoch);
-                let mut leader =
-                    LeaderState::new(BrokerId(broker.id), local_epoch, &metadata.partition, ends, 1, LAG_MAX, self.now);
+                let mut leader = LeaderState::new(
+                    BrokerId(broker.id),
+                    local_epoch,
+                    &metadata.partition,
+                    ends,
+                    MinIsr::Set(1),
+                    LAG_MAX,
+                    self.now,
+                );
                 let effects = leader.start(&metadata.brokers, self.now);
                 broker.leader = Some(leader);
                 effects

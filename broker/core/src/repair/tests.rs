@@ -52,7 +52,7 @@ fn step(partition: &PartitionRegistration, replies: &[PeerReply], change: fn(&mu
     let mut facts = DamageFacts {
         local: BrokerId(1),
         partition,
-        min_insync_replicas: 2,
+        min_insync_replicas: MinIsr::Set(2),
         offsets: Offset(10)..Offset(20),
         cause: DamageCause::Corrupt,
         inherited_gaps: &[],

@@ -63,7 +63,7 @@ async fn retention_does_not_act_on_a_default_for_a_config_beside_it() {
         }
         for topic in &topics[..4] {
             let replica = manager.partition_map.get(tp(*topic, 0)).expect("there");
-            assert_eq!(replica.min_insync_replicas(), 2);
+            assert_eq!(replica.min_insync_replicas().of(3), 2);
         }
     };
     check();

@@ -26,4 +26,4 @@ pub use history::{BrokerHistory, log_if_other_history, log_same_history};
 pub use image_files::{ImageFiles, ImageWriters, may_have_seen_schemas, stored_controllers, stored_position};
 pub use live_config::{LiveConfig, UnusableTls, overrides};
 pub use stream_lag::ActiveControllerState;
-pub use topic_creator::{TopicCreator, topic_config};
+pub use topic_creator::{TopicCreator, internal_factor, internal_min_isr, topic_config};

@@ -5,7 +5,7 @@
 //! under `odradek dev` does that response wait for the topic, because some clients take a second to retry.
 //!
 //! For a topic that a client requests, the controller chooses the partition count and replication factor, unless this
-//! broker's config file sets them (KAFKA-19655).
+//! broker's config file sets them (KAFKA-19655). It chooses an internal topic's replication factor in the same way.
 //!
 //! A topic is created with its client's permissions and quota. The coordinators' topics, and those that no client has
 //! requested, use the broker's.
@@ -21,10 +21,10 @@ use std::time::Duration;
 use odradek_broker_core::group::OFFSETS_TOPIC;
 use odradek_broker_core::share_state::SHARE_STATE_TOPIC;
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
-use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
+use odradek_common::config::BrokerConfig;
 use odradek_common::{ApiError, ErrorCode};
-use odradek_metadata::Image;
-use odradek_metadata::schema_registry::SCHEMAS_TOPIC;
+use odradek_metadata::replication::{DEFAULT_FACTOR_MAX, MIN_INSYNC_REPLICAS, configured_factor};
+use odradek_metadata::{ConfigResource, Image};
 use odradek_node::problems::ProblemKind;
 use odradek_node::{World, report_problem};
 use odradek_proto::broker::{ForwardRequest, RequestContext as ForwardedContext};
@@ -53,7 +53,8 @@ const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const VERSION: i16 = CreateTopicsRequest::MAX_VERSION;
 
-const SHARE_STATE_REPLICATION_FACTOR: &str = "share.coordinator.state.topic.replication.factor";
+const TRANSACTIONS_MIN_ISR: &str = "transaction.state.log.min.isr";
+const SHARE_STATE_MIN_ISR: &str = "share.coordinator.state.topic.min.isr";
 
 pub struct TopicCreator {
     world: World,
@@ -146,7 +147,8 @@ impl TopicCreator {
         let own = self.clone();
         let name = Str::from(name);
         self.world.spawn("create topic", async move {
-            let created = own.create(Some(sender.clone()), vec![creatable_topic(&own.config, &name)]).await;
+            let topic = creatable_topic(&own.config, &own.cache.image(), &name);
+            let created = own.create(Some(sender.clone()), vec![topic]).await;
             // Throttling is not logged, because the client's retries will create the topic once its quota allows.
             if let [Err(error)] = &created[..]
                 && error.code != ErrorCode::ThrottlingQuotaExceeded
@@ -171,12 +173,12 @@ impl TopicCreator {
         let _ = self.world.timeout(RESPONSE_TIMEOUT, ended).await;
     }
 
-    /// Returns an explanation if the internal topic's replication factor exceeds the number of registered brokers that
-    /// are not being decommissioned. In that case, [`Self::report_blocked`] also starts to report the topic.
+    /// Returns an explanation if the internal topic's configured replication factor exceeds the number of registered
+    /// brokers that are not being decommissioned. In that case, [`Self::report_blocked`] also starts to report it.
     pub fn too_few_brokers(&self, topic: &str) -> Option<String> {
         let explanation = self.shortage(topic)?;
         self.blocked.send_if_modified(|topics| topics.insert(topic.to_owned()));
-        Some(format!("{explanation}; start more brokers, or lower this config in the brokers' files"))
+        Some(format!("{explanation}; start more brokers, or remove this config from the brokers' files"))
     }
 
     /// Logs an ongoing error, which `odradek status` shows, for each topic that [`Self::too_few_brokers`] found
@@ -196,7 +198,7 @@ impl TopicCreator {
                     Some(_) if !exists && self.world.instant() < settled_at => {}
                     Some(cause) if !exists => report_problem!(
                         self.world, ERROR, ProblemKind::TopicTooFewBrokers, ongoing = topic, because cause = cause,
-                        remedy = "start more brokers, or lower this config in the brokers' files and restart them",
+                        remedy = "start more brokers, or remove this config from the brokers' files and restart them",
                         "clients wait for an internal topic"
                     ),
                     _ => {
@@ -214,16 +216,7 @@ impl TopicCreator {
     }
 
     fn shortage(&self, topic: &str) -> Option<String> {
-        let (config, factor) = match topic {
-            OFFSETS_TOPIC | SCHEMAS_TOPIC => {
-                ("offsets.topic.replication.factor", self.config.offsets.topic_replication_factor)
-            }
-            TRANSACTIONS_TOPIC => {
-                ("transaction.state.log.replication.factor", self.config.transactions.topic_replication_factor)
-            }
-            SHARE_STATE_TOPIC => (SHARE_STATE_REPLICATION_FACTOR, share_state_replication_factor(&self.config)),
-            _ => return None,
-        };
+        let (config, factor) = configured_factor(&self.config, topic)?;
         let brokers = self.cache.image().brokers().filter(|broker| !broker.decommissioning).count();
         (brokers < usize::try_from(factor).ok()?).then(|| {
             format!("{topic} cannot be created: {config} is {factor}, and the cluster has {brokers} broker(s)")
@@ -269,11 +262,11 @@ fn unexpected(error: impl ToString) -> ApiError {
     ApiError::new(ErrorCode::UnknownServerError, error.to_string())
 }
 
-fn creatable_topic(config: &BrokerConfig, name: &Str) -> CreatableTopic {
+fn creatable_topic(config: &BrokerConfig, image: &Image, name: &Str) -> CreatableTopic {
     match name.as_str() {
-        OFFSETS_TOPIC => offsets_topic(&config.offsets),
-        TRANSACTIONS_TOPIC => transactions_topic(&config.transactions),
-        SHARE_STATE_TOPIC => share_state_topic(config),
+        OFFSETS_TOPIC => offsets_topic(config),
+        TRANSACTIONS_TOPIC => transactions_topic(config, image),
+        SHARE_STATE_TOPIC => share_state_topic(config, image),
         _ => {
             let defaults = &config.topic_creation;
             let is_written = |name: &str| config.written.contains_key(name);
@@ -291,16 +284,41 @@ fn creatable_topic(config: &BrokerConfig, name: &Str) -> CreatableTopic {
     }
 }
 
+/// Returns the replication factor with which to create an internal topic, or -1 if the config file leaves it open.
+pub fn internal_factor(config: &BrokerConfig, topic: &str) -> i16 {
+    configured_factor(config, topic).map_or(-1, |(_, factor)| factor)
+}
+
+/// Returns the `min.insync.replicas` with which to create an internal topic that does not share the minimum of the
+/// users' topics. The first of the configs `own_names` that the file sets wins.
+///
+/// Otherwise the topic needs no value, unless it would inherit one from the brokers: a cluster that 0.6.0 created has a
+/// cluster-wide minimum of 1.
+pub fn internal_min_isr(
+    config: &BrokerConfig,
+    image: &Image,
+    topic: &str,
+    own_names: &[&str],
+) -> Option<CreatableTopicConfig> {
+    if let Some(value) = own_names.iter().find_map(|name| config.written.get(*name)) {
+        return Some(topic_config(MIN_INSYNC_REPLICAS, value.trim()));
+    }
+    let inherits = config.written.contains_key(MIN_INSYNC_REPLICAS)
+        || image.config(&ConfigResource::cluster(), MIN_INSYNC_REPLICAS).is_some();
+    let replicas = usize::try_from(internal_factor(config, topic)).unwrap_or_else(|_| image.brokers().count());
+    (inherits && replicas >= DEFAULT_FACTOR_MAX).then(|| topic_config(MIN_INSYNC_REPLICAS, "2"))
+}
+
 /// Defines `__consumer_offsets` from the `offsets.topic.*` configs.
-fn offsets_topic(offsets: &OffsetsConfig) -> CreatableTopic {
+fn offsets_topic(config: &BrokerConfig) -> CreatableTopic {
     CreatableTopic {
         name: Str::from_static(OFFSETS_TOPIC),
-        num_partitions: offsets.topic_partitions,
-        replication_factor: offsets.topic_replication_factor,
+        num_partitions: config.offsets.topic_partitions,
+        replication_factor: internal_factor(config, OFFSETS_TOPIC),
         configs: vec![
             topic_config("cleanup.policy", "compact"),
             topic_config("compression.type", "producer"),
-            topic_config("segment.bytes", offsets.topic_segment_bytes.to_string()),
+            topic_config("segment.bytes", config.offsets.topic_segment_bytes.to_string()),
         ],
         ..CreatableTopic::default()
     }
@@ -308,54 +326,41 @@ fn offsets_topic(offsets: &OffsetsConfig) -> CreatableTopic {
 
 /// Defines `__transaction_state` from the `transaction.state.log.*` configs. Unclean leader election is disabled,
 /// because a lost record would break transactions.
-fn transactions_topic(transactions: &TransactionConfig) -> CreatableTopic {
+fn transactions_topic(config: &BrokerConfig, image: &Image) -> CreatableTopic {
+    let mut configs = vec![
+        topic_config("cleanup.policy", "compact"),
+        topic_config("compression.type", "uncompressed"),
+        topic_config("segment.bytes", config.transactions.topic_segment_bytes.to_string()),
+        topic_config("unclean.leader.election.enable", "false"),
+    ];
+    configs.extend(internal_min_isr(config, image, TRANSACTIONS_TOPIC, &[TRANSACTIONS_MIN_ISR]));
     CreatableTopic {
         name: Str::from_static(TRANSACTIONS_TOPIC),
-        num_partitions: transactions.topic_partitions,
-        replication_factor: transactions.topic_replication_factor,
-        configs: vec![
-            topic_config("cleanup.policy", "compact"),
-            topic_config("compression.type", "uncompressed"),
-            topic_config("min.insync.replicas", transactions.topic_insync_replicas_min.to_string()),
-            topic_config("segment.bytes", transactions.topic_segment_bytes.to_string()),
-            topic_config("unclean.leader.election.enable", "false"),
-        ],
+        num_partitions: config.transactions.topic_partitions,
+        replication_factor: internal_factor(config, TRANSACTIONS_TOPIC),
+        configs,
         ..CreatableTopic::default()
     }
 }
 
 /// Defines `__share_group_state` from the `share.coordinator.state.topic.*` configs. Retention is disabled, because
 /// only its coordinators may delete records. Kafka leaves `retention.bytes` at the broker default.
-fn share_state_topic(config: &BrokerConfig) -> CreatableTopic {
-    let share = &config.share;
-    let replication_factor = share_state_replication_factor(config);
-    let mut insync_replicas_min = share.topic_insync_replicas_min;
-    if !config.written.contains_key("share.coordinator.state.topic.min.isr") {
-        let of_transactions = config.transactions.topic_insync_replicas_min;
-        insync_replicas_min = insync_replicas_min.min(of_transactions).min(replication_factor.into());
-    }
+fn share_state_topic(config: &BrokerConfig, image: &Image) -> CreatableTopic {
+    let mut configs = vec![
+        topic_config("cleanup.policy", "delete"),
+        topic_config("compression.type", "producer"),
+        topic_config("retention.bytes", "-1"),
+        topic_config("retention.ms", "-1"),
+        topic_config("segment.bytes", config.share.topic_segment_bytes.to_string()),
+    ];
+    configs.extend(internal_min_isr(config, image, SHARE_STATE_TOPIC, &[SHARE_STATE_MIN_ISR, TRANSACTIONS_MIN_ISR]));
     CreatableTopic {
         name: Str::from_static(SHARE_STATE_TOPIC),
-        num_partitions: share.topic_partitions,
-        replication_factor,
-        configs: vec![
-            topic_config("cleanup.policy", "delete"),
-            topic_config("compression.type", "producer"),
-            topic_config("min.insync.replicas", insync_replicas_min.to_string()),
-            topic_config("retention.bytes", "-1"),
-            topic_config("retention.ms", "-1"),
-            topic_config("segment.bytes", share.topic_segment_bytes.to_string()),
-        ],
+        num_partitions: config.share.topic_partitions,
+        replication_factor: internal_factor(config, SHARE_STATE_TOPIC),
+        configs,
         ..CreatableTopic::default()
     }
-}
-
-/// Returns the replication factor of `__share_group_state`. Unless it is set explicitly, it is capped at that of
-/// `__consumer_offsets`, so that a small cluster can use share groups without a config change.
-fn share_state_replication_factor(config: &BrokerConfig) -> i16 {
-    let factor = config.share.topic_replication_factor;
-    let is_written = config.written.contains_key(SHARE_STATE_REPLICATION_FACTOR);
-    if is_written { factor } else { factor.min(config.offsets.topic_replication_factor) }
 }
 
 pub fn topic_config(name: &str, value: impl Into<Str>) -> CreatableTopicConfig {
@@ -372,16 +377,22 @@ mod tests {
     }
 
     #[test]
-    fn the_share_state_of_a_small_cluster_has_as_few_replicas_as_its_offsets() {
-        for (more, factor, insync) in [
-            ("", 3, "2"),
-            ("offsets.topic.replication.factor=1", 1, "1"),
-            ("offsets.topic.replication.factor=2\ntransaction.state.log.min.isr=1", 2, "1"),
-            ("offsets.topic.replication.factor=1\nshare.coordinator.state.topic.replication.factor=3", 3, "2"),
+    fn internal_topics_get_only_the_replication_that_the_file_asks_for() {
+        let share_factor = "offsets.topic.replication.factor=1\nshare.coordinator.state.topic.replication.factor=3";
+        for (topic, more, factor, min_isr) in [
+            (OFFSETS_TOPIC, "default.replication.factor=1", -1, None),
+            (OFFSETS_TOPIC, "offsets.topic.replication.factor=3", 3, None),
+            (TRANSACTIONS_TOPIC, "offsets.topic.replication.factor=1", -1, None),
+            (TRANSACTIONS_TOPIC, "transaction.state.log.min.isr=1", -1, Some("1")),
+            (TRANSACTIONS_TOPIC, "min.insync.replicas=1\ntransaction.state.log.replication.factor=3", 3, Some("2")),
+            (SHARE_STATE_TOPIC, "", -1, None),
+            (SHARE_STATE_TOPIC, "offsets.topic.replication.factor=2\ntransaction.state.log.min.isr=1", 2, Some("1")),
+            (SHARE_STATE_TOPIC, share_factor, 3, None),
         ] {
-            let topic = share_state_topic(&config_with(more));
-            assert_eq!(topic.replication_factor, factor, "{more}");
-            assert!(topic.configs.contains(&topic_config("min.insync.replicas", insync)), "{more}: {topic:?}");
+            let created = creatable_topic(&config_with(more), &Image::new(), &topic.into());
+            let found = created.configs.iter().find(|config| config.name.as_str() == MIN_INSYNC_REPLICAS);
+            let found = found.and_then(|config| config.value.as_deref());
+            assert_eq!((created.replication_factor, found), (factor, min_isr), "{topic}: {more}");
         }
     }
 
@@ -394,9 +405,9 @@ mod tests {
             ("num.partitions=3\ndefault.replication.factor=1", (3, 1)),
         ] {
             let config = config_with(more);
-            let topic = creatable_topic(&config, &"t".into());
+            let topic = creatable_topic(&config, &Image::new(), &"t".into());
             assert_eq!((topic.num_partitions, topic.replication_factor), expected, "{more}");
-            assert_eq!(creatable_topic(&config, &OFFSETS_TOPIC.into()).num_partitions, 50);
+            assert_eq!(creatable_topic(&config, &Image::new(), &OFFSETS_TOPIC.into()).num_partitions, 50);
         }
     }
 }

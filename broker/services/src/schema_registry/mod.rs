@@ -42,7 +42,7 @@ use self::follower::FollowerState;
 use self::health::SchemaRegistryHealth;
 use self::validation::ValidatedTopics;
 pub use self::validation::{DoubtfulBatch, validation_remedy};
-use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, topic_config};
+use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, internal_factor, internal_min_isr, topic_config};
 
 /// The timeout of each stage of a request: catching up with the log, having a leader decide a change, and its commit.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -303,7 +303,7 @@ impl SchemaRegistry {
                     Err(error) => {
                         tracing::warn!(
                             event = "topic.not_created", recurring = "", grace_ms = 2_000, topic = SCHEMAS_TOPIC, %error,
-                            remedy = "start enough brokers of this release, or lower offsets.topic.replication.factor",
+                            remedy = "start enough brokers of this release, or remove offsets.topic.replication.factor",
                             "a topic cannot be created automatically"
                         );
                         Err(error)
@@ -330,21 +330,20 @@ impl SchemaRegistry {
     }
 
     /// Creates `_schemas`. This happens only at the first change, so that until then a mirror, an adoption or a restore
-    /// can supply the topic. It gets `offsets.topic.replication.factor` replicas, so this fails while there are fewer
-    /// brokers.
+    /// can supply the topic. It has the replication factor of `__consumer_offsets`.
     async fn create_topic(&self) -> Result<(), RegistryError> {
-        let replication_factor = self.parts.live.file().offsets.topic_replication_factor;
-        let configs = [
-            ("cleanup.policy", "compact".to_owned()),
-            ("max.message.bytes", odradek_registry::BODY_BYTES_MAX.to_string()),
-            ("min.insync.replicas", (replication_factor - 1).clamp(1, 2).to_string()),
-            ("unclean.leader.election.enable", "false".to_owned()),
+        let file = self.parts.live.file();
+        let mut configs = vec![
+            topic_config("cleanup.policy", "compact"),
+            topic_config("max.message.bytes", odradek_registry::BODY_BYTES_MAX.to_string()),
+            topic_config("unclean.leader.election.enable", "false"),
         ];
+        configs.extend(internal_min_isr(file, &self.parts.cache.image(), SCHEMAS_TOPIC, &[]));
         let topic = CreatableTopic {
             name: SCHEMAS_TOPIC.into(),
             num_partitions: 1,
-            replication_factor,
-            configs: configs.map(|(name, value)| topic_config(name, value)).into(),
+            replication_factor: internal_factor(file, SCHEMAS_TOPIC),
+            configs,
             ..CreatableTopic::default()
         };
 

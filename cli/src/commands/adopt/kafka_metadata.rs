@@ -344,6 +344,7 @@ fn partition(record: wire::PartitionRecord) -> proto::PartitionRecord {
         elr: record.eligible_leader_replicas.unwrap_or_default(),
         last_known_elr: record.last_known_elr.unwrap_or_default(),
         balance_goal: 0,
+        is_factor_default: None,
         log_start: None,
     }
 }
@@ -366,6 +367,7 @@ fn partition_change(record: wire::PartitionChangeRecord) -> proto::PartitionChan
         elr: ids(record.eligible_leader_replicas),
         last_known_elr: ids(record.last_known_elr),
         balance_goal: None,
+        is_factor_default: None,
         log_start: None,
     }
 }

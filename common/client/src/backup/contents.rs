@@ -76,6 +76,9 @@ pub struct TopicEntry {
     pub id: String,
     /// The replica assignment of each partition, with the preferred leader first.
     pub replicas: Vec<Vec<i32>>,
+    /// True if nobody chose the replication factor, so that it follows the number of brokers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_factor_default: bool,
     pub configs: BTreeMap<String, String>,
     /// The state of each partition's log. Present only in backups in the object store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -204,13 +207,18 @@ impl ClusterContents {
         self.header.cluster_id.push_str(&part.cluster_id);
         self.header.metadata_offset = part.metadata_offset;
 
-        for proto::ExportedTopic { name, topic_id: id, assignments, configs, .. } in part.topics {
+        for proto::ExportedTopic { name, topic_id: id, assignments, configs, is_factor_default, .. } in part.topics {
             let replicas = assignments.into_iter().map(|one| one.brokers);
             match self.topics.last_mut().filter(|last| last.id == id) {
                 Some(last) => last.replicas.extend(replicas),
-                None => {
-                    self.topics.push(TopicEntry { name, id, replicas: replicas.collect(), configs, logs: Vec::new() })
-                }
+                None => self.topics.push(TopicEntry {
+                    name,
+                    id,
+                    replicas: replicas.collect(),
+                    is_factor_default,
+                    configs,
+                    logs: Vec::new(),
+                }),
             }
         }
 

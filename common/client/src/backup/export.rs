@@ -33,6 +33,7 @@ pub fn topic(image: &Image, topic: &Topic) -> proto::ExportedTopic {
         topic_id: topic.id.to_string(),
         partitions: assignments.len() as i32,
         replication_factor: assignments.first().map_or(0, |first| first.brokers.len() as i32),
+        is_factor_default: image.has_default_factor(topic),
         assignments,
         configs: configs.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         ..Default::default()

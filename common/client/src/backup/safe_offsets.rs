@@ -119,6 +119,7 @@ mod tests {
     fn backup(done: i64, uploaded: i64) -> ClusterContents {
         let head = Some(RemoteRecords { end_offset: uploaded, ..Default::default() }.into());
         let outputs = TopicEntry {
+            is_factor_default: false,
             name: "outputs".to_owned(),
             id: "outputs".to_owned(),
             replicas: vec![vec![1]],

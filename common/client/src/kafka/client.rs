@@ -17,7 +17,7 @@ use odradek_wire::metadata_request::MetadataRequestTopic;
 use odradek_wire::metadata_response::MetadataResponseBroker;
 use odradek_wire::{
     ApiKey, ApiVersionsRequest, CreateTopicsRequest, DescribeClusterRequest, MetadataRequest, MetadataResponse,
-    Request, Str,
+    Request, Str, own,
 };
 use parking_lot::Mutex;
 
@@ -37,6 +37,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// unresponsive broker only delays the command.
 const PROPAGATION_MAX: Duration = Duration::from_secs(3);
 const METADATA: (i16, i16) = (4, 12);
+const METADATA_WITH_TAGS: (i16, i16) = (9, METADATA.1);
 
 /// The APIs with which this client changes the cluster, and which a broker forwards to the active controller.
 const CHANGES: [ApiKey; 15] = [
@@ -261,6 +262,16 @@ impl BrokerClient {
     /// topic.
     pub async fn metadata(&mut self, topics: Option<&[&str]>) -> Result<MetadataResponse, ClientError> {
         self.call(METADATA, &metadata_request(topics, false)).await
+    }
+
+    /// Like [`Self::metadata`], but [`super::image::has_default_factor`] can be used on the topics of the response.
+    pub async fn metadata_with_factors(&mut self, topics: Option<&[&str]>) -> Result<MetadataResponse, ClientError> {
+        if !self.serves(ApiKey::Metadata, METADATA_WITH_TAGS.0).await? {
+            return self.metadata(topics).await;
+        }
+        let mut request = metadata_request(topics, false);
+        request.unknown_tagged_fields.push(own::numbers_field(own::DEFAULT_FACTOR, []));
+        self.call(METADATA_WITH_TAGS, &request).await
     }
 
     /// Returns the caller's authorized operations on the cluster, as a bit set indexed by operation code.

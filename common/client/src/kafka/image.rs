@@ -10,7 +10,8 @@ use odradek_metadata::Image;
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{Endpoint, PartitionRecord, Record, RegisterBrokerRecord, TopicRecord};
 use odradek_proto::admin::OngoingReassignment;
-use odradek_wire::{ApiKey, DescribeClusterRequest, MetadataResponse, Str};
+use odradek_wire::metadata_response::MetadataResponseTopic;
+use odradek_wire::{ApiKey, DescribeClusterRequest, MetadataResponse, Str, own};
 
 use super::BrokerClient;
 use crate::error::ClientError;
@@ -19,7 +20,7 @@ use crate::error::ClientError;
 pub const WITH_FENCED: i16 = 2;
 
 pub async fn read(brokers: &mut BrokerClient, moving: &[OngoingReassignment]) -> Result<Image, ClientError> {
-    let metadata = brokers.metadata(None).await?;
+    let metadata = brokers.metadata_with_factors(None).await?;
     let mut records = Vec::new();
     if brokers.serves(ApiKey::DescribeCluster, WITH_FENCED).await? {
         // These override the brokers from Metadata, which still lists a broker that has just died, and lists all
@@ -36,6 +37,11 @@ pub fn of_metadata(metadata: MetadataResponse) -> Result<Image, ClientError> {
     build(metadata, Vec::new(), &[])
 }
 
+/// Returns true if nobody chose the replication factor of a topic that [`BrokerClient::metadata_with_factors`] returned.
+pub fn has_default_factor(topic: &MetadataResponseTopic) -> bool {
+    own::field(&topic.unknown_tagged_fields, own::DEFAULT_FACTOR).is_some()
+}
+
 /// Returns false for an ID that [`build`] has made up. A real one is a random UUID, whose first half is never zero.
 pub(crate) fn is_real_topic_id(id: &TopicId) -> bool {
     !id.0.starts_with(&[0; 8])
@@ -49,6 +55,7 @@ fn build(metadata: MetadataResponse, brokers: Vec<Kind>, moving: &[OngoingReassi
     for (number, mut topic) in (1_u128..).zip(metadata.topics) {
         // Brokers before Kafka 2.8 report no topic IDs, so make up distinct ones, which an image needs.
         let topic_id = if topic.topic_id.is_zero() { number.to_be_bytes().to_vec() } else { topic.topic_id.0.to_vec() };
+        let is_factor_default = Some(has_default_factor(&topic));
         let name = topic.name.unwrap_or_default();
         records.push(Kind::Topic(TopicRecord { name: name.to_string(), topic_id: topic_id.clone() }));
         topic.partitions.sort_by_key(|partition| partition.partition_index);
@@ -61,6 +68,7 @@ fn build(metadata: MetadataResponse, brokers: Vec<Kind>, moving: &[OngoingReassi
                 isr: partition.isr_nodes,
                 leader: partition.leader_id,
                 leader_epoch: partition.leader_epoch,
+                is_factor_default,
                 adding_replicas: reassignment.map(|one| one.adding.clone()).unwrap_or_default(),
                 removing_replicas: reassignment.map(|one| one.removing.clone()).unwrap_or_default(),
                 ..Default::default()

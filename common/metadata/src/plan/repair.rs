@@ -24,6 +24,14 @@ impl Layout<'_> {
         self.replace_if(at, leaving, |node, bytes| bytes == 0 || bytes <= node.ceiling_room)
     }
 
+    /// Adds one replica at the end, and returns the new replica list. Returns `None` if no broker may take it, or while
+    /// the best one lacks the space.
+    pub fn begin_addition(&mut self, at: TopicIdPartition) -> Option<Vec<BrokerId>> {
+        let part = self.part_at(at)?;
+        self.resize(part, self.parts[part].slots.len() + 1);
+        self.begin_replacement(at, BrokerId::NONE)
+    }
+
     fn replace_if(
         &mut self,
         at: TopicIdPartition,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use odradek_common::BrokerId;
 
 use super::PlanFacts;
+use crate::replication::DEFAULT_FACTOR_MAX;
 use crate::{BrokerRegistration, Image};
 
 /// How suitable a broker is for new partitions, from least to most.
@@ -52,6 +53,13 @@ impl Takers {
         let mut usable = Vec::from_iter(usable().map(|broker| (readiness(broker.id), broker.clone())));
         usable.sort_by_key(|(readiness, _)| *readiness);
         Self { cordoned, usable }
+    }
+
+    /// Returns the replication factor of a new topic for which nobody has chosen one. A broker that is down counts, so
+    /// that a failure does not lower the topic's minimum ISR size.
+    pub fn default_factor(&self) -> i16 {
+        let brokers = self.usable.iter().filter(|(readiness, _)| *readiness != Readiness::Emptied).count();
+        brokers.clamp(1, DEFAULT_FACTOR_MAX) as i16
     }
 
     /// Returns the brokers on which to place partitions with this replication factor, ordered by ID.

@@ -89,6 +89,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
                 elr: vec![first + 1; small(2) as usize],
                 last_known_elr: vec![first; small(2) as usize],
                 balance_goal: small(6),
+                is_factor_default: [None, Some(false), Some(true)][small(3) as usize],
                 log_start: None,
             }))
         }

@@ -394,7 +394,7 @@ impl Survey {
             copies_max: if repairs > 0 { 0 } else { at_once.saturating_sub(copying().count()) },
             reorders_max: if running.is_empty() { ELECTIONS_PER_BALANCE_MAX } else { 0 },
             held,
-            min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image, &self.settings),
+            min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image).of(usize::MAX),
         };
         plan_round(&self.image, &self.facts, &request)
     }

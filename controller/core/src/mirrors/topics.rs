@@ -142,7 +142,9 @@ impl TopicRound<'_> {
         check_topic_count(count + 1)?;
 
         let brokers = image.brokers().filter(|broker| !broker.decommissioning).count();
-        let wanted = source.replication_factor.max(self.decider.settings.default_replication_factor);
+        let default_factor = self.decider.settings.default_replication_factor;
+        let wanted =
+            source.replication_factor.max(default_factor.unwrap_or_else(|| self.draft.takers().default_factor()));
         let replication_factor = wanted.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1);
         let partitions = self.missing_partitions(context, source, 0, replication_factor)?;
         let id = source.id.filter(|id| is_unused(image, *id)).unwrap_or_else(|| self.decider.new_topic_id(context));
@@ -157,7 +159,7 @@ impl TopicRound<'_> {
             ..MirroredTopic::default()
         };
         self.follow_configs(source, &mut mirrored.copied_configs);
-        self.push_partitions(id, 0, &partitions);
+        self.push_partitions(id, 0, partitions, default_factor.is_none());
         self.draft.push(mirrored.record(id, None));
 
         self.note_fewer_replicas(source, replication_factor);
@@ -212,7 +214,8 @@ impl TopicRound<'_> {
         self.note_fewer_replicas(source, replicas);
         if source.partitions > topic.partition_count() {
             let partitions = self.missing_partitions(context, source, topic.partition_count(), replicas)?;
-            self.push_partitions(topic.id, topic.partition_count(), &partitions);
+            let is_factor_default = self.draft.image.has_default_factor(topic);
+            self.push_partitions(topic.id, topic.partition_count(), partitions, is_factor_default);
         }
         Ok(())
     }
@@ -245,9 +248,16 @@ impl TopicRound<'_> {
         Ok(placed.into_iter().map(|partition| PartitionRegistration { leader_epoch, ..partition }).collect())
     }
 
-    fn push_partitions(&mut self, id: TopicId, first: i32, partitions: &[PartitionRegistration]) {
+    fn push_partitions(
+        &mut self,
+        id: TopicId,
+        first: i32,
+        partitions: Vec<PartitionRegistration>,
+        is_factor_default: bool,
+    ) {
         for (index, partition) in (first..).zip(partitions) {
-            self.draft.push(Kind::Partition(partition_record(id, PartitionIndex(index), partition)));
+            let partition = PartitionRegistration { is_factor_default: is_factor_default.then_some(true), ..partition };
+            self.draft.push(Kind::Partition(partition_record(id, PartitionIndex(index), &partition)));
         }
     }
 

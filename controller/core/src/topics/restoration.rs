@@ -241,7 +241,7 @@ fn assign_roles(
     let stays = |id: &BrokerId| certain.contains(id) && can_lead(image, partition, *id);
     let isr: Replicas = partition.isr.iter().copied().filter(stays).collect();
 
-    let needs_elr = settings.elr_enabled && isr.len() < settings.min_in_sync_of(partition);
+    let needs_elr = settings.elr_enabled && isr.len() < settings.min_in_sync_of(partition, image);
     partition.elr = certain.iter().copied().filter(|id| needs_elr && !isr.contains(id)).collect();
     partition.leader = partition.replicas.iter().copied().find(|id| isr.contains(id)).unwrap_or(BrokerId::NONE);
     partition.last_known_elr.clear();

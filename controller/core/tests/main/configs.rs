@@ -84,7 +84,6 @@ fn wrong_configs_change_nothing() {
             vec![("log.retention.ms", ConfigOperation::Append("5".to_owned()))],
             ErrorCode::InvalidConfig,
         ),
-        (&ConfigResource::cluster(), vec![("min.insync.replicas", ConfigOperation::Delete)], ErrorCode::InvalidConfig),
         (&ConfigResource::broker(BrokerId(1)), vec![("min.insync.replicas", set("2"))], ErrorCode::InvalidConfig),
         (&named(ResourceType::Group, ""), vec![], ErrorCode::InvalidRequest),
         (&named(ResourceType::Group, "g"), vec![("consumer.session.timeout.ms", set("1"))], ErrorCode::InvalidConfig),
@@ -248,7 +247,7 @@ fn elections_pass_over_values_that_cannot_be_read() {
         ]);
         let found = cluster.image.topic_by_name("t").expect("there");
         let settings = TopicSettings::of(found, &cluster.image, &settings(&["min.insync.replicas=2"]));
-        assert_eq!(settings.min_insync_replicas, expected, "{of_topic} {of_brokers}");
+        assert_eq!(settings.min_insync_replicas.of(3), expected, "{of_topic} {of_brokers}");
         assert!(!settings.unclean_leader_election);
     }
 }

@@ -16,13 +16,13 @@ fn topic(cluster: &mut Cluster, name: &str, partitions: i32, replication_factor:
     cluster.create(topic).expect("created");
 }
 
-fn decommission(cluster: &mut Cluster, id: i32) -> Result<DecommissionProgress, ErrorCode> {
+pub fn decommission(cluster: &mut Cluster, id: i32) -> Result<DecommissionProgress, ErrorCode> {
     let decided = cluster.run(|decider, context| decider.decommission_broker(context, BrokerId(id), false));
     decided.map_err(|error| error.code)
 }
 
 /// Every replica that is being fetched has caught up: leaders say so, one partition after another.
-fn catch_up(cluster: &mut Cluster, brokers: &[Broker]) {
+pub fn catch_up(cluster: &mut Cluster, brokers: &[Broker]) {
     use odradek_controller_core::alter_partition::{AlterPartition, IsrChange};
     let moving: Vec<_> = cluster
         .image

@@ -20,7 +20,7 @@ fn ids(ids: &[i32]) -> Vec<BrokerId> {
 }
 
 /// `target` empty: undo.
-fn ask(cluster: &mut Cluster, topic: &str, target: &[i32], allow: bool) -> Result<(), ErrorCode> {
+pub fn ask(cluster: &mut Cluster, topic: &str, target: &[i32], allow: bool) -> Result<(), ErrorCode> {
     let replicas = (!target.is_empty()).then(|| ids(target));
     let wanted = [Reassignment { partition: TopicPartition::new(topic, 0), replicas }];
     let outcomes = cluster.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, allow));
@@ -35,7 +35,7 @@ fn state(cluster: &Cluster) -> String {
     show(cluster.partition("t"))
 }
 
-fn show(partition: &PartitionRegistration) -> String {
+pub fn show(partition: &PartitionRegistration) -> String {
     let list = |ids: &[BrokerId]| ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",");
     let mut text = format!("[{}]", list(&partition.replicas));
     if partition.is_reassigning() {

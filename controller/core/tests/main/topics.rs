@@ -34,7 +34,7 @@ fn a_topic_is_placed_with_all_its_active_replicas_in_sync() {
     }
     // The cluster's defaults.
     let created = cluster.create(topic("defaults", -1, -1)).expect("created");
-    assert_eq!((created.partitions, created.replication_factor), (1, 1));
+    assert_eq!((created.partitions, created.replication_factor), (1, 3));
 }
 
 #[test]

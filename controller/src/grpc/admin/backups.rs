@@ -124,6 +124,7 @@ fn restored_topic(
         name: topic.name,
         partitions: topic.partitions.unsigned_abs() as usize,
         replication_factor: topic.replication_factor as i16,
+        is_factor_default: topic.is_factor_default,
         assignments: assignments
             .map(|one| (PartitionIndex(one.partition()), one.brokers.into_iter().map(BrokerId).collect()))
             .collect(),

@@ -15,6 +15,7 @@ use odradek_common::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch}
 use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::mirrors::MirroredPartition;
 use odradek_metadata::proto::Record;
+use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{Image, PartitionRegistration, RECOVERY_EPOCH_GAP};
 use odradek_models::Model;
 
@@ -162,7 +163,15 @@ impl ReplicatedPartition {
             replicas: std::array::from_fn(|_| ModelReplica { is_in_sync: true, ..ModelReplica::default() }),
             leader: 0,
             epoch: 0,
-            leading: LeaderState::new(BrokerId(0), BrokerEpoch(0), &nobody, ends, 1, Duration::ZERO, Instant(0)),
+            leading: LeaderState::new(
+                BrokerId(0),
+                BrokerEpoch(0),
+                &nobody,
+                ends,
+                MinIsr::Set(1),
+                Duration::ZERO,
+                Instant(0),
+            ),
             partition_epoch: 0,
             seconds: 0,
             image: Arc::new(Image::new()),
@@ -242,7 +251,15 @@ impl ReplicatedPartition {
         self.may_differ |= log.missing_to > log.start;
         let ends = LogEnds { log_end: Offset(log.end), high_watermark: Offset(log.high_watermark) };
         let local = BrokerId(leader as i32);
-        self.leading = LeaderState::new(local, BrokerEpoch(*broker_epoch), &registration, ends, 1, Duration::ZERO, now);
+        self.leading = LeaderState::new(
+            local,
+            BrokerEpoch(*broker_epoch),
+            &registration,
+            ends,
+            MinIsr::Set(1),
+            Duration::ZERO,
+            now,
+        );
         let _ = self.leading.start(&self.brokers(), now);
         self.commit();
         self.replicate();

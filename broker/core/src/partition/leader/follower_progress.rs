@@ -50,6 +50,8 @@ pub(super) struct FollowerProgress {
     pub broker_epoch: Option<BrokerEpoch>,
     /// True if the follower is known not to have missed any tombstone or marker that the leader's cleaner has removed.
     pub has_all_tombstones: bool,
+    /// True if the running reassignment is adding this replica, and waits for it to join the ISR.
+    pub is_added: bool,
 }
 
 impl FollowerProgress {
@@ -65,6 +67,7 @@ impl FollowerProgress {
             rejoin_from: Offset::NONE,
             broker_epoch: None,
             has_all_tombstones: false,
+            is_added: false,
         }
     }
 

@@ -84,7 +84,7 @@ impl Partition {
 impl PartitionState {
     fn sample_leader(&self, now: Timestamp, late_after_ms: i64) -> LeaderSample {
         let PartitionRegistration { isr, adding, removing, .. } = &*self.registration;
-        let min = self.config.min_insync_replicas.min(self.registration.replication_factor());
+        let min = self.config.min_insync_replicas.of(self.registration.replication_factor());
         let log = self.log.as_ref().filter(|_| matches!(self.role, Role::Leader(_)) && !self.is_mirrored());
         LeaderSample {
             in_sync: isr.len(),

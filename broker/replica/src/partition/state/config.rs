@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use odradek_broker_storage::{Log, LogConfig};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, ErrorCode, Offset};
+use odradek_metadata::replication::MinIsr;
 
 use super::role::Role;
 use crate::partition::{Partition, PartitionContext, PartitionEffects};
@@ -15,7 +16,7 @@ use crate::throttle::ThrottledPartitions;
 #[derive(Debug)]
 pub(crate) struct PartitionConfig {
     pub log: Arc<LogConfig>,
-    pub min_insync_replicas: usize,
+    pub min_insync_replicas: MinIsr,
     pub leader_throttled: ThrottledPartitions,
     pub follower_throttled: ThrottledPartitions,
     /// `None` unless `remote.storage.enable` is set.
@@ -117,7 +118,7 @@ impl Partition {
 
     /// `min.insync.replicas`
     #[cfg(test)]
-    pub fn min_insync_replicas(&self) -> usize {
+    pub fn min_insync_replicas(&self) -> MinIsr {
         self.inner.lock().config.min_insync_replicas
     }
 

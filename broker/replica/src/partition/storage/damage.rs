@@ -8,6 +8,7 @@ use odradek_broker_storage::{CleanError, DamageMark, DeferredDelete, Log, LogDir
 use odradek_common::remote::RemoteHead;
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_metadata::PartitionRegistration;
+use odradek_metadata::replication::MinIsr;
 
 use super::truncation::move_start;
 use crate::partition::Partition;
@@ -21,7 +22,7 @@ pub(crate) struct ReplicaView {
     pub marks: Vec<DamageMark>,
     pub registration: Arc<PartitionRegistration>,
     pub leader_epoch: LeaderEpoch,
-    pub min_insync_replicas: usize,
+    pub min_insync_replicas: MinIsr,
     /// The offsets of the local log.
     pub offsets: std::ops::Range<Offset>,
     pub high_watermark: Offset,

@@ -229,6 +229,7 @@ mod tests {
             secret: false,
         };
         let topic = TopicEntry {
+            is_factor_default: false,
             name: String::new(),
             id: String::new(),
             replicas: vec![vec![1]],
@@ -275,6 +276,7 @@ mod tests {
         let topic = |is_backup, oldest_timestamp_ms, bytes, policy: Option<&str>| {
             let head = RemoteRecords { end_offset: 1, is_backup, oldest_timestamp_ms, bytes, ..Default::default() };
             TopicEntry {
+                is_factor_default: false,
                 name: String::new(),
                 id: String::new(),
                 replicas: vec![vec![1]],

@@ -424,6 +424,7 @@ fn pieces_of(topic: &TopicEntry, existing: usize, factor: Option<usize>) -> impl
             topic_id: topic.id.clone(),
             partitions: end as i32,
             replication_factor: factor.unwrap_or(0) as i32,
+            is_factor_default: topic.is_factor_default,
             assignments: assignments.collect(),
             configs: topic.configs.clone(),
             remote: heads.collect(),
@@ -541,6 +542,7 @@ mod tests {
     #[test]
     fn the_preview_names_the_topics_whose_tiered_records_are_left_out() {
         let topic = |name: &str, enable: &str| TopicEntry {
+            is_factor_default: false,
             name: name.to_owned(),
             id: name.to_owned(),
             replicas: vec![vec![1]],
