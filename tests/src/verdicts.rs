@@ -21,6 +21,7 @@ const RULES: [&str; 6] = ["unreachable", "broker-down", "quorum", "controller-do
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataVerdict {
     Safe,
+    SingleCopy,
     AtRisk,
     Unavailable,
     Unknown,
@@ -32,6 +33,7 @@ pub fn of_status(cli: &Cli) -> Result<(DataVerdict, CliOutput)> {
     let report: Value = serde_json::from_str(&output.out).unwrap_or_default();
     let verdict = match report["data"].as_str() {
         Some("safe") => DataVerdict::Safe,
+        Some("single_copy") => DataVerdict::SingleCopy,
         Some("at_risk") => DataVerdict::AtRisk,
         Some("unavailable") => DataVerdict::Unavailable,
         _ => DataVerdict::Unknown,
@@ -45,6 +47,7 @@ pub fn of_overview(console: &Console) -> Result<(DataVerdict, String)> {
     let headline = console.get("/")?.headline();
     let sentences = [
         ("All data is safe", DataVerdict::Safe),
+        ("Some data has only one copy", DataVerdict::SingleCopy),
         ("Some data is under-replicated", DataVerdict::AtRisk),
         ("Some data cannot be read", DataVerdict::Unavailable),
     ];

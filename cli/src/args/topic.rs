@@ -161,7 +161,8 @@ pub struct TopicCreateArgs {
     /// The number of partitions. Default: num.partitions of the controllers.
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..), conflicts_with = "assignment")]
     pub partitions: Option<i32>,
-    /// The replication factor. Default: default.replication.factor of the controllers.
+    /// The replication factor. Default: the controllers' default.replication.factor, or else one replica for each
+    /// broker up to three, also for brokers that join later.
     #[arg(long, short, alias = "replicas", value_name = "N", value_parser = clap::value_parser!(i32).range(1..=32767), conflicts_with = "assignment")]
     pub replication_factor: Option<i32>,
     /// The brokers of each partition, the preferred leader first, as 1:2:3,2:3:1.

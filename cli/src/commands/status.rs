@@ -11,7 +11,7 @@ use std::time::Duration;
 use odradek_client::error::ClientError;
 use odradek_metadata::{Image, Topic};
 use odradek_operations::cluster::evidence;
-use odradek_operations::cluster::facts::{self, MIN_ISR};
+use odradek_operations::cluster::facts::{self, MIN_ISR, MinIsr};
 use odradek_operations::cluster::lag::LagSurvey;
 use odradek_operations::cluster::transactions::ProducerSurvey;
 use odradek_operations::cluster::usage::{DiskUsage, byte_rates};
@@ -48,6 +48,8 @@ struct StatusReport {
     controllers: Option<usize>,
     /// The number of topics, excluding internal ones.
     topics: Option<usize>,
+    /// The number of topics that the user gave partitions with one replica.
+    unreplicated_topics: usize,
     bytes_in_per_second: Option<u64>,
     bytes_out_per_second: Option<u64>,
     /// The age of the newest metadata backup in the object store.
@@ -82,7 +84,7 @@ struct MetadataReading {
     time: ReadingTime,
     moves: Vec<OngoingReassignment>,
     /// `min.insync.replicas` by topic, only for topics with replicas that are out of sync or on an unresponsive broker.
-    configs: BTreeMap<String, BTreeMap<String, String>>,
+    min_isrs: BTreeMap<String, MinIsr>,
 }
 
 pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), ClientError> {
@@ -134,6 +136,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
         verdict: findings.iter().map(|one| one.verdict).fold(facts.safety().verdict(), HealthVerdict::max),
         data: facts.safety(),
         notes: facts.notes(context.clock()),
+        unreplicated_topics: facts.unreplicated_topics(),
         brokers: facts.nodes.brokers_in(BrokerState::Responding).len(),
         controllers: facts.nodes.quorum.map(|quorum| quorum.voters - quorum.silent.len()),
         topics: facts.topics.map(|topics| topics.iter().filter(|topic| !topic.is_internal).count()),
@@ -261,12 +264,14 @@ impl MetadataReading {
         let short: Vec<_> = short.map(|topic| (ConfigResourceType::Topic, topic.name.to_string())).collect();
         let may_move = image.topics().any(|topic| facts::lacks_replicas(topic));
         let moves = if may_move { partitions::ongoing_if_known(brokers).await.unwrap_or_default() } else { Vec::new() };
-        let configs = configs::effective(brokers, short, &[MIN_ISR]).await?;
-        Ok(Self { image, roll_call, time, moves, configs })
+        let described = configs::describe(brokers, &short, &[MIN_ISR]).await?;
+        let min_isrs =
+            described.iter().filter_map(|one| Some((one.resource_name.to_string(), facts::min_isr_of(one)?)));
+        Ok(Self { image, roll_call, time, moves, min_isrs: min_isrs.collect() })
     }
 
     fn topics(&self, nodes: &NodeStates) -> Vec<TopicFacts> {
-        let min_isr = |topic: &Topic| self.configs.get(&*topic.name)?.get(MIN_ISR)?.parse().ok();
+        let min_isr = |topic: &Topic| self.min_isrs.get(&*topic.name).copied();
         facts::of_topics(&self.image, nodes, &self.moves, min_isr)
     }
 }
@@ -289,7 +294,12 @@ fn page(report: &StatusReport, format: OutputFormat) -> Page {
 
     let backup = report.backup_age_ms.map(|age| format!("; the last backup is {} old", span(age)));
     let scrub = report.scrub_age_ms.map(|age| format!("; every disk was checked within the last {}", span(age)));
-    let summary = summary + &backup.unwrap_or_default() + &scrub.unwrap_or_default();
+    let unreplicated = match report.unreplicated_topics {
+        0 => String::new(),
+        1 => "; 1 topic has one replica".to_owned(),
+        count => format!("; {count} topics have one replica"),
+    };
+    let summary = summary + &unreplicated + &backup.unwrap_or_default() + &scrub.unwrap_or_default();
     // Findings with a written remedy are too long for table columns, so they are printed below the table.
     let is_apart = |one: &&HealthFinding| one.remedy.is_some() && format != OutputFormat::Tsv;
     let (apart, listed): (Vec<_>, Vec<_>) = report.findings.iter().partition(is_apart);

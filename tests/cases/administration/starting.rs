@@ -65,7 +65,8 @@ fn a_starting_broker_holds_creations_until_it_serves() {
 
 #[test]
 fn status_names_an_internal_topic_that_lacks_brokers_until_its_config_is_lowered() {
-    Spec::new(1, 1).run(|cluster| {
+    let spec = Spec::new(1, 1).set("offsets.topic.replication.factor", 3);
+    spec.set("transaction.state.log.replication.factor", 3).run(|cluster| {
         let broker = cluster.broker(1);
         let cli = cluster.cli();
         find_coordinator(&broker.address, 0)?;
@@ -73,7 +74,7 @@ fn status_names_an_internal_topic_that_lacks_brokers_until_its_config_is_lowered
         for words in [
             "__consumer_offsets cannot be created: offsets.topic.replication.factor is 3, and the cluster has 1 broker",
             "__transaction_state cannot be created: transaction.state.log.replication.factor is 3",
-            "start more brokers, or lower this config",
+            "start more brokers, or remove this config",
         ] {
             wait_for(words, LIMIT, || {
                 let status = cli.run("status")?;

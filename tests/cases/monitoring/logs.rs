@@ -172,7 +172,8 @@ fn a_short_isr_is_logged_with_the_writes_and_coordinators_that_it_stops() {
 
 #[test]
 fn too_few_brokers_for_a_coordinators_topic_are_named_with_the_config() {
-    Spec::new(1, 1).run(|cluster| {
+    let spec = Spec::new(1, 1).set("offsets.topic.replication.factor", 3);
+    spec.set("transaction.state.log.replication.factor", 3).run(|cluster| {
         let broker = cluster.broker(1);
         let find_coordinator = |key_type, config: &str| {
             let mut connection = Connection::open(&broker.address)?;

@@ -95,6 +95,7 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot, alarms: Option<String>) -> S
 
     let safety = match snapshot.safety {
         DataSafety::Safe => v.t("All data is safe.", "所有数据都安全。"),
+        DataSafety::SingleCopy => v.t("Some data has only one copy.", "部分数据只有一份副本。"),
         DataSafety::AtRisk => v.t("Some data is under-replicated.", "部分数据的副本不足。"),
         DataSafety::Unavailable => v.t("Some data cannot be read.", "部分数据无法读取。"),
         DataSafety::Lost => v.t("Records are lost, or may be.", "有记录已丢失或可能丢失。"),

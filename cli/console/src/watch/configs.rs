@@ -6,7 +6,7 @@ use odradek_client::error::ClientError;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, TopicId};
 use odradek_operations::cluster::configs;
-use odradek_operations::cluster::facts::{self, MIN_ISR};
+use odradek_operations::cluster::facts::{self, MinIsr};
 use odradek_operations::insight::disks::TopicRetention;
 use odradek_proto::admin::{ConfigResourceType, ConfigSource};
 use odradek_wire::describe_configs_response::DescribeConfigsResult;
@@ -23,7 +23,7 @@ const INTERVALS_MIN: u32 = 12;
 #[derive(Default)]
 pub(super) struct TopicConfigs {
     pub retention: Option<TopicRetention>,
-    pub min_isr: Option<usize>,
+    pub min_isr: Option<MinIsr>,
     pub own: Vec<(String, String)>,
     /// When the configs were read, or `None` if they are known to have changed since.
     read_at: Option<Instant>,
@@ -39,7 +39,7 @@ impl TopicConfigs {
         own.sort();
         Self {
             retention: (result.error_code == 0).then(|| TopicRetention::of(value)),
-            min_isr: value(MIN_ISR).and_then(|value| value.parse().ok()),
+            min_isr: facts::min_isr_of(result),
             own,
             read_at: Some(now),
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_common::Uuid;
+use odradek_operations::cluster::facts::MinIsr;
 use odradek_operations::insight::disks::TopicRetention;
 use odradek_operations::insight::evidence::{NodeStates, ReadingTime};
 use odradek_operations::insight::group_findings::GroupTrouble;
@@ -252,7 +253,7 @@ pub struct TopicSummary {
     /// sooner. Empty on Apache Kafka.
     pub producers: Vec<ProducerSummary>,
     pub retention: Option<TopicRetention>,
-    pub min_isr: Option<usize>,
+    pub min_isr: Option<MinIsr>,
     /// The configs that are set on the topic itself, as `(name, value)` pairs sorted by name.
     pub own_configs: Vec<(String, String)>,
     /// The number of offline partitions. Each partition is counted only in the first of this and the next three fields

@@ -132,6 +132,7 @@ fn top(v: &Visit, age: Option<&Html>) -> Html {
 fn trouble(v: &Visit, snapshot: &ClusterSnapshot) -> Option<(Tone, &'static str)> {
     match snapshot.safety {
         DataSafety::Safe => None,
+        DataSafety::SingleCopy => Some((Tone::Warn, v.t("only one copy", "只有一份副本"))),
         DataSafety::AtRisk => Some((Tone::Warn, v.t("under-replicated", "副本不足"))),
         DataSafety::Unavailable => Some((Tone::Bad, v.t("data unreadable", "数据无法读取"))),
         DataSafety::Lost => Some((Tone::Bad, v.t("records lost", "记录丢失"))),

@@ -11,6 +11,7 @@ use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, 
 use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
 
+use super::image::has_default_factor;
 use super::{AttemptFailure, BrokerClient};
 use crate::access::rights::ResourcePattern;
 use crate::error::{ClientError, ErrorKind};
@@ -142,7 +143,7 @@ impl TopicClient {
     }
 
     /// Creates a topic for the records of `source`, with the same partition count and, as far as possible, its
-    /// replication factor and configs.
+    /// replication factor and configs. If nobody chose that factor, the new topic gets the default too.
     pub async fn create_like(mut brokers: BrokerClient, name: &str, source: &mut Self) -> Result<Self, ClientError> {
         // Use the minimum, because a partition has additional replicas during a reassignment.
         let wanted_replicas = source.partitions.values().map(|partition| partition.replica_count).min().unwrap_or(1);
@@ -151,6 +152,9 @@ impl TopicClient {
         } else {
             wanted_replicas.min(brokers.addresses.len())
         };
+
+        let described = source.brokers.metadata_with_factors(Some(&[source.topic.as_str()])).await?;
+        let is_factor_default = described.topics.iter().any(has_default_factor);
 
         let is_portable = |name: &str| {
             let needs_replicas = name == "min.insync.replicas" && replicas < wanted_replicas;
@@ -169,13 +173,14 @@ impl TopicClient {
         let topic = CreatableTopic {
             name: Str::from(name),
             num_partitions: source.partitions.len() as i32,
-            replication_factor: replicas as i16,
+            replication_factor: if is_factor_default { -1 } else { replicas as i16 },
             configs: configs.collect(),
             ..Default::default()
         };
         let timeout_ms = brokers.timeout_ms();
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms, ..Default::default() };
-        let result = brokers.call((2, 7), &request).await?.topics.pop().unwrap_or_default();
+        let result =
+            brokers.call((if is_factor_default { 4 } else { 2 }, 7), &request).await?.topics.pop().unwrap_or_default();
 
         match ErrorCode::from_code(result.error_code) {
             // The topic may already exist because the request was retried after a lost response.

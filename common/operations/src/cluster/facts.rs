@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::relaying::refusal;
 use odradek_client::relay::{Relay, transactions};
+pub use odradek_metadata::replication::MinIsr;
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{
-    DescribeTransactionsRequest, ListTransactionsRequest, OngoingReassignment, TransactionDescription,
+    ConfigSource, DescribeTransactionsRequest, ListTransactionsRequest, OngoingReassignment, TransactionDescription,
 };
+use odradek_wire::describe_configs_response::DescribeConfigsResult;
 
 use crate::insight::evidence::{NodeStates, PartitionState, StoredPartition};
-use crate::insight::health::TopicFacts;
+use crate::insight::health::{FactorOwner, TopicFacts};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
 /// The most transactions to describe, since each description takes two requests.
@@ -25,31 +27,54 @@ pub fn lacks_replicas(topic: &Topic) -> bool {
     topic.partitions().any(|(_, partition)| partition.isr.len() < partition.replicas.len())
 }
 
+/// Returns the `min.insync.replicas` in a topic's description, or `None` if that lacks it.
+///
+/// A broker reports the default as the highest minimum of the topic's partitions. A default of 1 therefore holds for
+/// all of them, as it does in Kafka and in 0.6.0.
+pub fn min_isr_of(described: &DescribeConfigsResult) -> Option<MinIsr> {
+    let config = described.configs.iter().find(|config| config.name.as_str() == MIN_ISR)?;
+    let minimum = MinIsr::parse(Some(config.value.as_deref()?));
+    let is_default = config.config_source == ConfigSource::DefaultConfig as i8;
+    Some(if is_default && minimum != MinIsr::Set(1) { MinIsr::Unset } else { minimum })
+}
+
 /// Returns the health facts of all topics, sorted by name.
 pub fn of_topics(
     image: &Image,
     nodes: &NodeStates,
     moves: &[OngoingReassignment],
-    min_isr: impl Fn(&Topic) -> Option<usize>,
+    min_isr: impl Fn(&Topic) -> Option<MinIsr>,
 ) -> Vec<TopicFacts> {
     // A replica that a reassignment adds is out of sync by design.
     let adding: BTreeMap<_, _> =
         moves.iter().map(|one| ((one.topic.as_str(), one.partition), one.adding.len())).collect();
 
     let topics = image.topics_by_name().map(|topic| {
-        let min_isr = min_isr(topic).unwrap_or(1);
-        let mut facts =
-            TopicFacts { name: topic.name.to_string(), is_internal: topic.is_internal(), ..Default::default() };
+        let min_isr = min_isr(topic).unwrap_or(MinIsr::Set(1));
+        let factor_owner = if image.has_default_factor(topic) {
+            FactorOwner::Nobody
+        } else if Topic::is_compacted_name(&topic.name) {
+            FactorOwner::UserOfInternalTopic
+        } else {
+            FactorOwner::User
+        };
+        let mut facts = TopicFacts {
+            name: topic.name.to_string(),
+            is_internal: topic.is_internal(),
+            factor_owner,
+            ..Default::default()
+        };
         for (index, partition) in topic.partitions() {
             let adding = *adding.get(&(&*topic.name, index.0)).unwrap_or(&0);
             let copies = partition.replicas.len().saturating_sub(adding);
+            facts.single_copies += usize::from(copies == 1);
             let leader = partition.has_leader().then_some(partition.leader.0);
             if leader.is_none() && partition.isr.len() == 1 && partition.replicas.len() > 1 {
                 facts.awaited_leaders.insert(partition.isr[0].0);
             }
 
             let isr = partition.isr.iter().map(|id| id.0);
-            match nodes.partition(StoredPartition { leader, isr, copies, min_isr }) {
+            match nodes.partition(StoredPartition { leader, isr, copies, min_isr: min_isr.of(copies) }) {
                 PartitionState::Offline => facts.offline += 1,
                 PartitionState::BelowMinIsr => facts.below_min_isr += 1,
                 PartitionState::UnderReplicated => facts.under_replicated += 1,

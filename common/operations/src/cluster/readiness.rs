@@ -23,6 +23,7 @@ use odradek_wire::{
 };
 
 use super::discovery::{NodeAddress, NodeClient, check};
+use super::facts::{MinIsr, min_isr_of};
 use super::identity::wrong_protocol;
 use crate::Client;
 
@@ -143,8 +144,10 @@ async fn check_partitions(
     let results = if short.is_empty() { Vec::new() } else { client.call(broker, 4, &request).await?.results };
 
     let refusing = short.into_iter().zip(results).flat_map(|(topic, result)| {
-        let min = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()).unwrap_or(1);
-        names(topic, move |partition| is_short(topic, partition) && partition.isr_nodes.len() < min)
+        let min_isr = min_isr_of(&result).unwrap_or(MinIsr::Set(1));
+        names(topic, move |partition| {
+            is_short(topic, partition) && partition.isr_nodes.len() < min_isr.of(partition.replica_nodes.len())
+        })
     });
     refuse_any(refusing, "fewer replicas in sync than min.insync.replicas")
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use odradek_client::text::{bytes, counted, some_of};
+use odradek_metadata::replication::DEFAULT_FACTOR_MAX;
 use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::{BalanceFinding, LogDirIntegrity, Loss, OpenLosses};
 use serde::Serialize;
@@ -57,6 +58,21 @@ pub struct TopicFacts {
     pub unconfirmed: usize,
     /// The brokers that offline partitions are waiting for, because they were the last leaders.
     pub awaited_leaders: BTreeSet<i32>,
+    /// The number of partitions with one replica, whatever their state. Replicas that are being added do not count.
+    pub single_copies: usize,
+    pub factor_owner: FactorOwner,
+}
+
+/// Who chose a topic's replication factor, which decides whether a single replica is an alarm.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FactorOwner {
+    /// The user accepts the risk for this topic's records.
+    #[default]
+    User,
+    /// The offsets, transactions or schemas of all applications depend on the topic.
+    UserOfInternalTopic,
+    /// The controller adds replicas.
+    Nobody,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -65,6 +81,9 @@ pub enum DataSafety {
     /// Every partition has a leader, all its replicas are in sync and responding, and the active controller confirms
     /// that.
     Safe,
+    /// One disk holds the only copy of the quorum, of an internal topic or of a topic whose replication factor nobody
+    /// chose, although other nodes could hold more.
+    SingleCopy,
     AtRisk,
     Unavailable,
     /// Records have been or may have been lost, and the loss has not been acknowledged.
@@ -77,7 +96,7 @@ impl DataSafety {
     pub fn verdict(self) -> HealthVerdict {
         match self {
             Self::Safe => HealthVerdict::Good,
-            Self::AtRisk | Self::Unavailable | Self::Lost => HealthVerdict::Bad,
+            Self::SingleCopy | Self::AtRisk | Self::Unavailable | Self::Lost => HealthVerdict::Bad,
             Self::Unknown => HealthVerdict::Unknown,
         }
     }
@@ -85,6 +104,7 @@ impl DataSafety {
     pub fn text(self) -> &'static str {
         match self {
             Self::Safe => "all data is safe",
+            Self::SingleCopy => "some data has only one copy",
             Self::AtRisk => "some data is under-replicated",
             Self::Unavailable => "some data cannot be read",
             Self::Lost => "records are lost, or may be",
@@ -95,8 +115,8 @@ impl DataSafety {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
-    /// The category of the problem, such as `quorum`, `broker`, `offline`, `writes`, `copies`, `disk`, `corrupt`,
-    /// `lost`, `late` or `unknown`. The others are `history`, `security`, `store`, `queue`, `mirror`, `registry`,
+    /// The category of the problem, such as `quorum`, `broker`, `offline`, `writes`, `copies`, `single`, `disk`,
+    /// `corrupt`, `lost`, `late` or `unknown`. The others are `history`, `security`, `store`, `queue`, `mirror`, `registry`,
     /// `twin`, `config`, `balance` and `hanging`.
     pub kind: &'static str,
     /// Either `Bad` or `Unknown`, never `Good`.
@@ -199,11 +219,10 @@ impl ClusterFacts {
             DataSafety::Unavailable
         } else if has_loss {
             DataSafety::Lost
-        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0)
-            || has_corruption
-            || has_lone_voter
-        {
+        } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) || has_corruption {
             DataSafety::AtRisk
+        } else if has_lone_voter || !self.of_single_copies().is_empty() {
+            DataSafety::SingleCopy
         } else if is_confirmed && self.gaps.is_empty() {
             DataSafety::Safe
         } else {
@@ -228,6 +247,7 @@ impl ClusterFacts {
             self.of_partitions("copies", "replicas are out of sync in", |topic| topic.under_replicated),
         ];
         findings.extend(of_brokers_and_topics.into_iter().flatten());
+        findings.extend(self.of_single_copies());
 
         findings.extend(self.directories.iter().filter_map(|directory| integrity::finding(directory, clock)));
         findings.extend(self.directories.iter().filter_map(|directory| of_directory(directory, clock)));
@@ -380,6 +400,40 @@ impl ClusterFacts {
         let topics = BTreeSet::from_iter(hanging.iter().map(|one| one.topic.clone()));
         let subject = FindingSubject::Partitions { count: hanging.len(), topics: Vec::from_iter(topics) };
         Some(HealthFinding { remedy: Some(remedy), ..finding("hanging", subject, problem, next) })
+    }
+
+    /// Returns the number of topics that the user gave partitions with one replica. They are no alarm.
+    pub fn unreplicated_topics(&self) -> usize {
+        self.single_copies_of(FactorOwner::User).count()
+    }
+
+    fn single_copies_of(&self, owner: FactorOwner) -> impl Iterator<Item = &TopicFacts> {
+        self.topics.iter().flatten().filter(move |topic| topic.single_copies > 0 && topic.factor_owner == owner)
+    }
+
+    /// Returns the findings about partitions with one replica that the cluster could, and should, give more.
+    fn of_single_copies(&self) -> Vec<HealthFinding> {
+        let brokers = self.nodes.brokers.len();
+        if brokers < 2 {
+            return Vec::new();
+        }
+        let of_topics = |topics: &[&TopicFacts], outlook: &str, next: &str| {
+            let count = topics.iter().map(|topic| topic.single_copies).sum();
+            let topics = Vec::from_iter(topics.iter().map(|topic| topic.name.clone()));
+            let problem = format!("one replica holds {} of {}{outlook}", counted(count, "partition"), some_of(&topics));
+            finding("single", FindingSubject::Partitions { count, topics }, problem, next)
+        };
+
+        let factor = brokers.min(DEFAULT_FACTOR_MAX);
+        let mut findings = Vec::from_iter(self.single_copies_of(FactorOwner::UserOfInternalTopic).map(|topic| {
+            of_topics(&[topic], "", &format!("odradek topic alter {} --replication-factor {factor}", topic.name))
+        }));
+        let growing = Vec::from_iter(self.single_copies_of(FactorOwner::Nobody));
+        if !growing.is_empty() {
+            let outlook = "; the controller adds more if a broker is open to them and has the space";
+            findings.push(of_topics(&growing, outlook, "odradek reassign list"));
+        }
+        findings
     }
 
     fn of_partitions(&self, kind: &'static str, words: &str, count: fn(&TopicFacts) -> usize) -> Option<HealthFinding> {
@@ -550,9 +604,31 @@ mod tests {
         });
         let spare = "controller 4 does not vote; stop it, or run `odradek quorum add 4`".to_owned();
         assert_eq!(with_quorum(1, &[]), (DataSafety::Safe, vec![], vec![]));
-        assert_eq!(with_quorum(1, &[2, 3]), (DataSafety::AtRisk, vec![second, third.clone()], vec![]));
+        assert_eq!(with_quorum(1, &[2, 3]), (DataSafety::SingleCopy, vec![second, third.clone()], vec![]));
         assert_eq!(with_quorum(2, &[3]), (DataSafety::Safe, vec![third], vec![]));
         assert_eq!(with_quorum(3, &[4]), (DataSafety::Safe, vec![], vec![spare]));
+    }
+
+    #[test]
+    fn a_single_copy_is_an_alarm_unless_the_user_chose_it_for_their_own_topic() {
+        let with_topic = |name: &str, factor_owner| {
+            let topic = TopicFacts { name: name.to_owned(), single_copies: 2, factor_owner, ..Default::default() };
+            ClusterFacts { topics: Some(vec![topic]), ..healthy() }
+        };
+        let own = with_topic("orders", FactorOwner::User);
+        assert_eq!((own.safety(), lines(&own).len(), own.unreplicated_topics()), (DataSafety::Safe, 0, 1));
+
+        for (name, owner, next) in [
+            ("_schemas", FactorOwner::UserOfInternalTopic, "| odradek topic alter _schemas --replication-factor 3"),
+            ("orders", FactorOwner::Nobody, "| odradek reassign list"),
+        ] {
+            let mut facts = with_topic(name, owner);
+            assert_eq!((facts.safety(), facts.unreplicated_topics()), (DataSafety::SingleCopy, 0));
+            assert!(matches!(lines(&facts).as_slice(), [line] if line.ends_with(next)), "{:?}", lines(&facts));
+            // No other node could hold a copy.
+            facts.nodes.brokers.retain(|id, _| *id == 1);
+            assert_eq!((facts.safety(), lines(&facts).len()), (DataSafety::Safe, 0));
+        }
     }
 
     #[test]

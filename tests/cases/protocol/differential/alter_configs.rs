@@ -336,7 +336,6 @@ const WRONG_OF_BROKERS: &[(&str, &[Operation])] = &[
     ("1", &[(SET, "leader.replication.throttled.rate", Some("-1"))]),
     ("1", &[(SET, "max.connections.per.ip", Some("x"))]),
     ("1", &[(SET, "min.insync.replicas", Some("2"))]),
-    ("", &[(DELETE, "min.insync.replicas", None)]),
     ("1", &[(APPEND, "message.max.bytes", Some("1"))]),
     ("1", &[(SUBTRACT, "no.such.config", Some("1"))]),
     ("1", &[(SET, "message.max.bytes", None)]),

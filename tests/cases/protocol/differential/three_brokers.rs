@@ -28,7 +28,8 @@ const STATE_LIMIT: Duration = Duration::from_secs(60);
 #[test]
 fn answers_are_kafkas_with_three_brokers() {
     let Some(tools) = KafkaTools::new() else { return };
-    Spec::new(1, 3).run(|cluster| {
+    // Apache Kafka's default, where ours is 2 for three replicas.
+    Spec::new(1, 3).set("min.insync.replicas", 1).run(|cluster| {
         let kafka = KafkaNode::start(&tools, &[])?;
         let mut others = [kafka.join(&tools, 2)?, kafka.join(&tools, 3)?];
         let mut pair = Pair::open(&kafka, cluster)?;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_operations::cluster::facts::MinIsr;
 use odradek_operations::cluster::partitions::moves::{self, MoveOptions};
 use odradek_operations::cluster::partitions::throttle;
 use odradek_operations::undo::readable_value;
@@ -213,7 +214,8 @@ impl MoveEffects {
         self.leaderless += usize::from(partition.leader.is_none());
         if target.len() < current.len() {
             self.thinned += 1;
-            self.below_min_isr += usize::from(target.len() < topic.min_isr.unwrap_or(1));
+            self.below_min_isr +=
+                usize::from(matches!(topic.min_isr, Some(MinIsr::Set(minimum)) if target.len() < usize::from(minimum)));
         }
     }
 
@@ -327,7 +329,7 @@ mod tests {
     /// Moves partitions of 1,000 bytes, which broker 1 leads, and which need 2 replicas in sync.
     fn effects(moves: &[(&[i32], &[i32])]) -> MoveEffects {
         let partition = PartitionSummary { leader: Some(1), bytes: Some(1000), ..Default::default() };
-        let topic = TopicSummary { partitions: vec![partition], min_isr: Some(2), ..Default::default() };
+        let topic = TopicSummary { partitions: vec![partition], min_isr: Some(MinIsr::Set(2)), ..Default::default() };
         let mut sum = MoveEffects::default();
         for (current, target) in moves {
             sum.add(&PlannedMove { current: current.to_vec(), target: target.to_vec(), ..Default::default() }, &topic);

@@ -304,6 +304,12 @@ fn of_partitions(v: &Reader, snapshot: &ClusterSnapshot, kind: &str, count: usiz
             ("partition has no leader|partitions have no leader", "个分区没有 Leader"),
             v.t("Nobody can read or write until a replica returns.", "副本恢复之前无法读写。"),
         ),
+        "single" => (
+            Tone::Warn,
+            v.t("replicas", "副本"),
+            ("partition has one replica|partitions have one replica", "个分区只有一个副本"),
+            v.t("The loss of one disk would lose their records.", "一块磁盘损坏就会丢失其记录。"),
+        ),
         "writes" => (
             Tone::Bad,
             v.t("writes", "写入"),

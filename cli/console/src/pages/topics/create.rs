@@ -68,15 +68,20 @@ impl Action for CreateTopic {
         // The dry run returns -1 for both counts if the user lacks `DESCRIBE_CONFIGS` on the topic.
         let partitions = Some(checked.partitions).filter(|count| *count > 0).or(request.partitions);
         let factor = Some(checked.replication_factor).filter(|count| *count > 0).or(request.replication_factor);
-        (request.partitions, request.replication_factor) = (partitions, factor);
+        // An empty replication factor stays empty, so that the topic gains replicas as brokers join.
+        request.partitions = partitions;
 
         let policy = BrokerConfigs::if_allowed(&mut client.brokers().await?).await?.map(|inherited| {
-            let default = |name: &str| inherited.below(ConfigSource::DynamicTopicConfig, name).value;
+            let default = |name: &str| {
+                inherited
+                    .below(ConfigSource::DynamicTopicConfig, name)
+                    .for_factor(name, factor.map_or(1, |count| count as usize))
+            };
             let value = |name: &str| request.configs.get(name).cloned().or_else(|| default(name));
             LogPolicy::of(&POLICY_CONFIGS.iter().filter_map(|name| Some((name.to_string(), value(name)?))).collect())
         });
 
-        let numbers = [partitions, factor].map(|number| number.map(|number| number.to_string()));
+        let numbers = [partitions, request.replication_factor].map(|number| number.map(|number| number.to_string()));
         let configs = request.configs.iter().map(|(name, value)| format!("{name}={}", readable_value(name, value)));
         let configs = Vec::from_iter(configs);
         let known = ["--partitions", "--replication-factor"].into_iter().zip(&numbers);

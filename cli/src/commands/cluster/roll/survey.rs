@@ -14,7 +14,7 @@ use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_metadata::is_under_replicated;
 use odradek_node::{World, grpc};
-use odradek_operations::cluster::facts::MIN_ISR;
+use odradek_operations::cluster::facts::{MIN_ISR, MinIsr, min_isr_of};
 use odradek_operations::cluster::{BrokerClient, brokers, configs};
 use odradek_proto::admin::{
     BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest,
@@ -358,7 +358,7 @@ async fn add_minimum_isrs(brokers: &mut BrokerClient, partitions: &mut [Surveyed
     topics.dedup();
     let mut minimums = BTreeMap::new();
     for result in configs::describe(brokers, &topics, &[MIN_ISR]).await? {
-        let Some(minimum) = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()) else {
+        let Some(minimum) = min_isr_of(&result) else {
             let code = ErrorCode::from_code(result.error_code);
             let message = format!("{MIN_ISR} of {} is unknown ({})", result.resource_name, code.name());
             let error = ClientError::refused(code, message);
@@ -370,7 +370,11 @@ async fn add_minimum_isrs(brokers: &mut BrokerClient, partitions: &mut [Surveyed
     }
 
     for partition in partitions {
-        partition.min_isr = minimums.get(&partition.topic).copied().unwrap_or(usize::MAX);
+        partition.min_isr = match minimums.get(&partition.topic) {
+            Some(MinIsr::Set(minimum)) => usize::from(*minimum),
+            Some(MinIsr::Unset) => MinIsr::Unset.of(partition.replicas.len().saturating_sub(partition.removing.len())),
+            None => usize::MAX,
+        };
     }
     Ok(())
 }

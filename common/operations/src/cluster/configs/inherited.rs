@@ -8,6 +8,7 @@ use odradek_client::error::ClientError;
 use odradek_client::relay::Relay;
 use odradek_common::BrokerId;
 use odradek_common::config::{broker_synonym, dynamic_definition, topic_definition, unit_synonyms};
+use odradek_metadata::replication::{MIN_INSYNC_REPLICAS, MinIsr};
 use odradek_proto::admin::{ConfigResourceType, ConfigSource, ConfigSynonym, EffectiveConfig};
 
 use crate::cluster::{BrokerClient, Image};
@@ -17,6 +18,17 @@ use crate::cluster::{BrokerClient, Image};
 pub struct InheritedValue {
     pub value: Option<String>,
     pub source: ConfigSource,
+}
+
+impl InheritedValue {
+    /// Returns the value of the topic config `name` for a topic with this replication factor, on which the default of
+    /// `min.insync.replicas` depends.
+    pub fn for_factor(self, name: &str, replication_factor: usize) -> Option<String> {
+        if name == MIN_INSYNC_REPLICAS && self.source == ConfigSource::DefaultConfig {
+            return Some(MinIsr::Unset.of(replication_factor).to_string());
+        }
+        self.value
+    }
 }
 
 /// All configs of one broker, each with its value from every config source.

@@ -109,11 +109,13 @@ impl TopicConfigs {
     }
 
     /// Returns the effective [`POLICY_CONFIGS`], with the defaults of `broker` if there is one.
-    fn effective(&self, broker: Option<&BrokerConfigs>) -> ConfigValues {
+    fn effective(&self, broker: Option<&BrokerConfigs>, replication_factor: usize) -> ConfigValues {
         let values = POLICY_CONFIGS.into_iter().filter_map(|name| {
             let inherited = || {
                 let (reported, _) = self.inherited.get(name)?;
-                let default = broker.and_then(|known| known.below(ConfigSource::DynamicTopicConfig, name).value);
+                let default = broker.and_then(|known| {
+                    known.below(ConfigSource::DynamicTopicConfig, name).for_factor(name, replication_factor)
+                });
                 Some(default.unwrap_or_else(|| reported.clone()))
             };
             Some((name.to_owned(), as_read(name, &self.own.get(name).cloned().or_else(inherited)?)))
@@ -163,16 +165,17 @@ impl ReachedTopic {
             return None;
         }
 
+        let factor = partitions.iter().map(|one| one.replicas).max().unwrap_or(1);
         // The brokers' config files may differ, so the change is judged once for each. `None` comes last.
         let mut brokers = Vec::from_iter(defaults.iter().flatten().map(Some));
         brokers.extend((brokers.is_empty() || brokers.len() < defaults.len()).then_some(None));
         let mut topic = Self { name: name.to_owned(), expected: configs.expected([].into_iter()), ..Self::default() };
         for (position, broker) in brokers.into_iter().enumerate() {
-            let before = configs.effective(broker.filter(|_| source == ConfigSource::DynamicTopicConfig));
+            let before = configs.effective(broker.filter(|_| source == ConfigSource::DynamicTopicConfig), factor);
             let mut after = before.clone();
             for (config, change) in &changes {
                 let is_set_here = configs.source(config) == source as i8;
-                match new_value(config, change, before.get(*config).filter(|_| is_set_here), source, broker) {
+                match new_value(config, change, before.get(*config).filter(|_| is_set_here), source, broker, factor) {
                     NewValue::Known(value) => drop(after.insert((*config).to_owned(), as_read(config, &value))),
                     NewValue::Unchanged => {}
                     NewValue::Unknown => topic.add_unknown_default(config, &before, partitions),
@@ -244,13 +247,14 @@ fn new_value(
     stored: Option<&String>,
     source: ConfigSource,
     broker: Option<&BrokerConfigs>,
+    replication_factor: usize,
 ) -> NewValue {
     match change.operation() {
         ConfigOperation::Set => NewValue::Known(change.value().to_owned()),
         ConfigOperation::Delete if stored.is_none() => NewValue::Unchanged,
-        ConfigOperation::Delete => {
-            broker.and_then(|known| known.below(source, &change.name).value).map_or(NewValue::Unknown, NewValue::Known)
-        }
+        ConfigOperation::Delete => broker
+            .and_then(|known| known.below(source, &change.name).for_factor(name, replication_factor))
+            .map_or(NewValue::Unknown, NewValue::Known),
         // For append and subtract, Kafka starts from the built-in default if the resource has no value of its own.
         operation => {
             let list = stored.map(String::as_str).or_else(|| topic_definition(name)?.default).unwrap_or_default();

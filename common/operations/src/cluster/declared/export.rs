@@ -54,7 +54,7 @@ pub async fn export(client: &Client, without: &[OptionalPart]) -> Result<Exporte
     }
 
     let mut topics = BTreeMap::new();
-    for topic in brokers.metadata(None).await?.topics.iter().filter(|topic| !topic.is_internal) {
+    for topic in brokers.metadata_with_factors(None).await?.topics.iter().filter(|topic| !topic.is_internal) {
         let name = topic.name.as_deref().unwrap_or_default();
         check(name, topic.error_code, None)?;
         topics.insert(name.to_owned(), PresentTopic::of(topic));
@@ -95,8 +95,9 @@ impl ExportedFile {
             let mut entry = ExportedEntry::default();
             entry.set("name", name.as_str());
             entry.set("partitions", topic.partitions.len());
-            // Omit the replication factor if it differs between partitions.
+            // Omit the replication factor if nobody chose it, or if it differs between partitions.
             match topic.partitions.values().find(|one| !topic.is_in_doubt(one)).map(|one| one.replicas as i32) {
+                _ if topic.is_factor_default => {}
                 Some(factor) if topic.other_factor(factor).is_none() => entry.set("replication-factor", factor),
                 Some(_) => {}
                 None => {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_client::access::rights::{AccessRight, ResourcePattern};
 use odradek_client::error::ClientError;
+use odradek_client::kafka::image::has_default_factor;
 use odradek_client::kafka::relaying::check;
 use odradek_common::ErrorCode;
 use odradek_common::security::{AclBinding, Operation, Resource};
@@ -47,6 +48,8 @@ pub struct PresentTopic {
     pub partitions: BTreeMap<i32, ReplicaCounts>,
     /// True if it is unknown which reassignments are running.
     pub may_move: bool,
+    /// True if nobody chose the replication factor. Only an export reads this fact.
+    pub is_factor_default: bool,
     pub configs: TopicConfigs,
 }
 
@@ -162,7 +165,7 @@ impl PresentTopic {
         let partitions = topic.partitions.iter().map(|one| {
             (one.partition_index, ReplicaCounts { replicas: one.replica_nodes.len(), in_sync: one.isr_nodes.len() })
         });
-        Self { partitions: partitions.collect(), ..Default::default() }
+        Self { partitions: partitions.collect(), is_factor_default: has_default_factor(topic), ..Default::default() }
     }
 
     /// Returns the largest replica count of a partition that differs from `factor`, or `None` if all partitions match

@@ -58,7 +58,7 @@ fn cluster_with(own: &str) -> PresentState {
         pairs(inherited).into_iter().map(|(name, value)| (name, (value, ConfigSource::DefaultConfig as i8)));
     let configs = TopicConfigs { own: pairs(own), inherited: inherited.collect() };
     let partitions = [(0, 2), (1, 1)].map(|(index, in_sync)| (index, ReplicaCounts { replicas: 2, in_sync }));
-    let topic = PresentTopic { partitions: partitions.into(), configs, may_move: false };
+    let topic = PresentTopic { partitions: partitions.into(), configs, ..Default::default() };
     let defaults = vec![Some(BrokerConfigs(Vec::new()))];
     PresentState { brokers: 3, topics: [("t".to_owned(), topic)].into(), defaults, ..Default::default() }
 }

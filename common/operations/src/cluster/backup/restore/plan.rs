@@ -156,7 +156,10 @@ impl RestorePlan {
                 topic.replicas.iter().flatten().copied().filter(|id| !usable.contains(id)).collect();
             let factor = (!keeps_placement || !lacking.is_empty())
                 .then(|| topic.replicas.iter().map(Vec::len).max().unwrap_or(1));
-            reduced.extend(factor.filter(|factor| *factor > usable.len()).map(|_| &topic.name));
+            // A topic whose replication factor nobody chose regains its replicas as brokers join.
+            if !topic.is_factor_default && factor.is_some_and(|factor| factor > usable.len()) {
+                reduced.push(&topic.name);
+            }
             placed += usize::from(factor.is_some());
             absent.extend(lacking);
             pieces.extend(pieces_of(topic, existing, factor.map(|factor| factor.min(usable.len()))));
