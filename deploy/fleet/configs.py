@@ -124,7 +124,7 @@ def registry_urls(inventory: Inventory, brokers: list[Node], is_secure: bool) ->
 def server_properties(inventory: Inventory, placement: Placement, node: Node, secrets: ClusterSecrets | None) -> str:
     host, role = node.host, node.role
     assert host and bool(secrets) == placement.record.secure
-    port, (factor, in_sync) = host.port + PORT_OFFSETS[role], placement.replicas()
+    port = host.port + PORT_OFFSETS[role]
     ports = {"CONTROLLER" if role == CONTROLLER else "CLIENTS" if secrets else "PLAINTEXT": port}
     if secrets and role == BROKER:
         ports["INTERNAL"] = host.port + INTERNAL_OFFSET
@@ -138,11 +138,6 @@ def server_properties(inventory: Inventory, placement: Placement, node: Node, se
         "log.dirs" if role == BROKER else "metadata.log.dir": ",".join(host.data_dirs(role)),
         "odradek.logging.file": f"{host.dir}/{role}/log",
         "odradek.metrics.listener": f":{port + METRICS_OFFSET}",
-        "default.replication.factor": str(factor),
-        "min.insync.replicas": str(in_sync),
-        "offsets.topic.replication.factor": str(factor),
-        "transaction.state.log.replication.factor": str(factor),
-        "transaction.state.log.min.isr": str(in_sync),
     }
     if role == BROKER:
         advertised = (f"{name}://{endpoint(host.address, number)}" for name, number in ports.items())

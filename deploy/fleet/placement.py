@@ -77,11 +77,6 @@ class Placement:
         """Whether the node is retired, and another one of its role has taken its machine."""
         return node.entry.state == RETIRED and any(other.host == node.host for other in self.of_role(node.role))
 
-    def replicas(self) -> tuple[int, int]:
-        """The default replication factor and min.insync.replicas."""
-        factor = max(1, min(3, sum(node.entry.state == ACTIVE for node in self.of_role(BROKER))))
-        return factor, max(1, factor - 1)
-
 
 def choose_controllers(inventory: Inventory) -> dict[str, str]:
     """Returns the reason for each host that gets a controller."""

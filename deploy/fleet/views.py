@@ -68,7 +68,6 @@ def plan(fleet: Fleet, is_offline: bool) -> None:
         node_id, rack = "-" if node.role == CONSOLE else str(node.entry.id), node.host.rack if node.host else None
         rows.append([node.name, node_id, node.host_name, rack or "-", _address(fleet, node), node.reason])
     say(table(rows))
-    say("\n" + _replication(fleet))
     _list("Warnings", warnings(placement) + _machine_warnings(fleet))
     if is_offline:
         return
@@ -88,16 +87,6 @@ def plan(fleet: Fleet, is_offline: bool) -> None:
 def _list(title: str, lines: list[str]) -> None:
     if lines:
         say(f"\n{title}:\n" + indented("\n".join(lines)))
-
-
-def _replication(fleet: Fleet) -> str:
-    own, (factor, in_sync) = fleet.inventory.configs[BROKER], fleet.placement.replicas()
-    defaults = {"default.replication.factor": factor, health.MIN_ISR: in_sync}
-    values = ", ".join(f"{name}={own.get(name, value)}" for name, value in defaults.items())
-    if own.keys() & defaults.keys():
-        return f"Topics get {values}: set in the inventory."
-    reason = "acks=all continues while one broker is down" if factor > 1 else "there is one broker"
-    return f"Topics get {values}: {reason}."
 
 
 def _machine_warnings(fleet: Fleet) -> list[str]:

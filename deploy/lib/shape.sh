@@ -89,7 +89,7 @@ model_file() { # ROLE
 }
 
 write_properties() { # NODE
-    local at=$dir/$1 role=${1%-*} replicas=$((brokers < 3 ? brokers : 3)) model=''
+    local at=$dir/$1 role=${1%-*} model=''
     local own='#|process\.roles|node\.id|controller\.(quorum\.voters|listener\.names)|(advertised\.)?listeners'
     own+='|metadata\.log\.dir|log\.dirs?|odradek\.(metrics\.listener|(logging|audit)\.file)|ssl\.keystore\.location'
     own+='|broker\.id|cordoned\.log\.dirs|odradek\.registry\.listener'
@@ -114,11 +114,6 @@ write_properties() { # NODE
             without_properties "$model" "$own"
             exit
         fi
-        printf 'default.replication.factor=%s\nmin.insync.replicas=%s\n' "$replicas" $((replicas > 1 ? replicas - 1 : 1))
-        # What Kafka's defaults ask of three brokers must fit the brokers that there are.
-        ((replicas == 3)) || printf 'offsets.topic.replication.factor=%s\n' "$replicas"
-        ((replicas == 3)) || printf 'transaction.state.log.replication.factor=%s\ntransaction.state.log.min.isr=%s\n' \
-            "$replicas" $((replicas > 1 ? replicas - 1 : 1))
         ((!secure)) || security_lines "$1"
     )
     # A file without its last lines would start a node without an authorizer.

@@ -40,14 +40,11 @@
 {{- $role := last . -}}
 {{- $values := get $.Values (printf "%ss" $role) -}}
 {{- $nodes := ternary "PLAINTEXT" "SSL" (not $.Values.security.enabled) -}}
-{{- $copies := min 3 $.Values.brokers.replicas -}}
 process.roles={{ $role }}
 controller.quorum.voters={{ include "odradek.voters" $ }}
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=INTERNAL
 odradek.metrics.listener=:9404
-default.replication.factor={{ $copies }}
-min.insync.replicas={{ max 1 (sub $copies 1) }}
 {{- if eq $role "controller" }}
 listeners=CONTROLLER://:9093
 listener.security.protocol.map=CONTROLLER:{{ $nodes }},INTERNAL:{{ $nodes }}
@@ -58,9 +55,6 @@ metadata.log.dir=/var/lib/kafka/data/log
 listeners=CLIENTS://:9092,INTERNAL://:9091{{ if $.Values.external.type }},EXTERNAL://:9094{{ end }}
 listener.security.protocol.map=CONTROLLER:{{ $nodes }},INTERNAL:{{ $nodes }}{{ range $name, $protocol := $protocols }},{{ upper $name }}:{{ $protocol }}{{ end }}
 log.dirs=/var/lib/kafka/data/log
-offsets.topic.replication.factor={{ $copies }}
-transaction.state.log.replication.factor={{ $copies }}
-transaction.state.log.min.isr={{ max 1 (sub $copies 1) }}
 odradek.controlled.shutdown.timeout.ms={{ mul $values.terminationGracePeriodSeconds 500 }}
 {{- if $.Values.rack.label }}
 replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector

@@ -125,7 +125,7 @@ pub fn judge_group(facts: &ClientFacts, group: &GroupFacts, out: &mut Diagnosis)
             "client.coordinator",
             &format!("__consumer_offsets cannot be created: offsets.topic.replication.factor is {factor}, and {brokers} broker(s) serve"),
             effect,
-            "start more brokers, or lower this config in the brokers' files",
+            "start more brokers, or remove this config from the brokers' files",
         ),
         GroupState::NoOffsetsTopic { .. } => out.note(
             "client.coordinator",

@@ -82,8 +82,8 @@ fn judge_address(facts: &Facts, node: &Node, address: &HostPort, out: &mut Diagn
     }
 }
 
-/// Warns about replication factors that exceed the number of brokers. The given files reveal that number only if all
-/// controllers of the cluster are on this machine.
+/// Warns about configured replication factors that exceed the number of brokers. The given files reveal that number
+/// only if all controllers of the cluster are on this machine.
 fn judge_factors(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Diagnosis) {
     if !config.controllers.iter().all(|address| facts.is_here(&address.host)) {
         return;
@@ -95,22 +95,22 @@ fn judge_factors(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Di
     let brokers = facts.nodes.iter().filter_map(|other| other.node.broker());
     let brokers = brokers.filter(|other| other.controllers.iter().any(is_named)).count();
 
-    // A broker that sets no default replication factor uses the controllers' value.
-    let default =
-        if node.sets("default.replication.factor") { config.topic_creation.replication_factor_default } else { 1 };
-    // If the share coordinator's factor is not set, it is at most that of `__consumer_offsets`, which is checked too.
     let share = "share.coordinator.state.topic.replication.factor";
     let factors = [
         ("offsets.topic.replication.factor", config.offsets.topic_replication_factor, "consumer groups"),
         ("transaction.state.log.replication.factor", config.transactions.topic_replication_factor, "transactions"),
-        (share, if node.sets(share) { config.share.topic_replication_factor } else { 1 }, "share groups"),
-        ("default.replication.factor", default, "topics without their own replication factor"),
+        (share, config.share.topic_replication_factor, "share groups"),
+        (
+            "default.replication.factor",
+            config.topic_creation.replication_factor_default,
+            "topics without their own replication factor",
+        ),
     ];
 
     let mut settings = Vec::new();
     let mut users = Vec::new();
     for (name, factor, user) in factors {
-        if usize::try_from(factor).is_ok_and(|factor| factor > brokers) {
+        if node.sets(name) && usize::try_from(factor).is_ok_and(|factor| factor > brokers) {
             settings.push(format!("{name} is {factor}"));
             users.push(user);
         }
@@ -121,9 +121,7 @@ fn judge_factors(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Di
             "config.too_few_brokers",
             &format!("{}, and the files describe {brokers} broker(s)", settings.join(", ")),
             &format!("these fail until further brokers join: {}", users.join(", ")),
-            &format!(
-                "start more brokers, and give the files of all on this machine; or lower each replication factor to {brokers}"
-            ),
+            "remove these configs, so that the topics follow the number of brokers; or start more, and give the files of all",
         );
     }
 }

@@ -131,7 +131,7 @@ fn judge_quorum(node: &Node, other: &Node, are_founders: bool, out: &mut Diagnos
         }
 
         let [of_broker, of_cluster] = [broker, controller].map(|node| node.topic_defaults().min_insync_replicas);
-        if broker.sets("min.insync.replicas") && of_broker != of_cluster {
+        if broker.sets("min.insync.replicas") && controller.sets("min.insync.replicas") && of_broker != of_cluster {
             out.warning(
                 "config.differs",
                 &format!("min.insync.replicas is {of_broker} for {}, and {of_cluster} for {}", broker.name(), controller.name()),
@@ -231,12 +231,14 @@ mod tests {
         }
         for (line, expected) in [
             ("", ""),
-            ("min.insync.replicas=2", "warning config.differs"),
+            ("min.insync.replicas=2", ""),
             ("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SSL", "error config.protocols_differ"),
         ] {
             let broker = format!("{BROKER}offsets.topic.replication.factor=1\n{line}");
             check_configs(&[CONTROLLER, &broker], expected);
         }
+        let minimums = [format!("{CONTROLLER}min.insync.replicas=1"), format!("{BROKER}min.insync.replicas=2")];
+        check_configs(&[&minimums[0], &minimums[1]], "warning config.differs");
         let second = "node.id=102\nmetadata.log.dir=/other\n\
             controller.quorum.voters=101@10.0.0.1:9093,102@10.0.0.1:9095,103@10.0.0.1:9096";
         check_configs(&[CONTROLLER, &format!("{CONTROLLER}{second}")], "error config.voters_differ");

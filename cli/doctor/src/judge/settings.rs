@@ -31,7 +31,7 @@ pub fn judge(node: &Node, out: &mut Diagnosis) {
 
 fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis) {
     let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
-    judge_minimum(("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
+    judge_minimum(node, ("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
 
     let voters = config.voters.len();
     if voters > 0 && voters.is_multiple_of(2) {
@@ -58,9 +58,12 @@ fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis)
     }
 }
 
-/// Checks a minimum ISR size against its replication factor. A minimum above the factor does not block writes, because
-/// leaders and controllers cap it at the number of replicas (`controller/core/src/effective.rs`).
-fn judge_minimum((name, minimum): (&str, i32), (factor_name, factor): (&str, i16), out: &mut Diagnosis) {
+/// Checks a minimum ISR size against its replication factor, if the node sets both. The default of either suits the
+/// cluster. A minimum above the factor does not block writes, because it is capped at the number of replicas.
+fn judge_minimum(node: &Node, (name, minimum): (&str, i32), (factor_name, factor): (&str, i16), out: &mut Diagnosis) {
+    if !node.sets(name) || !node.sets(factor_name) {
+        return;
+    }
     let problem = format!("{name} is {minimum}, and {factor_name} is {factor}");
     if minimum > factor.into() {
         let effect =
@@ -73,20 +76,15 @@ fn judge_minimum((name, minimum): (&str, i32), (factor_name, factor): (&str, i16
 }
 
 fn judge_replication(node: &Node, config: &BrokerConfig, out: &mut Diagnosis) {
-    // A broker that sets no default replication factor uses the controllers' value, which is checked with them.
-    if node.sets("default.replication.factor") {
-        let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
-        judge_minimum(("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
-    }
+    let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
+    judge_minimum(node, ("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
     let BrokerConfig { transactions, share, .. } = config;
     for (topic, in_sync, replicas) in [
         ("transaction.state.log", transactions.topic_insync_replicas_min, transactions.topic_replication_factor),
         ("share.coordinator.state.topic", share.topic_insync_replicas_min, share.topic_replication_factor),
     ] {
         let minimum = format!("{topic}.min.isr");
-        if node.sets(&minimum) || replicas > 1 {
-            judge_minimum((&minimum, in_sync), (&format!("{topic}.replication.factor"), replicas), out);
-        }
+        judge_minimum(node, (&minimum, in_sync), (&format!("{topic}.replication.factor"), replicas), out);
     }
 }
 
@@ -205,8 +203,11 @@ mod tests {
             ("min.insync.replicas=2\ndefault.replication.factor=1", "warning config.min_insync"),
             ("min.insync.replicas=3\ndefault.replication.factor=3", "warning config.min_insync"),
             ("transaction.state.log.replication.factor=1", ""),
-            ("transaction.state.log.replication.factor=2", "warning config.min_insync"),
-            ("share.coordinator.state.topic.replication.factor=2", "warning config.min_insync"),
+            ("transaction.state.log.replication.factor=2", ""),
+            (
+                "transaction.state.log.replication.factor=2\ntransaction.state.log.min.isr=2",
+                "warning config.min_insync",
+            ),
             ("message.max.bytes=20000000", ""),
             ("message.max.bytes=20000000\nsocket.request.max.bytes=10000000", "warning config.message_size"),
             ("message.max.bytes=20000000\nlog.segment.bytes=10000000", "warning config.message_size"),
@@ -230,7 +231,8 @@ mod tests {
     #[test]
     fn contradictions_of_a_controller() {
         for (lines, expected) in [
-            ("min.insync.replicas=2", "warning config.min_insync"),
+            ("min.insync.replicas=2", ""),
+            ("min.insync.replicas=2\ndefault.replication.factor=1", "warning config.min_insync"),
             ("controller.quorum.voters=101@10.0.0.1:9093,102@10.0.0.2:9093", "warning config.even_quorum"),
             ("broker.session.timeout.ms=500", "warning config.session_timeout"),
             ("broker.session.timeout.ms=1000", ""),

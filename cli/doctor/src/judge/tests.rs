@@ -16,11 +16,9 @@ use crate::{Wording, judge};
 
 pub const NOW_MS: i64 = 1_800_000_000_000;
 pub const BROKER: &str = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=101@10.0.0.1:9093\n\
-    listeners=PLAINTEXT://10.0.0.1:9092\nlog.dirs=/data/broker\n\
-    offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n";
+    listeners=PLAINTEXT://10.0.0.1:9092\nlog.dirs=/data/broker\n";
 pub const SECOND_BROKER: &str = "process.roles=broker\nnode.id=2\ncontroller.quorum.voters=101@10.0.0.1:9093\n\
-    listeners=PLAINTEXT://10.0.0.1:9094\nlog.dirs=/data/second\n\
-    offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n";
+    listeners=PLAINTEXT://10.0.0.1:9094\nlog.dirs=/data/second\n";
 pub const CONTROLLER: &str = "process.roles=controller\nnode.id=101\ncontroller.quorum.voters=101@10.0.0.1:9093\nmetadata.log.dir=/data/controller\n\
     advertised.listeners=CONTROLLER://10.0.0.1:9093\n";
 

@@ -84,11 +84,6 @@ pub fn translate(settings: &mut ContainerSettings, sources: &ContainerSources) -
     add_tls(settings, sources)
 }
 
-/// Returns true if the environment is written for Bitnami's image, which shows in a `KAFKA_CFG_*` variable.
-pub fn is_meant(sources: &ContainerSources) -> bool {
-    sources.variables.keys().any(|name| name.starts_with(BITNAMI_PREFIX))
-}
-
 /// Returns the contents of the file that `NAME_FILE` names if that variable is set, and otherwise the value of the
 /// variable `name`.
 fn value(sources: &ContainerSources, name: &str) -> Result<Option<String>, ClientError> {

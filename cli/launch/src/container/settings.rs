@@ -33,10 +33,6 @@ pub const VOTERS: &str = "controller.quorum.voters";
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 pub const METRICS_LISTENER: &str = "odradek.metrics.listener";
 
-/// The configs that must be 1 for a single broker to host the internal topics.
-const OF_SINGLE_NODE: [&str; 3] =
-    ["offsets.topic.replication.factor", "transaction.state.log.min.isr", "transaction.state.log.replication.factor"];
-
 #[derive(Clone)]
 pub enum SettingOrigin {
     Container,
@@ -307,12 +303,6 @@ impl ContainerSettings {
         let is_open = sources.is_image || self.get(LISTENERS).or(self.get(ADVERTISED)).is_some();
         if [ROLES, VOTERS, BOOTSTRAP_SERVERS].iter().all(|name| self.get(name).is_none()) {
             self.add_single_node(is_open);
-        }
-        // Bitnami's image defaults these configs to 1 in any cluster. With three or more controllers, we assume that
-        // there are enough brokers for Kafka's safer defaults.
-        let controllers = items(self.get(VOTERS).or(self.get(BOOTSTRAP_SERVERS))).count();
-        if self.is_single || bitnami::is_meant(sources) && controllers < 3 {
-            OF_SINGLE_NODE.iter().for_each(|name| self.set_if_unset(name, "1"));
         }
         if is_open {
             self.add_listeners();

@@ -65,11 +65,7 @@ fn without_variables_one_node_has_both_roles() {
         "controller.quorum.voters=1@127.0.0.1:9093",
         "metadata.log.dir=/var/lib/kafka/data/controller",
     ];
-    let broker = [
-        "advertised.listeners=PLAINTEXT://localhost:9092",
-        "log.dirs=/var/lib/kafka/data",
-        "offsets.topic.replication.factor=1",
-    ];
+    let broker = ["advertised.listeners=PLAINTEXT://localhost:9092", "log.dirs=/var/lib/kafka/data"];
     check(&[], &controller, &broker);
     check(&[("KAFKA_NUM_PARTITIONS", "3"), ("KAFKA_LISTENERS", "")], &controller, &broker);
     let advertised = [("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://[::1]:29092"), ("KAFKA_BROKER_ID", "7")];
@@ -355,12 +351,13 @@ fn bitnamis_variables_describe_the_quorum_the_logins_and_the_stores() {
 }
 
 #[test]
-fn bitnamis_variables_bring_its_replication_factors_to_a_small_cluster() {
+fn only_a_variable_sets_a_replication_factor() {
     let name = "offsets.topic.replication.factor";
     let roles = ("KAFKA_CFG_PROCESS_ROLES", "controller,broker");
     let one = ("KAFKA_CONTROLLER_QUORUM_VOTERS", "2@a:9093");
     for (variables, expected) in [
-        (&[roles, one][..], Some("1")),
+        (&[roles, one][..], None),
+        (&[], None),
         (&[roles, one, ("KAFKA_CFG_OFFSETS_TOPIC_REPLICATION_FACTOR", "2")], Some("2")),
         (&[roles, COMBINED[2]], None),
         (&[COMBINED[1], one], None),

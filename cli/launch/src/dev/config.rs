@@ -1,5 +1,5 @@
-//! The configs of a development cluster's nodes. They are mostly Kafka's defaults, with replication factors that suit
-//! the number of brokers, and settings that speed up tests or free memory sooner.
+//! The configs of a development cluster's nodes. They are mostly the defaults, with settings that speed up tests or free
+//! memory sooner.
 
 use std::path::{Path, PathBuf};
 
@@ -139,18 +139,12 @@ impl ClusterLayout {
     }
 
     fn of_all_nodes(&self) -> String {
-        let replicas = self.brokers.len().min(3);
-        let in_sync = replicas.div_ceil(2);
         // The internal topics have few partitions, because a client waits for their creation. The short deletion delay
         // frees memory soon. Controlled shutdown is off, because all brokers stop together and none could take over a
         // leadership. A directory may be used with an authorizer in one run, and without in the next.
         format!(
             "controller.quorum.voters={CONTROLLER_ID}@{}\n\
-             default.replication.factor={replicas}\n\
-             offsets.topic.replication.factor={replicas}\n\
              offsets.topic.num.partitions=3\n\
-             transaction.state.log.replication.factor={replicas}\n\
-             transaction.state.log.min.isr={in_sync}\n\
              transaction.state.log.num.partitions=3\n\
              share.coordinator.state.topic.num.partitions=3\n\
              group.initial.rebalance.delay.ms=0\n\
@@ -195,19 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn internal_topics_suit_the_number_of_brokers() -> anyhow::Result<()> {
-        for (count, replicas, in_sync) in [(1, 1, 1), (2, 2, 1), (3, 3, 2), (5, 3, 2)] {
+    fn all_nodes_get_valid_configs_with_the_users_overrides() -> anyhow::Result<()> {
+        for count in [1, 2, 3, 5] {
             let (controller, brokers) = layout(count).properties(&["num.partitions=4".to_owned()])?;
             let (controller, of_controller) = ControllerConfig::from_properties(&controller)?;
             let (last, of_broker) = BrokerConfig::from_properties(&brokers[usize::from(count) - 1])?;
             assert_eq!([of_controller.len(), of_broker.len()], [0, 0], "{of_controller:?} {of_broker:?}");
-            assert_eq!(
-                [last.offsets.topic_replication_factor, last.transactions.topic_replication_factor],
-                [replicas; 2]
-            );
-            // Unless it is set, the factor of the share groups' topic follows that of the offsets.
-            assert!(!last.written.contains_key("share.coordinator.state.topic.replication.factor"));
-            assert_eq!(last.transactions.topic_insync_replicas_min, in_sync);
+            assert!(!last.written.keys().any(|name| name.ends_with("replication.factor")));
             assert_eq!([last.topic_creation.partitions_default, controller.topic_creation.partitions_default], [4, 4]);
             assert_eq!(last.log_dirs, [broker_dir(&layout(count).root, count)]);
             assert_eq!(last.advertised_listeners[0].to_string(), format!("PLAINTEXT://h:{count}"));

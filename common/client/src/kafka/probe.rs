@@ -7,6 +7,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_node::World;
 use odradek_proto::admin::ConfigResourceType;
+use odradek_proto::admin::ConfigSource;
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
 use odradek_wire::describe_groups_response::DescribedGroup;
 use odradek_wire::{ApiKey, ApiVersionsRequest, DescribeConfigsRequest, DescribeGroupsRequest, MetadataResponse, Str};
@@ -42,8 +43,8 @@ impl BrokerConnection {
         }
     }
 
-    /// Returns the connected broker's ID and its value for the config `name`. All `ids` are requested, since a broker
-    /// describes only itself and rejects the others.
+    /// Returns the connected broker's ID and its value for the config `name`, unless that is the default. All `ids` are
+    /// requested, since a broker describes only itself and rejects the others.
     pub async fn own_config(
         &mut self,
         world: &World,
@@ -60,7 +61,13 @@ impl BrokerConnection {
         let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
         let results = self.call(world, within, 1, 4, &request).await.ok()?.results;
         let own = results.into_iter().find(|result| result.error_code == 0)?;
-        Some((own.resource_name.parse().ok()?, own.configs.into_iter().next().and_then(|config| config.value)))
+        Some((
+            own.resource_name.parse().ok()?,
+            own.configs
+                .into_iter()
+                .find(|config| config.config_source != ConfigSource::DefaultConfig as i8)
+                .and_then(|config| config.value),
+        ))
     }
 
     /// Returns each partition's error code for a request for its log start offset, which even a new leader can serve at

@@ -113,10 +113,6 @@ class NewClusterTest(unittest.TestCase):
             self.assertIn(expected, "\n".join(placement.warnings(placement.place_new(read(text), {}))))
         self.assertEqual(placement.warnings(placement.place_new(read(FOUR), {})), [])
 
-    def test_replication_fits_the_brokers(self) -> None:
-        texts = ("[host a]", "[host a]\n[host b]", FOUR)
-        self.assertEqual([placement.place_new(read(text), {}).replicas() for text in texts], [(1, 1), (2, 1), (3, 2)])
-
     def test_a_new_cluster_is_secure_unless_its_owner_says_no(self) -> None:
         for line, expected in [("", True), ("secure = yes", True), ("secure = no", False)]:
             created = placement.place_new(read(f"[all]\n{line}\n[host a]"), {}).record
