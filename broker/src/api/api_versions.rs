@@ -1,9 +1,10 @@
 //! ApiVersions (KIP-35, KIP-511, KIP-584): reports the supported API versions and the finalized features.
 //!
 //! A controller that relays an admin call also uses this request to identify the operator on whose behalf it acts
-//! (`own::ON_BEHALF_OF`).
+//! (`own::ON_BEHALF_OF`). Odradek's tools use it to limit how late a change may arrive (`own::NEXT_REQUEST_WITHIN`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_common::security::{GROUPS_MAX, Identity, NodeKind, UserGroups};
 use odradek_common::{BrokerId, ErrorCode};
@@ -27,6 +28,11 @@ impl Api {
         client_request: ClientRequest<ApiVersionsRequest>,
     ) -> ApiVersionsResponse {
         let ClientRequest { version, body: request, .. } = client_request;
+        if let Some(field) = own::field(&request.unknown_tagged_fields, own::NEXT_REQUEST_WITHIN) {
+            let within_ms = own::numbers(field).next().and_then(|ms| u32::try_from(ms).ok());
+            client.next_request_by = within_ms.map(|ms| self.world.instant() + Duration::from_millis(ms.into()));
+        }
+
         let mut response = self.versions_for(client, version, &request);
         if response.error_code == ErrorCode::None.code()
             && let Some(field) = own::field(&request.unknown_tagged_fields, own::ON_BEHALF_OF)

@@ -59,6 +59,8 @@ pub struct Client {
     pub(super) fetch_session: HeldSession,
     /// When the connection's last request started.
     pub(super) request_began: Instant,
+    /// The time after which the connection's next request must not be executed, if the client has set one.
+    pub(super) next_request_by: Option<Instant>,
     /// When the `client.rack` in this connection's fetches is checked again.
     pub(super) next_rack_check: Instant,
     /// Tracks the fetches of the follower on this connection. Created by its first Fetch request.
@@ -87,6 +89,7 @@ impl Client {
             link: None,
             fetch_session: HeldSession::default(),
             request_began: Instant::default(),
+            next_request_by: None,
             next_rack_check: Instant::default(),
             contact: None,
         }

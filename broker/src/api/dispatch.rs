@@ -44,6 +44,14 @@ impl Api {
         let version = frame.api_version;
         let envelope = Envelope { api_key: key, version, correlation_id: frame.correlation_id };
         let context = client.context(frame.client_id.as_ref());
+        if client.next_request_by.take().is_some_and(|limit| self.world.instant() >= limit) {
+            let RequestContext { peer, client_id, .. } = &*context;
+            tracing::info!(
+                event = "request.expired", recurring = %key, %peer, %client_id,
+                "{key} was dropped and its connection closed, because it has arrived later than its sender allows"
+            );
+            return HandlerOutcome::Done(RequestOutcome::Close);
+        }
         client.refresh_quotas(self);
 
         let served = table::served_api(key).filter(|api| self.versions(api).contains(&version));

@@ -246,6 +246,7 @@ impl Admin {
         self.in_doubt = false;
         self.lacks_active = false;
         let mut accepts_stale = false;
+        let mut lacks_id = false;
         let mut next = 0;
         let mut refusals = 0;
         let mut is_first = true;
@@ -275,7 +276,7 @@ impl Admin {
                 // Only the active controller can record a request ID, so drop it, unless an earlier attempt may have
                 // taken effect. A reset also keeps it while following a hint, or after a transient error.
                 if !self.in_doubt && !(is_reset && (hinted.is_some() || passing.is_some())) {
-                    request.request_id_mut().map(std::mem::take);
+                    lacks_id = request.request_id_mut().map(std::mem::take).is_some() && !request.is_dry_run();
                 }
             }
 
@@ -317,6 +318,13 @@ impl Admin {
                 CallFailure::Elsewhere(_) => {
                     self.channels.remove(&target);
                     self.retries.pause().await;
+                }
+                // Without the ID, nothing would keep this attempt from taking effect after the next one.
+                CallFailure::Later { reason, in_doubt: true } if lacks_id => {
+                    self.in_doubt = true;
+                    let message =
+                        format!("{subject}: the change may still take effect ({reason}); check before you repeat it");
+                    return Err(ClientError::unreachable(message));
                 }
                 CallFailure::Later { reason: new, in_doubt } => {
                     // Keep the previous reason if this attempt was only interrupted by the overall timeout, which is

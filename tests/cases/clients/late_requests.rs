@@ -211,6 +211,37 @@ fn a_late_request_of_records_delete_spares_a_new_topic_with_the_same_name() {
     });
 }
 
+/// The first copy of each change gets stuck, and reaches the broker after the command has succeeded and the group has moved on.
+#[test]
+fn the_late_copy_of_a_change_that_a_command_has_repeated_is_dropped() {
+    behind_proxy(|cluster, proxy| {
+        let cli = cluster.cli();
+        cluster.client().create_topic(&NewTopic::new("jobs", 1, 1))?;
+        cluster.client().produce("jobs", 0, &crate::values("job", 10, 10))?;
+        let reset = |offset| format!("group reset-offsets readers --topic jobs --to-offset {offset} --execute");
+        cli.ok(&reset(5))?;
+
+        let deletion = "group delete readers --execute".to_owned();
+        for (api, command) in [(ApiKey::OffsetCommit, reset(1)), (ApiKey::DeleteGroups, deletion)] {
+            let mut fates = [RequestFate::Hold].into_iter();
+            proxy.decide_by(move |key, _| {
+                if key == api { fates.next().unwrap_or(RequestFate::Forward) } else { RequestFate::Forward }
+            });
+            cli.ok(&command)?;
+            cli.ok(&reset(9))?;
+            ensure_eq!(proxy.fates(), [RequestFate::Hold]);
+
+            proxy.decide_by(|_, _| RequestFate::ReleaseHeld);
+            ensure_eq!(cli.json("group describe readers")?["partitions"][0]["committed"], 9, "{command}");
+            proxy.decide_by(|_, _| RequestFate::Forward);
+            wait_for("the broker's log line", LIMIT, || {
+                Ok(cluster.broker(1).log_text().contains(&format!("{api} was dropped")).then_some(()))
+            })?;
+        }
+        Ok(())
+    });
+}
+
 // ---- healthy clients ----
 
 const CLIENTS: [&str; 8] =

@@ -130,6 +130,7 @@ impl BrokerClient {
         (min, max): (i16, i16),
         request: &R,
     ) -> Result<R::Response, SilentBroker> {
+        self.late_copies.await_expiry(&self.world, R::API_KEY).await;
         let (idle, silence) = self.with_state(peer.id, |state| (state.idle.pop(), state.silence.clone()));
         let mut limit = if idle.is_some() { within } else { self.world.with_handshake(within) };
         // A broker that has already failed gets only the time left for retries. If that runs out, its earlier error is
@@ -145,7 +146,9 @@ impl BrokerClient {
                 None => self.open(peer).await?,
             };
             let version = link.version(R::API_KEY, min, max)?;
+            let pending = self.late_copies.announce(&self.world, &mut link, R::API_KEY).await?;
             let response = link.connection.call(version, request).await?;
+            pending.on_response();
             Ok::<_, AttemptFailure>((link, response))
         };
         let outcome = match (self.world.timeout(limit, exchange).await, earlier) {

@@ -22,6 +22,7 @@ use odradek_wire::{
 use parking_lot::Mutex;
 
 use super::calls::PeerState;
+use super::late_copies::LateCopies;
 use super::opener::BrokerOpener;
 use super::relaying::KnownCluster;
 use super::{AttemptFailure, BrokerConnection};
@@ -40,7 +41,7 @@ const METADATA: (i16, i16) = (4, 12);
 const METADATA_WITH_TAGS: (i16, i16) = (9, METADATA.1);
 
 /// The APIs with which this client changes the cluster, and which a broker forwards to the active controller.
-const CHANGES: [ApiKey; 15] = [
+pub(super) const CHANGES: [ApiKey; 15] = [
     ApiKey::CreateTopics,
     ApiKey::DeleteTopics,
     ApiKey::CreatePartitions,
@@ -69,6 +70,7 @@ pub struct BrokerClient {
     /// The connection for requests that any broker can serve. The ID of its broker is unknown.
     any: Option<(HostPort, BrokerConnection)>,
     pub(super) peers: Mutex<BTreeMap<BrokerId, PeerState>>,
+    pub(super) late_copies: LateCopies,
     pub(crate) opener: BrokerOpener,
     /// The deadline after which [`Self::call_peer`] no longer waits for a broker that has already failed.
     pub(crate) retry_deadline: Option<Instant>,
@@ -88,6 +90,7 @@ impl BrokerClient {
             cluster_id: None,
             any: None,
             peers: Mutex::default(),
+            late_copies: LateCopies::default(),
             opener: BrokerOpener::default(),
             retry_deadline: None,
             in_doubt: false,
@@ -191,20 +194,21 @@ impl BrokerClient {
         (min, max): (i16, i16),
         request: &R,
     ) -> Result<R::Response, AttemptFailure> {
+        self.late_copies.await_expiry(&self.world, R::API_KEY).await;
         let (address, mut connection) = match self.any.take() {
             Some(open) => open,
             None => self.connect_any().await?,
         };
         let failed = |error| AttemptFailure::at(&address, error);
 
-        if CHANGES.contains(&R::API_KEY) && connection.version(ApiKey::ApiVersions, 3, 3).is_ok() {
-            // Send the client's name first, so that the history of metadata changes can record the tool.
-            connection.call(&self.world, within, 3, 3, &Self::introduction()).await.map_err(failed)?;
-        }
+        let announcing = self.late_copies.announce(&self.world, &mut connection, R::API_KEY);
+        let announced = self.world.timeout(within, announcing).await.map_err(std::io::Error::from);
+        let pending = announced.flatten().map_err(failed)?;
 
         // Set `in_doubt` before sending, because a timeout may cancel this future.
         let was_in_doubt = std::mem::replace(&mut self.in_doubt, true);
         let response = connection.call(&self.world, within, min, max, request).await.map_err(failed)?;
+        pending.on_response();
         self.in_doubt = was_in_doubt;
         self.any = Some((address, connection));
         Ok(response)

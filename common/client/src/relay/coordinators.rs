@@ -66,8 +66,8 @@ impl Relay {
 
     /// Sends one copy of a request to `coordinator`, and returns the response or the reason why there is none.
     ///
-    /// A slow coordinator may execute a change after its retry has succeeded, and so undo what clients have done in
-    /// between. The response to a change is therefore awaited until the coordinator moves or the retry timeout expires.
+    /// A slow coordinator of Kafka may execute a change after its retry has succeeded, and so undo what clients have
+    /// done in between. The response is therefore awaited until the coordinator moves or the retry timeout expires.
     async fn ask_once<R: Request>(
         &self,
         key: CoordinatorKey<'_>,

@@ -2,8 +2,9 @@
 //!
 //! A decision's batch carries the call's request ID and outcome, so both are committed together, and any controller can
 //! respond to a retry. A change that is relayed to brokers logs its plan first and its outcome afterwards. If only the
-//! plan is logged, a retry carries out the same plan again. On one controller, attempts with the same ID run one at a
-//! time: the second finds the outcome of the first in the applied history.
+//! plan is logged, a retry carries out the same plan again, once brokers refuse what earlier attempts have sent. On one
+//! controller, attempts with the same ID run one at a time: the second finds the outcome of the first in the applied
+//! history.
 //!
 //! Request IDs are scoped to the principal. A call that is denied or throttled and changes nothing is not logged: an
 //! unauthorized caller must not be able to fill the log, and a retry may succeed.
@@ -11,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use odradek_client::kafka::CHANGE_VALIDITY;
 use odradek_client::relay::status::{outcome_unknown, status, status_at, throttled};
 use odradek_client::relay::{RelayedChange, carry_out};
 use odradek_common::ErrorCode;
@@ -58,6 +60,8 @@ impl Drop for RequestTicket {
 /// The stage that a request has reached.
 enum RequestStage<T> {
     Planned(T),
+    /// An earlier attempt has logged this plan, and may have sent its requests.
+    Resumed(T),
     Done(Result<T, Status>),
 }
 
@@ -70,7 +74,7 @@ impl RequestTicket {
                 Err(wrong_id("was used for another request; give each request its own id"))
             }
             Some(LoggedResult::Plan(plan)) => match T::decoded(plan) {
-                Ok(plan) => return Some(RequestStage::Planned(plan)),
+                Ok(plan) => return Some(RequestStage::Resumed(plan)),
                 failure => failure,
             },
             Some(LoggedResult::Response(response)) => T::decoded(response),
@@ -84,7 +88,7 @@ impl RequestTicket {
     /// Returns `stage` in the form that the metadata log stores, or `None` for a failure that a retry may overcome.
     fn logged<T: AdminMessage + Message>(&self, stage: &RequestStage<T>) -> Option<CallOutcome> {
         let result = match stage {
-            RequestStage::Planned(plan) => Some(LoggedResult::Plan(plan.encoded())),
+            RequestStage::Planned(plan) | RequestStage::Resumed(plan) => Some(LoggedResult::Plan(plan.encoded())),
             RequestStage::Done(Ok(response)) => {
                 (response.encoded_len() <= LOGGED_BYTES_MAX).then(|| LoggedResult::Response(response.encoded()))
             }
@@ -102,7 +106,7 @@ impl RequestTicket {
 impl<T> RequestStage<T> {
     fn into_result(self) -> Result<T, Status> {
         match self {
-            Self::Planned(_) => Err(outcome_unknown("the change has begun")),
+            Self::Planned(_) | Self::Resumed(_) => Err(outcome_unknown("the change has begun")),
             Self::Done(result) => result,
         }
     }
@@ -240,7 +244,7 @@ impl Call {
         note: Option<HistoryNote<R::Response>>,
     ) -> Result<R::Response, Status> {
         let ticket = self.ticket(&mut request).await;
-        let relay = self.relay();
+        let mut relay = self.relay();
         let mut stage = match ticket.as_ref().and_then(|ticket| ticket.recall()) {
             Some(RequestStage::Done(result)) => return result,
             Some(planned) => planned,
@@ -261,7 +265,15 @@ impl Call {
         if ticket.is_some() {
             stage = self.advance(ticket.clone(), false, None, |decider, _| decider.answer(stage)).await?;
         }
-        let RequestStage::Planned(plan) = stage else { return stage.into_result() };
+        let plan = match stage {
+            RequestStage::Planned(plan) => plan,
+            RequestStage::Resumed(plan) => {
+                self.api.world.sleep(CHANGE_VALIDITY).await;
+                relay = self.relay();
+                plan
+            }
+            RequestStage::Done(result) => return result,
+        };
 
         let author = &self.author;
         tracing::info!(
@@ -298,7 +310,7 @@ impl Call {
             // former leaders.
             let earlier = ticket.as_ref().and_then(|ticket| ticket.recall());
             let (decision, call, reset) =
-                match earlier.filter(|stage| !(ends_plan && matches!(stage, RequestStage::Planned(_)))) {
+                match earlier.filter(|stage| !(ends_plan && matches!(stage, RequestStage::Resumed(_)))) {
                     Some(earlier) => (decider.answer(earlier), None, None),
                     None => {
                         let mut decision = decide(decider, context);
