@@ -51,7 +51,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   odradek cluster restore shop.backup --dry-run
-  odradek cluster restore shop.backup --zero-offsets
+  odradek cluster restore shop.backup
   odradek cluster restore shop.backup --reduce-replicas --without users,acls      into a small cluster for tests
   odradek cluster restore --from-bucket s3://logs/shop --config broker.properties --dry-run
 
@@ -176,9 +176,12 @@ pub struct RestoreArgs {
     /// Check the restore, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Commit 0 in place of each offset, so that the groups read the new logs from their start.
+    /// Commit 0 in place of each offset, also where the log has records.
     #[arg(long)]
     pub zero_offsets: bool,
+    /// Also restore offsets beyond the end of their log, instead of lowering them. The groups skip the records below them.
+    #[arg(long, conflicts_with_all = ["from_bucket", "zero_offsets"])]
+    pub keep_offsets: bool,
     /// Rewind these groups to safe offsets, so that jobs reprocess input whose output was lost. Names, or patterns with * and ?.
     #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with = "file")]
     pub rewind: Vec<String>,

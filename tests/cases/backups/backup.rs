@@ -138,7 +138,7 @@ fn a_secured_cluster_is_restored_onto_fewer_brokers() -> anyhow::Result<()> {
         admin.says("cluster restore all", 1, &["2 brokers", "orders", "--reduce-replicas"])?;
         admin.says("cluster restore all --reduce-replicas --dry-run", 0, &["would restore 2 topics", "lacks broker 3"])?;
         ensure!(!admin.says("topic list", 0, &[])?.contains("orders"));
-        admin.says("cluster restore all --reduce-replicas", 0, &["restored 2 topics", "keep their present passwords", "no records"])?;
+        admin.says("cluster restore all --reduce-replicas --keep-offsets", 0, &["restored 2 topics", "keep their present passwords", "and are kept"])?;
         let said = admin.says("cluster diff all --without placement,users --output json", 1, &[])?;
         let only = json!([{"kind": "topic", "name": "orders", "change": "changed", "field": "replication factor", "file": "3", "cluster": "2"}]);
         ensure_eq!(serde_json::from_str::<Value>(&said)?["differences"], only, "{said}");
@@ -177,7 +177,11 @@ fn the_golden_file_is_restored_whole_in_any_encoding_and_never_damaged() {
         orders["replicas"] = json!([[1, 2, 3]]);
         shell.compose("part", &[orders])?;
         shell.says("cluster restore part --edited", 0, &["restored 1 topic (1 partition)"])?;
-        shell.says("cluster restore windows", 0, &["restored 2 topics (3 partitions)", "3 offsets of 2 groups"])?;
+        shell.says(
+            "cluster restore windows --keep-offsets",
+            0,
+            &["restored 2 topics (3 partitions)", "3 offsets of 2 groups"],
+        )?;
         shell.ok(&["cluster backup again"])?;
         let is_of_harness = |entry: &Value| entry["type"] == "user";
         let [mut saved, mut again] = [shell.entries("golden")?, shell.entries("again")?];
@@ -191,6 +195,37 @@ fn the_golden_file_is_restored_whole_in_any_encoding_and_never_damaged() {
         shell.says("cluster restore golden --merge", 5, &["topic audit", "odradek topic undelete"])?;
         shell.ok(&["topic create audit -p 1 -r 1"])?;
         shell.says("cluster restore golden --merge", 5, &["topic audit exists with another id"]).map(drop)
+    });
+}
+
+#[test]
+fn a_restored_group_receives_all_new_records() {
+    spec(1, 1).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let shell = OperatorShell::new(cluster, &dir);
+        let id = "topic0000000000000000A";
+        let offsets = |group: &str, is_share: bool, offset: i64| {
+            let partitions = json!([{"partition": 0, "offset": offset}]);
+            json!({"type": "offsets", "group": group, "is_share": is_share, "topic": "jobs", "topic_id": id, "partitions": partitions})
+        };
+        let topic = json!({"type": "topic", "name": "jobs", "id": id, "replicas": [[1]], "configs": {}});
+        shell.compose("first", &[topic.clone(), offsets("readers", false, 500), offsets("workers", true, 500)])?;
+        let lowered = ["Offsets of 2 groups", "are lowered", "readers, workers", "--keep-offsets"];
+        shell.says("cluster restore first --edited --dry-run", 0, &lowered)?;
+        shell.says("cluster restore first --edited", 0, &lowered)?;
+        shell.says("cluster restore first --edited", 0, &["nothing of first is left"])?;
+
+        // The log exists now, and only one of these offsets lies within it.
+        cluster.client().produce("jobs", 0, &crate::values("job", 600, 10))?;
+        shell.compose("second", &[topic, offsets("ahead", false, 700), offsets("within", false, 550)])?;
+        shell.says("cluster restore second --edited --merge", 0, &["Offsets of 1 group", "skipped: ahead."])?;
+
+        let cli = cluster.cli();
+        for (group, expected) in [("readers", 0), ("ahead", 0), ("within", 550)] {
+            ensure_eq!(cli.json(&format!("group describe {group}"))?["partitions"][0]["committed"], expected, "{group}");
+        }
+        ensure_eq!(cli.ok("consume jobs --share workers -n 600")?.lines().count(), 600);
+        Ok(())
     });
 }
 
@@ -217,7 +252,7 @@ fn a_restore_outlasts_the_active_controller() {
 
         let active = cluster.active_controller()?;
         let mut client = cluster.client();
-        let mut command = shell.command("cluster restore large --edited");
+        let mut command = shell.command("cluster restore large --edited --keep-offsets");
         command.stdout(Stdio::null());
         let mut restore = spawn(command)?;
         let first = wait_for("the first topic", LIMIT, || Ok(client.metadata(None)?.partition("t000", 0).map(drop)));

@@ -114,8 +114,16 @@ fn a_restored_backup_takes_the_strays_of_its_topics() {
         let written = fill_unevenly(cluster)?;
         let file = cluster.scratch("backup")?.join("backup.jsonl");
         ok(cluster, &format!("cluster backup {}", file.display()))?;
+        // The backup has an offset beyond the records that the strays hold.
+        let id = ok(cluster, "topic describe logs")?["topic_id"].clone();
+        let partitions = serde_json::json!([{"partition": 0, "offset": 45}]);
+        let offsets = serde_json::json!({"type": "offsets", "group": "g", "topic": "logs", "topic_id": id, "partitions": partitions});
+        let end = r#"{"type":"end""#;
+        std::fs::write(&file, std::fs::read_to_string(&file)?.replace(end, &format!("{offsets}\n{end}")))?;
+
         forget_metadata(cluster)?;
-        ok(cluster, &format!("cluster restore {}", file.display()))?;
+        ok(cluster, &format!("cluster restore {} --edited", file.display()))?;
+        ensure_eq!(ok(cluster, "group describe g")?["partitions"][0]["committed"], 30);
         let restored = ok(cluster, "topic describe logs")?;
         ensure!(restored["configs"].to_string().contains("999999999"), "{restored}");
         check_whole(cluster, "logs", &written)

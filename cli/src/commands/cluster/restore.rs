@@ -96,8 +96,17 @@ async fn write(
 }
 
 fn options(args: &RestoreArgs, source: Option<Uuid>) -> RestoreOptions {
-    let RestoreArgs { dry_run, zero_offsets, reduce_replicas, merge, force, .. } = *args;
-    RestoreOptions { source, dry_run, zero_offsets, reduce_replicas, merge, force, rewind: args.rewind.clone() }
+    let RestoreArgs { dry_run, zero_offsets, keep_offsets, reduce_replicas, merge, force, .. } = *args;
+    RestoreOptions {
+        source,
+        dry_run,
+        zero_offsets,
+        keep_offsets,
+        reduce_replicas,
+        merge,
+        force,
+        rewind: args.rewind.clone(),
+    }
 }
 
 fn rewind_lines(report: &BucketRestoreReport) -> Vec<String> {

@@ -208,7 +208,7 @@ fn restore(cli: &Cli, file: &str) -> Result<()> {
     let said = cli.run(&restore)?;
     ensure!(said.code != Some(0) && said.err.contains("exists with another type"), "{said}");
     cli.ok("group delete workers")?;
-    cli.says(&restore, 0, "receives no record before its start offset")?;
+    cli.says(&restore, 0, "restored")?;
     cli.says(&format!("cluster diff {file}"), 0, "the cluster agrees")?;
     cli.says("consume jobs --share workers -n 1", 0, "job-5")
 }

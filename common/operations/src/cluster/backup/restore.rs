@@ -4,6 +4,7 @@
 //! restore. Quotas and ACLs come last, because they may throttle or lock out the user who runs the restore.
 
 mod defaults;
+mod offsets;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,7 @@ pub struct RestoreOptions {
     pub source: Option<Uuid>,
     pub dry_run: bool,
     pub zero_offsets: bool,
+    pub keep_offsets: bool,
     pub reduce_replicas: bool,
     pub merge: bool,
     pub force: bool,
@@ -83,6 +85,7 @@ struct ClusterRestorer {
     brokers: BrokerClient,
     plan: RestorePlan,
     source: Option<Uuid>,
+    keeps_offsets: bool,
     allows_lockout: bool,
 }
 
@@ -123,16 +126,26 @@ pub async fn restore(
         of_defaults = defaults::pin(&mut saved, &present, &defaults, options.merge, client.world.timestamp().0);
     }
 
+    let strays = unknown_strays(client, &warn).await?;
+    let beyond = offsets::fit(&mut brokers, options, &mut saved, &present, &strays).await?;
     if !options.merge {
         check_empty(&mut brokers, &saved, &present).await?;
     }
-    let plan = RestorePlan::new(options, &saved, &present, &registered, &unknown_strays(client, &warn).await?)?;
+    let mut plan = RestorePlan::new(options, &saved, &present, &registered, &strays)?;
+    plan.notes.extend(offsets::note(&beyond, &plan.missing.offsets, options.keep_offsets));
     let saved_acls = Vec::from_iter(saved.acls.iter().filter_map(AclEntry::binding));
     if let Some(warning) = acls::dormant_groups_warning(&mut brokers, &saved_acls).await {
         warn(&warning);
     }
 
-    let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source, allows_lockout: options.force };
+    let mut restorer = ClusterRestorer {
+        admin,
+        brokers,
+        plan,
+        source: options.source,
+        keeps_offsets: options.keep_offsets,
+        allows_lockout: options.force,
+    };
     restorer.write(true).await?;
     if !options.dry_run {
         restorer
@@ -296,6 +309,12 @@ impl ClusterRestorer {
     async fn write_offsets(&mut self) -> Result<(), ClientError> {
         let timeout = self.brokers.timeout;
         self.brokers.timeout += TIMEOUT_PER_PARTITION * self.plan.missing.counts().partitions as u32;
+        if !self.keeps_offsets {
+            let RestorePlan { missing, stray_epochs, notes, .. } = &mut self.plan;
+            let beyond = offsets::fit_adopted(&mut self.brokers, &mut missing.offsets, stray_epochs).await?;
+            notes.extend(offsets::note(&beyond, &missing.offsets, false));
+        }
+
         for entries in self.plan.missing.offsets.chunks(ITEMS_AT_ONCE) {
             let offsets = entries.iter().map(|entry| TopicOffsets {
                 group: entry.group.clone(),

@@ -73,7 +73,7 @@ pub fn foreign_item(saved: &ClusterContents, present: &ClusterContents) -> Optio
     Some(format!("group {} has offsets that the file lacks", key.0))
 }
 
-fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), &OffsetEntry> {
+pub fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), &OffsetEntry> {
     let offsets = contents.offsets.iter().flat_map(|entry| {
         entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one))
     });
@@ -347,23 +347,10 @@ impl RestorePlan {
             ));
         }
 
-        let of_new_logs = self.missing.offsets.iter().filter(|entry| !self.stray_epochs.contains_key(&entry.topic_id));
-        let beyond =
-            of_new_logs.filter(|entry| options.source.is_none() && entry.partitions.iter().any(|one| one.offset > 0));
-        let (shared, others): (Vec<_>, Vec<_>) = beyond.partition(|entry| entry.is_share);
-        if !shared.is_empty() {
-            let groups = some_of(BTreeSet::from_iter(shared.iter().map(|entry| &entry.group)));
-            self.notes.push(format!(
-                "A share group receives no record before its start offset, also in a new log: {groups}. Copy the records \
-                 with their offsets, or reset the group; --zero-offsets starts all groups at 0."
-            ));
-        }
-        if !others.is_empty() {
-            self.notes.push(
-                "A backup has no records, so these offsets lie beyond the ends of the new logs. A consumer that starts now follows its \
-                 auto.offset.reset; one that starts after the log has grown past its offset skips the records before it."
-                    .to_owned(),
-            );
+        let is_adopted = |entry: &OffsetsEntry| self.stray_epochs.contains_key(&entry.topic_id);
+        if options.dry_run && !options.keep_offsets && self.missing.offsets.iter().any(is_adopted) {
+            self.notes
+                .push("An offset beyond the end of a log that is taken back will be lowered to that end.".to_owned());
         }
     }
 }
