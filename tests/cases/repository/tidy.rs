@@ -271,7 +271,14 @@ fn crates_use_only_what_the_architecture_allows() {
         ),
         (
             "odradek-doctor",
-            &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage", "odradek-stores"],
+            &[
+                "odradek-common",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-tls",
+                "odradek-broker-storage",
+                "odradek-stores",
+            ],
         ),
         (
             "odradek-tests",
