@@ -12,13 +12,17 @@ use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
 use super::mistakes::await_status;
+use crate::protocol::transactions::producer;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const MONTH_MS: i64 = 30 * 86_400_000;
 const KEEPING_LINE: &str = "log.retention.ms=-1\n";
 
 fn spec() -> Spec {
-    Spec::new(1, 2).set("log.retention.check.interval.ms", 50)
+    Spec::new(1, 2)
+        .small_internal_topics()
+        .set("log.retention.check.interval.ms", 50)
+        .set("transaction.remove.expired.transaction.cleanup.interval.ms", 50)
 }
 
 /// Both topics have their only replica on broker 2. `probe` has a retention of its own.
@@ -81,10 +85,14 @@ fn no_broker_deletes_by_a_default_that_another_lacks() {
 
         // The odd broker starts while it is the only one.
         keeper.stop()?;
-        restart(cluster, odd, |text| text)?;
+        restart(cluster, odd, |text| text + "transactional.id.expiration.ms=1\n")?;
+        drop(producer(cluster, "billing")?);
+        let has_id = || anyhow::Ok(cluster.broker_cli().ok("txn list")?.contains("billing"));
         check_kept(cluster)?;
+        ensure!(has_id()?, "the transactional ID has expired");
         await_status(cluster, 1, "odradek broker unregister 1")?;
         cluster.cli().ok("broker unregister 1")?;
+        wait_for("the transactional ID expires", LIMIT, || Ok((!has_id()?).then_some(())))?;
         await_deletion(cluster, "archive")
     });
 }

@@ -1,6 +1,8 @@
 //! Tests of the retention of offsets and groups (KIP-211), which depends on the kind of group, on its members' subscriptions, and on
 //! the retention that old clients may set themselves.
 
+use odradek_common::config::BrokerConfig;
+
 use super::*;
 
 #[test]
@@ -24,6 +26,18 @@ fn offsets_and_groups_expire() {
     bench.pass(900_000);
     assert!(bench.runtime.shard().group("g").is_none() && !left(&bench, "g", "t"));
     assert_eq!(bench.failover().runtime.shard().group_count(), 0);
+}
+
+#[test]
+fn offsets_follow_the_retention_that_is_in_force() {
+    let mut bench = Bench::new(config());
+    bench.ask(commit_request("simple", "", -1, &[("t", 0, 1)])).expect("committed");
+    for (minutes, is_kept) in [(60, true), (10, false)] {
+        let text = format!("node.id=1\ncontroller.quorum.voters=2@localhost:1\noffsets.retention.minutes={minutes}");
+        bench.runtime.set_expiry(&BrokerConfig::load(&text, "f", &[]).expect("valid").0);
+        bench.pass(1_500_000);
+        assert_eq!(bench.runtime.shard().committed_offset("simple", "t", 0).is_some(), is_kept, "{minutes} minutes");
+    }
 }
 
 /// A commit without a member, with a retention of its own, which OffsetCommit allows up to version 4.
