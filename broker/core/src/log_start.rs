@@ -1,5 +1,5 @@
 //! Relates a leader's log to the log start offset that is committed in the metadata
-//! (`docs/decisions/0048-log-start.md`).
+//! (`docs/decisions/0049-log-start.md`).
 //!
 //! DeleteRecords commits the new start first, and whichever replica leads applies it, so the deletion happens on all
 //! replicas or on none. Retention moves the start first and commits it afterwards, so it needs no controller. Followers
