@@ -66,7 +66,7 @@ fn the_overview_follows_lag_failures_and_an_outage_and_keeps_its_history() {
         let mut client = cluster.client();
         let first = cluster.broker(1);
         let second = cluster.broker(2);
-        client.create_topic(&NewTopic::assigned("__consumer_offsets", &[&[1]]).config("min.insync.replicas", 1))?;
+        client.create_topic(&NewTopic::assigned("__consumer_offsets", &[&[1, 2]]))?;
         let orders = NewTopic::assigned("orders", &[&[2, 1], &[1, 2]]).config("min.insync.replicas", 1);
         create_orders(&mut client, &orders)?;
         // The console knows only the broker that fails later.
@@ -79,9 +79,9 @@ fn the_overview_follows_lag_failures_and_an_outage_and_keeps_its_history() {
         groups_are_late_by_their_own_offsets(cluster, &console)?;
 
         second.kill()?;
-        console.wait_for("/", "2 partitions have replicas out of sync")?;
+        console.wait_for("/", "3 partitions have replicas out of sync")?;
         let page = console.wait_for("/", "Some data is under-replicated. One broker is down.")?;
-        page.expect("Broker 2 is down")?.expect("2 replicas are missing")?;
+        page.expect("Broker 2 is down")?.expect("3 replicas are missing")?;
         console.set_header("Accept-Language", "zh");
         console.get("/")?.expect("部分数据的副本不足。1 个 Broker 已离线。")?;
         console.set_header("Accept-Language", "en");
@@ -93,12 +93,7 @@ fn the_overview_follows_lag_failures_and_an_outage_and_keeps_its_history() {
         console.restart()?;
         for range in ["1h", "24h", "14d"] {
             let page = console.wait_for(&format!("/?range={range}"), "No broker responds")?;
-            // The roll call may have missed the last broker, which holds a third partition, before the outage began.
-            ensure!(
-                matches!(highest(&page, COPIES), Some(2.0 | 3.0)) && highest(&page, "Written") > Some(0.0),
-                "{}",
-                page.body
-            );
+            ensure!(highest(&page, COPIES) == Some(3.0) && highest(&page, "Written") > Some(0.0), "{}", page.body);
         }
         first.start().and_then(|()| second.start())?;
         console.wait_for("/", HEALTHY).map(drop)

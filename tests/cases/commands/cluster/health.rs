@@ -99,7 +99,7 @@ fn status_and_changes_follow_an_outage() {
             odradek config set topic/pair retention.ms=1h
             echo a | odradek produce pair; odradek consume pair -e")?;
         operator.sees(&[
-            ("status", 0, "2 brokers, 1 controller, 4 topics; 0 B/s in, 0 B/s out\n"),
+            ("status", 0, "2 brokers, 1 controller, 4 topics; 0 B/s in, 0 B/s out; 2 topics have one replica\n"),
             ("topic delete '*'", 0, "1 of them was read within the last hour: pair\n"),
         ])?;
         cluster.broker(2).kill()?;

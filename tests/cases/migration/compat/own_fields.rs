@@ -460,6 +460,11 @@ impl<'a> Conversation<'a> {
         let fields = self.describe_cluster(empty(own::VISIBLE_REASSIGNMENTS))?;
         self.received(&fields);
 
+        self.cluster.client().create_topic(&NewTopic::new("unchosen", 1, -1))?;
+        let unknown_tagged_fields = self.sent([empty(own::DEFAULT_FACTOR)]);
+        let request = wire::MetadataRequest { topics: None, unknown_tagged_fields, ..Default::default() };
+        self.call(12, &request)?.topics.iter().for_each(|topic| self.received(&topic.unknown_tagged_fields));
+
         self.cluster.cli().ok("topic create gone -p 1 -r 1")?;
         let expected =
             ExpectedConfigs { values: [("retention.ms".into(), "1".into())].into(), unset: vec!["flush.ms".into()] };
