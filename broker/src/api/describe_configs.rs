@@ -263,8 +263,10 @@ impl Api {
             "broker.id" => Some(self.broker_id.to_string()),
             name => self.config.written.get(name).cloned(),
         }));
-        synonyms.extend(values(ConfigSource::Default, &|name| {
-            broker_definition(name).and_then(|definition| definition.default).map(str::to_owned)
+        synonyms.extend(values(ConfigSource::Default, &|name| match name {
+            // The minimum of a new topic that gets the default replication factor.
+            MIN_INSYNC_REPLICAS => Some(MinIsr::Unset.of(self.cache.image().brokers().count()).to_string()),
+            name => broker_definition(name).and_then(|definition| definition.default).map(str::to_owned),
         }));
         synonyms.into_iter().skip_while(|synonym| synonym.name != name).collect()
     }
