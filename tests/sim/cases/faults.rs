@@ -135,3 +135,42 @@ fn a_clean_shutdown_elects_no_replica_with_a_truncated_log() {
         assert!(cluster.replicas_agree(TOPIC.name, 0, 0));
     });
 }
+
+/// Nobody sets a replication factor or a minimum ISR size. The brokers join under load, and the first one's disk is lost
+/// after a time in which it was the only one in sync.
+#[test]
+fn a_topic_of_the_first_broker_survives_it_once_the_cluster_has_grown() {
+    for seed in 1..=5 {
+        on_seeded_thread(seed, move || {
+            let topic = Topic { replicas: -1, configs: &[], ..TOPIC };
+            let mut cluster = Cluster::start(seed, 1, 3, &[]);
+            let later = ["broker-2", "broker-3"];
+            later.into_iter().for_each(|name| cluster.kill(name, Crash::Process));
+            let hosts = cluster.bootstrap();
+            let shared = cluster.history.clone();
+            cluster.client(move |world| workload::create_topic(world, hosts, topic, shared));
+            let hosts = cluster.bootstrap();
+            let shared = cluster.history.clone();
+            cluster.client(move |world| workload::produce(world, hosts, topic, 0, 0, shared));
+            cluster.run_until("one broker acknowledges", TIMEOUT, |history| history.acknowledged_count() >= 20);
+
+            for name in later {
+                cluster.restart(name);
+                cluster.run_until_so("the broker has a replica", |it| !it.log_bytes(name, topic.name, 0).is_empty());
+            }
+            cluster.run_for(Duration::from_secs(5));
+            cluster.await_full_isr(TIMEOUT);
+
+            later.into_iter().for_each(|name| cluster.shut_down(name, TIMEOUT));
+            cluster.run_for(Duration::from_secs(5));
+            cluster.kill("broker-1", Crash::Process);
+            cluster.replace_disk("broker-1");
+            ["broker-2", "broker-3", "broker-1"].into_iter().for_each(|name| cluster.restart(name));
+            let count = cluster.history.acknowledged_count() + 20;
+            cluster.run_until("writes go on", TIMEOUT, |history| history.acknowledged_count() >= count);
+            cluster.history.stop.store(true, Ordering::Relaxed);
+            cluster.run_for(Duration::from_secs(5));
+            check(&mut cluster);
+        });
+    }
+}

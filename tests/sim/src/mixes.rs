@@ -117,6 +117,9 @@ const CHANGING: &[&str] = &["changing-1", "changing-2", "changing-3"];
 /// Configs of the nodes.
 pub const SETTINGS: &[&str] = &[
     "min.insync.replicas=2",
+    // The faults rely on three replicas, also if a client is there before the last broker.
+    "offsets.topic.replication.factor=3",
+    "transaction.state.log.replication.factor=3",
     "offsets.topic.num.partitions=2",
     "transaction.state.log.num.partitions=2",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",

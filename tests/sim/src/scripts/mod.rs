@@ -101,7 +101,9 @@ impl Script {
 
     /// Runs the script once in this process, as [`crate::scenario::Scenario::run`] does.
     pub fn run(&'static self, seed: u64) -> (Report, Vec<String>) {
-        let start = move || Cluster::start(seed, self.controllers, self.brokers, self.settings);
+        // Many stories need a leader that commits records alone. A script or its topic can set a higher minimum.
+        let settings = [&["min.insync.replicas=1"][..], self.settings].concat();
+        let start = move || Cluster::start(seed, self.controllers, self.brokers, &settings);
         crate::scenario::run(self.name, seed, start, move |cluster| {
             (self.play)(cluster);
             crate::oracle::liveness::check(cluster);
