@@ -1,6 +1,6 @@
 //! Reports the cluster's problems in a controller's log output.
 //!
-//! Once a second, every controller derives the ongoing conditions from Raft's metrics (`quorum`) and, while it is part
+//! Once a second, every controller derives the ongoing conditions from Raft's metrics (`quorum`, `progress`) and, while it is part
 //! of a majority, from the metadata that it has applied (`brokers`, `configs`, `partitions`). The log of any controller
 //! therefore covers an outage across leader changes. The active controller also logs its decisions (`decisions`).
 //!
@@ -11,6 +11,7 @@ mod configs;
 mod decisions;
 mod partition_list;
 mod partitions;
+mod progress;
 mod quorum;
 
 use odradek_controller_core::Settings;
@@ -20,6 +21,7 @@ use odradek_node::log::LogWatch;
 use self::brokers::BrokerHealth;
 pub use self::decisions::log_decision;
 use self::partitions::PartitionHealth;
+use self::progress::QuorumProgress;
 use crate::raft::RaftNode;
 
 /// A condition of the quorum, of a broker or of partitions is logged only once it has lasted this long, because
@@ -34,9 +36,11 @@ pub fn watch(world: World, node: RaftNode, settings: Settings) -> LogWatch {
     let mut brokers = BrokerHealth::default();
     let mut checked_offset = -1;
     let mut voters = Vec::new();
+    let mut progress = QuorumProgress::default();
     world.clone().watch(move || {
         let has_majority = node.hears_majority(world.instant());
         quorum::check(&node, has_majority, &mut voters);
+        progress.check(&world, &node, has_majority);
         let image = node.view.image();
         // Without a majority, the metadata may be out of date.
         if has_majority && image.offset() != checked_offset {

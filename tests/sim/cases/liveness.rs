@@ -103,3 +103,8 @@ fn many_partitions_are_served_in_time_beside_a_far_broker() {
 fn each_node_reports_its_own_problems_until_they_end() {
     play("reported-problems");
 }
+
+#[test]
+fn a_transaction_that_stays_prepared_is_reported() {
+    play("stalled-transaction");
+}

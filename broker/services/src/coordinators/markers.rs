@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use odradek_broker_core::transaction::{Markers, NamedPartition, TransactionRequest, TransactionShard};
 use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex};
 use odradek_metadata::Image;
-use odradek_node::{Backoff, World};
+use odradek_node::problems::ProblemKind;
+use odradek_node::{Backoff, World, report_problem};
 use odradek_wire::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use odradek_wire::write_txn_markers_response::WritableTxnMarkerResult;
 use odradek_wire::{Str, WriteTxnMarkersRequest, own};
@@ -43,6 +45,12 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 /// connection would otherwise block `read_committed` consumers for the full timeout.
 const FIRST_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
+/// A transaction that is not complete this long after its decision is reported for `odradek status`.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+
+/// How often that report is repeated during one request. A report ends by itself after ten seconds.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The markers of one transaction, for all partitions or those of one leader.
 #[derive(Clone)]
 struct MarkerTask {
@@ -55,6 +63,7 @@ struct MarkerTask {
     backoff: Backoff,
     /// True if an earlier attempt got no response. The leader may just be slow, so retries use the full timeout.
     was_unanswered: bool,
+    began: Instant,
 }
 
 #[derive(Default)]
@@ -135,6 +144,7 @@ impl MarkerSender {
             leader_epochs: Vec::new(),
             backoff: Backoff::PEER,
             was_unanswered: false,
+            began: self.world.instant(),
         };
         if task.partitions.is_empty() {
             return self.marked(task, Vec::new());
@@ -207,6 +217,7 @@ impl MarkerSender {
             let Some(coordinator) = task.coordinator.upgrade().filter(|coordinator| !coordinator.has_ended()) else {
                 return;
             };
+            sender.report_if_stalled(&task);
             sender.queue(MarkerTask { epoch: coordinator.epoch(), ..task });
         });
     }
@@ -240,11 +251,31 @@ impl MarkerSender {
                     );
                     Vec::new()
                 }
+                never = self.watch_for_stall(&tasks) => match never {},
             };
 
             for (n, task) in tasks.into_iter().enumerate() {
                 self.settle(task, results.get(n));
             }
+        }
+    }
+
+    async fn watch_for_stall(&self, tasks: &[MarkerTask]) -> std::convert::Infallible {
+        loop {
+            self.world.sleep(STALL_CHECK_INTERVAL).await;
+            tasks.iter().for_each(|task| self.report_if_stalled(task));
+        }
+    }
+
+    fn report_if_stalled(&self, task: &MarkerTask) {
+        if self.world.instant().saturating_since(task.began) >= STALLED_AFTER {
+            report_problem!(
+                self.world, WARN, ProblemKind::TransactionStalled, recurring = "",
+                [id = &*task.markers.id, partition = ?task.partitions.first()],
+                remedy = "see `odradek txn list`, and check the leaders of its partitions and the network to them",
+                "a transaction has been in PrepareCommit or PrepareAbort for over {STALLED_AFTER:?}, which blocks \
+                 read_committed consumers"
+            );
         }
     }
 
@@ -359,6 +390,7 @@ impl MarkerSender {
                     event = "transaction.end_delayed", recurring = "", id = &*task.markers.id, %error,
                     "the end of a transaction is written later"
                 );
+                self.report_if_stalled(&task);
                 let sender = self.clone();
                 self.run(async move {
                     sender.world.back_off(&mut task.backoff).await;

@@ -17,6 +17,8 @@ pub enum TroubleArea {
     Twin,
     /// The brokers differ in a config that belongs to the whole cluster.
     Config,
+    /// The nodes are running, but the quorum or a transaction makes no progress.
+    Stalled,
 }
 
 impl TroubleArea {
@@ -31,6 +33,7 @@ impl TroubleArea {
             Self::Writes => "writes",
             Self::Twin => "twin",
             Self::Config => "config",
+            Self::Stalled => "stalled",
         }
     }
 }
@@ -136,6 +139,11 @@ problem_kinds! {
     Some(TroubleArea::Config) => {
         ConfigDiffers: event = "config.differs",
         ConfigUnknown: event = "config.unknown",
+    }
+    Some(TroubleArea::Stalled) => {
+        QuorumNotCommitting: event = "quorum.not_committing",
+        QuorumVoterBehind: event = "quorum.voter_behind",
+        TransactionStalled: event = "transaction.stalled",
     }
     None => {
         RequestRackUnused: event = "request.rack_unused",

@@ -117,7 +117,7 @@ impl DataSafety {
 pub struct HealthFinding {
     /// The category of the problem, such as `quorum`, `broker`, `offline`, `writes`, `copies`, `single`, `disk`,
     /// `corrupt`, `lost`, `late` or `unknown`. The others are `history`, `security`, `store`, `queue`, `mirror`, `registry`,
-    /// `twin`, `config`, `balance` and `hanging`.
+    /// `twin`, `config`, `stalled`, `balance` and `hanging`.
     pub kind: &'static str,
     /// Either `Bad` or `Unknown`, never `Good`.
     pub verdict: HealthVerdict,

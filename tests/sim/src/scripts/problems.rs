@@ -3,26 +3,37 @@
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 
+use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
 use odradek_common::fs::Fs as _;
 use odradek_node::problems::ProblemKind;
 use odradek_proto::admin::QuorumStatusRequest;
 use odradek_test_disks::{Crash, Operation};
 
 use super::keys::TOPIC;
-use super::plain::{create_assigned, send};
+use super::plain::{create_assigned, insist, send};
 use super::{Script, ask, broker};
-use crate::client::{Admin, Client};
+use crate::client::{Admin, BatchOptions, Client, RecordToSend, Transactional};
 use crate::cluster::Cluster;
 use crate::workload::RETRY_PAUSE;
 
-pub(super) const SCRIPTS: &[Script] = &[Script {
-    name: "reported-problems",
-    about: "one broker's disk is full, and another broker cannot open a log",
-    controllers: 3,
-    brokers: 3,
-    settings: &[],
-    play: reported_problems,
-}];
+pub(super) const SCRIPTS: &[Script] = &[
+    Script {
+        name: "reported-problems",
+        about: "one broker's disk is full, and another broker cannot open a log",
+        controllers: 3,
+        brokers: 3,
+        settings: &[],
+        play: reported_problems,
+    },
+    Script {
+        name: "stalled-transaction",
+        about: "a coordinator cannot reach a partition's leader, and both are healthy otherwise",
+        controllers: 3,
+        brokers: 3,
+        settings: &["transaction.state.log.num.partitions=1"],
+        play: stalled_transaction,
+    },
+];
 
 /// A task finds the full disk, and a periodic check finds the offline replica.
 fn reported_problems(cluster: &mut Cluster<'_>) {
@@ -43,6 +54,41 @@ fn reported_problems(cluster: &mut Cluster<'_>) {
 
     locked.set_fault(None);
     full.set_capacity(None);
+    until_reported(cluster, &[]);
+}
+
+/// The coordinator's partition keeps two replicas in sync, so the decision is committed, and only the marker is stuck.
+fn stalled_transaction(cluster: &mut Cluster<'_>) {
+    let coordinator = insist(cluster, "the coordinator is known", TRANSACTIONS_TOPIC, async |client| {
+        client.init_transactional("stalled").await?;
+        client.refresh(TRANSACTIONS_TOPIC).await?;
+        client.leaders.get(&0).map(|leader| leader.broker).ok_or(Error::from(ErrorKind::NotFound).into())
+    });
+    let (replicas, expected): (&[i32], &[_]) = match coordinator {
+        1 => (&[2], &[("broker:1", ProblemKind::TransactionStalled)]),
+        2 => (&[1], &[("broker:2", ProblemKind::TransactionStalled)]),
+        _ => (&[1], &[("broker:3", ProblemKind::TransactionStalled)]),
+    };
+    create_assigned(cluster, TOPIC, replicas, &[("min.insync.replicas", "1")]);
+    let who = insist(cluster, "a transaction is open", TOPIC, async |client| {
+        let producer = client.init_transactional("stalled").await?;
+        let batch = BatchOptions {
+            acks: -1,
+            producer: Some((producer, 0)),
+            transactional_id: Some("stalled".to_owned()),
+            joins: true,
+            records: vec![RecordToSend::of_value("stalled")],
+            ..Default::default()
+        };
+        client.send(TOPIC, 0, &batch).await?;
+        Ok(Transactional { id: "stalled".to_owned(), producer, is_second_version: true })
+    });
+
+    let [from, to] = [coordinator, replicas[0]].map(broker);
+    cluster.hold(&from, &to);
+    insist(cluster, "the commit is decided", TOPIC, async move |client| client.end_transaction(&who, true).await);
+    until_reported(cluster, expected);
+    cluster.release(&from, &to);
     until_reported(cluster, &[]);
 }
 

@@ -33,6 +33,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut has_registry_trouble = false;
     let mut has_twin = false;
     let mut has_config_trouble = false;
+    let mut is_stalled = false;
     let mut is_balancer_stuck = false;
 
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
@@ -87,6 +88,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 TroubleArea::Writes => refuses_writes = true,
                 TroubleArea::Twin => has_twin = true,
                 TroubleArea::Config => has_config_trouble = true,
+                TroubleArea::Stalled => is_stalled = true,
             },
             _ => {}
         }
@@ -114,6 +116,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses.extend(
         has_config_trouble.then(|| v.t("the brokers' configs need attention", "Broker 配置需要处理").to_owned()),
     );
+    clauses
+        .extend(is_stalled.then(|| v.t("the controllers or a transaction are stalled", "控制器或事务停滞").to_owned()));
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(corrupt, "disk has corrupted data", "disks have corrupted data", "块磁盘出现数据损坏"));
@@ -246,6 +250,7 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Html {
         TroubleArea::Writes => (v.t("writes", "写入"), v.t("a problem with writes", "写入问题")),
         TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("rejected a duplicate broker id", "重复的 Broker 进程")),
         TroubleArea::Config => (v.t("config", "配置"), v.t("a problem with its configs", "配置问题")),
+        TroubleArea::Stalled => (v.t("stalled", "停滞"), v.t("work that makes no progress", "停滞的任务")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
     };
 
