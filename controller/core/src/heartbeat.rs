@@ -56,6 +56,9 @@ pub struct HeartbeatReply {
     pub is_caught_up: bool,
     pub is_fenced: bool,
     pub should_shut_down: bool,
+    /// True if another broker reports this one as unresponsive. The caller then probes its port, and calls
+    /// [`Decider::port_silent`] if that accepts no connection.
+    pub is_reported: bool,
 }
 
 impl Decider {
@@ -130,6 +133,7 @@ impl Decider {
         }
 
         reply.is_fenced = draft.image.broker(id).is_none_or(|broker| broker.fenced);
+        reply.is_reported = self.liveness.is_reported(id, now);
         assert!(reply.is_fenced || !reply.should_shut_down, "only a fenced broker may stop");
 
         let mut decision = self.decide(draft, Ok(reply));
@@ -167,6 +171,19 @@ impl Decider {
     /// sent a heartbeat on another stream since.
     pub fn process_gone(&mut self, broker: BrokerId, stream: StreamId, now: Now) {
         self.liveness.refused(broker, stream, now.instant);
+    }
+
+    /// Fences a broker whose port has stopped accepting connections, if another broker still reports it, so that others
+    /// lead its partitions. Its next heartbeat unfences it, because a follower needs only outgoing connections.
+    pub fn port_silent(&mut self, context: &mut Context<'_>, id: BrokerId, epoch: BrokerEpoch) -> Decision<()> {
+        let mut draft = self.draft(context);
+        if let Some(broker) = self.overlay.broker(id).filter(|broker| broker.epoch == epoch && !broker.fenced)
+            && self.liveness.is_reported(id, context.now.instant)
+            && !draft.is_last_in_some_isr(id)
+        {
+            draft.fence(broker, FenceReason::PortSilent, &self.settings);
+        }
+        self.decide(draft, ())
     }
 
     /// Records when another controller last reached this one. `None` means that there is no other voter.

@@ -32,7 +32,7 @@ use odradek_metadata::Image;
 use crate::heartbeat::Heartbeat;
 use crate::room::BrokerFullDirectories;
 use crate::settings::Settings;
-use crate::silence_reports::{HeartbeatPunctuality, SilenceReports};
+use crate::silence_reports::{HeartbeatPunctuality, REPORT_GAP_MAX, SilenceReports};
 
 /// The interval between liveness checks while some broker is suspect, because its stream has closed or half of its
 /// heartbeat timeout has passed.
@@ -69,6 +69,8 @@ pub enum FenceReason {
         millis: u64,
         reporter: BrokerId,
     },
+    /// The broker sends heartbeats, but neither another broker nor this controller can reach its port.
+    PortSilent,
     Asked,
     Operator,
     ShutDown,
@@ -85,6 +87,7 @@ impl fmt::Display for FenceReason {
             Self::ReportedSilent { millis, reporter } => {
                 write!(f, "no heartbeat for {millis} ms, and its replication with broker {reporter} has stalled")
             }
+            Self::PortSilent => write!(f, "its port accepts no connections, and its replication has stalled"),
             Self::Asked => write!(f, "the broker requested it"),
             Self::Operator => write!(f, "an operator requested it, and it stays fenced until `odradek broker unfence`"),
             Self::ShutDown => write!(f, "it has shut down"),
@@ -118,6 +121,8 @@ pub(crate) struct BrokerLiveness {
     reports: SilenceReports,
     /// The other broker whose report has confirmed that this one is unresponsive.
     reported_by: Option<BrokerId>,
+    /// When another broker last repeated a lasting report of this one, whether or not its heartbeats arrive.
+    reported_at: Option<Instant>,
     pub(crate) metadata_offset: i64,
     /// The metadata offset at which the broker's leaderships were moved away for a controlled shutdown.
     pub(crate) shutdown_offset: Option<i64>,
@@ -146,6 +151,7 @@ impl BrokerLiveness {
             punctuality: HeartbeatPunctuality::default(),
             reports: SilenceReports::default(),
             reported_by: None,
+            reported_at: None,
             metadata_offset: -1,
             shutdown_offset: None,
             response_offset: -1,
@@ -282,10 +288,11 @@ impl Liveness {
         own.punctuality.record(silence, message.next_heartbeat, limits.reported_silence_delay, now);
 
         for (id, series) in own.reports.record(peers, now) {
-            if let Some(peer) = self.brokers.get_mut(&id)
-                && peer.reported_by.is_none()
-                && peer.is_confirmed_by(series, &limits, now)
-            {
+            let Some(peer) = self.brokers.get_mut(&id) else { continue };
+            if series >= limits.reported_silence_delay {
+                peer.reported_at = Some(now);
+            }
+            if peer.reported_by.is_none() && peer.is_confirmed_by(series, &limits, now) {
                 peer.reported_by = Some(reporter);
                 self.tick_due = self.tick_due.min(now);
             }
@@ -295,6 +302,12 @@ impl Liveness {
     /// Returns the other broker whose report has confirmed that broker `id` is unresponsive, if any.
     pub(crate) fn reporter_of(&self, id: BrokerId) -> Option<BrokerId> {
         self.brokers.get(&id)?.reported_by
+    }
+
+    /// Returns true if another broker is reporting that its replication with broker `id` has stalled.
+    pub(crate) fn is_reported(&self, id: BrokerId, now: Instant) -> bool {
+        let reported_at = self.brokers.get(&id).and_then(|broker| broker.reported_at);
+        reported_at.is_some_and(|at| now.saturating_since(at) <= REPORT_GAP_MAX)
     }
 
     /// Records that a stream has closed. Older streams are ignored, because after a reconnect the new stream may open

@@ -18,7 +18,7 @@ use odradek_common::{BrokerEpoch, BrokerId};
 
 /// The longest allowed gap in a series of reports, which brokers repeat every 100 ms. A longer gap means that the
 /// reporting broker or this controller was paused.
-const REPORT_GAP_MAX: Duration = Duration::from_millis(250);
+pub(crate) const REPORT_GAP_MAX: Duration = Duration::from_millis(250);
 /// The minimum duration of a series of reports. Heartbeats that arrive closer together may have been queued, with the
 /// accused peer's own heartbeat still waiting after them.
 const SERIES_DURATION_MIN: Duration = Duration::from_millis(50);

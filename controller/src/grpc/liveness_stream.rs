@@ -171,9 +171,14 @@ impl LivenessStream {
 
         let decider = self.decider.clone();
         let security = self.grant.security.clone();
+        let probe = self.probe.clone();
+        let epoch = message.broker_epoch;
         let decide = move |decider: &mut Decider, context: &mut Context<'_>| decider.heartbeat(context, id, &message);
         Ok(Box::pin(async move {
             let (reply, applied) = decider.decide_heartbeat(broker, decide).await?;
+            if reply.as_ref().is_ok_and(|reply| reply.is_reported) {
+                probe.check_silence(decider, broker, epoch);
+            }
             let continues = reply.is_ok();
             if continues {
                 let node = NodeName { kind: NodeKind::Broker, id: broker.0 };

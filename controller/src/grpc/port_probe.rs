@@ -4,13 +4,16 @@
 //! socket closes, and the operating system refuses connections to that port within a millisecond. A refused connection
 //! counts only if the same port accepted one while the stream was open, because controllers may be unable to reach the
 //! address that a broker advertises.
+//!
+//! A broker whose port drops all packets still sends heartbeats. Its port is therefore also probed while another broker
+//! reports it as unresponsive.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odradek_common::BrokerId;
+use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_controller_core::StreamId;
 use odradek_metadata::{BrokerRegistration, Endpoint, Image};
 use odradek_node::world::Socket;
@@ -29,17 +32,22 @@ const ATTEMPTS: usize = 8;
 /// Starts shorter than any of `Backoff`'s presets, because it delays a failover.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(256));
 
+/// A port is silent if this many connection attempts in a row time out. Other brokers report it for only five seconds.
+const SILENT_ATTEMPTS: usize = 4;
+
 /// Probes one broker's port during and after one liveness stream.
+#[derive(Clone)]
 pub(super) struct PortProbe {
     world: World,
     view: Arc<MetadataView>,
     is_checked: bool,
     was_reachable: Arc<AtomicBool>,
+    is_checking_silence: Arc<AtomicBool>,
 }
 
 impl PortProbe {
     pub fn new(world: World, view: Arc<MetadataView>) -> Self {
-        Self { world, view, is_checked: false, was_reachable: Arc::default() }
+        Self { world, view, is_checked: false, was_reachable: Arc::default(), is_checking_silence: Arc::default() }
     }
 
     /// Checks in the background whether this controller can reach the broker's port at all. Does nothing after the
@@ -75,6 +83,22 @@ impl PortProbe {
         });
     }
 
+    /// Probes the port of a broker that another one reports, and notifies the decider if it has become silent.
+    pub fn check_silence(self, decider: DeciderHandle, broker: BrokerId, epoch: BrokerEpoch) {
+        let Some((host, port)) = self.address(broker) else { return };
+        if !self.was_reachable.load(Ordering::Relaxed) || self.is_checking_silence.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        self.world.clone().spawn("port silence", async move {
+            if is_silent(&self.world, &host, port).await {
+                // If this controller is no longer active, its successor decides.
+                let _ = decider.decide(move |decider, context| decider.port_silent(context, broker, epoch)).await;
+            }
+            self.world.sleep(CONNECT_TIMEOUT).await;
+            self.is_checking_silence.store(false, Ordering::Relaxed);
+        });
+    }
+
     fn address(&self, broker: BrokerId) -> Option<(String, u16)> {
         let image = self.view.image();
         let endpoint = image.broker(broker)?.endpoints.first()?;
@@ -103,6 +127,15 @@ async fn becomes_refused(world: &World, host: &str, port: u16) -> bool {
         }
     }
     false
+}
+
+async fn is_silent(world: &World, host: &str, port: u16) -> bool {
+    for _ in 0..SILENT_ATTEMPTS {
+        if !connect(world, host, port).await.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            return false;
+        }
+    }
+    true
 }
 
 async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {

@@ -118,3 +118,18 @@ fn a_new_controller_believes_a_lasting_report_about_a_broker_that_it_has_not_hea
     run(&mut cluster, 100, &[&two], Some(&one));
     assert_eq!(cluster.fenced(), [1]);
 }
+
+#[test]
+fn a_reported_broker_whose_port_is_silent_loses_its_leaderships() {
+    let (mut cluster, [mut one, two, three]) = busy_cluster();
+    let (id, epoch) = (one.id, one.epoch);
+    cluster.run(|decider, context| decider.port_silent(context, id, epoch));
+    assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]", "only this controller fails to reach it");
+
+    run(&mut cluster, 1_000, &[&one, &two, &three], Some(&one));
+    assert!(cluster.beat(&mut one).expect("registered").is_reported);
+    assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]");
+    cluster.run(|decider, context| decider.port_silent(context, id, epoch));
+    assert_eq!(cluster.state("t"), "leader 2 isr [2,3]");
+    assert!(!cluster.beat(&mut one).expect("registered").is_fenced, "it may still follow");
+}
