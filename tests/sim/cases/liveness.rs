@@ -108,3 +108,14 @@ fn each_node_reports_its_own_problems_until_they_end() {
 fn a_transaction_that_stays_prepared_is_reported() {
     play("stalled-transaction");
 }
+
+#[test]
+fn no_node_that_half_works_stalls_the_cluster() {
+    play("half-working-nodes");
+}
+
+#[test]
+#[ignore = "long: other stories have each of these faults"]
+fn no_failing_node_stalls_the_cluster() {
+    play("failing-nodes");
+}

@@ -23,7 +23,7 @@ use crate::oracle::quorum::QuorumOracle;
 use crate::slow_disk::SlowDisk;
 use crate::store::{self, SimStore};
 use crate::workload::History;
-use crate::world::NodeWorld;
+use crate::world::{NodeWorld, SocketFaults};
 
 mod copies;
 mod hands;
@@ -696,6 +696,11 @@ impl<'a> Cluster<'a> {
     /// Controls the speed of a node's disk.
     pub fn disk_speed(&self, name: &str) -> Arc<SlowDisk> {
         self.nodes.get(name).map(|node| node.world.disk.clone()).unwrap_or_default()
+    }
+
+    /// Controls the faults of a node's sockets.
+    pub fn sockets(&self, name: &str) -> Arc<SocketFaults> {
+        self.nodes.get(name).map(|node| node.world.sockets.clone()).unwrap_or_default()
     }
 
     /// Sets the drift of a node's clocks in parts per million, from its next start on. Positive: too fast.

@@ -144,6 +144,9 @@ faults! {
     OldCheckpoints = "checkpoints of some time ago",
     EditedFile = "configuration file edited",
     FullAtStart = "disk full at a step of the start",
+    ClosedPort = "port accepts nothing",
+    StaleName = "name leads to another node",
+    NoDescriptors = "no free descriptor",
 }
 
 impl Fault {
@@ -345,7 +348,7 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         | DamageControllerSnapshot
         | DamageRaftLog => damage::start(cluster, fault, victim),
         FullDisk | FailedReads | FailedWrites | FailedSync | SlowDisk | SlowCalls | StalledDirectory | ReadOnlyDisk
-        | FailedLogDir => disk::start(cluster, fault, victim),
+        | FailedLogDir | NoDescriptors => disk::start(cluster, fault, victim),
         LoseMessages
         | LongDelays
         | SlowLink
@@ -356,7 +359,9 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         | PartOneWay
         | IsolateNode
         | PartHalves
-        | HoldMessages => network::start(cluster, fault, victim),
+        | HoldMessages
+        | ClosedPort
+        | StaleName => network::start(cluster, fault, victim),
         ClockForward | ClockBackward | ClockDrift | PauseBroker | PauseController => {
             clock::start(cluster, fault, victim)
         }

@@ -6,6 +6,7 @@
 //! the node until it resumes.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -22,7 +23,8 @@ use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_node::log::LogWatch;
 use odradek_node::world::{
-    BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
+    BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketReader, SocketWriter, Spawn,
+    TaskHandle, World,
 };
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -85,6 +87,27 @@ impl Gate {
     }
 }
 
+/// The faults of one node's sockets.
+#[derive(Default)]
+pub struct SocketFaults {
+    /// While this is shut, nothing arrives at the node's ports. Its outgoing connections work.
+    pub ports: Arc<Gate>,
+    /// While this is set, the node can neither open nor accept a connection.
+    pub lacks_descriptors: AtomicBool,
+    /// Host names that this node resolves to another machine.
+    pub stale_names: Mutex<BTreeMap<String, String>>,
+}
+
+impl SocketFaults {
+    fn take_descriptor(&self) -> io::Result<()> {
+        if self.lacks_descriptors.load(Ordering::Relaxed) {
+            Err(io::Error::from_raw_os_error(libc::EMFILE))
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// The part of a node that survives a crash, and the settings that faults change.
 pub struct NodeWorld {
     pub fs: Arc<dyn Fs>,
@@ -96,6 +119,7 @@ pub struct NodeWorld {
     pub disk_delay_micros: AtomicU64,
     pub gate: Arc<Gate>,
     pub disk: Arc<SlowDisk>,
+    pub sockets: Arc<SocketFaults>,
     seed: u64,
     boots: AtomicU64,
     /// The first panic of any task of any node. It fails the simulation.
@@ -117,6 +141,7 @@ impl NodeWorld {
             drift_ppm: AtomicI64::new(0),
             disk_delay_micros: AtomicU64::new(0),
             gate: Arc::default(),
+            sockets: Arc::default(),
             seed,
             boots: AtomicU64::new(0),
             failure,
@@ -133,7 +158,7 @@ impl NodeWorld {
         let tasks = || SimSpawn { failure: self.failure.clone(), gate: gate.clone(), disk: self.disk.clone(), cores };
         let drift_ppm = self.drift_ppm.load(Ordering::Relaxed);
         World {
-            net: Arc::new(SimNet { gate: gate.clone() }),
+            net: Arc::new(SimNet { gate: gate.clone(), faults: self.sockets.clone() }),
             clock: Arc::new(SimClock { start: tokio::time::Instant::now(), drift_ppm, node: self.clone() }),
             entropy: Arc::new(SimEntropy(Mutex::new(rng))),
             tasks: Arc::new(tasks()),
@@ -146,10 +171,12 @@ impl NodeWorld {
 }
 
 struct SimNet {
+    faults: Arc<SocketFaults>,
     gate: Arc<Gate>,
 }
 
 struct SimListener {
+    faults: Arc<SocketFaults>,
     listener: TcpListener,
     gate: Arc<Gate>,
 }
@@ -157,16 +184,20 @@ struct SimListener {
 impl Net for SimNet {
     fn bind(&self, _host: &str, port: u16) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let gate = self.gate.clone();
+        let faults = self.faults.clone();
         Box::pin(async move {
             let listener = TcpListener::bind(("0.0.0.0", port)).await?;
-            Ok(Box::new(SimListener { listener, gate }) as Box<dyn Listener>)
+            Ok(Box::new(SimListener { faults, listener, gate }) as Box<dyn Listener>)
         })
     }
 
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
-        let host = crate::addresses::resolve(host);
+        let stale = self.faults.stale_names.lock().get(host).cloned();
+        let host = stale.unwrap_or_else(|| crate::addresses::resolve(host));
         let gate = self.gate.clone();
+        let descriptor = self.faults.take_descriptor();
         Box::pin(async move {
+            descriptor?;
             let stream = gate.clone().pass(TcpStream::connect((host.as_str(), port))).await?;
             socket(stream, gate).map(crate::late_requests::intercept)
         })
@@ -176,8 +207,11 @@ impl Net for SimNet {
 impl Listener for SimListener {
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Socket>> + Send + '_>> {
         Box::pin(async move {
-            let (stream, _) = self.gate.clone().pass(self.listener.accept()).await?;
-            socket(stream, self.gate.clone())
+            self.faults.take_descriptor()?;
+            let ports = self.faults.ports.clone();
+            let (stream, _) = self.gate.clone().pass(ports.clone().pass(self.listener.accept())).await?;
+            let accepted = socket(stream, self.gate.clone())?;
+            Ok(Socket { reader: Box::new(GatedReader { reader: accepted.reader, gate: ports }), ..accepted })
         })
     }
 
@@ -219,6 +253,18 @@ impl AsyncRead for SimReader {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         Pin::new(&mut self.half).poll_read(cx, buffer)
+    }
+}
+
+struct GatedReader {
+    reader: Box<dyn SocketReader>,
+    gate: Arc<Gate>,
+}
+
+impl AsyncRead for GatedReader {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        std::task::ready!(self.gate.poll_open(cx));
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
     }
 }
 

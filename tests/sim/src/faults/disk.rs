@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odradek_common::fs::Fs as _;
@@ -60,8 +61,25 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
         }
         Fault::ReadOnlyDisk => failing(cluster, victim, Operation::is_mutation, io::ErrorKind::ReadOnlyFilesystem),
         Fault::FailedLogDir => one_directory(cluster, victim),
+        Fault::NoDescriptors => no_descriptors(cluster, victim),
         _ => None,
     }
+}
+
+/// Open files and connections keep working. The node must neither stop nor take its disk for failed.
+fn no_descriptors(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
+    let node = pick(cluster, "", victim)?;
+    cluster.note(format_args!("{node} has no free descriptor"));
+    cluster.sockets(&node).lacks_descriptors.store(true, Ordering::Relaxed);
+    cluster.disk(&node).set_fault(Some(Box::new(|operation, _| {
+        let opens = matches!(operation, Operation::Open | Operation::Create | Operation::List | Operation::SyncDir);
+        opens.then(|| io::Error::from_raw_os_error(libc::EMFILE))
+    })));
+    Some(ActiveFault::new(vec![node.clone()], move |cluster| {
+        cluster.note(format_args!("{node} has descriptors again"));
+        cluster.sockets(&node).lacks_descriptors.store(false, Ordering::Relaxed);
+        cluster.disk(&node).set_fault(None);
+    }))
 }
 
 fn full(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use odradek_common::rng::Rng;
+use odradek_test_disks::Crash;
 
 use super::crash::all_except;
 use super::{ActiveFault, Fault, pick, pick_other};
@@ -78,8 +79,38 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
             cluster.hold(&a, &b);
             Some(ActiveFault::new(Vec::new(), move |cluster| cluster.release(&a, &b)))
         }
+        Fault::ClosedPort => {
+            let node = pick(cluster, "", victim)?;
+            cluster.note(format_args!("nothing arrives at the port of {node}"));
+            cluster.sockets(&node).ports.shut();
+            Some(ActiveFault::new(vec![node.clone()], move |cluster| {
+                cluster.note(format_args!("the port of {node} is open again"));
+                cluster.sockets(&node).ports.open();
+            }))
+        }
+        Fault::StaleName => stale_name(cluster, victim),
         _ => None,
     }
+}
+
+/// A node restarts, and its former address now belongs to another node of its kind. The nodes' resolvers learn it late.
+fn stale_name(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
+    let node = pick(cluster, "", victim)?;
+    let kind = if node.starts_with("broker-") { "broker-" } else { "controller-" };
+    let other = pick_other(cluster, kind, &node)?;
+    cluster.note(format_args!("the name of {node} leads to {other}"));
+    let resolvers = Vec::from_iter(cluster.node_names("").iter().map(|name| cluster.sockets(name)));
+    for resolver in &resolvers {
+        resolver.stale_names.lock().insert(node.clone(), other.clone());
+    }
+    cluster.kill(&node, Crash::Process);
+    cluster.restart(&node);
+    Some(ActiveFault::new(vec![node.clone()], move |cluster| {
+        cluster.note(format_args!("the name of {node} is right again"));
+        for resolver in &resolvers {
+            resolver.stale_names.lock().remove(&node);
+        }
+    }))
 }
 
 /// Drops all messages between the two sites.

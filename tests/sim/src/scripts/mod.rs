@@ -40,6 +40,7 @@ mod mirrors;
 mod plain;
 mod power;
 mod problems;
+mod progress;
 mod quorums;
 mod recoveries;
 mod repairs;
@@ -90,6 +91,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
             healthy::SCRIPTS,
             power::SCRIPTS,
             problems::SCRIPTS,
+            progress::SCRIPTS,
         ])
         .flatten()
 }

@@ -1,0 +1,144 @@
+//! Checks that no single fault stalls the cluster: while at most one node is faulty, `acks=all` writes, offset commits and
+//! transactions on three replicas make progress within 10 s.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_node::World;
+
+use super::membership::roles;
+use super::plain::insist;
+use super::{Script, broker};
+use crate::client::{BatchOptions, Client, Membership, RecordToSend, RequestFailure, Transactional};
+use crate::cluster::Cluster;
+use crate::faults::{self, Fault, HEALING_MAX};
+use crate::workload::{self, History, Topic};
+
+const SETTINGS: &[&str] = &["offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3"];
+
+const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'_>)) -> Script {
+    Script { name, about, controllers: 3, brokers: 3, settings: SETTINGS, play }
+}
+
+pub(super) const SCRIPTS: &[Script] = &[
+    script("half-working-nodes", "one node at a time half works, or its name leads to another one", half_working_nodes),
+    script("failing-nodes", "one node at a time dies, freezes, is cut off or has a full disk", failing_nodes),
+];
+
+const TOPIC: Topic =
+    Topic { name: "progress", partitions: 3, replicas: 3, acks: -1, configs: &[("min.insync.replicas", "2")] };
+const STALL_MAX: Duration = Duration::from_secs(10);
+const FAULT_TIME: Duration = Duration::from_secs(13);
+/// A probe gives up an attempt early, so that the stall is the cluster's and not that of a client's timeout.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_PAUSE: Duration = Duration::from_millis(300);
+
+fn half_working_nodes(cluster: &mut Cluster<'_>) {
+    let faults = [Fault::ClosedPort, Fault::NoDescriptors, Fault::ClockForward];
+    // Nobody can reach a broker until its name is right again, so the name is stale only briefly.
+    let timed = faults.map(|fault| (fault, FAULT_TIME)).into_iter().chain([(Fault::StaleName, Duration::from_secs(3))]);
+    survive(cluster, timed.map(|(fault, time)| (fault, fault, time)));
+}
+
+fn failing_nodes(cluster: &mut Cluster<'_>) {
+    let faults = [
+        (Fault::KillBroker, Fault::KillController),
+        (Fault::PauseBroker, Fault::PauseController),
+        (Fault::IsolateNode, Fault::IsolateNode),
+        (Fault::FullDisk, Fault::FullDisk),
+    ];
+    survive(cluster, faults.into_iter().map(|(of_broker, of_controller)| (of_broker, of_controller, FAULT_TIME)));
+}
+
+/// Applies the first fault of each row to a partition's leader, and then the second to the active controller.
+fn survive(cluster: &mut Cluster<'_>, rows: impl Iterator<Item = (Fault, Fault, Duration)>) {
+    let hosts = cluster.bootstrap();
+    let history = cluster.history.clone();
+    cluster.client(move |world| workload::create_topic(world, hosts, TOPIC, history));
+    for work in ProbeWork::ALL {
+        insist(cluster, "the topics exist", TOPIC.name, async move |client| work.attempt(client, 0).await);
+    }
+    cluster.await_full_isr(HEALING_MAX);
+
+    let hosts = cluster.bootstrap();
+    let history = cluster.branch_history();
+    let probes = history.clone();
+    cluster.client(move |world| async move {
+        let all = ProbeWork::ALL.into_iter().flat_map(|work| (0..TOPIC.partitions).map(move |index| (work, index)));
+        join_all(all.map(|(work, index)| probe(&world, hosts.clone(), &probes, work, index))).await;
+    });
+
+    for (of_broker, of_controller, time) in rows {
+        let leader = insist(cluster, "the leader is known", TOPIC.name, async |client| {
+            let leader = client.leaders.get(&0).map(|leader| leader.broker).filter(|leader| *leader >= 0);
+            leader.ok_or(RequestFailure::Kafka(odradek_common::ErrorCode::LeaderNotAvailable))
+        });
+        apply(cluster, of_broker, &broker(leader), time);
+        let [active, ..] = roles(cluster);
+        apply(cluster, of_controller, &active, time);
+    }
+    cluster.run_for(STALL_MAX);
+    history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    cluster.run_for(ATTEMPT_TIMEOUT * 2);
+}
+
+/// Returns once the cluster has recovered from the fault, so that the next one is again the only one.
+fn apply(cluster: &mut Cluster<'_>, fault: Fault, victim: &str, time: Duration) {
+    assert!(faults::on(cluster, fault, victim, time), "{fault:?} is possible on {victim}");
+    cluster.await_whole_quorum();
+    cluster.await_full_isr(HEALING_MAX);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ProbeWork {
+    Write,
+    OffsetCommit,
+    Transaction,
+}
+
+impl ProbeWork {
+    const ALL: [Self; 3] = [Self::Write, Self::OffsetCommit, Self::Transaction];
+
+    /// The names for consecutive values of `index` belong to different coordinator partitions.
+    async fn attempt(self, client: &mut Client, index: i32) -> Result<(), RequestFailure> {
+        let name = format!("probe-{index}");
+        let batch = BatchOptions { acks: -1, records: vec![RecordToSend::of_value("probe")], ..Default::default() };
+        match self {
+            Self::Write => client.send(TOPIC.name, index, &batch).await.map(drop),
+            Self::OffsetCommit => {
+                let member = Membership { group: name, member_id: String::new(), generation: -1, is_consumer: false };
+                client.commit(&member, TOPIC.name, &BTreeMap::from([(index, 1)])).await
+            }
+            // The initialization succeeds only once the previous transaction has its markers.
+            Self::Transaction => {
+                let producer = client.init_transactional(&name).await?;
+                let who = Transactional { id: name.clone(), producer, is_second_version: true };
+                let batch =
+                    BatchOptions { producer: Some((producer, 0)), transactional_id: Some(name), joins: true, ..batch };
+                client.send(TOPIC.name, index, &batch).await?;
+                client.end_transaction(&who, true).await.map(drop)
+            }
+        }
+    }
+}
+
+/// Repeats one kind of work until the history stops, and reports a stall.
+async fn probe(world: &World, hosts: Vec<(String, u16)>, history: &Arc<History>, work: ProbeWork, index: i32) {
+    let mut client = Client::new(world.clone(), hosts);
+    let mut succeeded_at = world.instant();
+    while !history.stops() {
+        if matches!(world.timeout(ATTEMPT_TIMEOUT, work.attempt(&mut client, index)).await, Ok(Ok(()))) {
+            succeeded_at = world.instant();
+            history.count_work(&format!("{work:?} probes"));
+        } else {
+            client.forget_coordinators();
+            let _ = world.timeout(ATTEMPT_TIMEOUT / 4, client.refresh(TOPIC.name)).await;
+        }
+        if world.instant().saturating_since(succeeded_at) > STALL_MAX {
+            return history.broken(format!("liveness: {work:?} {index} has made no progress for {STALL_MAX:?}"));
+        }
+        world.sleep(PROBE_PAUSE).await;
+    }
+}
