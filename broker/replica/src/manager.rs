@@ -253,6 +253,7 @@ impl ReplicaManager {
             flusher: flusher.clone(),
             quotas: quotas.clone(),
             fetchers: fetchers.clone(),
+            open_files: dirs.open_files().cloned(),
             remote: remote.as_ref().map(|remote| remote.reader.clone()),
         };
 

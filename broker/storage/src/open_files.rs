@@ -17,6 +17,9 @@ const LOOKS_MAX: usize = 64;
 /// Number of files to close if the process has no descriptor left.
 const CLOSED_AT_ONCE: usize = 16;
 
+/// One reader may hold the limit of open files divided by this.
+const READER_SHARE: usize = 4;
+
 /// A file that [`OpenFiles`] keeps open.
 pub(crate) trait OpenFile: std::fmt::Debug + Send + Sync {
     fn usage(&self) -> &FileUsage;
@@ -45,6 +48,8 @@ impl Default for FileUsage {
 pub struct OpenFiles {
     count_max: usize,
     ring: Mutex<Ring>,
+    /// True if readers hold so many files that more than `count_max` are open.
+    is_overdrawn: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -60,13 +65,25 @@ impl OpenFiles {
     pub const COUNT_DEFAULT: usize = 512;
 
     pub fn new(count_max: usize) -> Arc<Self> {
-        Arc::new(Self { count_max: count_max.max(1), ring: Mutex::default() })
+        Arc::new(Self { count_max: count_max.max(1), ring: Mutex::default(), is_overdrawn: AtomicBool::new(false) })
     }
 
     /// Returns the number of cached open files. Evicted files that readers still use are not counted.
     pub fn count(&self) -> usize {
-        let ring = self.ring.lock();
-        ring.files.len() - ring.free.len()
+        self.ring.lock().count()
+    }
+
+    pub fn count_max(&self) -> usize {
+        self.count_max
+    }
+
+    /// Returns how many files one response may hold until it is sent. That is a single one while readers hold all files,
+    /// so that slow clients together cannot use up the descriptors either.
+    pub fn count_per_reader(&self) -> usize {
+        if self.is_overdrawn.load(Ordering::Relaxed) {
+            self.make_room_for(None);
+        }
+        if self.is_overdrawn.load(Ordering::Relaxed) { 1 } else { self.count_max.div_ceil(READER_SHARE) }
     }
 
     /// Closes files that need no sync and were not used since this function or an eviction last examined them.
@@ -100,10 +117,22 @@ impl OpenFiles {
     }
 
     pub(crate) fn insert(&self, file: Arc<dyn OpenFile>) {
+        self.make_room_for(Some(file));
+    }
+
+    /// Closes files until the limit is kept with the `new` one, as far as readers do not hold them, and adds it.
+    fn make_room_for(&self, new: Option<Arc<dyn OpenFile>>) {
         let mut ring = self.ring.lock();
-        let is_full = ring.files.len() - ring.free.len() >= self.count_max;
-        let closed = if is_full { ring.choose().and_then(|number| ring.take(number)) } else { None };
-        ring.put(file);
+        let mut closed = Vec::new();
+        while ring.count() + usize::from(new.is_some()) > self.count_max
+            && let Some(number) = ring.choose()
+        {
+            closed.extend(ring.take(number));
+        }
+        if let Some(file) = new {
+            ring.put(file);
+        }
+        self.is_overdrawn.store(ring.count() > self.count_max, Ordering::Relaxed);
         drop(ring);
         drop(closed);
     }
@@ -123,6 +152,10 @@ impl OpenFiles {
 }
 
 impl Ring {
+    fn count(&self) -> usize {
+        self.files.len() - self.free.len()
+    }
+
     fn put(&mut self, file: Arc<dyn OpenFile>) {
         let number = self.free.pop().unwrap_or_else(|| {
             self.files.push(None);

@@ -36,8 +36,9 @@ const INDEX_DOWNLOADS_MAX: usize = 32;
 /// The memory for one segment entry, and the most entries in one manifest or page. Both serve to estimate cache usage.
 const ENTRY_BYTES: u64 = size_of::<SegmentEntry>() as u64;
 const ENTRIES_MAX: u64 = 1_024;
-/// The most cached chunks. Each one holds a file descriptor.
+/// The most cached chunks. Each one holds a file descriptor, so a broker with few of those caches fewer.
 const CHUNKS_MAX: usize = 512;
+const CHUNKS_MIN: usize = 64;
 /// The size of the chunk cache while a log directory is low on space.
 const LOW_SPACE_CACHE_BYTES: u64 = 16 << 20;
 /// The number of chunks that are prefetched for a sequential reader. At 100 ms per download, that sustains 500 MiB/s.
@@ -324,7 +325,8 @@ impl RemoteReader {
         let bytes =
             if self.is_low_on_space() { LOW_SPACE_CACHE_BYTES } else { self.bucket.config().remote.cache_bytes };
         let downloads = self.bucket.config().memory.remote_download_bytes as usize / download::WRITE_BYTES;
-        let limits = CacheLimits { bytes, entries: CHUNKS_MAX, downloads };
+        let log_files = self.chunk_downloads.dirs.open_files().map_or(usize::MAX, |files| files.count_max());
+        let limits = CacheLimits { bytes, entries: (log_files / 4).clamp(CHUNKS_MIN, CHUNKS_MAX), downloads };
         CacheRequest { key: (key, entry.position), bytes: entry.bytes.into(), is_ahead, limits }
     }
 

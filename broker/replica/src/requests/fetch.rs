@@ -74,16 +74,22 @@ pub(crate) struct ResponseBudget {
     pub bytes: usize,
     /// True if the next batch must be returned whatever its size, because it is the first in the response.
     pub min_one: bool,
+    /// How many more partitions may hold an open file until the response is sent.
+    pub files: usize,
 }
 
 impl ResponseBudget {
-    pub fn new(params: &FetchParams, taken: usize) -> Self {
-        Self { bytes: params.bytes_max.saturating_sub(taken), min_one: !params.is_bytes_max_hard && taken == 0 }
+    /// Returns what is left of a response that may hold `files`, after results of these lengths.
+    pub fn new(params: &FetchParams, files: usize, taken: impl IntoIterator<Item = usize>) -> Self {
+        let mut room = Self { bytes: params.bytes_max, min_one: !params.is_bytes_max_hard, files };
+        taken.into_iter().for_each(|bytes| room.take(bytes, bytes > 0));
+        room
     }
 
-    pub fn take(&mut self, bytes: usize) {
+    pub fn take(&mut self, bytes: usize, holds_file: bool) {
         self.bytes = self.bytes.saturating_sub(bytes);
         self.min_one &= bytes == 0;
+        self.files = self.files.saturating_sub(usize::from(holds_file));
     }
 }
 

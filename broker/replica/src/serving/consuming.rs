@@ -30,6 +30,11 @@ impl ReplicaManager {
         result.unwrap_or_else(|| FetchResult::failed(ErrorCode::RequestTimedOut))
     }
 
+    /// Returns the number of partitions from which one response may take records, because it holds a file for each.
+    pub fn files_per_response(&self) -> usize {
+        self.reads.files_per_response()
+    }
+
     /// Adds to the traffic metrics the bytes of an internal read that are passed on to a client.
     pub fn count_consumed(&self, id: TopicIdPartition, bytes: usize) {
         if let Some(partition) = self.partition_map.get(id) {

@@ -79,7 +79,7 @@ impl ReplicaManager {
 
         for round in 0.. {
             params.waits_for_disk = round >= COLD_ROUNDS_MAX;
-            let mut room = ResponseBudget { bytes: bytes_max, min_one: true };
+            let mut room = ResponseBudget { bytes: bytes_max, min_one: true, files: 1 };
             let image = self.partition_map.image();
             let context = self.partition_map.context(&image);
             let mut result = self.reads.read_entry(

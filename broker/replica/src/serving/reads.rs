@@ -11,7 +11,7 @@ use std::time::Duration;
 use odradek_broker_core::PartitionList;
 use odradek_broker_core::fetch_session::{SessionSlot, SlotList};
 use odradek_broker_core::partition::Reader;
-use odradek_broker_storage::ColdRange;
+use odradek_broker_storage::{ColdRange, OpenFiles};
 use odradek_common::{ErrorCode, TopicIdPartition, bulk};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
@@ -64,6 +64,7 @@ pub struct Reads {
     pub flusher: Arc<LogFlusher>,
     pub quotas: Arc<Quotas>,
     pub fetchers: Arc<Fetchers>,
+    pub open_files: Option<Arc<OpenFiles>>,
     /// The reader for tiered storage, or `None` on a broker without an object store.
     pub remote: Option<Arc<RemoteReader>>,
 }
@@ -90,12 +91,17 @@ impl Deref for ReadsByThread {
 }
 
 impl Reads {
+    /// Returns the number of partitions from which one response may take records, because it holds a file for each.
+    pub fn files_per_response(&self) -> usize {
+        self.open_files.as_ref().map_or(usize::MAX, |files| files.count_per_reader())
+    }
+
     /// Reads all entries. If there are fewer than `bytes_min` bytes and no result is urgent, as an error is, it waits
     /// up to `wait_max` for more. The results are in the order of the entries.
     pub fn fetch(self: &Arc<Self>, params: FetchParams, entries: Vec<FetchEntry>) -> Outcome<Vec<FetchResult>> {
         let image = self.partition_map.image();
         let context = self.partition_map.context(&image);
-        let mut room = ResponseBudget::new(&params, 0);
+        let mut room = ResponseBudget::new(&params, self.files_per_response(), []);
         let mut results: Vec<FetchResult> = Vec::with_capacity(entries.len());
         let partitions = self.partition_map.get_each(entries.iter().map(|entry| entry.partition));
         let mut paid = ChargedBytes::new();
@@ -177,8 +183,8 @@ impl Reads {
         let paid_before = paid.get(&partition.id).copied().unwrap_or(0);
         let mut room_here = ResponseBudget { bytes: room.bytes.min(entry.bytes_max), ..*room };
         if is_held {
-            room_here =
-                ResponseBudget { bytes: room_here.bytes.min(paid_before), min_one: room.min_one && paid_before > 0 };
+            room_here.bytes = room_here.bytes.min(paid_before);
+            room_here.min_one &= paid_before > 0;
         }
 
         let read = PartitionRead { entry, params, room: room_here, counts, subscription };
@@ -214,7 +220,8 @@ impl Reads {
 
         // Batches that still await verification count against the response size, or one request could trigger the
         // verification of many responses' worth.
-        room.take(result.len() + result.cold.as_ref().map_or(0, ColdRange::unchecked_bytes));
+        let holds_file = !result.is_empty() || result.cold.is_some();
+        room.take(result.len() + result.cold.as_ref().map_or(0, ColdRange::unchecked_bytes), holds_file);
         result
     }
 }
@@ -272,7 +279,7 @@ impl Fetch {
 
         let image = self.reads.partition_map.image();
         let context = self.reads.partition_map.context(&image);
-        let mut room = ResponseBudget::new(&self.params, self.results.iter().map(|(_, _, result)| result.len()).sum());
+        let mut room = self.room();
         let mut without_records = SlotList::new();
         let mut with_records = SlotList::new();
 
@@ -307,6 +314,11 @@ impl Fetch {
 
         table.queue.put_back(&without_records, &with_records);
         true
+    }
+
+    fn room(&self) -> ResponseBudget {
+        let taken = self.results.iter().map(|(_, _, result)| result.len());
+        ResponseBudget::new(&self.params, self.reads.files_per_response(), taken)
     }
 
     fn missing_bytes(&self) -> u64 {

@@ -192,12 +192,17 @@ impl ShareFetch {
 
     async fn take_all(&mut self, partitions: &[Arc<LedSharePartition>]) -> Vec<PartitionResult> {
         let mut results = Vec::new();
+        let mut files = self.parts.replicas.files_per_response();
         for partition in partitions {
             let id = partition.key.partition;
             let mut haul = PartitionHaul::default();
             let ended = self.take(partition, &mut haul).await;
             if !haul.acquired.is_empty() {
                 results.push((id, self.finish(id, haul).await));
+                files -= 1;
+                if files == 0 {
+                    break;
+                }
             } else if let Err(error) = ended {
                 results.push((id, Err(error)));
             }

@@ -177,7 +177,7 @@ impl PartitionState {
         room: ResponseBudget,
         context: PartitionContext<'_>,
     ) -> Result<(FetchResult, Offset), PartitionError> {
-        let ResponseBudget { bytes: bytes_max, min_one } = room;
+        let ResponseBudget { bytes: bytes_max, min_one, files } = room;
         let (epoch, log) = if params.any_replica {
             self.replica(entry.current_leader_epoch)?
         } else {
@@ -235,6 +235,10 @@ impl PartitionState {
         }
 
         let log_end = log.log_end();
+        if files == 0 && (log.log_start()..=log_end).contains(&entry.fetch_offset) {
+            return Ok((result, log_end));
+        }
+
         let failed = |error: LogError| PartitionError::new(error.code(), error.to_string());
         let found = match (params.waits_for_disk, params.reader) {
             (true, _) => log.read(entry.fetch_offset, bytes_max, bound, min_one).map(ReadOutcome::Slice),

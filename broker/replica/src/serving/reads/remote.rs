@@ -95,12 +95,12 @@ impl Fetch {
     /// Fills the results whose chunks are already downloaded, and starts the other downloads.
     async fn read_remote<'a>(&mut self, reader: &'a RemoteReader) -> RemoteRound<'a> {
         let mut round = RemoteRound::default();
-        let mut room = ResponseBudget::new(&self.params, self.results.iter().map(|(_, _, result)| result.len()).sum());
+        let mut room = self.room();
         let is_committed = self.params.reader == Reader::Client(Isolation::ReadCommitted);
         for (place, (_, id, result)) in self.results.iter_mut().enumerate() {
             let Some(RemoteRead { head, entry }) = result.remote.as_deref().cloned() else { continue };
             let room_here = ResponseBudget { bytes: room.bytes.min(entry.bytes_max), ..room };
-            if room_here.bytes == 0 && !room.min_one {
+            if room.files == 0 || room_here.bytes == 0 && !room.min_one {
                 continue;
             }
 
@@ -119,7 +119,7 @@ impl Fetch {
             }
 
             if !result.is_empty() {
-                room.take(result.len());
+                room.take(result.len(), true);
                 round.served.push(place);
             }
         }
