@@ -409,6 +409,27 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(code, Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE))
 }
 
+/// Repeats `operation` until it no longer fails for lack of a file descriptor, and blocks meanwhile. Calls `report`
+/// about once a second.
+pub fn wait_for_descriptor<T>(operation: impl Fn() -> io::Result<T>, report: impl Fn()) -> io::Result<T> {
+    /// The attempts that are made without a pause, because other threads hold many descriptors only for a moment.
+    const QUICK_ATTEMPTS: u64 = 32;
+    const PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+    const ATTEMPTS_PER_REPORT: u64 = 100;
+
+    let mut attempts = 0_u64;
+    loop {
+        match operation() {
+            Err(error) if is_out_of_descriptors(&error) => attempts += 1,
+            result => return result,
+        }
+        if attempts.is_multiple_of(ATTEMPTS_PER_REPORT) {
+            report();
+        }
+        if attempts < QUICK_ATTEMPTS { std::thread::yield_now() } else { std::thread::sleep(PAUSE) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

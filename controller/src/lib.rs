@@ -14,6 +14,7 @@ mod listener;
 pub mod membership;
 mod metrics;
 pub mod mirrors;
+mod patient_fs;
 pub mod quorum;
 pub mod raft;
 pub mod security;

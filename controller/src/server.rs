@@ -31,6 +31,7 @@ use crate::grpc::{broker_service, raft_service};
 use crate::listener::ControllerListener;
 use crate::membership::{QuorumAnnouncer, QuorumManager};
 use crate::mirrors::MirrorManager;
+use crate::patient_fs::PatientFs;
 pub use crate::raft::directory::ControllerOptions;
 use crate::raft::directory::open_directory;
 use crate::raft::{RaftNode, RaftOptions};
@@ -100,6 +101,7 @@ async fn serve(
     shutdown: Shutdown,
     on_active: oneshot::Sender<()>,
 ) -> anyhow::Result<()> {
+    let world = World { fs: Arc::new(PatientFs(world.fs.clone())), ..world };
     let (raft_options, bootstrap, lock) = open_directory(&world, &config, &options).await?;
     let world = security::dialing(&world, &config).await?;
     let (ended, end) = oneshot::channel();

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use odradek_common::fs::{File, OpenMode, is_full};
+use odradek_common::fs::{File, OpenMode, is_full, is_out_of_descriptors};
 
 use crate::log_file::LazyFile;
 use crate::partition_dir::{PartitionDir, UnsyncedFile};
@@ -151,7 +151,11 @@ impl<const N: usize> IndexFile<N> {
 
     pub fn append(&mut self, dir: &PartitionDir, entry: [u8; N]) -> io::Result<()> {
         self.pending.push(entry);
-        if self.pending.len() >= PENDING_ENTRIES_MAX { self.write_pending(dir) } else { Ok(()) }
+        if self.pending.len() < PENDING_ENTRIES_MAX {
+            return Ok(());
+        }
+        // Without a descriptor the entries stay buffered, which is no reason to undo the append of their batches.
+        self.write_pending(dir).or_else(|error| if is_out_of_descriptors(&error) { Ok(()) } else { Err(error) })
     }
 
     /// Writes the buffered entries to the file, without an fsync.

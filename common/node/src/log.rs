@@ -123,7 +123,7 @@ pub fn accept_failed(listener: &str, error: &io::Error) {
         tracing::error!(
             event = "descriptors.exhausted", recurring = "", listener, %error,
             remedy = "raise `ulimit -n`, or limit the clients with max.connections.per.ip",
-            "this process has run out of file descriptors: new connections wait"
+            "this process has run out of file descriptors: new connections are not served"
         );
     } else {
         tracing::warn!(

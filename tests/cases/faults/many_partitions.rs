@@ -1,11 +1,16 @@
 //! Many partitions on one broker, with fewer open files than partitions, through stops and crashes.
 
 use std::fs;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
+use odradek_tests::cluster::Node;
+use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{Offset, TopicPartitionList};
 
 use crate::values;
 
@@ -26,11 +31,11 @@ fn descriptors(cluster: &Cluster) -> anyhow::Result<(usize, usize)> {
     Ok((open.len(), of_logs.count()))
 }
 
-/// From here on the broker cannot open more.
-fn limit_descriptors(cluster: &Cluster) -> anyhow::Result<()> {
+/// From here on the node cannot open more.
+fn limit_descriptors(node: &Node, count: usize) -> anyhow::Result<()> {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
-    let pid = cluster.broker(1).pid().and_then(|pid| Pid::from_raw(pid as i32)).context("it runs")?;
-    let limit = Some((OPEN_FILES_MAX + OTHERS_MAX) as u64);
+    let pid = node.pid().and_then(|pid| Pid::from_raw(pid as i32)).context("it runs")?;
+    let limit = Some(count as u64);
     prlimit(Some(pid), Resource::Nofile, Rlimit { current: limit, maximum: limit })?;
     Ok(())
 }
@@ -60,7 +65,7 @@ fn many_partitions_are_served_with_few_descriptors_through_stops_and_crashes() {
                 ensure!(offset == 2 * round, "partition {partition}, round {round}: offset {offset}");
             }
             check_descriptors(cluster)?;
-            limit_descriptors(cluster)?;
+            limit_descriptors(cluster.broker(1), OPEN_FILES_MAX + OTHERS_MAX)?;
             let broker = cluster.broker(1);
             if round == 1 {
                 broker.kill()?;
@@ -81,6 +86,53 @@ fn many_partitions_are_served_with_few_descriptors_through_stops_and_crashes() {
         ensure!(log.contains("opened the logs"), "the start says what it did");
         ensure!(!log.contains("replica.failed"), "the files were as the summaries of the clean stops say");
         ensure!(!log.contains("not closed cleanly") && !log.contains("is full"), "few descriptors are enough to stop");
+        Ok(())
+    });
+}
+
+#[test]
+fn neither_a_fetch_of_2000_partitions_nor_a_crowd_of_clients_takes_the_descriptors_of_files() {
+    const WIDE: i32 = 2_000;
+    let spec = Spec::new(1, 1).small_internal_topics().set("odradek.log.open.files.max", 512);
+    spec.run(|cluster| {
+        let broker = cluster.broker(1);
+        limit_descriptors(broker, 1_024)?;
+        cluster.client().create_topic(&NewTopic::new("wide", WIDE, 1))?;
+        let producer: BaseProducer = real::config(cluster.bootstrap()).set("acks", "1").create()?;
+        let write = || -> anyhow::Result<()> {
+            for partition in 0..WIDE {
+                let record = BaseRecord::<(), str>::to("wide").partition(partition).payload("record");
+                producer.send(record).map_err(|(error, _)| error)?;
+            }
+            Ok(())
+        };
+        write()?;
+        producer.flush(2 * NOTICE_LIMIT)?;
+
+        let consumer: BaseConsumer = real::config(cluster.bootstrap()).set("group.id", "reader").create()?;
+        let mut all = TopicPartitionList::new();
+        (0..WIDE).try_for_each(|partition| all.add_partition_offset("wide", partition, Offset::Offset(0)))?;
+        consumer.assign(&all)?;
+        write()?;
+        for _ in 0..2 * WIDE {
+            consumer.poll(2 * NOTICE_LIMIT).context("no record")??;
+        }
+        ensure!(!broker.log_text().contains("ulimit -n"), "the broker has run out of descriptors");
+
+        // More clients connect than the broker may have descriptors. It can still open the file of any partition.
+        let mut client = cluster.client();
+        client.produce("wide", 0, &values("late", 1, 10))?;
+        limit_descriptors(broker, descriptors(cluster)?.0 + 100)?;
+        let crowd = (0..120).map(|_| TcpStream::connect(&broker.address)).collect::<Result<Vec<_>, _>>()?;
+        wait_for("a refused client", NOTICE_LIMIT, || {
+            Ok(broker.log_text().contains("descriptors.exhausted").then_some(()))
+        })?;
+        for partition in (1..WIDE).step_by(100) {
+            ensure_eq!(client.produce("wide", partition, &values("late", 1, 10))?, 2);
+        }
+        drop(crowd);
+        let log = broker.log_text();
+        ensure!(!log.contains("disk.offline") && !log.contains("replica.failed"), "{log}");
         Ok(())
     });
 }

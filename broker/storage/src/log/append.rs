@@ -11,6 +11,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, optional_assert, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
+use crate::descriptors::waiting_for_descriptors;
 use crate::error::{AppendError, LogError, ProducerError, StorageError};
 use crate::log::batches::{AppendInfo, CheckedBatch, PlacedBatch, Placement, ReplicatedBatches};
 use crate::log::large_appends::WrittenAhead;
@@ -404,6 +405,11 @@ impl Log {
     /// Advances the log end offset past the written batches, and indexes them. If the disk was full, truncates the
     /// partial write instead.
     fn record_write(&mut self, written: Result<(), StorageError>, headers: &[BatchHeader]) -> Result<(), StorageError> {
+        // If the segment could not be opened, nothing was written.
+        if written.as_ref().is_err_and(|error| error.lacks_descriptor) {
+            return written;
+        }
+
         let dir = &self.dir;
         let interval = self.config.index_interval_bytes;
         let end = self.log_end.0;
@@ -412,7 +418,7 @@ impl Log {
         let recorded = active.record_write(dir, written, headers, interval);
         if let Err(error) = recorded.and_then(|()| active.begin_index_files(dir)) {
             if error.is_full() {
-                if let Err(failed) = active.truncate(dir, end, position) {
+                if let Err(failed) = waiting_for_descriptors(|| active.truncate(dir, end, position)) {
                     return Err(self.fail_after_torn_write(&failed.to_string()));
                 }
                 self.sync_active_segment()?;

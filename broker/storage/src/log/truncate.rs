@@ -5,6 +5,7 @@ use std::sync::Arc;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
+use crate::descriptors::waiting_for_descriptors;
 use crate::error::{LogError, StorageError};
 use crate::gaps::LogGaps;
 use crate::log::retention::{remove_snapshots, snapshot_offsets};
@@ -24,7 +25,7 @@ impl Log {
     /// crash recovery would take new records at those offsets for durable or compacted.
     pub fn truncate_to(&mut self, offset: Offset, now: Timestamp) -> Result<bool, LogError> {
         self.check_online()?;
-        self.truncate(offset, None, now).inspect_err(|error| self.fail_after_partial_truncation(error))
+        self.finish_or_fail(|log| log.truncate(offset, None, now))
     }
 
     /// Like [`Log::truncate_to`], but saves the removed records beside the log (`crate::tail`). That requires copying
@@ -36,7 +37,7 @@ impl Log {
             return self.truncate_to(offset, now);
         }
         let Some(tail) = self.begin_tail(from)? else { return Ok(false) };
-        self.truncate(offset, Some(&tail), now).inspect_err(|error| self.fail_after_partial_truncation(error))
+        self.finish_or_fail(|log| log.truncate(offset, Some(&tail), now))
     }
 
     /// Starts saving the records that a truncation will remove, by copying the segment that contains `from` from that
@@ -65,14 +66,16 @@ impl Log {
         Ok(Some(tail))
     }
 
-    /// Takes the log offline after an I/O error has interrupted a truncation, because its files may no longer match its
-    /// state in memory. That includes a full disk or a lack of file descriptors, which other operations just retry.
-    fn fail_after_partial_truncation(&self, error: &LogError) {
-        if let LogError::Storage(failure) = error
+    /// Runs a truncation, which waits for file descriptors. If an I/O error interrupts it, the log goes offline, because
+    /// its files may no longer match its state in memory. That includes a full disk, which other operations just retry.
+    fn finish_or_fail<T>(&mut self, truncate: impl FnOnce(&mut Self) -> Result<T, LogError>) -> Result<T, LogError> {
+        let result = waiting_for_descriptors(|| truncate(self));
+        if let Err(LogError::Storage(failure)) = &result
             && self.failure().is_none()
         {
             self.dir.take_offline(failure);
         }
+        result
     }
 
     fn truncate(&mut self, offset: Offset, tail: Option<&KeptTail>, now: Timestamp) -> Result<bool, LogError> {
@@ -154,7 +157,7 @@ impl Log {
     /// of its records.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         self.check_online()?;
-        self.truncate_fully(offset, None, now).inspect_err(|error| self.fail_after_partial_truncation(error))
+        self.finish_or_fail(|log| log.truncate_fully(offset, None, now))
     }
 
     /// Like [`Log::truncate_fully_and_start_at`], but saves the old segments beside the log (`crate::tail`). They are
@@ -171,7 +174,7 @@ impl Log {
             last_epoch: self.epoch_at(self.log_end.plus(-1)).unwrap_or(LeaderEpoch::NONE),
         };
         let kept = KeptTail::begin_replaced(&self.dir, &self.partition, &facts)?;
-        self.truncate_fully(offset, Some(&kept), now).inspect_err(|error| self.fail_after_partial_truncation(error))
+        self.finish_or_fail(|log| log.truncate_fully(offset, Some(&kept), now))
     }
 
     /// Like [`Log::truncate_fully_and_start_at`], for a replica whose earlier records are in tiered storage.
@@ -187,7 +190,8 @@ impl Log {
             return Ok(());
         };
         // This snapshot is synced at once, because the local log has no batches from which it could be rebuilt.
-        let written = producer_snapshot::write(&self.dir, offset.0, &producers).and_then(|file| file.sync_data());
+        let written = waiting_for_descriptors(|| producer_snapshot::write(&self.dir, offset.0, &producers));
+        let written = written.and_then(|file| file.sync_data());
         self.producers.load(producers, offset.0, now);
         self.dir.guard("writing", || self.dir.file(offset.0, producer_snapshot::SUFFIX), written)?;
         Ok(self.dir.sync_dir()?)

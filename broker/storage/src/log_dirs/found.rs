@@ -13,6 +13,7 @@ use odradek_common::{Offset, TopicId, TopicPartition, Uuid, time::Timestamp};
 use super::{LogDirs, OpenedDir, parse_kept};
 use crate::checkpoints::{self, CLEANED_TO, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use crate::config::{LogConfig, ProducerStateConfig};
+use crate::descriptors::waiting_for_descriptors;
 use crate::error::LogError;
 use crate::log::{DeferredDelete, LoadRequest, Log, LogLocation, departure, moving};
 use crate::log_dir::LogDir;
@@ -126,7 +127,8 @@ impl LogDirs {
     pub fn list_partitions(&self) -> PartitionListing {
         let mut listing = PartitionListing::default();
         for entry in &self.opened {
-            match self.partitions_of(entry) {
+            // A listing that failed without taking the directory offline would pass for an empty one.
+            match waiting_for_descriptors(|| self.partitions_of(entry)) {
                 Ok((found, of_dir)) => {
                     entry.logs.store(found.len(), Ordering::Relaxed);
                     listing.requests.extend(found);

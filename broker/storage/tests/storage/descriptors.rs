@@ -191,3 +191,71 @@ fn a_sync_waits_for_a_descriptor() {
     log.complete_flush(synced.join().expect("no panic").expect("synced"));
     assert_eq!(log.recovery_point(), Offset(10));
 }
+
+/// Closes all files of the logs, and lets nothing be opened.
+fn use_up_descriptors(fs: &LimitedFs, log: &mut Log) {
+    log.flush(NOW).expect("flushed");
+    (0..2).for_each(|_| log.log_dir().open_files().close_idle());
+    fs.limit(0);
+}
+
+#[test]
+fn an_append_that_cannot_open_its_segment_is_no_torn_write() {
+    let fs = LimitedFs::new(20);
+    let dirs = open(&fs, 10);
+    let mut log = create(&dirs, 0, &LogConfig::default());
+    fill(&mut log, 3);
+    use_up_descriptors(&fs, &mut log);
+    let failed = append(&mut log, &batch(1, 100, NOW)).expect_err("no descriptor");
+    assert!(failed.to_string().contains("ulimit -n") && log.failure().is_none(), "{failed}");
+    fs.limit(20);
+    fill(&mut log, 1);
+    assert_eq!(offsets(&read_all(&log, Offset(0))), [0, 1, 2, 3]);
+}
+
+#[test]
+fn an_open_segment_takes_appends_while_its_indexes_cannot_be_opened() {
+    let fs = LimitedFs::new(20);
+    let dirs = open(&fs, 10);
+    let mut log = create(&dirs, 0, &LogConfig { index_interval_bytes: 0, ..LogConfig::default() });
+    fill(&mut log, 3);
+    let reader = log.read(Offset(0), 1, log.log_end(), true).expect("the segment stays open");
+    use_up_descriptors(&fs, &mut log);
+    fill(&mut log, 200);
+    fs.limit(20);
+    drop(reader);
+    log.flush(NOW).expect("flushed");
+    assert_eq!(offsets(&read_all(&log, Offset(150))), Vec::from_iter(150..203));
+}
+
+#[test]
+fn a_truncation_waits_for_a_descriptor() {
+    let fs = LimitedFs::new(20);
+    let dirs = open(&fs, 10);
+    let mut log = create(&dirs, 0, &LogConfig { segment_bytes: 300, ..LogConfig::default() });
+    fill(&mut log, 10);
+    use_up_descriptors(&fs, &mut log);
+    std::thread::scope(|scope| {
+        let truncated = scope.spawn(|| log.truncate_to(Offset(9), NOW));
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        fs.limit(20);
+        assert!(truncated.join().expect("no panic").expect("truncated"));
+    });
+    assert_eq!((log.log_end(), log.failure().is_none()), (Offset(9), true));
+}
+
+#[test]
+fn a_reader_gets_one_file_while_others_hold_all() {
+    let fs = LimitedFs::new(100);
+    let dirs = open(&fs, 8);
+    let files = dirs.open_files().expect("a directory");
+    let mut held = Vec::new();
+    for partition in 0..12 {
+        let mut log = create(&dirs, partition, &LogConfig::default());
+        fill(&mut log, 1);
+        held.push((log.read(Offset(0), 1, log.log_end(), true).expect("read"), log));
+    }
+    assert_eq!(files.count_per_reader(), 1);
+    let _logs = Vec::from_iter(held.into_iter().map(|(_, log)| log));
+    assert_eq!((files.count_per_reader(), files.count()), (2, 8));
+}

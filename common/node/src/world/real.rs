@@ -3,12 +3,15 @@
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use odradek_common::fs::RealFs;
 use odradek_common::time::{Instant, Now, Timestamp};
+use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
 use super::serving::{ServingLoad, ServingThreadCount, ServingThreads, ThreadMark};
@@ -73,12 +76,24 @@ impl Net for RealNet {
 
 impl Listener for RealListener {
     fn accept(&self) -> Pin<Box<dyn Future<Output = io::Result<Socket>> + Send + '_>> {
-        Box::pin(async move { socket(self.0.accept().await?.0) })
+        Box::pin(async move {
+            let (stream, _) = self.0.accept().await?;
+            if is_reserved(stream.as_raw_fd(), getrlimit(Resource::Nofile).current) {
+                return Err(Errno::MFILE.into());
+            }
+            socket(stream)
+        })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
+}
+
+/// Returns true if a descriptor is among the highest sixteenth below `limit`, which clients must leave to the node's
+/// files and its own connections. The kernel assigns the lowest free number, so all below it are in use.
+fn is_reserved(descriptor: RawFd, limit: Option<u64>) -> bool {
+    limit.is_some_and(|limit| u64::from(descriptor.unsigned_abs()) >= limit - limit / 16)
 }
 
 struct RealClock {

@@ -152,6 +152,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "chunk",
                     "cleaner",
                     "config",
+                    "descriptors",
                     "error",
                     "files",
                     "gaps",

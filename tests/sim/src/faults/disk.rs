@@ -3,6 +3,7 @@
 //! A broker stops when its only directory fails, and a controller when its disk fails. Both are correct, because the
 //! content of the disk is unknown then. A broker with a full disk, or with another directory, continues.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -67,13 +68,21 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
 }
 
 /// Open files and connections keep working. The node must neither stop nor take its disk for failed.
+///
+/// A call that must not fail, such as an fsync, blocks its thread until it gets a descriptor, which here would stop the
+/// clock. A path therefore gets a few after many attempts, as it would from another thread that closes a file.
 fn no_descriptors(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
     let node = pick(cluster, "", victim)?;
     cluster.note(format_args!("{node} has no free descriptor"));
     cluster.sockets(&node).lacks_descriptors.store(true, Ordering::Relaxed);
-    cluster.disk(&node).set_fault(Some(Box::new(|operation, _| {
-        let opens = matches!(operation, Operation::Open | Operation::Create | Operation::List | Operation::SyncDir);
-        opens.then(|| io::Error::from_raw_os_error(libc::EMFILE))
+    let mut attempts = BTreeMap::<PathBuf, u32>::new();
+    cluster.disk(&node).set_fault(Some(Box::new(move |operation, path| {
+        if !matches!(operation, Operation::Open | Operation::Create | Operation::List | Operation::SyncDir) {
+            return None;
+        }
+        let count = attempts.entry(path.to_owned()).or_default();
+        *count += 1;
+        (*count % 28 < 25).then(|| io::Error::from_raw_os_error(libc::EMFILE))
     })));
     Some(ActiveFault::new(vec![node.clone()], move |cluster| {
         cluster.note(format_args!("{node} has descriptors again"));
