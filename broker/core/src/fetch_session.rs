@@ -183,9 +183,15 @@ type EvictionKey = (bool, usize, i32);
 
 /// A broker's fetch sessions, at most `max.incremental.fetch.session.cache.slots`. Each is stored in a [`SessionCell`]
 /// of type `C`.
+///
+/// Unlike in Kafka, clients' sessions also share a memory budget, because a session may name any number of partitions,
+/// even ones that do not exist. A client that finds no room fetches without a session.
 #[derive(Debug)]
 pub struct FetchSessionCache<C> {
     sessions_max: usize,
+    /// The memory of all clients' sessions. Invariant: at most `client_bytes_max`.
+    client_bytes: usize,
+    client_bytes_max: usize,
     sessions: HashMap<i32, ListedSession<C>>,
     by_last_use: BTreeSet<(Instant, i32)>,
     evictable_by_all: BTreeSet<EvictionKey>,
@@ -205,12 +211,16 @@ struct ListedSession<C> {
     created: Instant,
     last_used: Instant,
     size: usize,
+    /// The session's part of `client_bytes`, which is 0 for a follower's.
+    client_bytes: usize,
 }
 
 impl<C: SessionCell> FetchSessionCache<C> {
-    pub fn new(sessions_max: usize) -> Self {
+    pub fn new(sessions_max: usize, client_bytes_max: usize) -> Self {
         Self {
             sessions_max,
+            client_bytes: 0,
+            client_bytes_max,
             sessions: HashMap::new(),
             by_last_use: BTreeSet::new(),
             evictable_by_all: BTreeSet::new(),
@@ -317,7 +327,9 @@ impl<C: SessionCell> FetchSessionCache<C> {
         };
 
         let size = context.partitions.len();
-        let has_room = self.sessions.len() < self.sessions_max || self.evict_for((is_privileged, size, 0), now);
+        let bytes: usize = context.partitions.iter().map(|(_, requested)| session::bytes_of(&requested.key)).sum();
+        let has_room = (is_privileged || self.free_client_bytes(bytes, now))
+            && (self.sessions.len() < self.sessions_max || self.evict_for((is_privileged, size, 0), now));
         if !has_room {
             return SESSION_NONE;
         }
@@ -335,7 +347,8 @@ impl<C: SessionCell> FetchSessionCache<C> {
         cell.with(|empty| *empty = Some(session));
         let id = self.unused_id(rng);
         self.by_last_use.insert((now, id));
-        let listed = ListedSession { cell, connection, is_privileged, created: now, last_used: now, size: 0 };
+        let listed =
+            ListedSession { cell, connection, is_privileged, created: now, last_used: now, size: 0, client_bytes: 0 };
         self.sessions.insert(id, listed);
         assert!(self.sessions.len() <= self.sessions_max, "the cache keeps to its slots");
         self.list(id, now);
@@ -354,11 +367,7 @@ impl<C: SessionCell> FetchSessionCache<C> {
     /// Tries to make room for `newcomer` by evicting a session that is disconnected, has long been idle, or is less
     /// valuable. Returns true if it evicted one.
     fn evict_for(&mut self, newcomer: EvictionKey, now: Instant) -> bool {
-        if let Some(id) = self.deserted.first().copied() {
-            return self.evict(id);
-        }
-        let Some((used, id)) = self.by_last_use.first().copied() else { return false };
-        if now.saturating_since(used) > EVICTION_AGE {
+        if let Some(id) = self.abandoned(now) {
             return self.evict(id);
         }
         let order = if newcomer.0 { &self.evictable_by_privileged } else { &self.evictable_by_all };
@@ -366,6 +375,22 @@ impl<C: SessionCell> FetchSessionCache<C> {
             Some(least) if newcomer >= least => self.evict(least.2),
             _ => false,
         }
+    }
+
+    /// Evicts abandoned sessions until clients' sessions can grow by `bytes`. Returns false if that is not possible.
+    fn free_client_bytes(&mut self, bytes: usize, now: Instant) -> bool {
+        let Some(allowed) = self.client_bytes_max.checked_sub(bytes) else { return false };
+        while self.client_bytes > allowed {
+            let Some(id) = self.abandoned(now) else { return false };
+            self.evict(id);
+        }
+        true
+    }
+
+    /// Returns a session that is disconnected or has long been idle.
+    fn abandoned(&self, now: Instant) -> Option<i32> {
+        let idle = self.by_last_use.first().filter(|(used, _)| now.saturating_since(*used) > EVICTION_AGE);
+        self.deserted.first().copied().or(idle.map(|(_, id)| *id))
     }
 
     fn evict(&mut self, id: i32) -> bool {
@@ -385,18 +410,20 @@ impl<C: SessionCell> FetchSessionCache<C> {
         self.evictable_by_all.remove(&key);
         self.evictable_by_privileged.remove(&key);
         self.partition_count -= session.size;
+        self.client_bytes -= session.client_bytes;
         assert!(!self.sessions.is_empty() || self.partition_count == 0, "only sessions have partitions");
     }
 
-    /// Updates the session's position in the eviction orders, or removes it from the cache if a request has closed it.
+    /// Updates the session's position in the eviction orders, or removes it from the cache if a request has closed it or
+    /// has enlarged it beyond the budget.
     pub fn list(&mut self, id: i32, now: Instant) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let found = session.cell.with(|open| {
             let open = open.as_mut()?;
             open.listed_at = now;
-            Some((open.connection, open.partitions.len()))
+            Some((open.connection, open.partitions.len(), open.bytes))
         });
-        let Some((connection, size)) = found else { return self.remove(id) };
+        let Some((connection, size, bytes)) = found else { return self.remove(id) };
 
         session.connection = connection;
         self.deserted.remove(&id);
@@ -410,6 +437,10 @@ impl<C: SessionCell> FetchSessionCache<C> {
         self.partition_count -= session.size;
         session.size = size;
         self.partition_count += session.size;
+        if !session.is_privileged {
+            self.client_bytes = self.client_bytes - session.client_bytes + bytes;
+            session.client_bytes = bytes;
+        }
 
         let new = (session.is_privileged, session.size, id);
         let is_old = now.saturating_since(session.created) > EVICTION_AGE;
@@ -418,6 +449,10 @@ impl<C: SessionCell> FetchSessionCache<C> {
         }
         if is_old {
             self.evictable_by_all.insert(new);
+        }
+
+        if !self.free_client_bytes(0, now) {
+            self.evict(id);
         }
     }
 }

@@ -154,7 +154,10 @@ impl Api {
     pub fn new(parts: ApiParts) -> Arc<Self> {
         Arc::new(Self {
             broker_id: parts.config.node_id,
-            fetch_sessions: FetchSessions::new(parts.config.network.fetch_session_slots),
+            fetch_sessions: FetchSessions::new(
+                parts.config.network.fetch_session_slots,
+                parts.config.network.request_memory(),
+            ),
             telemetry: Arc::new(ClientTelemetry::new(&parts.config)),
             topic_creator: parts.topic_creator,
             shared_responses: SharedResponses::default(),

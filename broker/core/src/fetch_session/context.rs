@@ -72,7 +72,7 @@ impl<C: SessionCell> FetchContext<C> {
                 return Err(ErrorCode::FetchSessionTopicIdError);
             }
 
-            let before = (session.connection, session.partitions.len());
+            let before = (session.connection, session.partitions.len(), session.bytes);
             session.connection = request.connection;
             if session.reader != request.reader || session.is_privileged != request.is_follower {
                 session.is_set_complete = false;
@@ -94,7 +94,7 @@ impl<C: SessionCell> FetchContext<C> {
                 });
             }
 
-            let needs_listing = before != (session.connection, session.partitions.len())
+            let needs_listing = before != (session.connection, session.partitions.len(), session.bytes)
                 || now.saturating_since(session.listed_at) >= LISTING_INTERVAL;
             session.epoch = next_epoch(session.epoch);
             let kind =

@@ -7,7 +7,8 @@ use odradek_common::Offset;
 use odradek_common::time::Instant;
 
 use super::{
-    EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionReader, SessionSlot, SlotList, next_epoch,
+    EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionReader, SessionSlot, SlotList, TopicKey,
+    next_epoch,
 };
 use crate::PartitionList;
 
@@ -16,6 +17,18 @@ pub(super) struct CachedPartition {
     pub requested: RequestedPartition,
     pub high_watermark: Offset,
     pub log_start: Offset,
+}
+
+/// The memory of one partition in a session and in its set, as measured, without the topic's name.
+const PARTITION_BYTES: usize = 320;
+
+/// Estimates the memory that a session needs for a partition. A client chooses the names of topics that do not exist, so
+/// the name counts too.
+pub(super) fn bytes_of(key: &PartitionKey) -> usize {
+    match &key.topic {
+        TopicKey::Id(_) => PARTITION_BYTES,
+        TopicKey::Name(name) => PARTITION_BYTES + name.len(),
+    }
 }
 
 #[derive(Debug)]
@@ -31,6 +44,8 @@ pub struct Session<S> {
     pub(super) epoch: i32,
     pub(super) partitions: BTreeMap<SessionSlot, CachedPartition>,
     pub(super) slots: HashMap<PartitionKey, SessionSlot>,
+    /// The sum of [`bytes_of`] over `partitions`.
+    pub(super) bytes: usize,
     slot_next: u64,
     /// The partitions whose last read failed.
     failed: BTreeSet<SessionSlot>,
@@ -58,6 +73,7 @@ impl<S: Default> Session<S> {
             epoch: next_epoch(EPOCH_INITIAL),
             partitions: BTreeMap::new(),
             slots: HashMap::new(),
+            bytes: 0,
             slot_next: 0,
             failed: BTreeSet::new(),
             is_set_complete: false,
@@ -77,6 +93,7 @@ impl<S> Session<S> {
     ) -> SessionSlot {
         let slot = SessionSlot(self.slot_next);
         self.slot_next += 1;
+        self.bytes += bytes_of(&requested.key);
         let former = self.slots.insert(requested.key.clone(), slot);
         assert!(former.is_none(), "a partition has one slot in a session");
         self.partitions.insert(slot, CachedPartition { requested, high_watermark, log_start });
@@ -109,6 +126,7 @@ impl<S> Session<S> {
         let mut gone = Vec::new();
         for key in forgotten {
             if let Some(slot) = self.slots.remove(key) {
+                self.bytes -= bytes_of(key);
                 self.partitions.remove(&slot);
                 self.failed.remove(&slot);
                 gone.push(slot);

@@ -83,7 +83,7 @@ struct Server {
 
 impl Server {
     fn new(sessions_max: usize) -> Self {
-        Self { cache: FetchSessionCache::new(sessions_max), rng: SplitMix64::new(1), now: at(1) }
+        Self { cache: FetchSessionCache::new(sessions_max, usize::MAX), rng: SplitMix64::new(1), now: at(1) }
     }
 
     /// `facts` of the slots from 0 on.
@@ -417,4 +417,36 @@ fn a_session_needs_the_cache_only_when_its_place_there_changes() {
     assert_ne!(server.open(true, 1), SESSION_NONE);
     let evicted = FetchContext::of_session(&cell, request(id, 7, vec![]), at(201));
     assert_eq!(evicted.map(drop), Err(ErrorCode::FetchSessionIdNotFound));
+}
+
+#[test]
+fn the_sessions_of_clients_keep_to_their_memory() {
+    let mut server = Server::new(1000);
+    server.cache = FetchSessionCache::new(1000, 25 * session::bytes_of(&key(0)));
+
+    // Sessions whose clients have hung up make room for new ones.
+    for _ in 0..30 {
+        assert_ne!(server.open(false, 10), SESSION_NONE);
+        server.cache.on_disconnect(1);
+    }
+    assert_eq!(server.cache.partition_count(), 20);
+    assert_eq!((server.open(false, 26), server.cache.len()), (SESSION_NONE, 2), "one that never fits evicts nothing");
+
+    // Sessions in use stay, and followers need no room.
+    let [first, second] = [server.open(false, 10), server.open(false, 10)];
+    assert_eq!(server.open(false, 10), SESSION_NONE);
+    assert_ne!(server.open(true, 100), SESSION_NONE);
+
+    // A session ends when it outgrows the budget.
+    let adding = |epoch, partitions: std::ops::Range<i32>| {
+        request(second, epoch, partitions.map(|partition| wanted(partition, 0)).collect())
+    };
+    assert_eq!(server.step(adding(1, 10..15), &[]).map(|answer| answer.error), Ok(ErrorCode::None));
+    assert_eq!(server.step(adding(2, 15..16), &[]).map(|answer| answer.error), Ok(ErrorCode::InvalidFetchSessionEpoch));
+    assert!(server.cache.cell(first).is_some() && server.cache.cell(second).is_none());
+
+    // A long name counts, however few partitions it has.
+    let key = PartitionKey { topic: TopicKey::Name("n".repeat(30_000).into()), partition: 0 };
+    let named = request(0, 0, vec![RequestedPartition { key, ..wanted(0, 0) }]);
+    assert_eq!(server.step(named, &[facts(0)]).map(|answer| answer.session_id), Ok(SESSION_NONE));
 }

@@ -53,8 +53,10 @@ pub struct FetchSessions {
 }
 
 impl FetchSessions {
-    pub fn new(sessions_max: usize) -> Self {
-        Self { cache: Mutex::new(FetchSessionCache::new(sessions_max)).into() }
+    /// `client_bytes_max` is the memory budget of all sessions except those of followers.
+    pub fn new(sessions_max: usize, client_bytes_max: u64) -> Self {
+        let budget = usize::try_from(client_bytes_max).unwrap_or(usize::MAX);
+        Self { cache: Mutex::new(FetchSessionCache::new(sessions_max, budget)).into() }
     }
 
     /// Locks the cache of all sessions.

@@ -140,7 +140,7 @@ impl Cluster {
         let served = Arc::new(FollowerServer {
             world: self.world.clone(),
             manager: manager.clone(),
-            sessions: Mutex::new(FetchSessionCache::new(100)),
+            sessions: Mutex::new(FetchSessionCache::new(100, usize::MAX)),
             sessions_opened: self.sessions_opened.clone(),
         });
         node.server = Some(self.world.spawn("test server", async move {
