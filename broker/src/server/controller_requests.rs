@@ -182,7 +182,7 @@ fn failure_code(error: ControllerError) -> ErrorCode {
         ControllerError::TimedOut { .. } | ControllerError::OtherHistory(_) | ControllerError::OutcomeUnknown => {
             ErrorCode::NetworkException
         }
-        ControllerError::Refused(_) => ErrorCode::UnknownServerError,
+        ControllerError::Refused(_) | ControllerError::TooLarge => ErrorCode::UnknownServerError,
     }
 }
 

@@ -62,6 +62,8 @@ pub enum ControllerError {
          effect before you repeat it"
     )]
     OutcomeUnknown,
+    #[error("the request is too large for the controller: split it into smaller ones")]
+    TooLarge,
 }
 
 impl ControllerError {
@@ -69,6 +71,7 @@ impl ControllerError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::TimedOut { .. } | Self::OtherHistory(_) | Self::OutcomeUnknown => ErrorCode::RequestTimedOut,
+            Self::TooLarge => ErrorCode::PolicyViolation,
             Self::Refused(_) => ErrorCode::UnknownServerError,
         }
     }
@@ -408,6 +411,8 @@ impl ControllerClient {
                         self.active.clear(&controller);
                         (format!("{controller}: {}", grpc::cause(&status)), false)
                     }
+                    // tonic gives this code to a message that exceeds the receiver's size limit.
+                    Code::OutOfRange => return Err(ControllerError::TooLarge),
                     _ => return Err(ControllerError::Refused(status)),
                 },
                 Err(_) => {
