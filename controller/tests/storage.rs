@@ -127,6 +127,24 @@ fn sleds_file_shrinks_when_most_of_it_is_purged() {
 
 /// A sync needs the file system's journal if the file has grown.
 #[test]
+fn sled_purges_many_entries_in_several_batches() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let entries: Vec<Entry> =
+        (0..1_000).map(|index| entry(1, index, if index % 100 == 0 { 50_000 } else { 5 })).collect();
+    open(dir.path(), LogStoreKind::Sled).0.write(&[LogChange::Append(entries.clone())]).expect("written");
+
+    // The second purge reaches beyond the log's end, as after a received snapshot.
+    for (upto, first) in [(log_id(1, 600), Some(601)), (log_id(2, 5_000), None)] {
+        open(dir.path(), LogStoreKind::Sled).0.write(&[LogChange::Purge { upto }]).expect("written");
+        let (store, recovered) = open(dir.path(), LogStoreKind::Sled);
+        assert_eq!((recovered.purged, recovered.first), (Some(upto), first));
+        if first.is_some() {
+            assert_eq!(store.read(601..1_000).expect("read"), entries[601..]);
+        }
+    }
+}
+
+#[test]
 fn sled_overwrites_blocks_that_were_written_in_advance() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("log/db");

@@ -55,6 +55,9 @@ const SHRINK_FACTOR: u64 = 4;
 const SEGMENT_HEAD_BYTES: usize = 20;
 /// The number of values per batch when the database is copied.
 const COPIED_AT_ONCE: usize = 256;
+/// A purge removes about this many values per batch. sled frees the pages that a batch has replaced only when the batch
+/// ends, which for a whole purge took 60 MiB.
+const PURGED_AT_ONCE: usize = 256;
 /// The suffix of the directory in which a rewrite creates the new database, next to the old one.
 const NEW_SUFFIX: &str = ".new";
 /// The suffix of the copy that [`SledStore::inspect`] reads.
@@ -495,6 +498,29 @@ impl Database {
         Ok(())
     }
 
+    /// Removes the entries up to and including `upto`. Each batch is a complete purge of a shorter prefix, so a crash in
+    /// between leaves a consistent log.
+    fn purge(&self, upto: &LogId) -> io::Result<()> {
+        let mut from = 0;
+        loop {
+            let key = self.db.range(entry_key(from, 0)..entry_key(upto.index, 0)).keys().nth(PURGED_AT_ONCE);
+            let last = match key {
+                Some(key) => self.read_one(index_of(&key?)?)?.log_id,
+                None => *upto,
+            };
+
+            let next = last.index.saturating_add(1);
+            let mut batch = sled::Batch::default();
+            self.remove(&mut batch, from, Some(next))?;
+            batch.insert(b"spurged", convert::log_id_to_proto(&last).encode_to_vec());
+            self.db.apply_batch(batch)?;
+            if last.index == upto.index {
+                return Ok(());
+            }
+            from = next;
+        }
+    }
+
     fn append(batch: &mut sled::Batch, entry: &Entry) -> io::Result<()> {
         let bytes = convert::entry_to_proto(entry).encode_to_vec();
         let chunks = bytes.len().div_ceil(CHUNK_BYTES_MAX).max(1);
@@ -557,9 +583,7 @@ impl Database {
                 }
                 LogChange::Purge { upto } => {
                     self.db.apply_batch(std::mem::take(&mut batch))?;
-                    self.remove(&mut batch, 0, Some(upto.index.saturating_add(1)))?;
-                    batch.insert(b"spurged", convert::log_id_to_proto(upto).encode_to_vec());
-                    self.db.apply_batch(std::mem::take(&mut batch))?;
+                    self.purge(upto)?;
                 }
             }
         }
