@@ -21,6 +21,8 @@ pub(super) struct PreviewTerms {
     pub audit: String,
     pub facts: String,
     pub typed_name: Option<String>,
+    /// The size of the records that the plan contains.
+    pub record_bytes: usize,
 }
 
 #[derive(Default)]
@@ -68,6 +70,12 @@ impl<P> Preview<P> {
     /// continuously do not belong here, because the confirmation would always fail.
     pub fn facts(mut self, facts: impl Debug) -> Self {
         self.terms.facts += &format!("{facts:?}\n");
+        self
+    }
+
+    /// Declares the size of the records that the plan contains, which counts towards the memory of stored previews.
+    pub fn holding(mut self, record_bytes: usize) -> Self {
+        self.terms.record_bytes = record_bytes;
         self
     }
 

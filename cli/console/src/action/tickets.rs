@@ -14,8 +14,8 @@ use crate::web::{FormInput, random_token};
 
 const AGE_MAX: Duration = Duration::from_secs(15 * 60);
 const TICKETS_MAX: usize = 256;
-/// The limit on the form input of all tickets together. Their plans take about as much memory again.
-const INPUT_BYTES_MAX: usize = 32 << 20;
+/// The limit on the form input, the facts and the records of all tickets together.
+const BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
 pub struct TicketStore(Mutex<VecDeque<Arc<Ticket>>>);
@@ -27,7 +27,7 @@ pub(super) struct Ticket {
     /// The token of the only session that may use the ticket.
     session: String,
     issued: Instant,
-    input_bytes: usize,
+    bytes: usize,
     /// Locked while a confirmation is processed, so that a duplicate submission waits for the result.
     pub state: tokio::sync::Mutex<TicketState>,
     result: OnceLock<PageResult<Done>>,
@@ -47,13 +47,14 @@ pub(super) struct PendingPlan {
 impl TicketStore {
     pub(super) fn issue(&self, v: &Visit, pending: PendingPlan) -> Arc<Ticket> {
         let pairs = pending.input.fields.iter().chain(pending.input.url.query());
-        let input_bytes = pairs.map(|(name, value)| name.len() + value.len() + size_of::<(String, String)>()).sum();
+        let input_bytes: usize =
+            pairs.map(|(name, value)| name.len() + value.len() + size_of::<(String, String)>()).sum();
         self.keep(Ticket {
             id: random_token(),
             path: v.input().url.path().to_owned(),
             session: v.token().to_owned(),
             issued: Instant::now(),
-            input_bytes,
+            bytes: input_bytes + pending.terms.facts.len() + pending.terms.record_bytes,
             state: tokio::sync::Mutex::new(TicketState::Pending(pending)),
             result: OnceLock::new(),
         })
@@ -71,11 +72,11 @@ impl TicketStore {
 
     fn keep(&self, ticket: Ticket) -> Arc<Ticket> {
         let mut tickets = self.current();
-        let mut bytes = ticket.input_bytes + tickets.iter().map(|known| known.input_bytes).sum::<usize>();
-        while (tickets.len() >= TICKETS_MAX || bytes > INPUT_BYTES_MAX)
+        let mut bytes = ticket.bytes + tickets.iter().map(|known| known.bytes).sum::<usize>();
+        while (tickets.len() >= TICKETS_MAX || bytes > BYTES_MAX)
             && let Some(oldest) = tickets.pop_front()
         {
-            bytes -= oldest.input_bytes;
+            bytes -= oldest.bytes;
         }
         let ticket = Arc::new(ticket);
         tickets.push_back(ticket.clone());

@@ -74,16 +74,25 @@ fn size(text: &str) -> Result<u64, Box<dyn Error + Send + Sync>> {
     if bytes > 0 { Ok(bytes) } else { Err("it takes a size above zero, such as 1GiB".into()) }
 }
 
+const RECORDS_AT_ONCE: usize = 4;
+
 pub struct MessagesState {
     budget: SearchBudget,
     searches: Arc<Semaphore>,
     tails: Arc<Semaphore>,
+    /// Limits the requests that hold a single record, each with its whole batch.
+    records: Arc<Semaphore>,
 }
 
 impl MessagesState {
     pub fn new(args: &MessagesArgs) -> Self {
         let slots = || Arc::new(Semaphore::new(args.budget.searches.into()));
-        Self { budget: args.budget, searches: slots(), tails: slots() }
+        Self {
+            budget: args.budget,
+            searches: slots(),
+            tails: slots(),
+            records: Arc::new(Semaphore::new(RECORDS_AT_ONCE)),
+        }
     }
 }
 

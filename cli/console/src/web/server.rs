@@ -27,11 +27,13 @@ use crate::state::Console;
 
 /// The maximum number of open connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: u32 = 512;
-/// The number of semaphore permits that limit concurrent requests, and so their threads and memory. A request takes
-/// one, plus one per [`SHARE_BYTES`] of its body, but at most half of all permits.
-const SHARES: u32 = 128;
-const SHARE_BYTES: usize = 2 << 20;
-const SHARE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The maximum number of concurrent requests, and so of their threads.
+const REQUESTS_MAX: u32 = 128;
+/// The size of all bodies that are handled at a time, in units of [`BODY_UNIT_BYTES`]. Handling takes several times a
+/// body's size. A body below one unit never waits for this budget, and one that exceeds it is handled alone.
+const BODY_UNITS: usize = 256;
+const BODY_UNIT_BYTES: usize = 64 << 10;
+const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The timeout for receiving a request's headers, which also closes idle connections.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 const HEAD_BYTES_MAX: usize = 128 << 10;
@@ -60,12 +62,14 @@ pub struct WebServer {
     /// The login sessions, or `None` if users do not need to log in.
     pub(super) logins: Option<Arc<Logins>>,
     pub(super) routes: Routes,
-    shares: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+    body_units: Arc<Semaphore>,
 }
 
 impl WebServer {
     pub fn new(console: Arc<Console>, policy: AccessPolicy, logins: Option<Arc<Logins>>, routes: Routes) -> Arc<Self> {
-        Arc::new(Self { console, policy, logins, routes, shares: Arc::new(Semaphore::new(SHARES as usize)) })
+        let [requests, body_units] = [REQUESTS_MAX as usize, BODY_UNITS].map(|count| Arc::new(Semaphore::new(count)));
+        Arc::new(Self { console, policy, logins, routes, requests, body_units })
     }
 
     /// Serves requests until shutdown, and then gives running changes up to `STOP_TIME_MAX` to finish.
@@ -88,7 +92,7 @@ impl WebServer {
         }
 
         drop(listener);
-        let _ = timeout(STOP_TIME_MAX, self.shares.acquire_many(SHARES)).await;
+        let _ = timeout(STOP_TIME_MAX, self.requests.acquire_many(REQUESTS_MAX)).await;
         let _ = timeout(FLUSH_TIME_MAX, connections.acquire_many(CONNECTIONS_MAX)).await;
     }
 
@@ -158,8 +162,12 @@ impl WebServer {
         let is_guest = self.logins.is_some() && session.is_none();
         let limit = limit.filter(|_| !is_guest || path == super::login::PATH).unwrap_or(0);
         let expected = body.size_hint().upper().map_or(limit, |bytes| bytes.min(limit as u64) as usize);
-        let shares = (1 + expected / SHARE_BYTES).min(SHARES as usize / 2) as u32;
-        let Ok(Ok(permit)) = timeout(SHARE_WAIT_MAX, self.shares.clone().acquire_many_owned(shares)).await else {
+        let units = (expected / BODY_UNIT_BYTES).min(BODY_UNITS) as u32;
+        let turn = async {
+            let body = self.body_units.clone().acquire_many_owned(units).await.ok()?;
+            Some((body, self.requests.clone().acquire_owned().await.ok()?))
+        };
+        let Ok(Some(permits)) = timeout(TURN_WAIT_MAX, turn).await else {
             return plain(StatusCode::SERVICE_UNAVAILABLE, "The console is busy with other requests. Try again.");
         };
 
@@ -168,7 +176,7 @@ impl WebServer {
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {
             runtime.block_on(respond::run(&self, request, sender));
-            drop(permit);
+            drop(permits);
         });
         let unanswered = || plain(StatusCode::SERVICE_UNAVAILABLE, "The console has stopped this request. Try again.");
         response.await.unwrap_or_else(|_| unanswered())

@@ -243,10 +243,19 @@ impl Action for SendAgain {
     async fn preview(v: &Visit) -> PageResult<Preview<RecordWrite>> {
         let stored = StoredRecord::fetch(v).await?;
         let target = v.required("to")?.trim();
-        let source = stored.record.clone();
+        let source = &stored.record;
         let links = &stored.links;
-        let headers = source.headers.into_iter().map(|header| (header.key, header.value)).collect();
-        let record = ProducerRecord { key: source.key, value: source.value, headers, timestamp: None };
+        // The plan is stored until its confirmation, and a slice would keep the record's whole batch in memory.
+        let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
+        let headers = source.headers.iter();
+        let headers =
+            headers.map(|header| (Bytes::copy_from_slice(&header.key), copy(header.value.as_deref()))).collect();
+        let record = ProducerRecord {
+            key: copy(source.key.as_deref()),
+            value: copy(source.value.as_deref()),
+            headers,
+            timestamp: None,
+        };
 
         // Within the same topic, default to the original's partition, because its producer may have used a different
         // partitioner.

@@ -6,6 +6,7 @@ use odradek_client::kafka::consumer::{Consumer, FetchLimits};
 use odradek_records::{Record, RecordHeader};
 use odradek_schemas::{Content, RecordPart};
 use odradek_search::HeaderNumber;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::produce::SendAgain;
 use super::request::{RecordReading, choice};
@@ -22,6 +23,7 @@ pub struct StoredRecord {
     pub links: RecordLinks,
     pub partition: i32,
     pub record: Record,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl StoredRecord {
@@ -53,6 +55,7 @@ impl StoredRecord {
         }
 
         let links = RecordLinks { topic: topic.to_owned(), topic_id: cluster.topic_id.to_string(), reading };
+        let slot = v.console.messages.records.clone().acquire_owned().await.expect("the semaphore is never closed");
         let mut consumer = Consumer::new(cluster, reading.isolation);
         // A limit of one byte fetches exactly one batch, because a broker always returns the first batch in full.
         consumer.limit(FetchLimits { bytes_max: 1, partition_bytes_max: 1 });
@@ -60,7 +63,7 @@ impl StoredRecord {
         let retries = consumer.cluster.brokers.retries();
         while let Some(fetched) = consumer.next().await? {
             if let Some(record) = fetched.into_iter().flat_map(|fetched| fetched.records).next() {
-                return Ok(Self { links, partition, record });
+                return Ok(Self { links, partition, record, _slot: slot });
             }
             if retries.is_over() {
                 return Err(PageError::new(503, v.t("The leader did not return the record.", "Leader 未返回该记录。")));

@@ -99,7 +99,8 @@ impl RecordWrite {
         let topic = self.topic.clone();
         let name = ui::name(&self.topic);
         let partition = self.partition;
-        let size = v.bytes(self.record.size());
+        let record_bytes = self.record.size();
+        let size = v.bytes(record_bytes);
         let is_tombstone = self.record.value.is_none();
         let kind = if is_tombstone { v.t("a tombstone", "一个墓碑") } else { v.t("a record", "一条记录") };
         let headline = say!(v, { "Append " (kind) " to " (name) }, { "向 " (name) " 追加" (kind) });
@@ -123,6 +124,7 @@ impl RecordWrite {
             .effect(Tone::Plain, v.t("readers", "消费者"), readers(v, &topic))
             .undo(v.t(english, "记录写入后无法撤回。如需更正，请再写入一条。"))
             .facts(facts)
+            .holding(record_bytes)
             .detail(detail)
             .button(if is_tombstone {
                 v.t("Write the tombstone", "写入墓碑")
