@@ -4,3 +4,4 @@ pub mod logs;
 mod memory;
 pub mod metrics;
 mod metrics_export;
+mod request_memory;
