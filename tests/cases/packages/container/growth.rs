@@ -129,6 +129,7 @@ fn one_node_grows_to_three_under_load_and_its_loss_costs_nothing() -> anyhow::Re
     let _permit = Permit::take();
     let cluster = GrowingCluster::new()?;
     let bootstrap = cluster.services.each_ref().map(|service| service.address.as_str()).join(",");
+    let survivors = format!("{},{}", cluster.node(2).address, cluster.node(3).address);
     let way = WAYS[0];
     let [orders, bills] = topics(way);
 
@@ -168,7 +169,7 @@ fn one_node_grows_to_three_under_load_and_its_loss_costs_nothing() -> anyhow::Re
         let placed = ordering.join().expect("the producer does not panic")?;
         for (partition, expected) in (0..).zip(&placed) {
             wait_for("the last bill", LIMIT, || {
-                Ok(read_at(&bootstrap, &bills, partition, "read_committed")?
+                Ok(read_at(&survivors, &bills, partition, "read_committed")?
                     .last()
                     .filter(|last| Some(*last) == expected.last())
                     .map(drop))
@@ -181,7 +182,7 @@ fn one_node_grows_to_three_under_load_and_its_loss_costs_nothing() -> anyhow::Re
 
     for (partition, expected) in (0..).zip(&placed) {
         for topic in [&orders, &bills] {
-            ensure_eq!(&read_at(&bootstrap, topic, partition, "read_committed")?, expected);
+            ensure_eq!(&read_at(&survivors, topic, partition, "read_committed")?, expected);
         }
     }
     let survivor = Cli::bootstrap(&cluster.node(2).address);
