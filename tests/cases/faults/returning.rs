@@ -311,7 +311,8 @@ fn a_replica_gets_its_removed_first_segment_back() {
 #[test]
 fn followers_keep_the_segment_that_their_leader_has_lost_with_its_stored_start() {
     spec(3).run(|cluster| {
-        let mut client = create(cluster, &NewTopic::assigned(TOPIC, &[&[1, 2, 3]]).config("segment.ms", 1))?;
+        let topic = NewTopic::assigned(TOPIC, &[&[1, 2, 3]]).config("segment.ms", 1).config("min.insync.replicas", 1);
+        let mut client = create(cluster, &topic)?;
         let mut expected = write_keys(&mut client)?;
         for broker in [3, 2] {
             cluster.broker(broker).stop()?;
