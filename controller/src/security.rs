@@ -100,6 +100,15 @@ impl ListenerDemands {
     }
 }
 
+/// The ways in which a controller can allow what its cluster's brokers deny.
+#[derive(Debug, thiserror::Error)]
+pub enum WeakSecurity {
+    #[error(transparent)]
+    OpenListener(#[from] ConfigError),
+    #[error(transparent)]
+    NoAuthorizer(#[from] MissingAuthorizer),
+}
+
 /// The controller's TLS, SASL and ACL state, which its listener and all of its services share.
 pub struct ControllerSecurity {
     pub listener: String,
@@ -189,19 +198,15 @@ impl ControllerSecurity {
         }))
     }
 
-    /// Fails if this controller would obey strangers whom a registered broker rejects.
-    pub fn check_start(&self) -> Result<(), ConfigError> {
-        let checked = self.image().brokers().try_for_each(|broker| self.check_broker(broker.id, &broker.endpoints));
-        checked.inspect_err(|_| program::refuse_restart())
-    }
-
     /// Fails if this controller would obey strangers whom a broker with these endpoints rejects.
     pub fn check_broker(&self, id: BrokerId, endpoints: &[Endpoint]) -> Result<(), ConfigError> {
         let protocols = endpoints.iter().map(|endpoint| endpoint.security_protocol);
-        match refusal_beside_broker(id.0, protocols) {
-            Some(refusal) if self.is_open => Err(refusal),
-            _ => Ok(()),
+        if self.is_open
+            && let Some(refusal) = refusal_beside_broker(id.0, protocols)
+        {
+            return Err(refusal);
         }
+        Ok(())
     }
 
     /// Returns true if the listener offers neither TLS nor SASL.
@@ -221,42 +226,43 @@ impl ControllerSecurity {
         !self.view.image().cluster_id().is_empty()
     }
 
-    /// Completes if this controller has no authorizer although its cluster enforces ACLs, according to its stored
-    /// metadata or to the metadata with which it first catches up.
+    /// Completes if this controller is less secure than its cluster, according to its stored metadata or to the
+    /// metadata with which it first catches up.
     ///
     /// Later changes do not stop it, or one broker's file could stop the whole quorum. [`Self::check_operators`] covers
     /// those.
-    pub async fn refused(&self, node: &RaftNode) -> MissingAuthorizer {
+    pub async fn refused(&self, node: &RaftNode) -> WeakSecurity {
         let is_caught_up = || {
             let committed = node.raft.metrics().borrow_watched().cluster_committed.as_ref().map(|id| id.index);
             let applied = u64::try_from(self.view.progress().offset).ok();
             committed.is_some() && applied >= committed && node.hears_majority(self.world.instant())
         };
-        if self.authorization == Authorization::Missing && self.check_authorizer().is_ok() {
+        if (self.authorization == Authorization::Missing || self.is_open) && self.check_cluster().is_ok() {
             while !is_caught_up() {
                 self.world.sleep(CATCH_UP_CHECK_INTERVAL).await;
             }
         }
 
-        let Err(missing) = self.check_authorizer() else { return std::future::pending().await };
+        let Err(weakness) = self.check_cluster() else { return std::future::pending().await };
         program::refuse_restart();
-        missing
+        weakness
     }
 
-    /// Fails while this controller must serve no operators, because it would not enforce the cluster's ACLs.
+    /// Fails while this controller must serve no operators, because it is less secure than its cluster.
     pub fn check_operators(&self) -> Result<(), ApiError> {
-        self.check_authorizer().map_err(|missing| {
+        self.check_cluster().map_err(|weakness| {
             tracing::error!(
-                event = "controller.no_authorizer", recurring = "", remedy = %missing,
+                event = "controller.unsecured", recurring = "", remedy = %weakness,
                 "this controller refuses operators"
             );
-            ApiError::new(ErrorCode::ClusterAuthorizationFailed, format!("the controller refuses the call: {missing}"))
+            ApiError::new(ErrorCode::ClusterAuthorizationFailed, format!("the controller refuses the call: {weakness}"))
         })
     }
 
-    fn check_authorizer(&self) -> Result<(), MissingAuthorizer> {
+    fn check_cluster(&self) -> Result<(), WeakSecurity> {
         let image = self.image();
-        self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)
+        image.brokers().try_for_each(|broker| self.check_broker(broker.id, &broker.endpoints))?;
+        Ok(self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)?)
     }
 
     /// Completes when the ACLs differ from those of `known`.

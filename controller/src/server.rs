@@ -138,7 +138,6 @@ impl Front {
         let node = crate::raft::start(self.world.clone(), self.options.clone()).await?;
         let security =
             ControllerSecurity::start(&self.world, security, tls, node.view.clone(), self.bootstrap.clone()).await?;
-        security.check_start()?;
         crate::metrics::register(&exporter, &self.world, &node, &self.config, &self.shutdown);
         let world = self.world.clone();
         let measured = security.clone();
