@@ -10,6 +10,7 @@ use odradek_wire::consumer_group_describe_response::DescribedGroup;
 use odradek_wire::{ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Str};
 
 use super::dispatch::ClientRequest;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// One group in the response of an API that describes groups.
@@ -49,7 +50,8 @@ impl Api {
         tells_operations: bool,
         request: impl Fn(&str) -> GroupRequest,
     ) -> HandlerOutcome<Vec<G>> {
-        let described = ids.iter().map(Str::detached).map(|id| {
+        let mut repeats = RepeatLimit::new();
+        let described = ids.iter().filter(|id| repeats.admits(*id)).map(Str::detached).map(|id| {
             let error = if !G::is_served(self) {
                 ErrorCode::UnsupportedVersion
             } else if !self.authorize(context, G::API, Operation::Describe, Resource::Group(&id)) {

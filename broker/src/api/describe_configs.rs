@@ -5,6 +5,8 @@
 //! (per broker, cluster-wide, in the config file), then the default. Synonyms are listed in this order. For a topic or
 //! this broker, a value that is ignored as invalid is skipped, so that the response shows the effective value.
 
+mod encoding;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,9 +26,14 @@ use odradek_wire::describe_configs_response::{
 };
 use odradek_wire::{ApiKey, Str};
 
+use self::encoding::encode_within;
 use super::config_resource::{BROKER, BROKER_LOGGER, CLIENT_METRICS, ConfigRefusal, GROUP, TOPIC};
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
+use super::response::{Envelope, encode};
+use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
+
+/// A response for more resources is built on the blocking pool, and within the memory budget for responses.
+const RESOURCES_AT_ONCE_MAX: usize = 10;
 
 /// Kafka's `ConfigSource`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +63,8 @@ struct ConfigEntry<'a> {
     /// The values to list as synonyms, highest precedence first.
     synonyms: Vec<Synonym>,
     read_only: bool,
-    documentation: Option<String>,
+    /// The owner and the name under which the config is documented.
+    documentation: Option<(ConfigOwner, &'static str)>,
 }
 
 /// Which configs and details a DescribeConfigs request wants for one resource.
@@ -91,6 +99,7 @@ impl ConfigSelection<'_> {
             source: synonym.source as i8,
             ..DescribeConfigsSynonym::default()
         });
+        let documented = if self.documentation { entry.documentation } else { None };
         DescribeConfigsResourceResult {
             name: entry.name.into(),
             value: entry.value.as_deref().and_then(shown),
@@ -99,7 +108,7 @@ impl ConfigSelection<'_> {
             is_sensitive,
             synonyms: synonyms.collect(),
             config_type: entry.kind.map_or(0, config_type),
-            documentation: entry.documentation.filter(|_| self.documentation).map(Str::from),
+            documentation: documented.map(|(owner, name)| documentation(owner, name).into()),
             ..DescribeConfigsResourceResult::default()
         }
     }
@@ -108,38 +117,50 @@ impl ConfigSelection<'_> {
 impl Api {
     pub(super) fn describe_configs(
         self: &Arc<Self>,
+        _: &mut Client,
         client_request: ClientRequest<DescribeConfigsRequest>,
-    ) -> HandlerOutcome<DescribeConfigsResponse> {
-        let ClientRequest { context, body: request, .. } = client_request;
+        envelope: Envelope,
+    ) -> HandlerOutcome<RequestOutcome> {
         let image = self.cache.image();
-        let results = request.resources.iter().map(|resource| {
+        if client_request.body.resources.len() <= RESOURCES_AT_ONCE_MAX {
+            let results = self.config_results(&client_request, &image).collect();
+            let response = DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() };
+            return HandlerOutcome::Done(encode(envelope, &response.into()));
+        }
+
+        // The request keeps its memory permit meanwhile, which limits how many such responses are built at a time.
+        let api = self.clone();
+        let world = self.world.clone();
+        let budget_bytes = usize::try_from(self.config.network.request_memory()).unwrap_or(usize::MAX);
+        let build = move || encode_within(budget_bytes, envelope, api.config_results(&client_request, &image));
+        HandlerOutcome::waiting(async move { world.spawn_blocking(build).await.unwrap_or(RequestOutcome::Close) })
+    }
+
+    /// Describes each resource of the request when the iterator reaches it.
+    fn config_results(
+        &self,
+        ClientRequest { context, body: request, .. }: &ClientRequest<DescribeConfigsRequest>,
+        image: &Image,
+    ) -> impl ExactSizeIterator<Item = DescribeConfigsResult> {
+        request.resources.iter().map(move |resource| {
             let selection = ConfigSelection {
                 keys: resource.configuration_keys.as_deref(),
                 synonyms: request.include_synonyms,
                 documentation: request.include_documentation,
             };
-            let mut result = match self.describe(&context, &image, resource, &selection) {
-                Ok(configs) => {
-                    // Kafka sends an empty message with success.
-                    DescribeConfigsResult {
-                        configs,
-                        error_message: Some(Str::default()),
-                        ..DescribeConfigsResult::default()
-                    }
-                }
-                Err((error, message)) => DescribeConfigsResult {
-                    error_code: error.code(),
-                    error_message: Some(message.into()),
-                    ..DescribeConfigsResult::default()
-                },
+            let (error, message, configs) = match self.describe(context, image, resource, &selection) {
+                // Kafka sends an empty message with success.
+                Ok(configs) => (ErrorCode::None, String::new(), configs),
+                Err((error, message)) => (error, message, Vec::new()),
             };
-            result.resource_type = resource.resource_type;
-            result.resource_name = resource.resource_name.clone();
-            result
-        });
-        HandlerOutcome::Done(DescribeConfigsResponse {
-            results: results.collect(),
-            ..DescribeConfigsResponse::default()
+            DescribeConfigsResult {
+                error_code: error.code(),
+                error_message: Some(message.into()),
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.clone(),
+                configs,
+                ..DescribeConfigsResult::default()
+            }
         })
     }
 
@@ -289,7 +310,7 @@ impl Api {
             value,
             synonyms: own.map(of_topic).into_iter().chain(beneath).collect(),
             read_only: false,
-            documentation: Some(documentation(ConfigOwner::Topic, definition.name)),
+            documentation: Some((ConfigOwner::Topic, definition.name)),
         };
 
         if let Some(ignored) = ignored_configs.iter().find(|ignored| ignored.name == definition.name) {
@@ -329,7 +350,7 @@ impl Api {
             value,
             synonyms,
             read_only: is_read_only(name),
-            documentation: definition.map(|definition| documentation(ConfigOwner::Broker, definition.name)),
+            documentation: definition.map(|definition| (ConfigOwner::Broker, definition.name)),
         }
     }
 
@@ -366,7 +387,7 @@ impl Api {
             value: own.as_ref().map(|synonym| synonym.value.as_str()).or(inherited).map(str::to_owned),
             synonyms: own.into_iter().chain(beneath).collect(),
             read_only: false,
-            documentation: Some(documentation(ConfigOwner::Group, definition.name)),
+            documentation: Some((ConfigOwner::Group, definition.name)),
         }
     }
 }
@@ -385,7 +406,7 @@ fn client_metrics_config<'a>(image: &Image, subscription: &str, definition: &'a 
         synonyms: synonyms.collect(),
         value: own.or_else(|| definition.default.map(str::to_owned)),
         read_only: false,
-        documentation: Some(documentation(ConfigOwner::ClientMetrics, definition.name)),
+        documentation: Some((ConfigOwner::ClientMetrics, definition.name)),
     }
 }
 

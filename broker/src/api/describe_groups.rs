@@ -11,6 +11,7 @@ use odradek_wire::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse, RawTag
 use prost::Message as _;
 
 use super::dispatch::ClientRequest;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 impl Api {
@@ -21,7 +22,8 @@ impl Api {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let tells_operations = request.include_authorized_operations;
         let tells_history = own::field(&request.unknown_tagged_fields, own::HISTORY).is_some();
-        let groups = request.groups.into_iter().map(|id| {
+        let mut repeats = RepeatLimit::new();
+        let groups = request.groups.into_iter().filter(|id| repeats.admits(id.clone())).map(|id| {
             let mut group = self.describe_group(&context, version, id, tells_operations);
             if tells_history && group.error_code != ErrorCode::GroupAuthorizationFailed.code() {
                 group.unknown_tagged_fields.extend(self.history(&context, &group.group_id));

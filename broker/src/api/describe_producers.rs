@@ -14,6 +14,7 @@ use odradek_wire::describe_producers_response::{
 use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 use odradek_broker_replica::ActiveProducer;
 
@@ -26,9 +27,11 @@ impl Api {
         client_request: ClientRequest<DescribeProducersRequest>,
     ) -> HandlerOutcome<DescribeProducersResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
+        let mut repeats = RepeatLimit::new();
         let topics = request.topics.into_iter().map(|topic| {
             let checked = self.check_producers_topic(&context, &topic.name);
-            let partitions = topic.partition_indexes.iter().map(|index| {
+            let indexes = topic.partition_indexes.iter().filter(|index| repeats.admits((topic.name.clone(), **index)));
+            let partitions = indexes.map(|index| {
                 let producers = checked.clone().and_then(|()| self.producers(&topic.name, *index));
                 partition_response(*index, producers)
             });

@@ -10,6 +10,7 @@ use odradek_wire::describe_transactions_response::TransactionState;
 use odradek_wire::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse, Str};
 
 use super::dispatch::ClientRequest;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 impl Api {
@@ -18,7 +19,8 @@ impl Api {
         client_request: ClientRequest<DescribeTransactionsRequest>,
     ) -> HandlerOutcome<DescribeTransactionsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
-        let states = request.transactional_ids.iter().map(|id| {
+        let mut repeats = RepeatLimit::new();
+        let states = request.transactional_ids.iter().filter(|id| repeats.admits(*id)).map(|id| {
             self.describe_transaction(&context, id).unwrap_or_else(|error| TransactionState {
                 transactional_id: id.detached(),
                 error_code: error.code(),

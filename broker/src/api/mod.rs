@@ -53,6 +53,7 @@ mod order;
 mod outcome;
 mod produce;
 mod quotas;
+mod repeats;
 mod response;
 mod sasl;
 mod scram;

@@ -15,6 +15,7 @@ use odradek_wire::offset_fetch_response::{
 use odradek_wire::{ApiKey, OffsetFetchRequest, OffsetFetchResponse, Str};
 
 use super::dispatch::ClientRequest;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// The first version with a top-level error and the option to request all topics.
@@ -39,8 +40,10 @@ impl Api {
         let image = self.cache.image();
         let require_stable = request.require_stable;
         let groups = if version >= MANY_GROUPS { request.groups } else { vec![single(request)] };
+        let mut repeats = RepeatLimit::new();
         let fetched: Vec<_> = groups
             .into_iter()
+            .filter(|group| group.topics.is_some() || repeats.admits(group.group_id.clone()))
             .map(|group| self.fetch_group(&context, version, &image, group, require_stable))
             .collect();
 

@@ -30,6 +30,7 @@ use odradek_wire::{
 
 use super::dispatch::ClientRequest;
 use super::offset_commit::committing_mirror;
+use super::repeats::RepeatLimit;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 use odradek_broker_services::coordinators::{LeaderOffsets, ShareStart};
 
@@ -44,7 +45,10 @@ impl Api {
     ) -> HandlerOutcome<DescribeShareGroupOffsetsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
         let image = self.cache.image();
-        let mut groups = Vec::from_iter(request.groups.iter().map(|asked| {
+        let mut repeats = RepeatLimit::new();
+        let answered =
+            request.groups.iter().filter(|asked| asked.topics.is_some() || repeats.admits(asked.group_id.clone()));
+        let mut groups = Vec::from_iter(answered.map(|asked| {
             let mut group = DescribedGroup { group_id: asked.group_id.detached(), ..DescribedGroup::default() };
             match self.share_topics_to_describe(&context, &image, asked) {
                 Ok(topics) => group.topics = topics,

@@ -1,4 +1,6 @@
-//! A node with both roles in a control group with a memory limit.
+//! Nodes in a control group with a memory limit.
+
+mod listings;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,10 @@ struct MemoryGroup(PathBuf);
 
 impl MemoryGroup {
     fn create(name: &str) -> Option<Self> {
+        Self::with_limit(name, LIMIT_BYTES)
+    }
+
+    fn with_limit(name: &str, limit_bytes: u64) -> Option<Self> {
         let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
         memberships.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -40,7 +46,7 @@ impl MemoryGroup {
             let dir = own.join(format!("odradek-{name}-{}", std::process::id()));
             fs::create_dir(&dir).ok()?;
             let group = Self(dir);
-            fs::write(group.0.join(file), LIMIT_BYTES.to_string()).ok()?;
+            fs::write(group.0.join(file), limit_bytes.to_string()).ok()?;
             // Swap would hide an excess. Each version has one of these files, and only if the kernel can swap.
             for file in ["memory.swappiness", "memory.swap.max"] {
                 let _ = fs::write(group.0.join(file), "0");
@@ -51,9 +57,14 @@ impl MemoryGroup {
 
     /// Starts a node with its files in `dir`, and waits until it serves.
     fn start(&self, dir: &Path, address: &str, controller: &str, configs: &str) -> anyhow::Result<Process> {
+        start_by(self.shell(), dir, address, controller, configs)
+    }
+
+    /// A shell that joins this group, and runs the arguments that are added to it.
+    fn shell(&self) -> Command {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
-        start_by(shell, dir, address, controller, configs)
+        shell
     }
 }
 

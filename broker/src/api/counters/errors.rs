@@ -15,12 +15,16 @@ impl ErrorTally {
     /// success.
     pub fn of(response: &impl Message, version: i16) -> Self {
         let mut tally = Self::default();
-        response.visit_error_codes(version, &mut |code| match code {
-            0 => tally.successes += 1,
-            _ => tally.add_failure(ErrorCode::from_code(code)),
-        });
+        response.visit_error_codes(version, &mut |code| tally.add(code));
         tally.successes = tally.successes.max(tally.failures.is_empty().into());
         tally
+    }
+
+    pub fn add(&mut self, code: i16) {
+        match code {
+            0 => self.successes += 1,
+            _ => self.add_failure(ErrorCode::from_code(code)),
+        }
     }
 
     fn add_failure(&mut self, error: ErrorCode) {
