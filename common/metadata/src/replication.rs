@@ -1,28 +1,18 @@
 //! The replication factor and the minimum ISR size that apply where nobody has chosen one.
 //!
-//! Brokers, controllers and tools all use these rules. The controller also needs the values that only a broker's config
-//! file has. A broker advertises them as feature ranges in its registration, because controllers of all releases store
-//! those. The value is the range's highest level, and 0 stands for an unset config. Brokers of 0.6.0 advertise none.
+//! Brokers, controllers and tools all use these rules. The brokers register the values in their config files as
+//! [shared configs](crate::shared_configs).
 
-use odradek_common::config::{BrokerConfig, TopicDefaults, validate_topic_config};
+use odradek_common::config::{BrokerConfig, SharedConfig, TopicDefaults};
 
 use crate::schema_registry::SCHEMAS_TOPIC;
-use crate::{BrokerRegistration, FeatureRange, Image, PartitionRegistration, Topic};
+use crate::shared_configs::shared_value;
+use crate::{BrokerRegistration, Image, PartitionRegistration, Topic};
 
 /// The default replication factor in a cluster that has enough brokers.
 pub const DEFAULT_FACTOR_MAX: usize = 3;
 
-pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
-const MIN_ISR_FEATURE: &str = "odradek.min.insync.replicas";
-
-const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
-/// Each internal topic, with the broker config that sets its replication factor and the feature that advertises it.
-const INTERNAL_TOPICS: [(&str, &str, &str); 4] = [
-    ("__consumer_offsets", OFFSETS_FACTOR, "odradek.replicas.offsets"),
-    ("__share_group_state", "share.coordinator.state.topic.replication.factor", "odradek.replicas.share"),
-    ("__transaction_state", "transaction.state.log.replication.factor", "odradek.replicas.transactions"),
-    (SCHEMAS_TOPIC, OFFSETS_FACTOR, "odradek.replicas.schemas"),
-];
+pub const MIN_INSYNC_REPLICAS: &str = SharedConfig::MIN_ISR.name;
 
 /// The `min.insync.replicas` of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,9 +38,9 @@ impl MinIsr {
 
     /// Parses a config value. A missing or invalid value is unset.
     pub fn parse(value: Option<&str>) -> Self {
-        let valid = value.filter(|value| validate_topic_config(MIN_INSYNC_REPLICAS, value).is_ok());
-        // A valid value that does not fit is above any replication factor.
-        valid.map_or(Self::Unset, |value| Self::Set(value.trim().parse().unwrap_or(u16::MAX)))
+        // Like any config of type INT, the value must fit into an `i32`.
+        let valid = value.and_then(|value| value.trim().parse::<i32>().ok()).filter(|minimum| *minimum >= 1);
+        valid.map_or(Self::Unset, |minimum| Self::Set(u16::try_from(minimum).unwrap_or(u16::MAX)))
     }
 
     /// Returns the value that a node's configs set for all topics.
@@ -82,42 +72,36 @@ impl WantedFactor {
     }
 }
 
-/// Returns the replication factor that a broker's config file sets for an internal topic, with the name of that config.
-/// The state of share groups falls back to the factor of the offsets, because older files set only that.
-pub fn configured_factor(config: &BrokerConfig, topic: &str) -> Option<(&'static str, i16)> {
-    let written = |name: &'static str| Some((name, config.written.get(name)?.trim().parse::<i16>().ok()?));
-    let (_, name, _) = INTERNAL_TOPICS.into_iter().find(|(internal, ..)| *internal == topic)?;
-    written(name).or_else(|| if topic == "__share_group_state" { written(OFFSETS_FACTOR) } else { None })
-}
-
-/// Returns the feature ranges with which a broker advertises the values in its config file.
-pub fn advertised_features(config: &BrokerConfig) -> Vec<FeatureRange> {
-    let min_isr = match MinIsr::of_defaults(&config.topics) {
-        MinIsr::Unset => 0,
-        MinIsr::Set(minimum) => i16::try_from(minimum).unwrap_or(i16::MAX),
-    };
-    let factors = INTERNAL_TOPICS
-        .map(|(topic, _, feature)| (feature, configured_factor(config, topic).map_or(0, |(_, factor)| factor)));
-    let levels = factors.into_iter().chain([(MIN_ISR_FEATURE, min_isr)]);
-    levels.map(|(name, max_level)| FeatureRange { name: name.to_owned(), min_level: 0, max_level }).collect()
+/// Returns the configs that set the replication factor of an internal topic, in order of precedence. The state of share
+/// groups falls back to the factor of the offsets, because older files set only that.
+fn factor_configs(topic: &str) -> &'static [SharedConfig] {
+    match topic {
+        "__consumer_offsets" | SCHEMAS_TOPIC => &[SharedConfig::OFFSETS_FACTOR],
+        "__share_group_state" => &[SharedConfig::SHARE_STATE_FACTOR, SharedConfig::OFFSETS_FACTOR],
+        "__transaction_state" => &[SharedConfig::TRANSACTIONS_FACTOR],
+        _ => &[],
+    }
 }
 
 impl BrokerRegistration {
-    fn advertised(&self, feature: &str) -> Option<u16> {
-        self.features.iter().find(|range| range.name == feature).map(|range| range.max_level.unsigned_abs())
-    }
-
-    /// Returns the `min.insync.replicas` that this broker enforces at least where the metadata has no value.
+    /// Returns the `min.insync.replicas` that this broker enforces at least where the metadata has no value. That is 1
+    /// if its config file is unknown.
     pub fn min_isr(&self) -> MinIsr {
-        match self.advertised(MIN_ISR_FEATURE) {
-            None => MinIsr::Set(1),
-            Some(0) => MinIsr::Unset,
-            Some(minimum) => MinIsr::Set(minimum),
-        }
+        shared_value(&self.features, SharedConfig::MIN_ISR).map_or(MinIsr::Set(1), |value| MinIsr::parse(Some(value)))
     }
 }
 
 impl Image {
+    /// Returns the highest replication factor that a broker's config file sets for an internal topic, with the name of
+    /// that config. A broker passes its `own` file, because this image may lack its registration.
+    pub fn configured_factor(&self, topic: &str, own: Option<&BrokerConfig>) -> Option<(&'static str, i16)> {
+        factor_configs(topic).iter().find_map(|config| {
+            let own = own.and_then(|file| file.shared_value(*config));
+            let registered = self.brokers().map(|broker| shared_value(&broker.features, *config));
+            Some((config.name, config.safest(registered.chain([own.as_deref()]))?.parse().ok()?))
+        })
+    }
+
     /// Returns true for the topics of the coordinators and of the schema registry.
     pub fn is_system_topic(&self, name: &str) -> bool {
         Topic::is_internal_name(name) || self.is_schema_registry_topic(name)
@@ -129,14 +113,13 @@ impl Image {
         if let Some(is_default) = partition.is_factor_default {
             return is_default.then_some(WantedFactor::Default);
         }
-        if !self.is_system_topic(&topic.name) {
+        if !self.is_system_topic(&topic.name) || self.brokers_with_unknown_configs().next().is_some() {
             return None;
         }
-
-        let (.., feature) = INTERNAL_TOPICS.into_iter().find(|(name, ..)| **name == *topic.name)?;
-        let highest =
-            self.brokers().try_fold(0_u16, |highest, broker| Some(highest.max(broker.advertised(feature)?)))?;
-        Some(if highest == 0 { WantedFactor::Default } else { WantedFactor::Configured(highest.into()) })
+        match self.configured_factor(&topic.name, None) {
+            Some((_, factor)) => Some(WantedFactor::Configured(factor.unsigned_abs().into())),
+            None => Some(WantedFactor::Default),
+        }
     }
 
     /// Returns true if nobody has chosen the replication factor of any partition of the topic.

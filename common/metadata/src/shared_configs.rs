@@ -41,8 +41,10 @@ fn shared_values(features: &[FeatureRange]) -> impl Iterator<Item = (&str, &str)
     features.iter().filter_map(|range| range.name.strip_prefix(FEATURE_PREFIX)?.split_once('='))
 }
 
-fn shared_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
-    shared_values(features).find(|(name, _)| *name == config.name).map(|(_, value)| value)
+pub(crate) fn shared_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
+    features
+        .iter()
+        .find_map(|range| range.name.strip_prefix(FEATURE_PREFIX)?.strip_prefix(config.name)?.strip_prefix('='))
 }
 
 /// A shared config whose known values differ between brokers.

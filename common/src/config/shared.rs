@@ -42,7 +42,7 @@ pub enum SharingRule {
     /// The cleanup policies that all known values contain. A policy deletes only by a limit, which is either shared
     /// or the topic's own.
     CommonPolicies,
-    /// A limit above which records are refused. The largest known value applies.
+    /// A limit above which records are refused, or a replication factor. The largest known value applies.
     Largest,
     /// No value is safe for all brokers, so each keeps its own, and the difference is reported.
     Own,
@@ -66,6 +66,11 @@ pub const SHARED_CONFIGS: &[SharedConfig] = &[
     shared("log.message.timestamp.type", SharingRule::Own),
     shared("log.message.timestamp.before.max.ms", SharingRule::Own),
     shared("log.message.timestamp.after.max.ms", SharingRule::Own),
+    SharedConfig::MIN_ISR,
+    SharedConfig::DEFAULT_FACTOR,
+    SharedConfig::OFFSETS_FACTOR,
+    SharedConfig::SHARE_STATE_FACTOR,
+    SharedConfig::TRANSACTIONS_FACTOR,
     SharedConfig::AUTHORIZER,
     SharedConfig::ALLOW_EVERYONE,
     SharedConfig::SUPER_USERS,
@@ -76,6 +81,15 @@ const fn shared(name: &'static str, rule: SharingRule) -> SharedConfig {
 }
 
 impl SharedConfig {
+    /// This and the four replication factors are empty unless they are set, because their defaults depend on the number
+    /// of brokers.
+    pub const MIN_ISR: Self = shared("min.insync.replicas", SharingRule::Own);
+    pub const DEFAULT_FACTOR: Self = shared("default.replication.factor", SharingRule::Own);
+    pub const OFFSETS_FACTOR: Self = shared("offsets.topic.replication.factor", SharingRule::Largest);
+    pub const SHARE_STATE_FACTOR: Self =
+        shared("share.coordinator.state.topic.replication.factor", SharingRule::Largest);
+    pub const TRANSACTIONS_FACTOR: Self = shared("transaction.state.log.replication.factor", SharingRule::Largest);
+
     /// Empty for a broker without an authorizer, and absent if `odradek.authorizer.required` waives it.
     pub const AUTHORIZER: Self = shared("authorizer.class.name", SharingRule::OwnSecurity);
     /// Absent for a broker without an authorizer.
@@ -139,6 +153,13 @@ impl BrokerConfig {
                 users.sort_unstable();
                 users.dedup();
                 Some(format!("a list with the checksum {:08x}", crc32c(users.join(";").as_bytes())))
+            }
+            SharedConfig::MIN_ISR
+            | SharedConfig::DEFAULT_FACTOR
+            | SharedConfig::OFFSETS_FACTOR
+            | SharedConfig::SHARE_STATE_FACTOR
+            | SharedConfig::TRANSACTIONS_FACTOR => {
+                Some(config.normalized(self.effective.get(config.name).map_or("", String::as_str)))
             }
             // The file may give the retention in hours or minutes.
             SharedConfig { name: RETENTION, .. } => Some(config.normalized(self.topics.get("retention.ms")?.0)),

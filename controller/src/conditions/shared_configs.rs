@@ -55,6 +55,7 @@ fn of_disagreement(
     let line = match *config {
         SharedConfig::AUTHORIZER => format!("{name}={STANDARD_AUTHORIZER}"),
         SharedConfig::SUPER_USERS => format!("the same {name}"),
+        _ if usual.is_empty() => format!("the same {name}, or none,"),
         _ => format!("one value, such as {name}={usual},"),
     };
     let mut remedy = match brokers.values().flatten().find(is_dynamic) {

@@ -23,10 +23,7 @@ fn spec(controllers: u16, brokers: u16) -> Spec {
     Spec::new(controllers, brokers)
         .set("group.initial.rebalance.delay.ms", 0)
         .set("offsets.topic.num.partitions", 1)
-        .set("offsets.topic.replication.factor", 1)
         .set("transaction.state.log.num.partitions", 1)
-        .set("transaction.state.log.replication.factor", 1)
-        .set("transaction.state.log.min.isr", 1)
 }
 
 impl Operator {

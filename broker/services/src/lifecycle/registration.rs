@@ -8,7 +8,6 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::LogPosition;
 use odradek_metadata::broker_copy::FILE_NAME;
-use odradek_metadata::replication::advertised_features;
 use odradek_metadata::schema_registry::{
     SCHEMA_REGISTRY_FEATURE, SCHEMA_REGISTRY_LISTENER_FEATURE, SCHEMA_REGISTRY_LOG_FEATURE,
 };
@@ -161,11 +160,6 @@ pub fn request(
         previous.has_schemas.then_some(SCHEMA_REGISTRY_LOG_FEATURE),
     ];
     let range = |name: &str| FeatureRange { name: name.to_owned(), min_level: 0, max_level: 1 };
-    let of_file = advertised_features(config).into_iter().map(|one| FeatureRange {
-        name: one.name,
-        min_level: one.min_level.into(),
-        max_level: one.max_level.into(),
-    });
     let shared = shared_features(config).map(|name| range(&name));
 
     RegisterBrokerRequest {
@@ -177,7 +171,6 @@ pub fn request(
             .into_iter()
             .chain(announced.into_iter().flatten().map(range))
             .chain(shared)
-            .chain(of_file)
             .collect(),
         rack: config.rack.clone(),
         has_remote_storage: config.remote_store().is_some(),

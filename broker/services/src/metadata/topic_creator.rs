@@ -5,7 +5,8 @@
 //! under `odradek dev` does that response wait for the topic, because some clients take a second to retry.
 //!
 //! For a topic that a client requests, the controller chooses the partition count and replication factor, unless this
-//! broker's config file sets them (KAFKA-19655). It chooses an internal topic's replication factor in the same way.
+//! broker's config file sets them (KAFKA-19655). It chooses an internal topic's replication factor unless some
+//! broker's file sets it.
 //!
 //! A topic is created with its client's permissions and quota. The coordinators' topics, and those that no client has
 //! requested, use the broker's.
@@ -23,7 +24,7 @@ use odradek_broker_core::share_state::SHARE_STATE_TOPIC;
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
 use odradek_common::config::BrokerConfig;
 use odradek_common::{ApiError, ErrorCode};
-use odradek_metadata::replication::{DEFAULT_FACTOR_MAX, MIN_INSYNC_REPLICAS, configured_factor};
+use odradek_metadata::replication::{DEFAULT_FACTOR_MAX, MIN_INSYNC_REPLICAS};
 use odradek_metadata::{ConfigResource, Image};
 use odradek_node::problems::ProblemKind;
 use odradek_node::{World, report_problem};
@@ -216,8 +217,9 @@ impl TopicCreator {
     }
 
     fn shortage(&self, topic: &str) -> Option<String> {
-        let (config, factor) = configured_factor(&self.config, topic)?;
-        let brokers = self.cache.image().brokers().filter(|broker| !broker.decommissioning).count();
+        let image = self.cache.image();
+        let (config, factor) = image.configured_factor(topic, Some(&self.config))?;
+        let brokers = image.brokers().filter(|broker| !broker.decommissioning).count();
         (brokers < usize::try_from(factor).ok()?).then(|| {
             format!("{topic} cannot be created: {config} is {factor}, and the cluster has {brokers} broker(s)")
         })
@@ -264,7 +266,7 @@ fn unexpected(error: impl ToString) -> ApiError {
 
 fn creatable_topic(config: &BrokerConfig, image: &Image, name: &Str) -> CreatableTopic {
     match name.as_str() {
-        OFFSETS_TOPIC => offsets_topic(config),
+        OFFSETS_TOPIC => offsets_topic(config, image),
         TRANSACTIONS_TOPIC => transactions_topic(config, image),
         SHARE_STATE_TOPIC => share_state_topic(config, image),
         _ => {
@@ -284,9 +286,9 @@ fn creatable_topic(config: &BrokerConfig, image: &Image, name: &Str) -> Creatabl
     }
 }
 
-/// Returns the replication factor with which to create an internal topic, or -1 if the config file leaves it open.
-pub fn internal_factor(config: &BrokerConfig, topic: &str) -> i16 {
-    configured_factor(config, topic).map_or(-1, |(_, factor)| factor)
+/// Returns the replication factor with which to create an internal topic, or -1 if no broker's file sets one.
+pub fn internal_factor(config: &BrokerConfig, image: &Image, topic: &str) -> i16 {
+    image.configured_factor(topic, Some(config)).map_or(-1, |(_, factor)| factor)
 }
 
 /// Returns the `min.insync.replicas` with which to create an internal topic that does not share the minimum of the
@@ -305,16 +307,16 @@ pub fn internal_min_isr(
     }
     let inherits = config.written.contains_key(MIN_INSYNC_REPLICAS)
         || image.config(&ConfigResource::cluster(), MIN_INSYNC_REPLICAS).is_some();
-    let replicas = usize::try_from(internal_factor(config, topic)).unwrap_or_else(|_| image.brokers().count());
+    let replicas = usize::try_from(internal_factor(config, image, topic)).unwrap_or_else(|_| image.brokers().count());
     (inherits && replicas >= DEFAULT_FACTOR_MAX).then(|| topic_config(MIN_INSYNC_REPLICAS, "2"))
 }
 
 /// Defines `__consumer_offsets` from the `offsets.topic.*` configs.
-fn offsets_topic(config: &BrokerConfig) -> CreatableTopic {
+fn offsets_topic(config: &BrokerConfig, image: &Image) -> CreatableTopic {
     CreatableTopic {
         name: Str::from_static(OFFSETS_TOPIC),
         num_partitions: config.offsets.topic_partitions,
-        replication_factor: internal_factor(config, OFFSETS_TOPIC),
+        replication_factor: internal_factor(config, image, OFFSETS_TOPIC),
         configs: vec![
             topic_config("cleanup.policy", "compact"),
             topic_config("compression.type", "producer"),
@@ -337,7 +339,7 @@ fn transactions_topic(config: &BrokerConfig, image: &Image) -> CreatableTopic {
     CreatableTopic {
         name: Str::from_static(TRANSACTIONS_TOPIC),
         num_partitions: config.transactions.topic_partitions,
-        replication_factor: internal_factor(config, TRANSACTIONS_TOPIC),
+        replication_factor: internal_factor(config, image, TRANSACTIONS_TOPIC),
         configs,
         ..CreatableTopic::default()
     }
@@ -357,7 +359,7 @@ fn share_state_topic(config: &BrokerConfig, image: &Image) -> CreatableTopic {
     CreatableTopic {
         name: Str::from_static(SHARE_STATE_TOPIC),
         num_partitions: config.share.topic_partitions,
-        replication_factor: internal_factor(config, SHARE_STATE_TOPIC),
+        replication_factor: internal_factor(config, image, SHARE_STATE_TOPIC),
         configs,
         ..CreatableTopic::default()
     }

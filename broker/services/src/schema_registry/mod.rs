@@ -342,7 +342,7 @@ impl SchemaRegistry {
         let topic = CreatableTopic {
             name: SCHEMAS_TOPIC.into(),
             num_partitions: 1,
-            replication_factor: internal_factor(file, SCHEMAS_TOPIC),
+            replication_factor: internal_factor(file, &self.parts.cache.image(), SCHEMAS_TOPIC),
             configs,
             ..CreatableTopic::default()
         };

@@ -14,14 +14,11 @@ use crate::node::{LoadedFile, Node};
 /// the `cluster` module.
 const OF_ALL_BROKERS: [(&str, &str); 6] = [
     ("offsets.topic.num.partitions", "the broker that happens to create __consumer_offsets decides"),
-    ("offsets.topic.replication.factor", "the broker that happens to create __consumer_offsets decides"),
+    ("offsets.topic.replication.factor", "the highest value applies"),
     ("share.coordinator.state.topic.num.partitions", "the broker that happens to create __share_group_state decides"),
-    (
-        "share.coordinator.state.topic.replication.factor",
-        "the broker that happens to create __share_group_state decides",
-    ),
+    ("share.coordinator.state.topic.replication.factor", "the highest value applies"),
     ("transaction.state.log.num.partitions", "the broker that happens to create __transaction_state decides"),
-    ("transaction.state.log.replication.factor", "the broker that happens to create __transaction_state decides"),
+    ("transaction.state.log.replication.factor", "the highest value applies"),
 ];
 
 pub fn judge_loading(file: &LoadedFile, out: &mut Diagnosis) {

@@ -10,9 +10,9 @@ use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::decommission::MOVES_AT_ONCE;
 use odradek_controller_core::effective::TopicSettings;
 use odradek_controller_core::topics::NewTopic;
-use odradek_metadata::ConfigResource;
 use odradek_metadata::proto::{PartitionRecord, Record, TopicRecord, record::Kind};
-use odradek_metadata::replication::advertised_features;
+use odradek_metadata::shared_configs::shared_features;
+use odradek_metadata::{ConfigResource, FeatureRange};
 
 use crate::alter_partition::set_isr;
 use crate::cluster::{Broker, Cluster, settings};
@@ -23,7 +23,7 @@ use crate::reassignment::{ask, show};
 const OFFSETS: &str = "__consumer_offsets";
 const MIN_ISR: &str = "min.insync.replicas";
 
-/// A cluster whose brokers advertise their config files, which those of [`Cluster::start`] do not, as in 0.6.0.
+/// A cluster whose brokers register their config files, which those of [`Cluster::start`] do not, as in 0.6.0.
 struct Scene {
     cluster: Cluster,
     brokers: Vec<Broker>,
@@ -41,7 +41,7 @@ impl Scene {
         let text = format!("node.id={id}\ncontroller.quorum.voters=100@localhost:1\nlog.dirs=d\n{lines}");
         let (config, _) = BrokerConfig::load(&text, "broker.properties", &[]).expect("valid");
         let mut request = RegisterBroker { rack: config.rack.clone(), ..self.cluster.registration(id) };
-        request.features.extend(advertised_features(&config));
+        request.features.extend(shared_features(&config).map(|name| FeatureRange { name, min_level: 0, max_level: 1 }));
         let epoch = self.cluster.register(&request).expect("registered");
         let mut broker = Broker { id: BrokerId(id), epoch, incarnation: request.incarnation, stream: 0 };
         self.cluster.reconnect(&mut broker);
@@ -323,4 +323,15 @@ fn a_leader_that_meets_a_lowered_minimum_alone_ends_the_eligibility_of_the_other
     alter(&mut scene.cluster, &ConfigResource::topic("t"), &[(MIN_ISR, set("1"))]).expect("valid");
     scene.cluster.reconnect(&mut second);
     assert_eq!(scene.cluster.state("t"), "leader 2 isr [2]");
+}
+
+#[test]
+fn files_that_differ_in_their_replication_are_reported() {
+    let mut scene = Scene::with_brokers(1);
+    scene.start(2, "min.insync.replicas=1\noffsets.topic.replication.factor=1");
+    let differing =
+        |scene: &Scene| Vec::from_iter(scene.cluster.image.config_disagreements().iter().map(|one| one.config.name));
+    assert_eq!(differing(&scene), [MIN_ISR, "offsets.topic.replication.factor"]);
+    alter(&mut scene.cluster, &ConfigResource::cluster(), &[(MIN_ISR, set("2"))]).expect("valid");
+    assert_eq!(differing(&scene), ["offsets.topic.replication.factor"]);
 }
