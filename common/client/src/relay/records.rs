@@ -67,7 +67,8 @@ impl LeaderQuery for DeletionQuery {
         });
         DeleteRecordsRequest {
             topics: topics.collect(),
-            timeout_ms: ANSWER_MAX.as_millis() as i32,
+            // The leader must report its timeout before it counts as unresponsive.
+            timeout_ms: (ANSWER_MAX * 3 / 4).as_millis() as i32,
             ..Default::default()
         }
     }
@@ -155,9 +156,24 @@ impl RelayedChange for proto::DeleteRecordsRequest {
             }
         }
 
-        let deleted = relay.ask_leaders(queries).await;
+        let is_pending = |result: &Result<i64, ApiError>| {
+            result.as_ref().is_err_and(|error| error.code == ErrorCode::RequestTimedOut)
+        };
+        let mut deleted = relay.ask_leaders(queries.clone()).await;
+        while relay.has_time() && deleted.partitions.values().any(is_pending) {
+            relay.pause().await;
+            deleted = relay.ask_leaders(queries.clone()).await;
+        }
+
         for row in plan.partitions.iter_mut().filter(|row| row.error.is_empty()) {
-            let result = deleted.of(&TopicPartition::new(&row.topic, row.partition));
+            let at = TopicPartition::new(&row.topic, row.partition);
+            let result = deleted.of(&at);
+            if is_pending(&result) {
+                let message = format!(
+                    "the deletion in {at} still waits for an active controller or for a replica, which `odradek status` shows"
+                );
+                return Err(ApiError::new(ErrorCode::RequestTimedOut, message));
+            }
             (row.error, row.message) = settled(&result)?;
             row.log_start = result.unwrap_or(row.old_log_start);
         }
