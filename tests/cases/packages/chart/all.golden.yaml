@@ -82,8 +82,6 @@ data:
     controller.listener.names=CONTROLLER
     inter.broker.listener.name=INTERNAL
     odradek.metrics.listener=:9404
-    default.replication.factor=1
-    min.insync.replicas=1
     listeners=CONTROLLER://:9093
     listener.security.protocol.map=CONTROLLER:SSL,INTERNAL:SSL
     metadata.log.dir=/var/lib/kafka/data/log
@@ -129,14 +127,9 @@ data:
     controller.listener.names=CONTROLLER
     inter.broker.listener.name=INTERNAL
     odradek.metrics.listener=:9404
-    default.replication.factor=1
-    min.insync.replicas=1
     listeners=CLIENTS://:9092,INTERNAL://:9091,EXTERNAL://:9094
     listener.security.protocol.map=CONTROLLER:SSL,INTERNAL:SSL,CLIENTS:SASL_SSL,EXTERNAL:SASL_SSL
     log.dirs=/var/lib/kafka/data/log
-    offsets.topic.replication.factor=1
-    transaction.state.log.replication.factor=1
-    transaction.state.log.min.isr=1
     odradek.controlled.shutdown.timeout.ms=60000
     odradek.registry.listener=CLIENTS://:8081
     sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256
@@ -373,7 +366,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: odradek
       annotations:
-        checksum/config: 912e1b606236022e9ade2c79d8ef644f3fcb7f2cbde49718da0eab1c8de62fee
+        checksum/config: a35b36386d3c02362808676d1edc3c5cda9d80d9600982f441ff77ee39581d99
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -457,7 +450,7 @@ spec:
         app.kubernetes.io/name: odradek
         team: "123"
       annotations:
-        checksum/config: 8a618c040cbbea4850d5d74a7c723e5bb7ef68e9af4d6080e8132977a9b4188b
+        checksum/config: ac198723bf207e6a2d83a64c398eaee9e82e6cc3f3bad1230918c4d97b75c7a4
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

@@ -86,8 +86,6 @@ data:
     controller.listener.names=CONTROLLER
     inter.broker.listener.name=INTERNAL
     odradek.metrics.listener=:9404
-    default.replication.factor=3
-    min.insync.replicas=2
     listeners=CONTROLLER://:9093
     listener.security.protocol.map=CONTROLLER:PLAINTEXT,INTERNAL:PLAINTEXT
     metadata.log.dir=/var/lib/kafka/data/log
@@ -108,14 +106,9 @@ data:
     controller.listener.names=CONTROLLER
     inter.broker.listener.name=INTERNAL
     odradek.metrics.listener=:9404
-    default.replication.factor=3
-    min.insync.replicas=2
     listeners=CLIENTS://:9092,INTERNAL://:9091
     listener.security.protocol.map=CONTROLLER:PLAINTEXT,INTERNAL:PLAINTEXT,CLIENTS:PLAINTEXT
     log.dirs=/var/lib/kafka/data/log
-    offsets.topic.replication.factor=3
-    transaction.state.log.replication.factor=3
-    transaction.state.log.min.isr=2
     odradek.controlled.shutdown.timeout.ms=60000
     replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector
 ---
@@ -211,7 +204,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: odradek
       annotations:
-        checksum/config: 704f593829439dac3933a963085eaa17bb892917d07f0039472c3fbcc798103e
+        checksum/config: 91d035d793767b5bc5185458f17cb9a25d6363b75f19ea6ce5abd27bd5f70c54
         prometheus.io/port: "9404"
         prometheus.io/scrape: "true"
     spec:
@@ -288,7 +281,7 @@ spec:
         app.kubernetes.io/instance: shop
         app.kubernetes.io/name: odradek
       annotations:
-        checksum/config: 22951c1fcce5f5c71c70e92bd4bd66d654ca86a81fb736eaeebef5afd1a05fd1
+        checksum/config: 361819ebfdc968255a4aa90321989b273a0c53a3b72babdb587e36bce36089f0
         prometheus.io/port: "9404"
         prometheus.io/scrape: "true"
     spec:
