@@ -77,7 +77,9 @@ pub fn configs(operator: &Operator) -> anyhow::Result<()> {
         ("config get broker/2 log.retention.bytes -o tsv", 0, "\t1099511627776\tbroker\n"),
         ("config list -o tsv", 0, "topic/orders\tsegment.bytes\t536870912\nbrokers\tlog.retention.ms\t2592000000\n"),
         ("config list --type broker -o tsv", 0, "broker/2\tlog.retention.bytes\t"),
-    ])
+        ("status", 1, "odradek config unset broker/2 log.retention.bytes"),
+    ])?;
+    operator.types(&[("config unset broker/2 log.retention.bytes", 0, "changed")])
 }
 
 pub fn patterns(operator: &Operator) -> anyhow::Result<()> {
