@@ -17,7 +17,7 @@ use super::keys::{
 };
 use super::plain::{create_assigned, found, insist, send, send_each};
 use super::{LONG, PartitionWatcher, Script, broker};
-use crate::client::{BatchOptions, RequestFailure};
+use crate::client::{BatchOptions, Client, RequestFailure};
 use crate::cluster::Cluster;
 use crate::faults::flip_bit;
 use crate::oracle::conservation::ledger;
@@ -307,12 +307,19 @@ fn delete_start(cluster: &mut Cluster<'_>) {
     });
 }
 
-/// Brokers 3 and 4 cannot learn of the deletion from their leader, and stay in the ISR because no controller runs.
+/// Brokers 3 and 4 cannot learn of the deletion from their leader, and stay in the ISR because the controller stops.
 fn deleted_damage(cluster: &mut Cluster<'_>) {
     begin_filled(cluster, &[1, 2, 3, 4], PLAIN);
-    cluster.kill("controller-1", Crash::Process);
     [3, 4].into_iter().for_each(|id| cluster.part(&broker(1), &broker(id)));
-    delete_start(cluster);
+    cluster.client(|world| async move {
+        let mut client = Client::new(world, vec![(broker(1), 9092)]);
+        client.refresh(TOPIC).await.expect("the leader runs");
+        client.delete_records(TOPIC, 0, 9).await.expect_err("two followers cannot confirm the deletion");
+    });
+    // That is enough to commit the start, and too short to shrink the ISR.
+    cluster.run_for(Duration::from_millis(300));
+    cluster.kill("controller-1", Crash::Process);
+    cluster.run_for(Duration::from_secs(3));
     damage(cluster, 3, VICTIM);
     let is_back = happens(cluster, A_WHILE, |cluster| has(cluster, 3, VICTIM));
     assert!(!is_back, "rule 2: a repair has brought back a deleted record");
