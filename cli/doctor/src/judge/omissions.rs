@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn both_sides_of_an_open_controller_are_named() {
         let broker = format!(
-            "{BROKER}listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT\nsasl.enabled.mechanisms=PLAIN\n\
+            "{BROKER}listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT\nsasl.enabled.mechanisms=PLAIN\n\
              sasl.mechanism.inter.broker.protocol=PLAIN\nlistener.name.plaintext.plain.sasl.jaas.config=\
              org.apache.kafka.common.security.plain.PlainLoginModule required username=a password=b user_a=b;\n"
         );
