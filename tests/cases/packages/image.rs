@@ -33,6 +33,7 @@ fn the_image_runs_one_node_and_the_guides_cluster() -> anyhow::Result<()> {
     let out = tempfile::tempdir()?;
     let engine = Engine::load(tools, &package("image", out.path()))?;
     one_node(&engine)?;
+    data_beside_the_volume(&engine)?;
     guides_cluster(&engine)
 }
 
@@ -270,6 +271,13 @@ fn secured_roles(engine: &Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn data_beside_the_volume(engine: &Engine) -> anyhow::Result<()> {
+    let beside = engine.spec("single")?.with(&[("KAFKA_LOG_DIRS", "/tmp/kraft-combined-logs")]);
+    let (code, output) = engine.run(&beside)?;
+    ensure!(code == Some(1) && output.contains("is not on the volume at /var/lib/kafka/data"), "{code:?}\n{output}");
+    Ok(())
+}
+
 fn other_commands(engine: &Engine) -> anyhow::Result<()> {
     let without_volume = ContainerSpec { mounts: Vec::new(), ..engine.spec("client")? };
     let run = |command: &str| {
@@ -285,8 +293,6 @@ fn other_commands(engine: &Engine) -> anyhow::Result<()> {
         let (code, output) = run(command)?;
         ensure!(code == Some(expected_code) && output.contains(expected), "{command}: {code:?}\n{output}");
     }
-    let (code, output) = engine.run(&engine.spec("single")?.with(&[("KAFKA_LOG_DIRS", "/tmp/kraft-combined-logs")]))?;
-    ensure!(code == Some(1) && output.contains("is not on the volume at /var/lib/kafka/data"), "{code:?}\n{output}");
     for (path, part) in [
         ("etc/ssl/certs/ca-certificates.crt", "BEGIN CERTIFICATE"),
         ("etc/os-release", "ID="),
