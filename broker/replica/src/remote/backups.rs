@@ -22,6 +22,7 @@ use odradek_common::ApiError;
 use odradek_common::config::{TopicConfig, broker_synonym};
 use odradek_common::remote::StoreError;
 use odradek_metadata::Image;
+use odradek_metadata::replication::{MIN_INSYNC_REPLICAS, MinIsr};
 use odradek_node::problems::ProblemKind;
 use odradek_node::world::Backoff;
 use odradek_node::{World, report_problem};
@@ -125,6 +126,10 @@ impl RemoteTier {
         let inherited = TopicConfig::NAMES.iter().filter(|name| broker_synonym(name).next().is_some());
         let defaults = inherited.filter_map(|name| Some(((*name).to_owned(), config.topics.get(name)?.0.to_owned())));
         contents.header.topic_defaults = defaults.collect();
+        // An unset minimum has no single value, because it depends on each partition's replication factor.
+        if MinIsr::of_defaults(&config.topics) == MinIsr::Unset {
+            contents.header.topic_defaults.remove(MIN_INSYNC_REPLICAS);
+        }
 
         // Encode and upload it.
         let metadata_offset = contents.header.metadata_offset;

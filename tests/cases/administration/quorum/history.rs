@@ -165,7 +165,7 @@ fn check_fork_is_set_aside(cluster: &Cluster, forked: usize) -> anyhow::Result<(
 #[test]
 fn replicas_agree_after_two_histories_have_used_one_leader_epoch() {
     for forked in [1, 3] {
-        Spec::new(1, 3).set("unclean.leader.election.enable", true).run(|cluster| {
+        Spec::new(1, 3).set("unclean.leader.election.enable", true).set("min.insync.replicas", 1).run(|cluster| {
             fork_and_recover(cluster, forked)?;
             [1, 3].iter().try_for_each(|id| cluster.broker(*id).start())?;
             check_fork_is_set_aside(cluster, forked)
@@ -177,6 +177,7 @@ fn replicas_agree_after_two_histories_have_used_one_leader_epoch() {
 fn a_follower_finds_its_fork_when_its_permission_comes_late() {
     // Only the leader applies ACLs to the nodes.
     let spec = Spec::new(1, 3)
+        .set("min.insync.replicas", 1)
         .set("unclean.leader.election.enable", true)
         .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
         .set("allow.everyone.if.no.acl.found", true)
