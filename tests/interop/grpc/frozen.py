@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +14,12 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 def main(address: str, pid: int) -> None:
     os.chdir(Path(__file__).parents[3] / "proto/examples")
     example: dict[str, Any] = {}
-    exec(Path("first_call.py").read_text().partition("\nwith grpc.")[0], example)
+    exec(Path("first_call.py").read_text().partition("\nwith grpc.")[0], example)  # noqa: S102
     channel = grpc.insecure_channel(f"ipv4:{address}", example["options"])
     stream = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest(), timeout=30)
     next(stream)
+    # The pings that measure the bandwidth of a new connection would notice the freeze too.
+    time.sleep(1)
 
     os.kill(pid, signal.SIGSTOP)
     try:
