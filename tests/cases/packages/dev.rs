@@ -132,7 +132,8 @@ fn transactions_and_all_kinds_of_groups_work_with_one_and_three_brokers() -> any
         odradek(&ready, "group reset-offsets workers --share --topic orders --to-earliest --execute")?;
         let state: Value = serde_json::from_str(&odradek(&ready, "topic describe __share_group_state --output json")?)?;
         assert_eq!(state["partitions"][0]["replicas"].as_array().map(Vec::len), Some(brokers));
-        assert_eq!(state["configs"]["min.insync.replicas"], brokers.div_ceil(2).to_string());
+        let minimum = odradek(&ready, "config get topic/__share_group_state min.insync.replicas --output tsv")?;
+        assert!(minimum.contains(&format!("\t{}\t", brokers.div_ceil(2))), "{minimum}");
         drop(process.child.stdin.take());
         assert!(process.end()?.success());
         assert!(process.line().is_err(), "nothing follows the line of readiness");
