@@ -2,7 +2,8 @@
 //!
 //! A leader responds to a fetch within its maximum wait time, even without records, and the follower then sends the
 //! next one. Each replication connection therefore has a deadline for hearing from the peer, without needing extra
-//! messages. A peer is silent if it is overdue on all connections on which this broker waits for it. The broker reports
+//! messages. A peer is silent if it is overdue on all connections on which this broker waits for it, or on all those on
+//! which it leads: a broker whose port drops all packets still fetches over its own connections. The broker reports
 //! silent peers in its heartbeats, and the controller decides what to do.
 
 use std::collections::BTreeMap;
@@ -34,6 +35,8 @@ pub struct FetchRhythm {
     due: Instant,
     /// True while this broker is waiting for the peer, and false while it processes a response.
     is_awaited: bool,
+    /// True if the peer is the leader on this connection.
+    is_of_leader: bool,
     busy_until: Instant,
     /// The delays of the last two fetches that arrived after `due`. Two are kept because a single delay may have been a
     /// one-off pause.
@@ -41,6 +44,11 @@ pub struct FetchRhythm {
 }
 
 impl FetchRhythm {
+    /// Starts the timing of a connection on which this broker fetches from the peer.
+    pub fn of_leader() -> Self {
+        Self { is_of_leader: true, ..Self::default() }
+    }
+
     /// Notes that a fetch with the maximum wait `wait_max` was sent or received.
     pub fn on_fetch(&mut self, wait_max: Duration, now: Instant) {
         if now + EARLY_MIN < self.due {
@@ -85,14 +93,18 @@ impl PeerSilence {
         let mut overdue_at = BTreeMap::new();
         for (peer, rhythm) in connections {
             found.is_busy |= now < rhythm.busy_until;
-            if rhythm.is_awaited {
-                let latest: &mut Instant = overdue_at.entry(peer).or_default();
+            if !rhythm.is_awaited {
+                continue;
+            }
+            for counts_only_leader in [false, rhythm.is_of_leader] {
+                let latest: &mut Instant = overdue_at.entry((peer, counts_only_leader)).or_default();
                 *latest = rhythm.overdue_at().max(*latest);
             }
         }
         found.next_overdue = overdue_at.values().copied().filter(|at| now < *at).min();
         overdue_at.retain(|_, at| (*at..*at + REPORTED_MAX).contains(&now));
-        found.silent = overdue_at.into_keys().collect();
+        found.silent = overdue_at.into_keys().map(|(peer, _)| peer).collect();
+        found.silent.dedup();
         found
     }
 }
@@ -140,6 +152,14 @@ mod tests {
         assert_eq!(look(&both, 1_500).silent, [PEER]);
         let restarted = [(PEER, both[0]), ((PEER.0, BrokerEpoch(9)), both[1])];
         assert_eq!(PeerSilence::of(restarted.into_iter(), at(1_000)).silent, [PEER]);
+    }
+
+    #[test]
+    fn a_leader_that_answers_no_fetch_is_silent_although_it_still_follows() {
+        let unanswered = FetchRhythm { is_of_leader: true, ..fetched(&[0]) };
+        assert_eq!(look(&[unanswered, fetched(&[900])], 1_000).silent, [PEER]);
+        assert_eq!(look(&[unanswered, fetched(&[900])], 1_500).silent, [PEER]);
+        assert_eq!(look(&[unanswered, FetchRhythm { is_of_leader: true, ..fetched(&[900]) }], 1_000).silent, []);
     }
 
     #[test]

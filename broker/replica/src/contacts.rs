@@ -39,7 +39,11 @@ pub struct PeerContact {
 impl PeerContacts {
     /// Registers a connection on which this broker fetches from `peer`.
     pub fn open(&self, peer: PeerId) -> PeerContact {
-        let contact = PeerContact { peer, rhythm: Arc::default(), awaited_in: None };
+        self.register(peer, FetchRhythm::of_leader(), None)
+    }
+
+    fn register(&self, peer: PeerId, rhythm: FetchRhythm, awaited_in: Option<Self>) -> PeerContact {
+        let contact = PeerContact { peer, rhythm: Arc::new(Mutex::new(rhythm)), awaited_in };
         let mut table = self.0.lock();
         table.open.retain(|(_, rhythm)| rhythm.strong_count() > 0);
         table.open.push((peer, Arc::downgrade(&contact.rhythm)));
@@ -49,9 +53,7 @@ impl PeerContacts {
     /// Registers a connection on which `follower` fetches from this broker.
     pub fn open_for_follower(&self, follower: PeerId) -> PeerContact {
         self.forget_disconnected(follower);
-        let mut contact = self.open(follower);
-        contact.awaited_in = Some(self.clone());
-        contact
+        self.register(follower, FetchRhythm::default(), Some(self.clone()))
     }
 
     pub fn silence(&self, now: Instant) -> PeerSilence {

@@ -86,7 +86,9 @@ fn stalled_transaction(cluster: &mut Cluster<'_>) {
 
     let [from, to] = [coordinator, replicas[0]].map(broker);
     cluster.hold(&from, &to);
-    insist(cluster, "the commit is decided", TOPIC, async move |client| client.end_transaction(&who, true).await);
+    // The decision is appended at once, and committed when the ISR has shrunk. The client does not wait that long.
+    let hosts = cluster.bootstrap();
+    cluster.client(move |world| async move { drop(Client::new(world, hosts).end_transaction(&who, true).await) });
     until_reported(cluster, expected);
     cluster.release(&from, &to);
     until_reported(cluster, &[]);

@@ -89,6 +89,7 @@ fn apply(cluster: &mut Cluster<'_>, fault: Fault, victim: &str, time: Duration) 
     assert!(faults::on(cluster, fault, victim, time), "{fault:?} is possible on {victim}");
     cluster.await_whole_quorum();
     cluster.await_full_isr(HEALING_MAX);
+    cluster.run_for(Duration::from_secs(2));
 }
 
 #[derive(Clone, Copy, Debug)]
