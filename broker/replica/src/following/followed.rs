@@ -105,6 +105,8 @@ pub struct FollowedPartitions {
     throttled: BTreeSet<TopicIdPartition>,
     unchecked: BTreeSet<TopicIdPartition>,
     pub session: FetchSessionClient,
+    /// True if all partitions have left since the last request, so that its response is of no use.
+    pub was_emptied: bool,
     /// The fetch size limit per partition. A change applies to each partition when it is next set to `Fetching`.
     pub bytes_max: i32,
     /// The initial backoff, which each added partition starts with.
@@ -121,6 +123,7 @@ impl FollowedPartitions {
             throttled: BTreeSet::new(),
             unchecked: BTreeSet::new(),
             session: FetchSessionClient::new(),
+            was_emptied: false,
             bytes_max,
             backoff,
         }
@@ -156,6 +159,7 @@ impl FollowedPartitions {
     pub fn remove(&mut self, id: TopicIdPartition) {
         self.remove_from_state_set(id);
         self.all.remove(&id);
+        self.was_emptied |= self.all.is_empty();
         self.session.remove(id);
     }
 

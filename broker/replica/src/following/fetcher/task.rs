@@ -27,6 +27,9 @@ use crate::throttle::ReplicationSide;
 /// about the same time then join the session together.
 const END_POLL_AFTER: Duration = Duration::from_millis(3);
 
+/// A poll whose partitions have all left is given up for new ones if it has outlasted its maximum wait by this much.
+const ABANDON_POLL_AFTER: Duration = Duration::from_secs(1);
+
 /// A request's buffers are reused only if it had at most this many partitions.
 const KEPT_PARTITIONS_MAX: usize = 16;
 
@@ -319,6 +322,7 @@ impl FetcherTask {
         let session = {
             let mut followed = self.fetcher.followed.lock();
             followed.bytes_max = i32::try_from(partition_bytes_max).unwrap_or(i32::MAX);
+            followed.was_emptied = false;
             followed.session.request()
         };
         let wait_max = if session.may_wait { wait_max } else { Duration::ZERO };
@@ -366,6 +370,11 @@ impl FetcherTask {
                 self.fetcher.resume(&self.context, world.instant());
                 let end_poll = {
                     let followed = self.fetcher.followed.lock();
+                    // After a network partition, replicas catch up through another fetcher and then return to this one.
+                    // They are in the ISR by then, so `acks=all` writes would wait for this connection's timeout.
+                    if followed.was_emptied && world.instant() > began + wait_max + ABANDON_POLL_AFTER {
+                        return Err(PollError::Io(io::ErrorKind::TimedOut.into()));
+                    }
                     if followed.needs_request() { followed.session.end_poll() } else { None }
                 };
                 let Some(end_poll) = end_poll else { continue };
