@@ -4,6 +4,9 @@
 //! controllers of all releases store those, also in their snapshots. The features are never finalized. A registration
 //! outlasts its process, so a broker's values count until it registers again or is unregistered. The values of a
 //! broker of release 0.6.0 are unknown, and so are those of a registration adopted from Kafka.
+//!
+//! For the configs that delete data, `odradek.chosen:NAME` says that the file has the line. Where it is missing, the
+//! controller may add `odradek.kept:NAME=VALUE`, an earlier choice that counts instead of the built-in default.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +19,50 @@ use odradek_common::security::{NodeKind, NodeName};
 use crate::{BrokerRegistration, ConfigResource, Delta, FeatureRange, Image, ResourceType};
 
 const FEATURE_PREFIX: &str = "odradek.shared:";
+const CHOSEN_PREFIX: &str = "odradek.chosen:";
+const KEPT_PREFIX: &str = "odradek.kept:";
 
 /// Returns the names of the features with which a broker registers the values in its `file`.
 pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
     let feature =
         |config: &SharedConfig| Some(format!("{FEATURE_PREFIX}{}={}", config.name, file.shared_value(*config)?));
-    SHARED_CONFIGS.iter().filter_map(feature)
+    let chosen = SHARED_CONFIGS.iter().filter(move |config| config.deletes() && has_line(file, config.name));
+    SHARED_CONFIGS.iter().filter_map(feature).chain(chosen.map(|config| format!("{CHOSEN_PREFIX}{}", config.name)))
+}
+
+fn has_line(file: &BrokerConfig, name: &str) -> bool {
+    match name {
+        // The file may give the retention in hours or minutes.
+        "log.retention.ms" => file.topics.get("retention.ms").is_some_and(|(_, synonym)| synonym.is_some()),
+        _ => file.effective.contains_key(name),
+    }
+}
+
+/// Returns the value of a config that deletes data, if the broker's file has its line.
+pub fn chosen_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
+    if is_chosen(features, config) { shared_value(features, config) } else { None }
+}
+
+/// Returns the built-in default of a config that deletes data, if the broker's file is known to lack its line.
+pub fn default_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
+    if is_chosen(features, config) { None } else { shared_value(features, config) }
+}
+
+fn is_chosen(features: &[FeatureRange], config: SharedConfig) -> bool {
+    features.iter().any(|range| range.name.strip_prefix(CHOSEN_PREFIX) == Some(config.name))
+}
+
+/// Returns the earlier choice that the controller keeps for a broker whose file lacks the line.
+pub fn kept_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
+    features.iter().find_map(|range| value_in(range, KEPT_PREFIX, config))
+}
+
+pub fn set_kept_value(features: &mut Vec<FeatureRange>, config: SharedConfig, value: &str) {
+    let name = format!("{KEPT_PREFIX}{}={value}", config.name);
+    match features.iter_mut().find(|range| value_in(range, KEPT_PREFIX, config).is_some()) {
+        Some(range) => range.name = name,
+        None => features.push(FeatureRange { name, min_level: 0, max_level: 1 }),
+    }
 }
 
 /// Returns the authorization of a broker that registers these features, or `None` if it is unknown.
@@ -42,9 +83,11 @@ fn shared_values(features: &[FeatureRange]) -> impl Iterator<Item = (&str, &str)
 }
 
 pub(crate) fn shared_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
-    features
-        .iter()
-        .find_map(|range| range.name.strip_prefix(FEATURE_PREFIX)?.strip_prefix(config.name)?.strip_prefix('='))
+    features.iter().find_map(|range| value_in(range, FEATURE_PREFIX, config))
+}
+
+fn value_in<'a>(range: &'a FeatureRange, prefix: &str, config: SharedConfig) -> Option<&'a str> {
+    range.name.strip_prefix(prefix)?.strip_prefix(config.name)?.strip_prefix('=')
 }
 
 /// A shared config whose known values differ between brokers.
@@ -92,14 +135,14 @@ impl Image {
             .map(|broker| (NodeName { kind: NodeKind::Broker, id: broker.id.0 }, authorization_of(&broker.features)))
     }
 
-    /// Returns the value that a broker would use if it were alone: a dynamic one, or else that of its file.
+    /// Returns the value that a broker would use if it were alone: a dynamic one, a kept one, or else that of its file.
     fn wanted_value<'a>(&'a self, broker: &'a BrokerRegistration, config: SharedConfig) -> Option<&'a str> {
         let dynamic = match update_mode(config.name) {
             Some(UpdateMode::ClusterWide) if config.deletes() => self.broker_config(broker.id, config.name),
             Some(UpdateMode::ClusterWide) => self.config(&ConfigResource::cluster(), config.name),
             _ => None,
         };
-        dynamic.or_else(|| shared_value(&broker.features, config))
+        dynamic.or_else(|| kept_value(&broker.features, config)).or_else(|| shared_value(&broker.features, config))
     }
 }
 

@@ -103,6 +103,7 @@ impl Decider {
                 wanted.epoch = existing.epoch;
                 wanted.fenced = existing.fenced;
                 wanted.in_controlled_shutdown = existing.in_controlled_shutdown;
+                draft.keep_chosen_configs(id, Some(&mut wanted.features));
                 if wanted != *existing {
                     draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
                 }
@@ -128,6 +129,7 @@ impl Decider {
                 wanted.past.fenced_offset = 0;
                 wanted.past.flush_changes.retain(|_, change| change.changed_offset > request.stored_offset);
 
+                draft.keep_chosen_configs(id, Some(&mut wanted.features));
                 draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
                 draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });
                 draft.guard_schema_ids_on_registration(&wanted, request.stored_offset, context.now.wall);
@@ -265,6 +267,7 @@ fn check_shape(request: &RegisterBroker) -> Result<(), ApiError> {
 
 impl Draft {
     pub(crate) fn unregister(&mut self, broker: &BrokerRegistration, settings: &Settings) {
+        self.keep_chosen_configs(broker.id, None);
         self.push(Kind::UnregisterBroker(proto::UnregisterBrokerRecord {
             broker_id: broker.id.0,
             broker_epoch: broker.epoch.0,

@@ -17,6 +17,7 @@
 //! - `power_failure`: decides which logs have survived the loss of a broker's page cache
 //! - [`ledger`]: maintains the data loss ledger
 //! - [`damage`]: keeps elections and reassignments from relying on corrupt replicas
+//! - `kept_configs`: keeps a chosen retention in force when its line disappears
 //! - `growth`: adds replicas as brokers join
 //! - [`balance`]: automatic partition reassignment
 //! - [`access`], `mutations`: authorization and mutation quotas
@@ -55,6 +56,7 @@ mod growth;
 pub mod guards;
 pub mod handover;
 pub mod heartbeat;
+mod kept_configs;
 mod last_leader;
 pub mod ledger;
 mod liveness;

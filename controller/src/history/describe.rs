@@ -148,6 +148,12 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
             Change { added_partitions: added as i32, ..of_topic(ChangeKind::PartitionsAdded, &verb, new) }
         }
         Kind::Config(record) => of_config(record, before, after)?,
+        // The controller has amended the current registration.
+        Kind::RegisterBroker(record)
+            if before.broker(BrokerId(record.broker_id)).is_some_and(|old| old.epoch.0 == record.broker_epoch) =>
+        {
+            return None;
+        }
         Kind::RegisterBroker(record) => of_broker(ChangeKind::BrokerRegistered, record.broker_id, "registered"),
         Kind::UnregisterBroker(record) => {
             of_broker(ChangeKind::BrokerUnregistered, record.broker_id, "was unregistered")

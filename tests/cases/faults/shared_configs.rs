@@ -17,6 +17,7 @@ use crate::protocol::transactions::producer;
 const LIMIT: Duration = Duration::from_secs(60);
 const MONTH_MS: i64 = 30 * 86_400_000;
 const KEEPING_LINE: &str = "log.retention.ms=-1\n";
+const WEEK_LINE: &str = "log.retention.ms=604800000\n";
 
 fn spec() -> Spec {
     Spec::new(1, 2)
@@ -72,11 +73,17 @@ fn no_broker_deletes_by_a_default_that_another_lacks() {
         let status = await_status(cluster, 1, "log.retention.ms: -1 on broker 1, but 604800000 on broker 2")?;
         ensure!(status.contains("log.retention.ms=-1"), "{status}");
 
-        // The default is shortened on purpose, and then lengthened again.
+        // The only file with the line loses it.
         restart(cluster, keeper, |text| text.replace(KEEPING_LINE, ""))?;
+        check_kept(cluster)?;
+        await_status(cluster, 1, "the line log.retention.ms=-1 was in use, but is missing on brokers 1")?;
+
+        // The default is shortened on purpose, and then lengthened again.
+        restart(cluster, keeper, |text| text + WEEK_LINE)?;
+        restart(cluster, odd, |text| text + WEEK_LINE)?;
         await_deletion(cluster, "archive")?;
         await_status(cluster, 0, "all data is safe")?;
-        restart(cluster, keeper, |text| text + KEEPING_LINE)?;
+        restart(cluster, keeper, |text| text.replace(WEEK_LINE, KEEPING_LINE))?;
         produce_old_record(cluster, "archive")?;
         cluster.cli().ok("config set broker/2 log.retention.bytes=1")?;
         check_kept(cluster)?;
@@ -85,7 +92,7 @@ fn no_broker_deletes_by_a_default_that_another_lacks() {
 
         // The odd broker starts while it is the only one.
         keeper.stop()?;
-        restart(cluster, odd, |text| text + "transactional.id.expiration.ms=1\n")?;
+        restart(cluster, odd, |text| text.replace(WEEK_LINE, "transactional.id.expiration.ms=1\n"))?;
         drop(producer(cluster, "billing")?);
         let has_id = || anyhow::Ok(cluster.broker_cli().ok("txn list")?.contains("billing"));
         check_kept(cluster)?;
@@ -93,7 +100,7 @@ fn no_broker_deletes_by_a_default_that_another_lacks() {
         await_status(cluster, 1, "odradek broker unregister 1")?;
         cluster.cli().ok("broker unregister 1")?;
         wait_for("the transactional ID expires", LIMIT, || Ok((!has_id()?).then_some(())))?;
-        await_deletion(cluster, "archive")
+        check_kept(cluster)
     });
 }
 

@@ -102,6 +102,54 @@ fn a_longer_retention_applies_with_the_first_broker_and_a_shorter_one_with_the_l
 }
 
 #[test]
+fn a_lost_line_shortens_nothing_until_all_brokers_have_a_value() {
+    let lines = "log.retention.hours=-1\nlog.cleanup.policy=compact\noffsets.retention.minutes=1";
+    let mut cluster = cluster_of(&[Some(lines)]);
+    register(&mut cluster, 1, Some("")).expect("registered");
+    let config = in_force(&cluster, "");
+    assert_eq!((config.topics.config().retention_ms, config.topics.config().cleanup_policy.delete), (-1, false));
+    assert_eq!(cluster.image.safest_configs()["offsets.retention.minutes"], "10080");
+
+    cluster.change_leader(settings(&[]));
+    let short = "log.retention.ms=1000";
+    for (id, lines, expected) in [(1, "", -1), (2, "", -1), (1, short, -1), (2, short, 1_000), (3, "", WEEK_MS)] {
+        register(&mut cluster, id, Some(lines)).expect("registered");
+        assert_eq!(retention_ms(&cluster, short), expected, "broker {id} with {lines:?}");
+    }
+}
+
+#[test]
+fn a_restarted_broker_keeps_the_line_that_its_last_process_had() {
+    let mut cluster = cluster_of(&[Some("log.retention.ms=-1")]);
+    cluster.pass(Duration::from_secs(60), &mut []);
+    let mut request = cluster.registration(1);
+    request.incarnation = Uuid([9; 16]);
+    request.features.extend(shared_features(&file("")).map(|name| FeatureRange { name, min_level: 0, max_level: 1 }));
+    cluster.register(&request).expect("registered");
+    assert_eq!(retention_ms(&cluster, ""), -1);
+}
+
+#[test]
+fn the_retention_of_a_removed_broker_stays_with_those_that_lack_the_line() {
+    let short = "log.retention.ms=1000";
+    for is_dynamic in [false, true] {
+        let first = if is_dynamic { "" } else { "log.retention.ms=-1" };
+        let mut cluster = cluster_of(&[Some(first), Some(""), Some(""), Some(short)]);
+        if is_dynamic {
+            alter(&mut cluster, &ConfigResource::broker(BrokerId(1)), &[("log.retention.ms", set("-1"))]).expect("set");
+        }
+        let epoch = |cluster: &Cluster| cluster.image.broker(BrokerId(3)).map(|broker| broker.epoch);
+        let before = epoch(&cluster);
+
+        for (id, expected) in [(1, -1), (2, -1), (3, 1_000)] {
+            assert_eq!(epoch(&cluster), before);
+            cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(id))).expect("unregistered");
+            assert_eq!(retention_ms(&cluster, short), expected, "without broker {id}");
+        }
+    }
+}
+
+#[test]
 fn an_unknown_value_deletes_nothing_unless_a_dynamic_default_overrides_it() {
     let mut cluster = cluster_of(&[None, Some("")]);
     let config = in_force(&cluster, "");

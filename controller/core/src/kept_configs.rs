@@ -1,0 +1,64 @@
+//! Keeps a chosen retention in force when its line disappears.
+//!
+//! The longest retention among the registered brokers applies. If its broker registers without the line, or is
+//! unregistered, the built-in default of the brokers that lack the line would delete what the user chose to keep. The
+//! controller therefore copies the value into the registrations of those brokers. Each of them keeps it until it
+//! registers a value of its own, so a retention becomes shorter only by values that somebody has written.
+
+use odradek_common::BrokerId;
+use odradek_common::config::{SHARED_CONFIGS, SharedConfig};
+use odradek_metadata::proto::record::Kind;
+use odradek_metadata::shared_configs::{chosen_value, default_value, kept_value, set_kept_value};
+use odradek_metadata::{BrokerRegistration, ConfigResource, FeatureRange, Image, register_broker_record};
+
+use crate::decider::Draft;
+
+impl Draft {
+    /// Passes on the values of broker `id`. Call it before the broker's registration is replaced by one with the
+    /// features in `successor`, or is removed.
+    pub(crate) fn keep_chosen_configs(&mut self, id: BrokerId, successor: Option<&mut Vec<FeatureRange>>) {
+        let values = values_to_keep(&self.image, id, successor.as_deref().map(Vec::as_slice));
+        if values.is_empty() {
+            return;
+        }
+        if let Some(features) = successor {
+            keep(features, &values);
+        }
+
+        let others = Vec::from_iter(self.image.brokers().filter(|broker| broker.id != id).cloned());
+        for other in others {
+            let mut changed = BrokerRegistration::clone(&other);
+            keep(&mut changed.features, &values);
+            if changed.features != other.features {
+                self.push(Kind::RegisterBroker(register_broker_record(&changed)));
+            }
+        }
+    }
+}
+
+/// Returns the safest of the values that are kept already, and of those that broker `id` takes out of the cluster.
+fn values_to_keep(image: &Image, id: BrokerId, successor: Option<&[FeatureRange]>) -> Vec<(SharedConfig, String)> {
+    let mut values = Vec::new();
+    for config in SHARED_CONFIGS.iter().copied().filter(|config| config.deletes()) {
+        let chosen = image.broker(id).and_then(|broker| chosen_value(&broker.features, config));
+        let lost = match successor {
+            Some(features) if chosen_value(features, config).is_some() => None,
+            Some(_) => chosen,
+            None => image.config(&ConfigResource::broker(id), config.name).or(chosen),
+        };
+        let kept = image.brokers().filter_map(|broker| kept_value(&broker.features, config));
+        values.extend(config.safest(kept.chain(lost).map(Some)).map(|value| (config, value)));
+    }
+    values
+}
+
+/// Stores each value whose line the broker lacks, unless the default deletes no more than that value does.
+fn keep(features: &mut Vec<FeatureRange>, values: &[(SharedConfig, String)]) {
+    for (config, value) in values {
+        let is_needed = default_value(features, *config)
+            .is_some_and(|default| config.safest([Some(default), Some(value.as_str())]).as_deref() != Some(default));
+        if is_needed {
+            set_kept_value(features, *config, value);
+        }
+    }
+}
