@@ -12,12 +12,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use odradek_client::relay::BrokerRoute;
 use odradek_common::config::{
-    Authorization, ClientAuth, ConfigError, ControllerConfig, HostPort, ListenerSecurity, MissingAuthorizer,
-    SaslServerSettings, SecurityConfig, SecurityProtocol, refusal_beside_broker,
+    Admission, Authorization, ClientAuth, ConfigError, ControllerConfig, HostPort, ListenerSecurity, MissingAuthorizer,
+    SaslServerSettings, SecurityConfig, SecurityProtocol,
 };
 use odradek_common::security::{Identity, NodeName};
-use odradek_common::{ApiError, BrokerId, ErrorCode};
-use odradek_metadata::{Endpoint, Image};
+use odradek_common::{ApiError, ErrorCode};
+use odradek_metadata::Image;
 use odradek_node::metrics::Metric;
 use odradek_node::security::authorizer::{Authorizer, groups_claims};
 use odradek_node::security::sasl::{
@@ -198,15 +198,9 @@ impl ControllerSecurity {
         }))
     }
 
-    /// Fails if this controller would obey strangers whom a broker with these endpoints rejects.
-    pub fn check_broker(&self, id: BrokerId, endpoints: &[Endpoint]) -> Result<(), ConfigError> {
-        let protocols = endpoints.iter().map(|endpoint| endpoint.security_protocol);
-        if self.is_open
-            && let Some(refusal) = refusal_beside_broker(id.0, protocols)
-        {
-            return Err(refusal);
-        }
-        Ok(())
+    /// Fails if this controller would obey strangers whom the broker `id` rejects.
+    pub fn check_broker(&self, id: i32, admission: &Admission) -> Result<(), ConfigError> {
+        if self.is_open { admission.check_open_controller(id) } else { Ok(()) }
     }
 
     /// Returns true if the listener offers neither TLS nor SASL.
@@ -261,7 +255,9 @@ impl ControllerSecurity {
 
     fn check_cluster(&self) -> Result<(), WeakSecurity> {
         let image = self.image();
-        image.brokers().try_for_each(|broker| self.check_broker(broker.id, &broker.endpoints))?;
+        if self.is_open {
+            image.broker_admissions().try_for_each(|(id, admission)| admission.check_open_controller(id))?;
+        }
         Ok(self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)?)
     }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::config::{Authorization, ControllerConfig, HostPort};
+use odradek_common::config::{Admission, Authorization, ControllerConfig, HostPort};
 use odradek_common::meta_properties::{MetaProperties, MetaPropertiesError};
 use odradek_common::remote::StoreError;
 use odradek_common::security::NodeName;
@@ -206,6 +206,8 @@ pub struct DirFacts {
     pub ignores_voters: bool,
     /// The authorization of each registered broker, from a broker's copy of the metadata.
     pub authorizations: Vec<(NodeName, Option<Authorization>)>,
+    /// The admission of each registered broker, from that copy.
+    pub admissions: Vec<(i32, Admission)>,
     /// True if that copy has an ACL.
     pub has_acls: bool,
     pub partitions: u64,

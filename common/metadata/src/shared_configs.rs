@@ -12,22 +12,49 @@ use std::collections::BTreeMap;
 
 use odradek_common::BrokerId;
 use odradek_common::config::{
-    Authorization, BrokerConfig, Overrides, SHARED_CONFIGS, SharedConfig, UpdateMode, update_mode,
+    Admission, Authorization, BrokerConfig, Overrides, SHARED_CONFIGS, SharedConfig, UpdateMode, update_mode,
 };
 use odradek_common::security::{NodeKind, NodeName};
 
-use crate::{BrokerRegistration, ConfigResource, Delta, FeatureRange, Image, ResourceType};
+use crate::{BrokerRegistration, ConfigResource, Delta, Endpoint, FeatureRange, Image, ResourceType};
 
 const FEATURE_PREFIX: &str = "odradek.shared:";
 const CHOSEN_PREFIX: &str = "odradek.chosen:";
 const KEPT_PREFIX: &str = "odradek.kept:";
+/// The names under which the fields of an [`Admission`] are registered. The values of the last two are listener names.
+const CLOSED: &str = "admission.closed";
+const MUTUAL: &str = "admission.mutual";
+const UNGUARDED: &str = "admission.unguarded";
 
 /// Returns the names of the features with which a broker registers the values in its `file`.
 pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
     let feature =
         |config: &SharedConfig| Some(format!("{FEATURE_PREFIX}{}={}", config.name, file.shared_value(*config)?));
     let chosen = SHARED_CONFIGS.iter().filter(move |config| config.deletes() && has_line(file, config.name));
-    SHARED_CONFIGS.iter().filter_map(feature).chain(chosen.map(|config| format!("{CHOSEN_PREFIX}{}", config.name)))
+    let chosen = chosen.map(|config| format!("{CHOSEN_PREFIX}{}", config.name));
+    SHARED_CONFIGS.iter().filter_map(feature).chain(chosen).chain(admission_features(Admission::of_file(file)))
+}
+
+fn admission_features(Admission { is_closed, mutual, unguarded }: Admission) -> impl Iterator<Item = String> {
+    let closed = is_closed.then(|| (CLOSED, "true".to_owned()));
+    let mutual = mutual.into_iter().map(|listener| (MUTUAL, listener));
+    let unguarded = unguarded.into_iter().map(|listener| (UNGUARDED, listener));
+    closed.into_iter().chain(mutual).chain(unguarded).map(|(name, value)| format!("{FEATURE_PREFIX}{name}={value}"))
+}
+
+/// Returns the admission of a broker that registers these features and endpoints. Of a broker of release 0.6.0, only
+/// the endpoints are known.
+pub fn admission_of(features: &[FeatureRange], endpoints: &[Endpoint]) -> Admission {
+    let mut admission = Admission::of_protocols(endpoints.iter().map(|endpoint| endpoint.security_protocol));
+    for (name, value) in shared_values(features) {
+        match name {
+            CLOSED => admission.is_closed = true,
+            MUTUAL => admission.mutual.extend([value.to_owned()]),
+            UNGUARDED => admission.unguarded.extend([value.to_owned()]),
+            _ => {}
+        }
+    }
+    admission
 }
 
 fn has_line(file: &BrokerConfig, name: &str) -> bool {
@@ -127,6 +154,11 @@ impl Image {
     /// Returns the brokers that have registered without the values in their files.
     pub fn brokers_with_unknown_configs(&self) -> impl Iterator<Item = BrokerId> {
         self.brokers().filter(|broker| shared_values(&broker.features).next().is_none()).map(|broker| broker.id)
+    }
+
+    /// Returns the ID and the admission of each registered broker.
+    pub fn broker_admissions(&self) -> impl Iterator<Item = (i32, Admission)> {
+        self.brokers().map(|broker| (broker.id.0, admission_of(&broker.features, &broker.endpoints)))
     }
 
     /// Returns the authorization of each registered broker, for [`Authorization::check`].

@@ -12,6 +12,7 @@
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
 
+mod admission;
 mod balance;
 mod broker;
 mod client_metrics;
@@ -51,6 +52,7 @@ mod warnings;
 #[cfg(test)]
 mod compatibility;
 
+pub use admission::Admission;
 pub use balance::{BalanceConfig, BalanceMode};
 pub use broker::BrokerConfig;
 pub use client_metrics::{ClientMatch, client_matches};
@@ -69,7 +71,7 @@ pub use listener::{AddressError, HostPort, Listener, SecurityProtocol, Voter};
 pub use logging::LoggingConfig;
 pub use memory::BrokerMemory;
 pub use metrics::{MetricsConfig, OtlpConfig};
-pub use omissions::{OPEN_CONTROLLERS, Omissions, refusal_beside_broker, refusal_of_first_users};
+pub use omissions::{OPEN_CONTROLLERS, Omissions, refusal_of_first_users};
 pub use properties::{Properties, Property, PropertyPosition};
 pub use providers::ConfigSources;
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};

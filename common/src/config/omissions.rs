@@ -6,7 +6,8 @@
 
 use std::path::PathBuf;
 
-use super::listener::{Listener, SecurityProtocol};
+use super::admission::Admission;
+use super::listener::SecurityProtocol;
 use super::node::{LOOPBACK, controller_listener_names, is_confined, is_set, node_id, protocols, voters};
 use super::properties::Properties;
 use super::reader::{ConfigError, ConfigErrors, ConfigReader};
@@ -30,8 +31,8 @@ pub struct Omissions {
     pub loopback: Option<ConfigError>,
     /// Set if nobody can scrape the node's metrics, because they require credentials and none are configured.
     pub closed_metrics: Option<ConfigError>,
-    /// True for a broker that admits no client without credentials.
-    pub is_closed_broker: bool,
+    /// What a broker requires of its clients, which the other nodes must not undercut.
+    pub admission: Admission,
     /// See [`SecurityConfig::is_open_controller`].
     pub is_open_controller: bool,
     /// Whether a missing authorizer prevents the start depends on the other nodes, as [`Authorization::check`] decides.
@@ -57,6 +58,15 @@ impl Omissions {
         if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
     }
 
+    /// Fails if this node would admit strangers whom the broker `id`, with this `admission`, rejects.
+    pub fn check_beside(&self, id: i32, admission: &Admission) -> Result<(), ConfigError> {
+        if self.is_open_controller {
+            admission.check_open_controller(id)
+        } else {
+            self.admission.check_beside(id, admission)
+        }
+    }
+
     /// Fails if `dirs` is the default directory, and no node has used it yet.
     pub fn check_dirs(&self, fs: &dyn Fs, dirs: &[PathBuf]) -> Result<(), ConfigError> {
         match &self.default_dir {
@@ -70,14 +80,14 @@ impl Omissions {
     fn of_broker(reader: &mut ConfigReader<'_>) -> Self {
         let (listeners, advertised, inter_broker) = broker::all_listeners(reader);
         let security = SecurityConfig::of_broker(reader, &listeners, &inter_broker);
-        let is_closed_broker = security.authenticates_clients(&advertised, &inter_broker);
+        let admission = Admission::read(&security, &advertised, &inter_broker, |name| is_set(reader, name));
 
         // A broker without credentials can join only a cluster whose controllers serve anybody.
         let to_controllers = &security.to_controllers;
         let has_certificate = to_controllers.tls.as_ref().is_some_and(|tls| tls.key_store.is_some());
         let protocol = controller_listener_names(reader).first().and_then(|name| protocols(reader)(name).ok());
         let has_credentials = has_certificate || protocol.is_some_and(SecurityProtocol::has_sasl);
-        let is_refused = is_closed_broker && !has_credentials && !security.accepts_controller_plaintext;
+        let is_refused = admission.is_closed && !has_credentials && !security.accepts_controller_plaintext;
         let refusal = is_refused.then(|| {
             open_controllers("this broker authenticates its clients, but has no credentials for the controllers")
         });
@@ -91,14 +101,7 @@ impl Omissions {
         });
         let default_dir = default_dir(reader, &["log.dirs", "log.dir"]);
         let authorization = security.authorization();
-        Self {
-            refusals: Vec::from_iter(refusal),
-            default_dir,
-            loopback,
-            is_closed_broker,
-            authorization,
-            ..Self::default()
-        }
+        Self { refusals: Vec::from_iter(refusal), default_dir, loopback, admission, authorization, ..Self::default() }
     }
 
     fn of_controller(reader: &mut ConfigReader<'_>) -> Self {
@@ -121,32 +124,18 @@ impl Omissions {
     }
 }
 
-/// Returns the refusal of an open controller if a broker, whose endpoints have the `protocols`, requires SASL.
-pub fn refusal_beside_broker(id: i32, protocols: impl IntoIterator<Item = SecurityProtocol>) -> Option<ConfigError> {
-    let cause =
-        || format!("broker {id} authenticates its clients, but a controller serves callers without credentials");
-    requires_sasl(protocols).then(|| open_controllers(&cause()))
-}
-
 /// Returns the refusal of an open controller that is to be formatted with the keys of users.
 pub fn refusal_of_first_users() -> ConfigError {
     open_controllers("the cluster is to have users, but this controller serves callers without credentials")
 }
 
-fn open_controllers(cause: &str) -> ConfigError {
+pub(super) fn open_controllers(cause: &str) -> ConfigError {
     let problem = format!(
         "{cause}, so anybody who reaches a controller could read the users' keys and delete topics. Give the \
          controllers' listener a SASL protocol in listener.security.protocol.map, or SSL with ssl.client.auth=required. \
          If only trusted machines reach that port, write {OPEN_CONTROLLERS}=true on all brokers and controllers"
     );
     omission(OPEN_CONTROLLERS, problem)
-}
-
-/// Returns true if a broker with listeners of these protocols has one with SASL, and none in plaintext. The metadata
-/// does not show whether an SSL listener requires certificates.
-fn requires_sasl(protocols: impl IntoIterator<Item = SecurityProtocol>) -> bool {
-    let protocols = Vec::from_iter(protocols);
-    protocols.iter().any(|protocol| protocol.has_sasl()) && !protocols.contains(&SecurityProtocol::Plaintext)
 }
 
 /// Returns an error about the first of `names`, unless one of them is set.
@@ -158,7 +147,7 @@ fn default_dir(reader: &ConfigReader<'_>, names: &[&str]) -> Option<ConfigError>
     Some(omission(name, problem))
 }
 
-fn omission(name: &str, problem: String) -> ConfigError {
+pub(super) fn omission(name: &str, problem: String) -> ConfigError {
     ConfigError { name: name.to_owned(), position: None, problem }
 }
 
@@ -177,22 +166,9 @@ impl SecurityConfig {
         let admits_anonymous = !self.has_node_certificates && !self.listeners.iter().all(requires_credentials);
         admits_anonymous && self.trusts_anonymous() && !self.accepts_controller_plaintext
     }
-
-    /// Returns true if a broker gives nothing to a client without credentials.
-    ///
-    /// A listener for brokers is no listener for clients, unless it has the default name PLAINTEXT. That one is open
-    /// for all to see, as it is while a cluster migrates to TLS.
-    fn authenticates_clients(&self, advertised: &[Listener], inter_broker: &str) -> bool {
-        let is_closed = |listener: &ListenerSecurity| {
-            requires_credentials(listener) || listener.name == inter_broker && inter_broker != "PLAINTEXT"
-        };
-        let has_logins = self.listeners.iter().any(requires_credentials);
-        has_logins && (!self.trusts_anonymous() || self.listeners.iter().all(is_closed))
-            || requires_sasl(advertised.iter().map(|listener| listener.protocol))
-    }
 }
 
-fn requires_credentials(listener: &ListenerSecurity) -> bool {
+pub(super) fn requires_credentials(listener: &ListenerSecurity) -> bool {
     let requires_certificate = listener.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
     listener.protocol.has_sasl() || listener.protocol.has_tls() && requires_certificate
 }

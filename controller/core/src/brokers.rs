@@ -5,7 +5,7 @@ use odradek_common::api_error::ApiError;
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::shared_configs::authorization_of;
+use odradek_metadata::shared_configs::{admission_of, authorization_of};
 use odradek_metadata::{
     BrokerRegistration, DirectoryId, Endpoint, FeatureRange, Image, directory, register_broker_record,
 };
@@ -193,6 +193,9 @@ impl Decider {
         if !request.has_remote_storage {
             check_broker_without_store(&self.overlay, id)?;
         }
+        let admission = admission_of(&request.features, &request.endpoints);
+        let checked = self.overlay.broker_admissions().try_for_each(|(id, other)| admission.check_beside(id, &other));
+        checked.map_err(|refusal| ApiError::new(ErrorCode::InvalidRegistration, refusal.to_string()))?;
         self.check_authorization(request)
     }
 

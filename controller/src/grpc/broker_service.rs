@@ -21,6 +21,7 @@ use odradek_controller_core::{
     ApiError, Context, Decider, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api,
 };
 use odradek_metadata::losses::Loss;
+use odradek_metadata::shared_configs::admission_of;
 use odradek_node::World;
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_server::{BrokerService, BrokerServiceServer};
@@ -122,7 +123,8 @@ impl BrokerService for BrokerApi {
             request.is_old_address_served = is_served(&self.world, &self.node.view.image(), &existing).await;
         }
 
-        let epoch = match grant.security.check_broker(request.broker_id, &request.endpoints) {
+        let admission = admission_of(&request.features, &request.endpoints);
+        let epoch = match grant.security.check_broker(request.broker_id.0, &admission) {
             Ok(()) => self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?,
             Err(refusal) => Err(ApiError::new(ErrorCode::InvalidConfig, refusal.to_string())),
         };

@@ -55,6 +55,7 @@ pub fn read(dir: &Path) -> DirFacts {
             && let Ok(copy) = broker_copy::read(&mut io::BufReader::new(file))
         {
             facts.authorizations = copy.image.broker_authorizations().collect();
+            facts.admissions = copy.image.broker_admissions().collect();
             facts.has_acls = copy.image.acl_count() > 0;
         }
     }

@@ -1,8 +1,6 @@
 //! Findings about missing lines whose effect depends on more than the node's own file: on its data, on its running
 //! process, or on the other nodes. They name the nodes that an upgrade would stop or cut off.
 
-use odradek_common::config::refusal_beside_broker;
-
 use super::cannot_start;
 use super::files::is_one_cluster;
 use crate::diagnosis::{Diagnosis, Severity};
@@ -55,13 +53,11 @@ fn judge_beside(node: &Node, cluster: &[&NodeFacts], out: &mut Diagnosis) {
         out.error("config.no_authorizer", &missing.to_string(), &cannot_start(node), REMEDY);
     }
 
-    let refusal = cluster.iter().filter_map(|other| other.node.broker()).find_map(|broker| {
-        refusal_beside_broker(broker.node_id.0, broker.advertised_listeners.iter().map(|listener| listener.protocol))
-    });
-    if node.omissions.is_open_controller
-        && let Some(refusal) = refusal
-    {
-        out.error("config.open_controller", &refusal.to_string(), &cannot_start(node), REMEDY);
+    let files = cluster.iter().map(|other| (other.node.identity().id, &other.node.omissions.admission));
+    let mut admissions = files.chain(dirs().flat_map(|dir| &dir.admissions).map(|(id, admission)| (*id, admission)));
+    if let Err(refusal) = admissions.try_for_each(|(id, admission)| node.omissions.check_beside(id, admission)) {
+        let check = if node.broker().is_some() { "config.open_listener" } else { "config.open_controller" };
+        out.error(check, &refusal.to_string(), &cannot_start(node), REMEDY);
     }
 }
 

@@ -105,7 +105,7 @@ pub fn close_single_controller(settings: &mut ContainerSettings) {
         Properties::parse(&part.text(), "container").map(|properties| Omissions::read(kind, &properties))
     };
     let Some((name, address)) = single_controller(settings) else { return };
-    let is_needed = omissions(NodeKind::Broker, broker_part(settings)).is_ok_and(|found| found.is_closed_broker)
+    let is_needed = omissions(NodeKind::Broker, broker_part(settings)).is_ok_and(|found| found.admission.is_closed)
         && omissions(NodeKind::Controller, controller_part(settings, &[])).is_ok_and(|found| found.is_open_controller);
     // A certificate would not be valid for another address.
     if !is_needed || settings.protocol_of(&name) == "SSL" && !address.is_loopback() {

@@ -218,6 +218,39 @@ fn brokers_with_sasl_and_an_open_controller_do_not_run_together() {
     });
 }
 
+#[test]
+fn a_cluster_with_only_client_certificates_refuses_a_node_that_does_not_require_them() {
+    let security = Security::closed().without_node_certificates().without_authorizer();
+    Spec::new(1, 1).secured(security).run(|cluster| {
+        // Leave the broker only its SSL listener, so that its endpoints do not show that it authenticates.
+        let [controller, broker] = ["controller-1", "broker-1"].map(|name| cluster.node(name));
+        let listener = format!("SSL://{}", cluster.secured().address(1, SecurityProtocol::Ssl));
+        broker.stop()?;
+        append(broker, &format!("listeners={listener}\nadvertised.listeners={listener}"))?;
+        broker.start()?;
+        wait_for("the broker's registration", LIMIT, || {
+            let caller = TestCaller::certified(cluster, controller, "admin");
+            let brokers = caller.ask_once(ListBrokersRequest::default())?.brokers;
+            Ok(brokers.iter().any(|broker| broker.endpoint_protocols == ["SSL"] && !broker.fenced).then_some(()))
+        })?;
+
+        for (node, words) in [
+            (broker, "write listener.name.ssl.ssl.client.auth=required"),
+            (controller, "broker 1 authenticates its clients"),
+        ] {
+            node.stop()?;
+            let complete = fs::read_to_string(node.config())?;
+            let rest = Vec::from_iter(complete.lines().filter(|line| !line.contains("ssl.client.auth")));
+            fs::write(node.config(), rest.join("\n"))?;
+            ensure_refused(node, words)?;
+            if node.role == Role::Broker {
+                Cli::default().says(&format!("doctor --config {}", node.config().display()), 1, words)?;
+            }
+        }
+        Ok(())
+    });
+}
+
 /// Adds the files and directories below `dir` that other users may read or enter.
 fn find_public(dir: &Path, found: &mut Vec<String>) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir)? {

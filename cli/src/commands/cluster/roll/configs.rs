@@ -6,7 +6,7 @@
 use futures::future::join_all;
 use odradek_client::admin::Admin;
 use odradek_client::error::ClientError;
-use odradek_common::config::{Authorization, HostPort, OPEN_CONTROLLERS, Omissions, Properties, refusal_beside_broker};
+use odradek_common::config::{Admission, Authorization, HostPort, OPEN_CONTROLLERS, Omissions, Properties};
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
 use odradek_node::version;
@@ -66,7 +66,7 @@ pub async fn check(
         if let Some(omission) = &node.omissions.closed_metrics {
             output::note(&format!("warning: {}: {omission}", shown(node.name)));
         }
-        refusals.extend(refusals_of(node, survey));
+        refusals.extend(refusals_of(node, &running, survey));
         if let Err(missing) = authorize(node, has_acls) {
             refusals.push(format!("{} would not start: {missing}", shown(node.name)));
         }
@@ -150,14 +150,18 @@ fn authorizations(own: NodeName, running: &[RunningConfig]) -> Vec<(NodeName, Op
     reported.chain(unreported.map(|other| (other.name, None))).collect()
 }
 
-fn refusals_of(node: &RunningConfig, survey: &ClusterSurvey) -> Vec<String> {
+fn refusals_of(node: &RunningConfig, running: &[RunningConfig], survey: &ClusterSurvey) -> Vec<String> {
     let RunningConfig { name, omissions, .. } = node;
     let mut errors = omissions.refusals.clone();
-    if omissions.is_open_controller {
-        errors.extend(survey.brokers.iter().find_map(|(id, broker)| {
-            refusal_beside_broker(*id, broker.endpoint_protocols.iter().filter_map(|protocol| protocol.parse().ok()))
-        }));
-    }
+
+    // The endpoints stand in for a broker that this command cannot ask.
+    let registered = survey.brokers.iter().map(|(id, broker)| {
+        (*id, Admission::of_protocols(broker.endpoint_protocols.iter().filter_map(|protocol| protocol.parse().ok())))
+    });
+    let mut admissions =
+        running.iter().map(|other| (other.name.id, other.omissions.admission.clone())).chain(registered);
+    errors.extend(admissions.find_map(|(id, admission)| omissions.check_beside(id, &admission).err()));
+
     // A combined node that is its cluster's only node closes its controller by itself.
     if survey.nodes().len() == 1 {
         errors.retain(|error| error.name != OPEN_CONTROLLERS);
