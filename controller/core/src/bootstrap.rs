@@ -65,6 +65,7 @@ impl Decider {
 
             // Gives the brokers time to register again.
             self.liveness = Liveness::new(&self.settings, &draft.image, context.now.instant);
+            draft.agree_on_min_insync(&self.settings);
         } else if self.overlay.cluster_id() != cluster_id {
             let found = self.overlay.cluster_id().to_owned();
             return self.answer(Err(WrongCluster { expected: cluster_id.to_owned(), found }));
@@ -74,7 +75,6 @@ impl Decider {
             let name = features::RECORDS.to_owned();
             draft.push(Kind::FeatureLevel(proto::FeatureLevelRecord { name, level: features::RECORD_LEVEL.into() }));
         }
-        draft.agree_on_min_insync(&self.settings);
         draft.register_controllers(controllers);
         self.decide(draft, Ok(()))
     }

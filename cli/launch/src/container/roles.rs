@@ -238,6 +238,9 @@ fn controller_part(settings: &ContainerSettings, log_dirs: &[PathBuf]) -> Contai
     // A process has only one metrics listener, which the broker serves.
     controller.remove(METRICS_LISTENER);
     controller.remove(REGISTRY_LISTENER);
+    // The first active controller would store it for the whole cluster. The broker registers it, so that `status` can
+    // report files that differ.
+    controller.remove("min.insync.replicas");
     let dir = settings.get(METADATA_DIR).map(PathBuf::from).or_else(|| log_dirs.first().cloned());
     if let Some(shared) = dir.filter(|dir| log_dirs.contains(dir)) {
         controller.set(METADATA_DIR, &shared.join(CONTROLLER_SUBDIR).display().to_string());

@@ -59,6 +59,13 @@ fn only_the_broker_of_a_combined_node_serves_the_registry() {
 }
 
 #[test]
+fn a_combined_node_sets_the_minimum_isr_size_of_its_broker_only() {
+    let node = node(&sources(&[("KAFKA_MIN_INSYNC_REPLICAS", "1")])).expect("valid");
+    let has_it = [node.controller, node.broker].map(|part| part.expect("both").text.contains("min.insync.replicas=1"));
+    assert_eq!(has_it, [false, true]);
+}
+
+#[test]
 fn without_variables_one_node_has_both_roles() {
     let controller = [
         "listeners=CONTROLLER://:9093",
