@@ -29,6 +29,9 @@ struct DecommissionProgress {
     /// The remaining partitions that have no leader, as `TOPIC:PARTITION`. The decommission cannot finish while there
     /// are any.
     offline: Vec<String>,
+    /// The brokers that the remaining partitions wait for, although they are down.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    absent_brokers: Vec<i32>,
     /// The bytes that remain to be copied, or `None` if that is unknown.
     bytes_left: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +48,7 @@ pub async fn decommission(context: &Context, command: DecommissionArgs) -> Resul
     let before = brokers::bytes_left(context, &status).await;
     if command.dry_run || command.no_wait {
         let state = if command.dry_run { "could be decommissioned" } else { "decommissioning" };
-        let progress = progress(state, &status, before);
+        let progress = progress(&mut admin, state, &status, before).await;
         if command.dry_run && !progress.offline.is_empty() {
             return Err(ClientError::failed(format!(
                 "the decommission of broker {id} could not complete: {}",
@@ -72,7 +75,7 @@ async fn watch(
     let mut last: Option<DecommissionProgress> = None;
 
     loop {
-        let mut progress = progress("decommissioning", &status, bytes);
+        let mut progress = progress(&mut admin, "decommissioning", &status, bytes).await;
         if last.as_ref() != Some(&progress) {
             last = Some(progress.clone());
             progress.seconds_left = pace.seconds_left(bytes, context.world.instant());
@@ -96,6 +99,7 @@ fn done(context: &Context, broker_id: i32) -> Result<(), ClientError> {
         partitions_left: 0,
         partitions_waiting: 0,
         offline: Vec::new(),
+        absent_brokers: Vec::new(),
         bytes_left: Some(0),
         seconds_left: None,
         disks: Vec::new(),
@@ -103,13 +107,19 @@ fn done(context: &Context, broker_id: i32) -> Result<(), ClientError> {
     output::print(context.output, &progress, text)
 }
 
-fn progress(state: &'static str, status: &DecommissionStatus, bytes_left: Option<u64>) -> DecommissionProgress {
+async fn progress(
+    admin: &mut Admin,
+    state: &'static str,
+    status: &DecommissionStatus,
+    bytes_left: Option<u64>,
+) -> DecommissionProgress {
     DecommissionProgress {
         broker_id: status.broker_id,
         state,
         partitions_left: status.partitions.len(),
         partitions_waiting: status.partitions.iter().filter(|partition| !partition.moving).count(),
         offline: brokers::offline_partitions(status),
+        absent_brokers: brokers::awaited_absentees(admin, status).await,
         bytes_left,
         seconds_left: None,
         disks: disk_outlook::entries(&status.disks),
@@ -143,6 +153,11 @@ fn text(progress: &DecommissionProgress) -> String {
             let eta = pace::text(progress.seconds_left);
             let obstacle = if !progress.offline.is_empty() {
                 format!("; {}", obstacle(progress))
+            } else if let Some(absent) = progress.absent_brokers.first() {
+                format!(
+                    "; it waits for broker {absent}, which is down. Start it, or if it is gone for good, also run \
+                     `odradek broker decommission {absent} --no-wait`"
+                )
             } else if progress.partitions_waiting == progress.partitions_left && progress.partitions_left > 0 {
                 "; no move can begin now, and `odradek balance` shows why".to_owned()
             } else {

@@ -53,7 +53,7 @@ pub struct RecommissionOutcome {
 pub struct RemainingPartition {
     pub partition: TopicPartition,
     pub is_moving: bool,
-    /// The new replicas that have not caught up yet.
+    /// The replicas that must catch up first: the new ones, or all that stay if the partition loses a replica.
     pub waits_for: Vec<BrokerId>,
     /// True if the partition has no leader to copy from. It stays on the broker until it has one.
     pub is_offline: bool,
@@ -69,10 +69,16 @@ pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, Api
     let left = held.map(|(topic, index, partition)| RemainingPartition {
         partition: TopicPartition::new(&*topic.name, index.0),
         is_moving: partition.removing.contains(&id),
-        waits_for: partition.adding.iter().copied().filter(|id| !partition.isr.contains(id)).collect(),
+        waits_for: lagging_replicas(partition),
         is_offline: !partition.has_leader(),
     });
     Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect(), disks: Vec::new() })
+}
+
+fn lagging_replicas(partition: &PartitionRegistration) -> Vec<BrokerId> {
+    let is_shrinking = partition.adding.len() < partition.removing.len();
+    let needed = if is_shrinking { partition.target_replicas().to_vec() } else { partition.adding.to_vec() };
+    needed.into_iter().filter(|id| !partition.isr.contains(id)).collect()
 }
 
 impl Decider {

@@ -101,6 +101,9 @@ fn topics_follow_a_cluster_from_one_broker_to_three_and_back() {
         let produced = Connection::open(&cluster.broker(1).address)?.produce("orders", 0, &batch, ACKS_ALL)?;
         ensure_eq!(produced.error, error::NOT_ENOUGH_REPLICAS);
         await_status(cluster, 1, "too few replicas for acks=all")?;
+        await_status(cluster, 1, "odradek broker decommission ID --no-wait")?;
+        cli.says("broker decommission 3 --no-wait", 0, "it waits for broker 2, which is down")?;
+        cli.ok("broker recommission 3")?;
 
         [2, 3].into_iter().try_for_each(|id| cluster.broker(id).start())?;
         await_replicas(cluster, &FOLLOWING, 3)?;

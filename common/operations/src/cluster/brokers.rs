@@ -80,6 +80,17 @@ async fn is_registered(admin: &mut Admin, id: i32) -> Result<bool, ClientError> 
     Ok(admin.call("brokers", ListBrokersRequest::default()).await?.brokers.iter().any(|one| one.broker_id == id))
 }
 
+/// Returns the brokers that a decommission waits for, although they are down. The result is empty if that is unknown.
+pub async fn awaited_absentees(admin: &mut Admin, status: &DecommissionStatus) -> Vec<i32> {
+    if status.partitions.iter().all(|partition| partition.waits_for.is_empty()) {
+        return Vec::new();
+    }
+    admin.renew();
+    let listed = admin.call("brokers", ListBrokersRequest::default()).await.map(|list| list.brokers);
+    let down = listed.unwrap_or_default().into_iter().filter(|broker| broker.fenced).map(|broker| broker.broker_id);
+    down.filter(|id| status.partitions.iter().any(|partition| partition.waits_for.contains(id))).collect()
+}
+
 /// Returns the bytes that other brokers must still copy before the decommissioned broker is empty, or `None` if that
 /// broker does not report its replica sizes.
 pub async fn bytes_left(client: &Client, status: &DecommissionStatus) -> Option<u64> {

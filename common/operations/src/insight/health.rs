@@ -243,7 +243,7 @@ impl ClusterFacts {
             self.of_absent_brokers(),
             self.of_unchecked_brokers(),
             self.of_offline_partitions(),
-            self.of_partitions("writes", "too few replicas for acks=all in", |topic| topic.below_min_isr),
+            self.of_refused_writes(),
             self.of_partitions("copies", "replicas are out of sync in", |topic| topic.under_replicated),
         ];
         findings.extend(of_brokers_and_topics.into_iter().flatten());
@@ -381,6 +381,16 @@ impl ClusterFacts {
         );
         let remedy = format!("start {brokers}; if that is impossible, give up those records with `{election}`");
         Some(HealthFinding { problem, remedy: Some(remedy), ..offline })
+    }
+
+    fn of_refused_writes(&self) -> Option<HealthFinding> {
+        let found = self.of_partitions("writes", "too few replicas for acks=all in", |topic| topic.below_min_isr)?;
+        let remedy = (!self.nodes.brokers_in(BrokerState::Down).is_empty()).then(|| {
+            "start or replace the brokers that are down; to do without them for good, run \
+             `odradek broker decommission ID --no-wait` for each"
+                .to_owned()
+        });
+        Some(HealthFinding { remedy, ..found })
     }
 
     fn of_hanging_transactions(&self) -> Option<HealthFinding> {

@@ -15,7 +15,7 @@ use odradek_metadata::shared_configs::shared_features;
 use odradek_metadata::{ConfigResource, FeatureRange};
 
 use crate::alter_partition::set_isr;
-use crate::cluster::{Broker, Cluster, settings};
+use crate::cluster::{Broker, CLUSTER_ID, Cluster, settings};
 use crate::configs::{alter, set};
 use crate::decommission::{catch_up, decommission};
 use crate::reassignment::{ask, show};
@@ -265,6 +265,19 @@ fn a_decommission_drops_no_replica_that_a_stopped_broker_could_take() {
     assert_eq!(decommission(&mut scene.cluster, 3), Err(ErrorCode::InvalidReplicationFactor));
 }
 
+#[test]
+fn a_cluster_gives_up_two_lost_brokers_and_names_the_one_that_it_still_waits_for() {
+    let mut scene = Scene::with_brokers(3);
+    scene.create("t", 1, -1);
+    [2, 3].into_iter().for_each(|id| scene.kill(id));
+    let progress = decommission(&mut scene.cluster, 3).expect("possible");
+    assert_eq!(progress.left[0].waits_for, [BrokerId(2)]);
+
+    decommission(&mut scene.cluster, 2).expect("possible");
+    scene.cluster.tick();
+    assert_eq!((scene.state("t").as_str(), scene.minimums("t")), ("[1] leader 1 isr [1]", vec![1]));
+}
+
 /// KAFKA-21266. With the minimum of partition 0, broker 2 would not be eligible, and would be truncated to whatever
 /// broker 1 has left.
 #[test]
@@ -334,4 +347,12 @@ fn files_that_differ_in_their_replication_are_reported() {
     assert_eq!(differing(&scene), [MIN_ISR, "offsets.topic.replication.factor"]);
     alter(&mut scene.cluster, &ConfigResource::cluster(), &[(MIN_ISR, set("2"))]).expect("valid");
     assert_eq!(differing(&scene), ["offsets.topic.replication.factor"]);
+}
+
+#[test]
+fn a_failover_does_not_impose_the_minimum_in_one_controllers_file() {
+    let Scene { mut cluster, .. } = Scene::with_brokers(3);
+    cluster.change_leader(settings(&["min.insync.replicas=3"]));
+    cluster.run(|decider, context| decider.begin(context, CLUSTER_ID, &[], None)).expect("the same cluster");
+    assert_eq!(cluster.image.config(&ConfigResource::cluster(), MIN_ISR), None);
 }
