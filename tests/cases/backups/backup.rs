@@ -230,6 +230,35 @@ fn a_restored_group_receives_all_new_records() {
 }
 
 #[test]
+fn a_group_that_is_restored_late_receives_the_records_since_the_backup() {
+    spec(1, 1).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let shell = OperatorShell::new(cluster, &dir);
+        shell.ok(&[
+            "topic create jobs -p 1",
+            "perf produce jobs --records 5 --record-bytes 10",
+            "group reset-offsets read --topic jobs --to-offset 3 --execute",
+            "group reset-offsets ahead --topic jobs --to-offset 4 --execute",
+            "cluster backup saved",
+            "group delete read",
+            "group delete ahead",
+            "perf produce jobs --records 20 --record-bytes 10",
+        ])?;
+        // The log of the backup had more old records than this one.
+        let text = fs::read_to_string(dir.join("saved"))?;
+        ensure_eq!(text.matches(r#""offset":4"#).count(), 1, "{text}");
+        fs::write(dir.join("saved"), text.replace(r#""offset":4"#, r#""offset":15"#))?;
+
+        shell.says("cluster restore saved --edited --merge", 0, &["Offsets of 1 group", "skipped: ahead."])?;
+        for (group, expected) in [("read", 3), ("ahead", 5)] {
+            let described = cluster.cli().json(&format!("group describe {group}"))?;
+            ensure_eq!(described["partitions"][0]["committed"], expected, "{group}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_restore_outlasts_the_active_controller() {
     spec(3, 1).run(|cluster| {
         let dir = cluster.scratch("backups")?;
