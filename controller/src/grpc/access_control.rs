@@ -41,6 +41,10 @@ use super::{old_nodes, permissions};
 use crate::raft::stale_copy::StaleCopyDetector;
 use crate::security::{ControllerSecurity, ListenerConnection};
 
+/// The methods that a controller serves even while it is less secure than its cluster, because the rolling restart that
+/// secures it depends on them. The handler of `ElectLeaders` then refuses unclean elections.
+const ROLL_METHODS: [&str; 5] = ["QuorumStatus", "ListBrokers", "ListTopics", "ListReassignments", "ElectLeaders"];
+
 /// An extension attached to each gRPC request: its connection and, once access control has admitted the call, its
 /// grant.
 #[derive(Clone)]
@@ -184,7 +188,9 @@ impl CallGrant {
             return Err(self.wrong_certificate(needed));
         }
 
-        if matches!(self.permission, Permission::Login | Permission::PerItem | Permission::OnCluster(_)) {
+        if matches!(self.permission, Permission::Login | Permission::PerItem | Permission::OnCluster(_))
+            && !ROLL_METHODS.contains(&self.rights.method)
+        {
             self.security.check_operators().map_err(|refusal| status(&refusal))?;
         }
         if self.operation().is_none() {

@@ -130,9 +130,9 @@ pub fn check(fs: &dyn Fs, node: &ContainerNode, cluster_id: &str) -> Result<Chec
         check_metadata(fs, dir, &dirs, used).map_err(StartError::Refused)?;
         if controller.is_alone && kafka_format.is_none() && !formatted.contains(&dir.as_path()) {
             return Err(StartError::Refused(ClientError::failed(format!(
-                "{} is not formatted, and controller.quorum.bootstrap.servers names no other controller to join: run \
-                 `odradek storage format --standalone --cluster-id $(odradek storage random-uuid) --config FILE`, or set \
-                 controller.quorum.voters",
+                "{} is not formatted, and controller.quorum.bootstrap.servers names no other controller to join. If the \
+                 cluster exists, add its other controllers there. Only for a new cluster, run `odradek storage format \
+                 --standalone --cluster-id $(odradek storage random-uuid) --config FILE`, or set controller.quorum.voters",
                 dir.display()
             ))));
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use odradek_client::error::ClientError;
 use odradek_common::Uuid;
-use odradek_common::config::{ControllerConfig, Voter};
+use odradek_common::config::{ControllerConfig, HostPort, Voter};
 use odradek_common::fs::Fs;
 use odradek_common::meta_properties::MetaProperties;
 use odradek_common::quorum_properties::{InitialController, QuorumProperties};
@@ -37,6 +37,13 @@ impl FirstQuorum {
         let is_listed = config.voters.iter().any(|voter| voter.id == id);
 
         if flags.no_initial_controllers {
+            if !names_another_controller(config) {
+                return Err(ClientError::usage(format!(
+                    "controller {id} would find no quorum to join: add the other controllers to \
+                     controller.quorum.voters or controller.quorum.bootstrap.servers. If there are none, use `odradek \
+                     quorum recover`"
+                )));
+            }
             return Ok(Some(Self::joining(world)));
         }
         if !flags.standalone && flags.initial_controllers.is_none() {
@@ -89,4 +96,10 @@ impl FirstQuorum {
         parent.map_or(Ok(()), |parent| fs.sync_dir(parent)).map_err(in_dir)?;
         Ok(true)
     }
+}
+
+fn names_another_controller(config: &ControllerConfig) -> bool {
+    let own_hosts = [config.advertised.host.as_str(), "localhost", "127.0.0.1"];
+    let is_own = |server: &HostPort| server.port == config.advertised.port && own_hosts.contains(&server.host.as_str());
+    config.voters.iter().any(|voter| voter.id != config.node_id.0) || !config.bootstrap_servers.iter().all(is_own)
 }

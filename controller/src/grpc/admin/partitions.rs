@@ -40,6 +40,9 @@ pub async fn elect_leaders(
         proto::ElectionType::Unclean if request.confirms_loss => ElectionType::ConfirmedUnclean,
         proto::ElectionType::Unclean => ElectionType::Unclean,
     };
+    if !matches!(election, ElectionType::Preferred) {
+        call.grant.security.check_operators().map_err(|refusal| status(&refusal))?;
+    }
     let named = request.partitions.iter().map(|one| TopicPartition::new(one.topic.as_str(), one.partition()));
     let partitions: Option<Vec<TopicPartition>> = (!request.all).then(|| named.collect());
 

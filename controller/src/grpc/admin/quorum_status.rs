@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use odradek_common::remote::keys::hex;
-use odradek_common::security::{Operation, Resource};
+use odradek_common::security::{NodeKind, NodeName, Operation, Resource};
+use odradek_node::problems::ProblemKind;
 use odradek_operations::cluster::losses;
 use odradek_proto::admin as proto;
 use tonic::{Code, Status};
 
 use super::{AdminApi, Call};
 use crate::quorum;
+use crate::raft::types::WatchReceiver;
 
 /// How long the quorum status waits for the decider, which blocks while the quorum is lost. The status must still
 /// report that loss, and then omits the brokers.
@@ -30,11 +32,18 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
         call.authorize(Operation::Describe, Resource::Cluster)?;
     }
     if request.local {
-        return Ok(own_view(&call.api).await);
+        return Ok(own_view(&call).await);
     }
 
     let others = call.api.peers.views().await;
-    let own = own_view(&call.api).await;
+    let own = own_view(&call).await;
+    // The caller then asks the next controller, instead of concluding that the quorum is lost.
+    if own.controllers.is_empty() {
+        return Err(Status::unavailable(
+            "this controller has not joined a quorum yet; its log tells what it waits for",
+        ));
+    }
+
     // Start from the active controller's view, because only it knows the others' replication progress.
     let of_leader = others.get(&own.leader_id).and_then(|view| view.as_ref().ok());
     let mut status = of_leader.unwrap_or(&own).clone();
@@ -57,7 +66,8 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
     Ok(status)
 }
 
-async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
+async fn own_view(call: &Call) -> proto::QuorumStatusResponse {
+    let api = &call.api;
     let AdminApi { world, node, decider, peers, .. } = api;
     let brokers = world.timeout(DECIDER_TIMEOUT, decider.decide(|decider, _| decider.broker_progress())).await;
     let brokers = brokers.ok().and_then(Result::ok).unwrap_or_default();
@@ -75,6 +85,19 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });
 
+    let mut node_conditions = quorum::node_conditions(world, node);
+    if let Err(refusal) = call.grant.security.check_operators() {
+        let id = node.raft.server_metrics().borrow_watched().id;
+        node_conditions.push(proto::NodeCondition {
+            node: NodeName { kind: NodeKind::Controller, id: i32::try_from(id).unwrap_or(-1) }.to_string(),
+            event: ProblemKind::SecurityConfigDiffers.event().to_owned(),
+            subject: String::new(),
+            message: refusal.message,
+            remedy: "restart the controller with those configs".to_owned(),
+            since_ms: world.timestamp().0,
+        });
+    }
+
     let groups_claims = node.view.activity().groups_claims.own.lock().clone();
     proto::QuorumStatusResponse {
         cluster_id: api.cluster_id.to_string(),
@@ -85,7 +108,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         observers: observers.collect(),
         diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
         refused: api.quorum_manager.refusals.recent(world.instant()),
-        node_conditions: quorum::node_conditions(world, node),
+        node_conditions,
         groups_claims,
         remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
         remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),

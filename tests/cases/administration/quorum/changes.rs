@@ -78,6 +78,7 @@ fn a_quorum_forms_from_the_flags_of_its_format() {
             (servers.clone(), &["--initial-controllers", "1@h:1"], "is not ID@HOST:PORT:DIRECTORY_ID"),
             (servers.clone(), &["--initial-controllers", &without_own], "the list lacks controller 1"),
             (servers.clone(), &["--standalone", "--no-initial-controllers"], "cannot be used with"),
+            (format!("controller.quorum.voters=1@{}", one.address), &["--no-initial-controllers"], "no quorum to join"),
             (
                 format!("controller.quorum.voters=1@{}", one.address),
                 &["--standalone"],
@@ -138,6 +139,9 @@ fn a_new_disk_counts_only_after_it_has_caught_up() {
             Ok(lost.log_text().contains("has not joined its quorum").then_some(()))
         })?;
         ensure!(quorum_status(&behind.address)?.leader_id < 0);
+        // The controller that knows no members leaves the answer to the next one.
+        let status = Cli::admin(&format!("{},{}", lost.address, behind.address)).run("quorum status")?;
+        ensure!(status.out.contains(&behind.address), "{status}");
 
         complete.start()?;
         wait_for("the new directory", LIMIT, || Ok((directory_of(cluster, lost.id)? != former).then_some(())))?;

@@ -63,6 +63,11 @@ fn a_node_without_an_authorizer_does_not_serve_a_cluster_that_enforces_acls() {
         UserConnection::of(cluster.secured(), "admin")?.create_acls(vec![grant])?;
         let refused = cluster.cli().run("topic create unchecked")?;
         ensure!(refused.code != Some(0) && refused.err.contains("this node has no authorizer"), "{refused}");
+        // A rolling restart can still read the cluster's state.
+        for line in ["quorum status", "broker list", "reassign list"] {
+            cluster.cli().ok(line)?;
+        }
+        await_answer("status", 1, "this node has no authorizer")?;
         check_refused(controller, "")?;
         serve_with(cluster, controller, &permissive)?;
         check_refused(second, &permissive.replace("authorizer.class.name", "authorizer.classname"))?;
