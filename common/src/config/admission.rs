@@ -77,13 +77,23 @@ impl Admission {
     /// a certificate. That broker may be this one's previous registration.
     pub fn check_beside(&self, id: i32, other: &Self) -> Result<(), ConfigError> {
         let Some(listener) = self.unguarded.intersection(&other.mutual).next() else { return Ok(()) };
-        let name = client_auth_of(listener);
-        let problem = format!(
-            "is missing, so this broker would admit anybody on {listener}, where broker {id} last required a \
-             certificate; write {name}=required, or {name}=none to admit anybody on purpose"
-        );
-        Err(omission(&name, problem))
+        Err(unguarded(listener, &format!("where broker {id} last required a certificate")))
     }
+
+    /// Returns an error for each SSL listener that admits anybody although this broker authenticates its clients.
+    pub fn open_listeners(&self) -> impl Iterator<Item = ConfigError> {
+        let listeners = self.unguarded.iter().filter(|_| self.is_closed);
+        listeners.map(|listener| unguarded(listener, "although its other listeners require credentials"))
+    }
+}
+
+fn unguarded(listener: &str, contrast: &str) -> ConfigError {
+    let name = client_auth_of(listener);
+    let problem = format!(
+        "is missing, so this broker would admit anybody on {listener}, {contrast}; write {name}=required, or \
+         {name}=none to admit anybody on purpose"
+    );
+    omission(&name, problem)
 }
 
 fn client_auth_of(listener: &str) -> String {

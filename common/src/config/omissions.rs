@@ -101,7 +101,8 @@ impl Omissions {
         });
         let default_dir = default_dir(reader, &["log.dirs", "log.dir"]);
         let authorization = security.authorization();
-        Self { refusals: Vec::from_iter(refusal), default_dir, loopback, admission, authorization, ..Self::default() }
+        let refusals = refusal.into_iter().chain(admission.open_listeners()).collect();
+        Self { refusals, default_dir, loopback, admission, authorization, ..Self::default() }
     }
 
     fn of_controller(reader: &mut ConfigReader<'_>) -> Self {
@@ -222,6 +223,22 @@ mod tests {
                 names[0]
             );
             assert_eq!(refused(NodeKind::Broker, &text), if is_refused { OPEN_CONTROLLERS } else { "" }, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ssl_listener_beside_sasl_admits_anybody_only_on_request() {
+        let name = "listener.name.ssl.ssl.client.auth";
+        for (more, expected) in [
+            (String::new(), name),
+            (format!("{name}=none"), ""),
+            ("ssl.client.auth=required".to_owned(), ""),
+            (format!("authorizer.class.name={STANDARD_AUTHORIZER}"), ""),
+        ] {
+            let text = format!(
+                "{STORES}listeners=SSL://:1,SASL_SSL://:2\ninter.broker.listener.name=SSL\n{OPEN_CONTROLLERS}=true\n{more}"
+            );
+            assert_eq!(refused(NodeKind::Broker, &text), expected, "{more}");
         }
     }
 

@@ -99,22 +99,30 @@ pub fn combined_texts(settings: &ContainerSettings) -> [String; 2] {
 }
 
 /// Moves the open controller of a secured single node to loopback, where only its own machine reaches it. Compose files
-/// for Kafka commonly secure the clients' listener alone, and their node would otherwise be refused.
+/// for Kafka commonly secure the clients' listener alone, and their node would otherwise be refused. For the
+/// same reason, an SSL listener without `ssl.client.auth` only causes a warning here.
 pub fn close_single_controller(settings: &mut ContainerSettings) {
     let omissions = |kind, part: ContainerSettings| {
         Properties::parse(&part.text(), "container").map(|properties| Omissions::read(kind, &properties))
     };
     let Some((name, address)) = single_controller(settings) else { return };
-    let is_needed = omissions(NodeKind::Broker, broker_part(settings)).is_ok_and(|found| found.admission.is_closed)
-        && omissions(NodeKind::Controller, controller_part(settings, &[])).is_ok_and(|found| found.is_open_controller);
-    // A certificate would not be valid for another address.
-    if !is_needed || settings.protocol_of(&name) == "SSL" && !address.is_loopback() {
+    let Ok(Omissions { admission, .. }) = omissions(NodeKind::Broker, broker_part(settings)) else { return };
+    for open in admission.open_listeners() {
+        settings.warnings.push(format!("{} is not set, so that listener admits anybody", open.name));
+        settings.set(&open.name, "none");
+    }
+    let controller = omissions(NodeKind::Controller, controller_part(settings, &[]));
+    if !(admission.is_closed && controller.is_ok_and(|found| found.is_open_controller)) {
         return;
     }
 
     settings.set(OPEN_CONTROLLERS, "true");
     if address.is_loopback() {
         return;
+    }
+    if settings.protocol_of(&name) == "SSL" {
+        // The certificate is not valid for the new address, which no other machine can take.
+        settings.set(&format!("listener.name.{}.ssl.endpoint.identification.algorithm", name.to_ascii_lowercase()), "");
     }
     let address = HostPort::text("127.0.0.1", address.port);
     for list in [LISTENERS, ADVERTISED] {
@@ -139,14 +147,18 @@ pub fn close_single_controller(settings: &mut ContainerSettings) {
 /// Returns the name and the address of the controller listener, if this is a combined node that names no other
 /// controller.
 fn single_controller(settings: &ContainerSettings) -> Option<(String, HostPort)> {
-    let is_local = |server: &str| server.parse().is_ok_and(|server: HostPort| server.is_loopback());
+    let listener = items(settings.get(LISTENERS)).find(|item| settings.is_of_controllers(item))?;
+    let address = listener_address(listener)?;
+    let own = || items(settings.get(LISTENERS)).chain(items(settings.get(ADVERTISED))).filter_map(listener_address);
+    let is_own = |server: HostPort| {
+        server.port == address.port && (server.is_loopback() || own().any(|own| own.host == server.host))
+    };
     let is_single = match items(settings.get(VOTERS)).count() {
-        0 => items(settings.get(BOOTSTRAP_SERVERS)).map(is_local).eq([true]),
+        0 => items(settings.get(BOOTSTRAP_SERVERS)).map(|server| server.parse().is_ok_and(is_own)).eq([true]),
         1 => settings.own_voter().is_some() && items(settings.get(BOOTSTRAP_SERVERS)).count() <= 1,
         _ => false,
     };
-    let listener = items(settings.get(LISTENERS)).find(|item| settings.is_of_controllers(item))?;
-    let found = (listener_name(listener).to_owned(), listener_address(listener)?);
+    let found = (listener_name(listener).to_owned(), address);
     (is_single && settings.has_role("broker") && settings.has_role("controller")).then_some(found)
 }
 

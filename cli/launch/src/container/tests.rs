@@ -117,6 +117,11 @@ fn the_open_controller_of_a_secured_single_node_moves_to_loopback() {
         &["controller.quorum.bootstrap.servers=127.0.0.1:9093", waiver],
     );
 
+    let mut dynamic = secured("", ("KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "kafka:9093"));
+    dynamic.push(("KAFKA_ADVERTISED_LISTENERS", "INTERNAL://kafka:19092,CLIENTS://localhost:9092"));
+    let local = ["controller.quorum.bootstrap.servers=127.0.0.1:9093", waiver];
+    check(&dynamic, &local, &local);
+
     // Other nodes need these controllers.
     let open = ["listeners=CONTROLLER://0.0.0.0:9093"];
     check(&secured("1@kafka:9093", ("ODRADEK_CONTROLLER_PLAINTEXT_ENABLE", "true")), &open, &[waiver]);

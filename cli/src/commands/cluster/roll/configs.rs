@@ -66,7 +66,10 @@ pub async fn check(
         if let Some(omission) = &node.omissions.closed_metrics {
             output::note(&format!("warning: {}: {omission}", shown(node.name)));
         }
-        refusals.extend(refusals_of(node, &running, survey));
+        // A node of this version has passed these checks, with settings that it does not report, such as KAFKA_OPTS.
+        if !node.is_current {
+            refusals.extend(refusals_of(node, &running, survey));
+        }
         if let Err(missing) = authorize(node, has_acls) {
             refusals.push(format!("{} would not start: {missing}", shown(node.name)));
         }
@@ -162,9 +165,9 @@ fn refusals_of(node: &RunningConfig, running: &[RunningConfig], survey: &Cluster
         running.iter().map(|other| (other.name.id, other.omissions.admission.clone())).chain(registered);
     errors.extend(admissions.find_map(|(id, admission)| omissions.check_beside(id, &admission).err()));
 
-    // A combined node that is its cluster's only node closes its controller by itself.
+    // A combined node that is its cluster's only node settles these two by itself.
     if survey.nodes().len() == 1 {
-        errors.retain(|error| error.name != OPEN_CONTROLLERS);
+        errors.retain(|error| error.name != OPEN_CONTROLLERS && !error.name.ends_with("ssl.client.auth"));
     }
 
     let name = shown(*name);
