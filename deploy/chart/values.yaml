@@ -117,7 +117,7 @@ registry:
 external:
   # NodePort or LoadBalancer. "" turns the listener off.
   type: ""
-  # As clients.protocol.
+  # It has the choices and the default of clients.protocol. Required if only that one would be secure.
   protocol: ""
   # The host that brokers advertise. {id} stands for the broker's id. Default: the address of its node, or of its load balancer.
   host: ""

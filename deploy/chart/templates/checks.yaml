@@ -51,3 +51,6 @@
 {{- if and .Values.console.enabled (hasPrefix "SASL" $protocol) (not (regexMatch "--tls-store|--url[= ]https:|--no-login" (join " " .Values.console.flags))) }}
 {{- fail "the console's login needs HTTPS; add --tls-store=/etc/odradek/client/FILE.pem to console.flags, or --url=https://... for a proxy" }}
 {{- end }}
+{{- if and .Values.external.type (not .Values.external.protocol) (not .Values.security.enabled) (ne $protocol "PLAINTEXT") }}
+{{- fail (printf "clients in Kubernetes use %s, but external ones would use PLAINTEXT; set external.protocol=%s, or PLAINTEXT if you mean that" $protocol $protocol) }}
+{{- end }}

@@ -156,6 +156,11 @@ fn wrong_values_are_refused() -> anyhow::Result<()> {
         ("--set=console.enabled=true,clients.protocol=SSL", "needs console.clientSecret"),
         ("--set=clients.protocol=SASL_PLAINTEXT", "ports between nodes would admit anybody"),
         ("--set=clients.protocol=SSL,config.ssl.client.auth=required", "ports between nodes would admit anybody"),
+        ("--set=clients.protocol=SSL,external.type=LoadBalancer", "set external.protocol=SSL"),
+        (
+            "--set=clients.protocol=SASL_PLAINTEXT,config.odradek.controller.plaintext.enable=true,external.type=NodePort",
+            "set external.protocol=SASL_PLAINTEXT",
+        ),
         (&format!("{SECURE},metrics.podMonitor.enabled=true"), "needs metrics.secret"),
         ("--set=tieredStorage.secret=a", "without tieredStorage.url"),
         ("--set=tieredStorage.url=file:///a", "pods share no directory"),
