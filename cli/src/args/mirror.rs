@@ -159,7 +159,7 @@ pub struct NewMirrorArgs {
     /// Do not copy quotas.
     #[arg(long)]
     pub no_quotas: bool,
-    /// Copy from a source with an authorizer although this cluster has none. Everybody can then read the copy.
+    /// Copy from a source with an authorizer although this cluster has none, or allows everyone where it finds no ACL.
     #[arg(long)]
     pub allow_unprotected: bool,
     /// The total bytes per second across all brokers, such as 50MiB/s.
@@ -198,7 +198,7 @@ pub struct MirrorAlterArgs {
     /// Stop copying quotas.
     #[arg(long, group = "change", conflicts_with = "quotas")]
     pub no_quotas: bool,
-    /// Copy from a source with an authorizer although this cluster has none. Everybody can then read the copy.
+    /// Copy from a source with an authorizer although this cluster has none, or allows everyone where it finds no ACL.
     #[arg(long, group = "change")]
     pub allow_unprotected: bool,
 }

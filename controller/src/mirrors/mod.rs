@@ -35,6 +35,7 @@ use std::time::Duration;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::mirror_source::SourceSettings;
 use odradek_client::relay::{BrokerRoute, Relay};
+use odradek_common::config::Authorization;
 use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::{Mirror, MirrorId};
@@ -153,10 +154,11 @@ impl MirrorManager {
         Ok(BrokerClient::new(&world, mirror.source_addresses.clone(), SOURCE_TIMEOUT))
     }
 
-    /// Returns true if the mirror must not copy, because its source has an authorizer, this cluster has none, and no
-    /// operator has allowed that. An authorizer without ACLs counts too, because it admits only super users by default.
+    /// Returns true if the mirror must not copy, because its source has an authorizer, this cluster does not deny by
+    /// default, and no operator has allowed that. A topic without ACLs may be open only to super users at the source,
+    /// whose `allow.everyone.if.no.acl.found` a client cannot read.
     pub async fn is_unprotected(&self, source: &mut BrokerClient, mirror: &Mirror) -> Result<bool, SourceError> {
-        if mirror.allows_unprotected || self.authorizer.is_enabled() {
+        if mirror.allows_unprotected || self.denies_by_default() {
             return Ok(false);
         }
         match acls::list(source).await {
@@ -165,6 +167,14 @@ impl MirrorManager {
             Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns false if this controller or a broker lets everybody read a topic that has no ACL.
+    fn denies_by_default(&self) -> bool {
+        let is_closed =
+            |(_, broker): (_, Option<Authorization>)| broker.is_none_or(|it| it == Authorization::DenyByDefault);
+        self.authorizer.policy().is_some_and(|policy| !policy.is_open_without_acls)
+            && self.image().broker_authorizations().all(is_closed)
     }
 
     pub async fn sides(&self, mirror: &Mirror) -> Result<MirrorSides, ApiError> {

@@ -241,8 +241,8 @@ impl MirrorJudge<'_> {
         let name = &self.mirror.name;
         let remedy = match stop.kind() {
             _ if stop.is_unprotected => format!(
-                "set authorizer.class.name on this cluster's nodes or run `odradek mirror alter {name} --allow-unprotected`, and \
-                 resume the mirror"
+                "give this cluster's nodes authorizer.class.name without allow.everyone.if.no.acl.found=true, or run `odradek \
+                 mirror alter {name} --allow-unprotected`; then resume the mirror"
             ),
             MirrorStopKind::OtherCluster => {
                 format!("correct the addresses with `odradek mirror alter {name} --source ...`, and resume the mirror")

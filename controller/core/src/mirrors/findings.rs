@@ -24,7 +24,7 @@ const GAPS_PER_PARTITION_MAX: usize = 4;
 const DETAIL_CHARACTERS_MAX: usize = 500;
 /// Why a mirror is refused or stopped if it would lay a protected source open.
 pub const UNPROTECTED: &str =
-    "the source has an authorizer and this cluster has none, so everybody could read the copy";
+    "the source has an authorizer and this cluster does not deny access by default, so everybody could read the copy";
 
 #[derive(Clone, Debug)]
 pub struct MirrorFinding {
@@ -66,7 +66,7 @@ impl Decider {
         })
     }
 
-    /// Stops a mirror whose source has an authorizer while this cluster has none, unless an operator has allowed that.
+    /// Stops a mirror whose source has an authorizer while this cluster is open, unless an operator has allowed that.
     ///
     /// # Errors
     /// RESOURCE_NOT_FOUND.

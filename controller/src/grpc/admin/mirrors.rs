@@ -108,8 +108,8 @@ async fn check_protection(call: &Call, mirror: Mirror, grace: Option<Duration>) 
     });
     if checked.await?.map_err(|error| status_of_state(&error))? {
         let message = format!(
-            "{UNPROTECTED}; set authorizer.class.name on this cluster's nodes, or give the mirror --allow-unprotected \
-             (`allows_unprotected` in the API)"
+            "{UNPROTECTED}; give this cluster's nodes authorizer.class.name without allow.everyone.if.no.acl.found=true, \
+             or give the mirror --allow-unprotected (`allows_unprotected` in the API)"
         );
         return Err(status_of_state(&ApiError::new(ErrorCode::InvalidRequest, message)));
     }

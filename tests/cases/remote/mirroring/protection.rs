@@ -2,13 +2,22 @@
 
 use std::io::Write;
 
-use odradek_tests::wait_for;
+use odradek_tests::{Cluster, wait_for};
 
 use super::{LIMIT, await_equal, await_status, create, small, with_clusters};
 
 const AUTHORIZER: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                           allow.everyone.if.no.acl.found=true";
 const OPEN: &str = "everybody could read the copy";
+
+fn add_authorizer(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.kill_all()?;
+    for node in cluster.nodes() {
+        writeln!(std::fs::OpenOptions::new().append(true).open(node.config())?, "{AUTHORIZER}")?;
+    }
+    cluster.start_all()?;
+    cluster.wait_served()
+}
 
 #[test]
 fn a_standby_opens_nothing_unasked_and_keeps_the_dead_letters_of_a_queue() {
@@ -24,17 +33,16 @@ fn a_standby_opens_nothing_unasked_and_keeps_the_dead_letters_of_a_queue() {
         create(target, source.bootstrap(), "*")?;
         await_equal(source.bootstrap(), target.bootstrap(), "jobs")?;
 
-        source.kill_all()?;
-        for node in source.nodes() {
-            writeln!(std::fs::OpenOptions::new().append(true).open(node.config())?, "{AUTHORIZER}")?;
-        }
-        source.start_all()?;
-        source.wait_served()?;
+        add_authorizer(source)?;
         await_status(target, "--allow-unprotected")?;
         west.says("mirror resume m", 1, OPEN)?;
         for command in ["create", "create --no-acls", "create --dry-run", "reverse"] {
             west.says(&format!("mirror {command} second --source {} --topics other", source.bootstrap()), 1, OPEN)?;
         }
+
+        // An authorizer that allows everyone where it finds no ACL would open the source's topics that have none.
+        add_authorizer(target)?;
+        west.says("mirror resume m", 1, OPEN)?;
 
         west.ok("mirror alter m --allow-unprotected")?;
         west.ok("mirror resume m")?;
