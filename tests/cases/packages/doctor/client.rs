@@ -41,7 +41,8 @@ fn advertise(cluster: &Cluster, broker: &Node, address: &str) -> anyhow::Result<
 #[test]
 fn wrong_advertised_listeners_and_wrong_ports_are_named() {
     let metrics = format!("127.0.0.1:{}", free_port());
-    Spec::new(1, 2).set_broker(1, "odradek.metrics.listener", &metrics).run(|cluster| {
+    let spec = Spec::new(1, 2).set("offsets.topic.replication.factor", 3);
+    spec.set_broker(1, "odradek.metrics.listener", &metrics).run(|cluster| {
         let first = &cluster.broker(1).address;
         let second = cluster.broker(2);
         cluster.client().create_topic(&NewTopic::assigned("orders", &[&[1], &[2]]))?;
