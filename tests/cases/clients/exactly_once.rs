@@ -14,7 +14,7 @@ use rdkafka::error::{KafkaError, RDKafkaError};
 use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
-use crate::protocol::transactions::{LIMIT, producer_at, read, send};
+use crate::protocol::transactions::{LIMIT, read, send};
 use crate::values;
 
 const PARTITIONS: i32 = 4;
@@ -137,9 +137,18 @@ pub struct CopyWorker<'a> {
 impl<'a> CopyWorker<'a> {
     pub fn new(bootstrap: &'a str, way: GroupSetup, number: usize) -> anyhow::Result<Self> {
         let id = format!("{}-{number}", way.name);
-        let producer = producer_at(bootstrap, &id)?;
+        let producer = Self::start_producer(bootstrap, &id)?;
         let consumer = Self::join(bootstrap, way)?;
         Ok(Self { bootstrap, way, id, producer, consumer })
+    }
+
+    fn start_producer(bootstrap: &str, id: &str) -> anyhow::Result<BaseProducer> {
+        let mut config = real::config(bootstrap);
+        // librdkafka looks for the group's new coordinator only when a connection opens or closes.
+        config.set("transactional.id", id).set("connections.max.idle.ms", "10000");
+        let producer: BaseProducer = config.create()?;
+        producer.init_transactions(LIMIT)?;
+        Ok(producer)
     }
 
     fn join(bootstrap: &str, way: GroupSetup) -> anyhow::Result<GroupMember> {
@@ -201,7 +210,7 @@ impl<'a> CopyWorker<'a> {
         // An abort waits for the delivery report of each record, which a flush collects.
         self.producer.flush(LIMIT)?;
         if again(|| self.producer.abort_transaction(LIMIT)).is_err() {
-            self.producer = producer_at(self.bootstrap, &self.id)?;
+            self.producer = Self::start_producer(self.bootstrap, &self.id)?;
         }
         self.consumer = Self::join(self.bootstrap, self.way)?;
         Ok(())
