@@ -337,7 +337,10 @@ impl TopicDefaults {
 
         if let Err(problem) = config.check_lags() {
             config.max_compaction_lag_ms = i64::MAX;
-            ignored_configs.push(IgnoredConfig::new(MAX_COMPACTION_LAG, problem, Some(UNLIMITED)));
+            // An unlimited default only suspends compaction while a broker's file is unknown. The topic is not at fault.
+            if config.min_compaction_lag_ms < i64::MAX || counting.contains_key("min.compaction.lag.ms") {
+                ignored_configs.push(IgnoredConfig::new(MAX_COMPACTION_LAG, problem, Some(UNLIMITED)));
+            }
         }
         ignored_configs.extend(config.settle_tiering());
         EffectiveTopicConfig { config, ignored_configs }
