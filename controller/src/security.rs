@@ -221,7 +221,7 @@ impl ControllerSecurity {
     }
 
     /// Completes if this controller is less secure than its cluster, according to its stored metadata or to the
-    /// metadata with which it first catches up.
+    /// metadata with which it first catches up. A missing authorizer is checked again once there is a broker.
     ///
     /// Later changes do not stop it, or one broker's file could stop the whole quorum. [`Self::check_operators`] covers
     /// those.
@@ -237,7 +237,15 @@ impl ControllerSecurity {
             }
         }
 
-        let Err(weakness) = self.check_cluster() else { return std::future::pending().await };
+        let mut checked = self.check_cluster();
+        if checked.is_ok() && self.authorization == Authorization::Missing {
+            // Only the first broker of a new cluster tells whether it enforces ACLs.
+            let mut progress = self.view.subscribe();
+            while self.image().brokers().next().is_none() && progress.changed().await.is_ok() {}
+            checked = self.check_authorizer(&self.image());
+        }
+
+        let Err(weakness) = checked else { return std::future::pending().await };
         program::refuse_restart();
         weakness
     }
@@ -257,6 +265,13 @@ impl ControllerSecurity {
         let image = self.image();
         if self.is_open {
             image.broker_admissions().try_for_each(|(id, admission)| admission.check_open_controller(id))?;
+        }
+        self.check_authorizer(&image)
+    }
+
+    fn check_authorizer(&self, image: &Image) -> Result<(), WeakSecurity> {
+        if self.authorization != Authorization::Missing || image.admits_missing_authorizers() {
+            return Ok(());
         }
         Ok(self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)?)
     }

@@ -167,6 +167,12 @@ impl Image {
             .map(|broker| (NodeName { kind: NodeKind::Broker, id: broker.id.0 }, authorization_of(&broker.features)))
     }
 
+    /// Returns true if there is no ACL, and a broker without an authorizer is registered. The authorizers of other
+    /// nodes then protect nothing yet, so they are no reason to refuse a node or an operator.
+    pub fn admits_missing_authorizers(&self) -> bool {
+        self.acl_count() == 0 && self.broker_authorizations().any(|(_, one)| one == Some(Authorization::Missing))
+    }
+
     /// Returns the value that a broker would use if it were alone: a dynamic one, a kept one, or else that of its file.
     fn wanted_value<'a>(&'a self, broker: &'a BrokerRegistration, config: SharedConfig) -> Option<&'a str> {
         let dynamic = match update_mode(config.name) {

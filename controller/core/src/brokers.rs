@@ -200,12 +200,31 @@ impl Decider {
     }
 
     /// Refuses a broker without an authorizer if the cluster enforces ACLs. The broker's previous registration counts
-    /// too, so a cluster's only broker cannot lose its authorizer unnoticed.
+    /// too, so a cluster's only broker cannot lose its authorizer unnoticed. Also refuses a new broker that would
+    /// make the cluster enforce ACLs while this controller has no authorizer.
     fn check_authorization(&self, request: &RegisterBroker) -> Result<(), ApiError> {
         let Some(authorization) = authorization_of(&request.features) else { return Ok(()) };
+        if self.overlay.admits_missing_authorizers() {
+            return Ok(());
+        }
+
+        let has_acls = self.overlay.acl_count() > 0;
+        let broker = NodeName { kind: NodeKind::Broker, id: request.broker_id.0 };
+        if self.overlay.broker(request.broker_id).is_none()
+            && self.settings.authorization.check([(broker, Some(authorization))], has_acls).is_err()
+        {
+            let message = format!(
+                "This broker has an authorizer, but controller {} has none, and would allow all access. Add \
+                 authorizer.class.name and super.users to the configs of the controllers and restart them, or remove \
+                 authorizer.class.name from this broker's config.",
+                self.settings.controller_id.0
+            );
+            return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
+        }
+
         let controller = NodeName { kind: NodeKind::Controller, id: self.settings.controller_id.0 };
         let others = self.overlay.broker_authorizations().chain([(controller, Some(self.settings.authorization))]);
-        let checked = authorization.check(others, self.overlay.acl_count() > 0);
+        let checked = authorization.check(others, has_acls);
         checked.map_err(|missing| ApiError::new(ErrorCode::InvalidRegistration, missing.to_string()))
     }
 }

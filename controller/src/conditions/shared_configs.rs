@@ -55,12 +55,13 @@ fn of_disagreement(image: &Image, disagreement: &ConfigDisagreement) -> Option<N
     };
     let message = format!("the brokers differ in {name}: {}; {effect}", Vec::from_iter(values).join(", but "));
 
+    let is_security = config.rule == SharingRule::OwnSecurity;
+    let order = if is_security { "or" } else { "only then" };
     let mut remedy = remedy_for(image, disagreement, safest.as_deref());
     if let Some(id) = brokers.values().flatten().find(|id| !image.is_alive(**id)) {
-        remedy += &format!("; only then, if broker {id} is gone for good, run `odradek broker unregister {id}`");
+        remedy += &format!("; {order}, if broker {id} is gone for good, run `odradek broker unregister {id}`");
     }
 
-    let is_security = config.rule == SharingRule::OwnSecurity;
     let kind = if is_security { ProblemKind::SecurityConfigDiffers } else { ProblemKind::ConfigDiffers };
     Some(condition(*odd.first()?, kind, name, message, remedy))
 }

@@ -54,7 +54,9 @@ pub fn read(dir: &Path) -> DirFacts {
         if let Ok(file) = File::open(dir.join(broker_copy::FILE_NAME))
             && let Ok(copy) = broker_copy::read(&mut io::BufReader::new(file))
         {
-            facts.authorizations = copy.image.broker_authorizations().collect();
+            if !copy.image.admits_missing_authorizers() {
+                facts.authorizations = copy.image.broker_authorizations().collect();
+            }
             facts.admissions = copy.image.broker_admissions().collect();
             facts.has_acls = copy.image.acl_count() > 0;
         }

@@ -80,7 +80,8 @@ impl fmt::Display for MissingAuthorizer {
         }
         write!(
             f,
-            ". Add authorizer.class.name={STANDARD_AUTHORIZER} and the cluster's super.users to this node's config. To \
+            ". Add authorizer.class.name={STANDARD_AUTHORIZER} and the cluster's super.users to this node's config. \
+             Those must include the nodes, which are User:ANONYMOUS on a listener without authentication. To \
              serve without ACLs on purpose, add {AUTHORIZER_REQUIRED}=false"
         )
     }

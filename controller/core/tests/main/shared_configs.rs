@@ -156,6 +156,7 @@ fn an_unknown_value_deletes_nothing_unless_a_dynamic_default_overrides_it() {
     let topics = config.topics.config();
     assert_eq!((topics.retention_ms, topics.min_compaction_lag_ms), (-1, i64::MAX));
     assert_eq!((topics.cleanup_policy.delete, topics.max_message_bytes), (true, 1_048_588));
+    assert!(config.topics.effective_config([("max.compaction.lag.ms", "5000")]).ignored_configs.is_empty());
     assert!(config.offsets.retention > Duration::from_hours(24 * 365_000));
     assert_eq!(Vec::from_iter(cluster.image.brokers_with_unknown_configs()), [BrokerId(1)]);
 
@@ -188,7 +189,8 @@ fn assert_refused(result: Result<(), ApiError>, reason: &str) {
 #[test]
 fn a_broker_without_an_authorizer_cannot_join_a_cluster_that_enforces_acls() {
     let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
-    let mut cluster = cluster_of(&[Some(&strict)]);
+    let mut cluster = Cluster::new(settings(&[&strict]));
+    register(&mut cluster, 1, Some(&strict)).expect("registered");
     for lines in ["", "authorizer.class.name=", &format!("authorizer.class={STANDARD_AUTHORIZER}")] {
         assert_refused(register(&mut cluster, 2, Some(lines)), "broker 1 last ran with an authorizer");
     }
@@ -197,6 +199,28 @@ fn a_broker_without_an_authorizer_cannot_join_a_cluster_that_enforces_acls() {
     // The first broker of a new cluster meets only the controller.
     let mut cluster = Cluster::new(settings(&[&strict]));
     assert_refused(register(&mut cluster, 1, Some("")), "controller 1 last ran with an authorizer");
+}
+
+#[test]
+fn the_first_broker_with_an_authorizer_cannot_join_a_controller_without_one() {
+    let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
+    let refusal = register(&mut cluster_of(&[]), 1, Some(&strict)).expect_err("refused");
+    assert!(refusal.message.contains("controller 1 has none"), "{refusal:?}");
+    register(&mut Cluster::new(settings(&[WAIVER])), 1, Some(&strict)).expect("waived");
+}
+
+#[test]
+fn a_stray_broker_with_an_authorizer_keeps_no_broker_out_of_an_open_cluster() {
+    let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
+    let mut cluster = cluster_of(&[Some(""), Some(&strict)]);
+    assert_eq!(differing(&cluster), ["authorizer.class.name"]);
+    assert!(cluster.image.admits_missing_authorizers());
+    (1..=2).for_each(|id| register(&mut cluster, id, Some("")).expect("registered"));
+
+    // ACLs are left over from earlier times.
+    assert_eq!(create(&mut cluster, user("admin"), vec![acl("payments")])[0].0, ErrorCode::None);
+    register(&mut cluster, 3, Some(&strict)).expect_err("the newcomer is refused");
+    register(&mut cluster, 1, Some("")).expect("unchanged");
 }
 
 #[test]

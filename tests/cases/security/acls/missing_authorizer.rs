@@ -41,6 +41,22 @@ fn check_refused(node: &Node, lines: &str) -> Result<()> {
 }
 
 #[test]
+fn a_stray_broker_with_an_authorizer_locks_nobody_out() {
+    Spec::new(1, 2).run(|cluster| {
+        let stray = cluster.broker(2);
+        serve_with(
+            cluster,
+            stray,
+            &format!("authorizer.class.name={STANDARD_AUTHORIZER}\nsuper.users=User:ANONYMOUS"),
+        )?;
+        stray.stop()?;
+        serve_with(cluster, cluster.node("controller-1"), "")?;
+        serve_with(cluster, cluster.broker(1), "")?;
+        cluster.cli().ok("broker unregister 2").map(drop)
+    });
+}
+
+#[test]
 fn a_node_without_an_authorizer_does_not_serve_a_cluster_that_enforces_acls() {
     let permissive = format!(
         "authorizer.class.name={STANDARD_AUTHORIZER}\nallow.everyone.if.no.acl.found=true\n\

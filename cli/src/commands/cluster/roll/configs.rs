@@ -56,7 +56,7 @@ pub async fn check(
     }
 
     let authorize = |node: &RunningConfig, has_acls| {
-        node.omissions.authorization.check(authorizations(node.name, &running), has_acls)
+        node.omissions.authorization.check(authorizations(node, &running, survey), has_acls)
     };
     let depends_on_acls = running.iter().any(|node| authorize(node, false).is_ok() && authorize(node, true).is_err());
     let has_acls = depends_on_acls && has_acls(admin).await;
@@ -144,13 +144,20 @@ async fn has_acls(admin: &mut Admin) -> bool {
 }
 
 /// Returns the authorizations with which that of the node `own` is compared when it starts. A broker of another version
-/// also appears as one that has not reported its own.
-fn authorizations(own: NodeName, running: &[RunningConfig]) -> Vec<(NodeName, Option<Authorization>)> {
+/// also appears as one that has not reported its own, and so does, before an upgrade, one that has not answered.
+fn authorizations(
+    own: &RunningConfig,
+    running: &[RunningConfig],
+    survey: &ClusterSurvey,
+) -> Vec<(NodeName, Option<Authorization>)> {
     let is_broker = |name: NodeName| name.kind == NodeKind::Broker;
-    let compared = running.iter().filter(|other| is_broker(own) || is_broker(other.name));
+    let compared = running.iter().filter(|other| is_broker(own.name) || is_broker(other.name));
     let unreported = running.iter().filter(|other| is_broker(other.name) && !other.is_current);
     let reported = compared.map(|other| (other.name, Some(other.omissions.authorization)));
-    reported.chain(unreported.map(|other| (other.name, None))).collect()
+    let registered = survey.brokers.keys().map(|id| NodeName { kind: NodeKind::Broker, id: *id });
+    let silent = registered.filter(|name| !own.is_current && running.iter().all(|other| other.name != *name));
+    let unknown = unreported.map(|other| other.name).chain(silent);
+    reported.chain(unknown.map(|name| (name, None))).collect()
 }
 
 fn refusals_of(node: &RunningConfig, running: &[RunningConfig], survey: &ClusterSurvey) -> Vec<String> {
