@@ -140,3 +140,17 @@ impl Forwarded for AlterClientQuotasRequest {
         AlterClientQuotasResponse { entries: entries.collect(), ..Default::default() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::security::QuotaName;
+
+    use super::*;
+
+    #[test]
+    fn a_filter_finds_an_address_however_it_is_spelt() {
+        let entity = QuotaEntity::Ip(QuotaName::Named("2001:db8:0:0:0:0:0:1".into()));
+        let finds = |address| matches(&entity, &[(IP, NameFilter::Exact(Some(address)))].into(), true);
+        assert_eq!(["2001:DB8::1", "2001:db8::2"].map(finds), [true, false]);
+    }
+}

@@ -91,6 +91,7 @@ fn many_partitions_are_served_with_few_descriptors_through_stops_and_crashes() {
 }
 
 #[test]
+#[ignore = "long: 2,000 partitions"]
 fn neither_a_fetch_of_2000_partitions_nor_a_crowd_of_clients_takes_the_descriptors_of_files() {
     const WIDE: i32 = 2_000;
     let spec = Spec::new(1, 1).small_internal_topics().set("odradek.log.open.files.max", 512);

@@ -40,6 +40,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("tiering", &[]),
             ("partition", &[]),
             ("log_fate", &[]),
+            ("log_start", &[]),
             ("reconcile", &["partition", "tiering"]),
             ("stray_fate", &["log_fate", "reconcile"]),
             ("mirror_source", &["partition"]),
@@ -222,6 +223,7 @@ const ARROWS: &[(&str, Arrows)] = &[
         &[
             ("conditions", &[]),
             ("history", &[]),
+            ("patient_fs", &[]),
             ("raft", &["conditions", "history"]),
             ("health", &["raft"]),
             ("metrics", &["raft"]),
@@ -244,6 +246,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "membership",
                     "metrics",
                     "mirrors",
+                    "patient_fs",
                     "raft",
                     "security",
                 ],

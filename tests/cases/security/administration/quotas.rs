@@ -122,7 +122,7 @@ const FILTERS: [QuotaFilter<'_>; 18] = [
     &[("user", 2, None), ("client-id", 2, None)],
     &[("client-id", 0, Some("app")), ("user", 0, Some("carol"))],
     &[("ip", 2, None)],
-    &[("ip", 0, Some("2001:db8::1"))],
+    &[("ip", 0, Some("2001:db8:0:0:0:0:0:1"))],
     &[("", 2, None)],
     &[("tenant", 2, None)],
     &[("user", 2, None), ("user", 1, None)],

@@ -4,7 +4,7 @@ use odradek_common::ErrorCode;
 use odradek_wire::create_topics_request::CreatableTopic;
 use odradek_wire::{CreateTopicsRequest, FetchResponse, MetadataRequest};
 
-use super::requests::{Entity, FETCH_VERSION, QuotaTarget, end_offset, fetch_request, produce};
+use super::requests::{Entity, FETCH_VERSION, QuotaTarget, end_offset, fetch_request, produce, produce_visible};
 
 /// The value of a record that exceeds each quota of the levels, and the size of its request with a client id of two letters.
 const VALUE_BYTES: usize = 40_000;
@@ -87,9 +87,10 @@ async fn fetches(target: &QuotaTarget<'_>) -> anyhow::Result<Vec<String>> {
         anyhow::Ok(target.connect("reader", "r").await?.call(FETCH_VERSION, &fetch_request(session, offset)).await?)
     };
     target.set(&quota(1.0)).await?;
+    produce_visible(target, 1).await?;
     let end = end_offset(target)?;
     let opened = fetch((0, 0), Some(end)).await?;
-    produce(&mut target.connect("alice", "free").await?, VALUE_BYTES).await?;
+    produce_visible(target, VALUE_BYTES).await?;
     let throttled = fetch((opened.session_id, 1), None).await?;
     let another = fetch((0, 0), Some(end)).await?;
     target.set(&quota(1e6)).await?;

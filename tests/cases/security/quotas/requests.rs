@@ -116,6 +116,14 @@ pub async fn produce(connection: &mut Connection, value_bytes: usize) -> anyhow:
     Ok(response.throttle_time_ms)
 }
 
+/// Writes a record without a quota, and returns once fetches see it and all before it, which needs them on disk.
+pub async fn produce_visible(target: &QuotaTarget<'_>, value_bytes: usize) -> anyhow::Result<()> {
+    let response =
+        target.connect("alice", "free").await?.call(PRODUCE_VERSION, &produce_request(value_bytes, -1)).await?;
+    ensure!(response.responses[0].partition_responses[0].error_code == 0, "{response:?}");
+    Ok(())
+}
+
 /// A fetch that does not wait. Without an offset it names no partition.
 pub fn fetch_request((session_id, session_epoch): (i32, i32), offset: Option<i64>) -> FetchRequest {
     let topics = offset.map(|fetch_offset| FetchTopic {
