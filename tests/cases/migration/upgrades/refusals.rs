@@ -54,6 +54,14 @@ fn the_doctor_and_the_roll_name_the_lines_that_nodes_of_the_last_release_lack() 
             let names = |text: &str| text.contains("broker 1 would not start") && text.contains(line);
             ensure!(said.lines().any(names) && found.contains(line), "{line} in\n{said}\n{found}");
         }
+        ensure!(!said.contains("broker 2 would"), "{said}");
+
+        unsafe_broker.set_bin(&bin_dir());
+        CliOutput::of(unsafe_broker.command())?.expect(1, UNSIGNED)?;
+        append(unsafe_broker, UNSIGNED)?;
+
+        // The doctor compares a file with those of the other nodes once it can be loaded.
+        let found = Cli::default().run(&doctor)?.text();
         for node in ["controller 101", "broker 1"] {
             let lacks = format!("{node} would not start: this node has no authorizer");
             ensure!(
@@ -61,11 +69,6 @@ fn the_doctor_and_the_roll_name_the_lines_that_nodes_of_the_last_release_lack() 
                 "{said}\n{found}"
             );
         }
-        ensure!(!said.contains("broker 2 would"), "{said}");
-
-        unsafe_broker.set_bin(&bin_dir());
-        CliOutput::of(unsafe_broker.command())?.expect(1, UNSIGNED)?;
-        append(unsafe_broker, UNSIGNED)?;
         for node in cluster.nodes() {
             append(node, &format!("{OPEN_CONTROLLERS}\n{authorizer}"))?;
         }
