@@ -92,7 +92,9 @@ fn below_the_record_level_the_controllers_are_upgraded_first() {
             top,
         )
     };
-    Spec::new(3, 3).set("odradek.quorum.log.store", "sled").run_prepared(prepare, |cluster| {
+    // The recorded cluster has ACLs, which these nodes do not enforce.
+    let spec = Spec::new(3, 3).set("odradek.quorum.log.store", "sled").set("odradek.authorizer.required", false);
+    spec.run_prepared(prepare, |cluster| {
         cluster.broker_cli().says("cluster roll --dry-run --command true", 1, "features upgrade` of release 0.6.0")?;
         let broker = cluster.broker(1);
         broker.stop()?;
