@@ -286,9 +286,16 @@ fn creatable_topic(config: &BrokerConfig, image: &Image, name: &Str) -> Creatabl
     }
 }
 
-/// Returns the replication factor with which to create an internal topic, or -1 if no broker's file sets one.
+/// Returns the replication factor with which to create an internal topic, or -1 to let the controller choose.
 pub fn internal_factor(config: &BrokerConfig, image: &Image, topic: &str) -> i16 {
-    image.configured_factor(topic, Some(config)).map_or(-1, |(_, factor)| factor)
+    if let Some((_, factor)) = image.configured_factor(topic, Some(config)) {
+        return factor;
+    }
+    if image.brokers_with_unknown_configs().next().is_none() {
+        return -1;
+    }
+    // During an upgrade, the active controller may be of 0.6.0, which reads -1 as its `default.replication.factor`.
+    image.brokers().filter(|broker| !broker.decommissioning).count().clamp(1, DEFAULT_FACTOR_MAX) as i16
 }
 
 /// Returns the `min.insync.replicas` with which to create an internal topic that does not share the minimum of the
@@ -371,6 +378,9 @@ pub fn topic_config(name: &str, value: impl Into<Str>) -> CreatableTopicConfig {
 
 #[cfg(test)]
 mod tests {
+    use odradek_metadata::proto::record::Kind;
+    use odradek_metadata::proto::{Record, RegisterBrokerRecord};
+
     use super::*;
 
     fn config_with(more: &str) -> BrokerConfig {
@@ -395,6 +405,16 @@ mod tests {
             let found = created.configs.iter().find(|config| config.name.as_str() == MIN_INSYNC_REPLICAS);
             let found = found.and_then(|config| config.value.as_deref());
             assert_eq!((created.replication_factor, found), (factor, min_isr), "{topic}: {more}");
+        }
+    }
+
+    #[test]
+    fn beside_brokers_of_the_last_release_an_internal_topic_is_created_with_a_number_of_replicas() {
+        let mut image = Image::new();
+        for (broker_id, expected) in (1..).zip([1, 2, 3, 3]) {
+            let broker = RegisterBrokerRecord { broker_id, incarnation_id: vec![7; 16], ..Default::default() };
+            image.replay(&Record { kind: Some(Kind::RegisterBroker(broker)) }, 1).expect("it fits");
+            assert_eq!(internal_factor(&config_with(""), &image, OFFSETS_TOPIC), expected);
         }
     }
 
