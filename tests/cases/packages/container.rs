@@ -87,7 +87,11 @@ fn a_config_and_its_logins_come_through_pipes() -> anyhow::Result<()> {
     // Both roles read the JAAS file, before and after the `exec`.
     let jaas = format!("KafkaServer {{ {PLAIN} username=a password=b user_a=b; }};");
     let options = "KAFKA_OPTS=-Djava.security.auth.login.config=/dev/stdin";
-    let _node = service.start(&format!("{options} exec odradek container --config <({config}) < <(echo '{jaas}')"))?;
+    let start = |line: &str| format!("{options} exec odradek container --config <({config} {line}) < <(echo '{jaas}')");
+    // Outside the image, an open controller on loopback would obey every user of the machine.
+    let waiver = "odradek.controller.plaintext.enable=true";
+    service.says(&start(""), 1, waiver)?;
+    let _node = service.start(&start(waiver))?;
     service.admits_only("PLAIN", "a", "b")
 }
 
@@ -122,7 +126,7 @@ fn a_secured_service_for_zookeeper_starts_and_enforces_its_acls() -> anyhow::Res
          KAFKA_SECURITY_INTER_BROKER_PROTOCOL=SASL_PLAINTEXT KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL=PLAIN \
          KAFKA_LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG='{PLAIN} username=admin password=a user_admin=a user_bob=b;' \
          KAFKA_AUTHORIZER_CLASS_NAME=kafka.security.authorizer.AclAuthorizer KAFKA_SUPER_USERS=User:admin \
-         exec odradek container",
+         ODRADEK_CONTROLLER_PLAINTEXT_ENABLE=true exec odradek container",
         service.address
     ))?;
     let login = |user: &str, password: &str| {

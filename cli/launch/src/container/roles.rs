@@ -98,7 +98,7 @@ pub fn combined_texts(settings: &ContainerSettings) -> [String; 2] {
     [controller_part(settings, &dirs), broker_part(settings)].map(|part| part.text_on_own_lines())
 }
 
-/// Moves the open controller of a secured single node to loopback, where only its own machine reaches it. Compose files
+/// Moves the open controller of a secured single node to loopback, where only its container reaches it. Compose files
 /// for Kafka commonly secure the clients' listener alone, and their node would otherwise be refused. For the
 /// same reason, an SSL listener without `ssl.client.auth` only causes a warning here.
 pub fn close_single_controller(settings: &mut ContainerSettings) {

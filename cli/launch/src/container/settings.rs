@@ -93,7 +93,10 @@ impl ContainerSettings {
             zookeeper::remove_unused_voter(&mut settings);
         }
         settings.add_defaults(sources);
-        roles::close_single_controller(&mut settings);
+        // Outside a container, all users of the machine reach its loopback interface.
+        if sources.is_image {
+            roles::close_single_controller(&mut settings);
+        }
 
         if settings.get("log.dirs").or(settings.get("log.dir")).is_none() {
             let formatted = mounts::formatted_dirs();

@@ -6,7 +6,7 @@
 use futures::future::join_all;
 use odradek_client::admin::Admin;
 use odradek_client::error::ClientError;
-use odradek_common::config::{Admission, Authorization, HostPort, OPEN_CONTROLLERS, Omissions, Properties};
+use odradek_common::config::{Admission, Authorization, HostPort, Omissions, Properties};
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
 use odradek_node::version;
@@ -171,11 +171,6 @@ fn refusals_of(node: &RunningConfig, running: &[RunningConfig], survey: &Cluster
     let mut admissions =
         running.iter().map(|other| (other.name.id, other.omissions.admission.clone())).chain(registered);
     errors.extend(admissions.find_map(|(id, admission)| omissions.check_beside(id, &admission).err()));
-
-    // A combined node that is its cluster's only node settles these two by itself.
-    if survey.nodes().len() == 1 {
-        errors.retain(|error| error.name != OPEN_CONTROLLERS && !error.name.ends_with("ssl.client.auth"));
-    }
 
     let name = shown(*name);
     let refused = errors.iter().map(|error| format!("{name} would not start: {}: {}", error.name, error.problem));
