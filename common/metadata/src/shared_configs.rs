@@ -7,6 +7,7 @@
 //!
 //! For the configs that delete data, `odradek.chosen:NAME` says that the file has the line. Where it is missing, the
 //! controller may add `odradek.kept:NAME=VALUE`, an earlier choice that counts instead of the built-in default.
+//! `odradek.chosen:NAME=VALUE` lists the file's retention lines, because one of them may hide another.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,8 @@ use crate::{BrokerRegistration, ConfigResource, Delta, Endpoint, FeatureRange, I
 const FEATURE_PREFIX: &str = "odradek.shared:";
 const CHOSEN_PREFIX: &str = "odradek.chosen:";
 const KEPT_PREFIX: &str = "odradek.kept:";
+/// The configs that give the retention, in order of precedence.
+const RETENTION_LINES: [&str; 3] = ["log.retention.ms", "log.retention.minutes", "log.retention.hours"];
 /// The names under which the fields of an [`Admission`] are registered. The values of the last two are listener names.
 const CLOSED: &str = "admission.closed";
 const MUTUAL: &str = "admission.mutual";
@@ -32,6 +35,8 @@ pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
         |config: &SharedConfig| Some(format!("{FEATURE_PREFIX}{}={}", config.name, file.shared_value(*config)?));
     let chosen = SHARED_CONFIGS.iter().filter(move |config| config.deletes() && has_line(file, config.name));
     let chosen = chosen.map(|config| format!("{CHOSEN_PREFIX}{}", config.name));
+    let line = |name: &&str| Some(format!("{CHOSEN_PREFIX}{name}={}", file.effective.get(*name)?.trim()));
+    let chosen = chosen.chain(RETENTION_LINES.iter().filter_map(line));
     SHARED_CONFIGS.iter().filter_map(feature).chain(chosen).chain(admission_features(Admission::of_file(file)))
 }
 
@@ -82,6 +87,21 @@ fn is_chosen(features: &[FeatureRange], config: SharedConfig) -> bool {
 /// Returns the earlier choice that the controller keeps for a broker whose file lacks the line.
 pub fn kept_value(features: &[FeatureRange], config: SharedConfig) -> Option<&str> {
     features.iter().find_map(|range| value_in(range, KEPT_PREFIX, config))
+}
+
+/// Returns the retention that a broker had `before`, if its file now has a shorter one, but only by a line that it had
+/// already. A lost `log.retention.ms` uncovers such a line: the `log.retention.hours=168` of Kafka's sample file.
+pub fn uncovered_retention<'a>(before: &'a [FeatureRange], after: &[FeatureRange]) -> Option<(SharedConfig, &'a str)> {
+    let config = *SHARED_CONFIGS.iter().find(|config| RETENTION_LINES.contains(&config.name))?;
+    let line_of = |name: &&str| {
+        let prefix = format!("{CHOSEN_PREFIX}{name}=");
+        after.iter().find(|range| range.name.starts_with(&prefix))
+    };
+    let line = RETENTION_LINES.iter().find_map(line_of)?;
+    let former = kept_value(before, config).or(chosen_value(before, config))?;
+    let own = chosen_value(after, config)?;
+    let is_shorter = config.safest([Some(own), Some(former)]).as_deref() != Some(own);
+    (is_shorter && before.iter().any(|range| range.name == line.name)).then_some((config, former))
 }
 
 pub fn set_kept_value(features: &mut Vec<FeatureRange>, config: SharedConfig, value: &str) {

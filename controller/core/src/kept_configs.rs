@@ -8,7 +8,7 @@
 use odradek_common::BrokerId;
 use odradek_common::config::{SHARED_CONFIGS, SharedConfig};
 use odradek_metadata::proto::record::Kind;
-use odradek_metadata::shared_configs::{chosen_value, default_value, kept_value, set_kept_value};
+use odradek_metadata::shared_configs::{chosen_value, default_value, kept_value, set_kept_value, uncovered_retention};
 use odradek_metadata::{BrokerRegistration, ConfigResource, FeatureRange, Image, register_broker_record};
 
 use crate::decider::Draft;
@@ -16,7 +16,13 @@ use crate::decider::Draft;
 impl Draft {
     /// Passes on the values of broker `id`. Call it before the broker's registration is replaced by one with the
     /// features in `successor`, or is removed.
-    pub(crate) fn keep_chosen_configs(&mut self, id: BrokerId, successor: Option<&mut Vec<FeatureRange>>) {
+    pub(crate) fn keep_chosen_configs(&mut self, id: BrokerId, mut successor: Option<&mut Vec<FeatureRange>>) {
+        if let (Some(former), Some(features)) = (self.image.broker(id), successor.as_deref_mut())
+            && let Some((config, value)) = uncovered_retention(&former.features, features)
+        {
+            set_kept_value(features, config, value);
+        }
+
         let values = values_to_keep(&self.image, id, successor.as_deref().map(Vec::as_slice));
         if values.is_empty() {
             return;

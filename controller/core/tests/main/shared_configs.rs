@@ -119,6 +119,20 @@ fn a_lost_line_shortens_nothing_until_all_brokers_have_a_value() {
 }
 
 #[test]
+fn a_line_that_a_lost_one_has_hidden_shortens_nothing() {
+    let stock = "log.retention.hours=168";
+    let both = "log.retention.hours=168\nlog.retention.ms=-1";
+    let confirmed = "log.retention.hours=168\nlog.retention.ms=604800000";
+    let mut cluster = cluster_of(&[Some(both)]);
+    for (lines, expected) in
+        [(stock, -1), (stock, -1), (confirmed, WEEK_MS), (both, -1), ("log.retention.hours=1", 3_600_000)]
+    {
+        register(&mut cluster, 1, Some(lines)).expect("registered");
+        assert_eq!(retention_ms(&cluster, lines), expected, "{lines:?}");
+    }
+}
+
+#[test]
 fn a_restarted_broker_keeps_the_line_that_its_last_process_had() {
     let mut cluster = cluster_of(&[Some("log.retention.ms=-1")]);
     cluster.pass(Duration::from_secs(60), &mut []);
