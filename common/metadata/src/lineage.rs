@@ -113,6 +113,13 @@ impl Lineage {
         self.position
     }
 
+    /// Returns the fingerprint of the first term, which tells a reformatted cluster from its predecessor with the same
+    /// ID. It is `None` if the lineage does not reach back to the start of the log, whose entry 0 changes no metadata.
+    pub fn origin(&self) -> Option<u64> {
+        let first = self.former.first().or(self.position.span.as_ref());
+        first.filter(|_| self.known_from <= 1).map(|span| span.fingerprint)
+    }
+
     /// Extends the lineage by one entry of the Raft log. For a batch of records, `decision` holds its timestamp and its
     /// encoded records.
     pub fn advance(&mut self, offset: i64, term: u64, decision: Option<(i64, &[u8])>) {

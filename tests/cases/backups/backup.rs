@@ -215,13 +215,15 @@ fn a_restored_group_receives_all_new_records() {
         shell.says("cluster restore first --edited", 0, &lowered)?;
         shell.says("cluster restore first --edited", 0, &["nothing of first is left"])?;
 
-        // The log exists now, and only one of these offsets lies within it.
+        // The log exists now, and one of these offsets lies within it, but it counts the records of another cluster.
         cluster.client().produce("jobs", 0, &crate::values("job", 600, 10))?;
-        shell.compose("second", &[topic, offsets("ahead", false, 700), offsets("within", false, 550)])?;
-        shell.says("cluster restore second --edited --merge", 0, &["Offsets of 1 group", "skipped: ahead."])?;
+        shell.compose("second", &[topic.clone(), offsets("ahead", false, 700), offsets("within", false, 550)])?;
+        shell.says("cluster restore second --edited --merge", 0, &["Offsets of 2 groups", "skipped: ahead, within."])?;
+        shell.compose("third", &[topic, offsets("copied", false, 550)])?;
+        shell.says("cluster restore third --edited --merge --keep-offsets", 0, &["are kept: copied."])?;
 
         let cli = cluster.cli();
-        for (group, expected) in [("readers", 0), ("ahead", 0), ("within", 550)] {
+        for (group, expected) in [("readers", 0), ("ahead", 0), ("within", 0), ("copied", 550)] {
             ensure_eq!(cli.json(&format!("group describe {group}"))?["partitions"][0]["committed"], expected, "{group}");
         }
         ensure_eq!(cli.ok("consume jobs --share workers -n 600")?.lines().count(), 600);
@@ -230,7 +232,7 @@ fn a_restored_group_receives_all_new_records() {
 }
 
 #[test]
-fn a_group_that_is_restored_late_receives_the_records_since_the_backup() {
+fn an_offset_within_a_log_of_the_same_cluster_is_restored_whatever_the_timestamps() {
     spec(1, 1).run(|cluster| {
         let dir = cluster.scratch("backups")?;
         let shell = OperatorShell::new(cluster, &dir);
@@ -244,16 +246,41 @@ fn a_group_that_is_restored_late_receives_the_records_since_the_backup() {
             "group delete ahead",
             "perf produce jobs --records 20 --record-bytes 10",
         ])?;
-        // The log of the backup had more old records than this one.
+        // Every record is stamped later than this backup, and one offset lies beyond the log.
         let text = fs::read_to_string(dir.join("saved"))?;
         ensure_eq!(text.matches(r#""offset":4"#).count(), 1, "{text}");
-        fs::write(dir.join("saved"), text.replace(r#""offset":4"#, r#""offset":15"#))?;
+        let header: Value = serde_json::from_str(text.lines().next().context("no header")?)?;
+        let text = text.replacen(header["created"].as_str().context("no time")?, "2020-01-01T00:00:00Z", 1);
+        fs::write(dir.join("saved"), text.replace(r#""offset":4"#, r#""offset":40"#))?;
 
         shell.says("cluster restore saved --edited --merge", 0, &["Offsets of 1 group", "skipped: ahead."])?;
-        for (group, expected) in [("read", 3), ("ahead", 5)] {
+        for (group, expected) in [("read", 3), ("ahead", 0)] {
             let described = cluster.cli().json(&format!("group describe {group}"))?;
             ensure_eq!(described["partitions"][0]["committed"], expected, "{group}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_group_receives_all_records_of_a_refilled_log_in_a_cluster_with_the_old_id() {
+    spec(1, 1).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let shell = OperatorShell::new(cluster, &dir);
+        shell.ok(&[
+            "topic create jobs -p 1",
+            "perf produce jobs --records 5 --record-bytes 10",
+            "group reset-offsets read --topic jobs --to-offset 3 --execute",
+            "cluster backup saved",
+            "group delete read",
+        ])?;
+        // The backup comes from a predecessor of this cluster, and is newer than every record.
+        let text = fs::read_to_string(dir.join("saved"))?;
+        let header: Value = serde_json::from_str(text.lines().next().context("no header")?)?;
+        fs::write(dir.join("saved"), text.replacen(header["origin"].as_str().context("no origin")?, "1", 1))?;
+
+        shell.says("cluster restore saved --edited --merge", 0, &["Offsets of 1 group", "skipped: read."])?;
+        ensure_eq!(cluster.cli().json("group describe read")?["partitions"][0]["committed"], 0);
         Ok(())
     });
 }

@@ -40,6 +40,10 @@ pub struct BackupHeader {
     pub metadata_offset: i64,
     /// The parts that were excluded from this backup.
     pub without: Vec<BackupPart>,
+    /// Identifies the metadata log, also among clusters with the same ID. Empty if it is unknown, and in the object
+    /// store.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub origin: String,
     /// The time until the cluster writes its next backup. Set only for backups in the object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_ms: Option<u64>,
@@ -205,6 +209,7 @@ pub struct ContentCounts {
 impl ClusterContents {
     pub fn add(&mut self, part: proto::ExportMetadataResponse) -> Result<(), ClientError> {
         self.header.cluster_id.push_str(&part.cluster_id);
+        self.header.origin.push_str(&part.origin);
         self.header.metadata_offset = part.metadata_offset;
 
         for proto::ExportedTopic { name, topic_id: id, assignments, configs, is_factor_default, .. } in part.topics {

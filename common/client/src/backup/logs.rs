@@ -147,6 +147,7 @@ impl ClusterContents {
             credentials: export::credentials(&image, false),
             acls: export::acls(&image),
             quotas: export::quotas(&image),
+            origin: String::new(),
             metadata_offset: image.offset(),
         };
         contents.add(whole).map_err(|error| ApiError::new(ErrorCode::UnknownServerError, error.to_string()))?;

@@ -38,8 +38,9 @@ pub async fn export(
         );
     }
 
+    let origin = call.api.node.view.copy().lineage.origin().map(|origin| format!("{origin:016x}")).unwrap_or_default();
     let image = call.image;
-    let others = [ExportMetadataResponse { cluster_id: image.cluster_id().to_owned(), ..Default::default() }]
+    let others = [ExportMetadataResponse { cluster_id: image.cluster_id().to_owned(), origin, ..Default::default() }]
         .into_iter()
         .chain(
             chunks(configs(&image, has_secrets))

@@ -1,6 +1,7 @@
 //! Keeps a restore from committing an offset beyond the end of its log. A group with such an offset would skip the new
-//! records below it, as soon as the log has grown past it. A log that has been refilled since the backup ends, for this
-//! purpose, at its first record that is newer than the backup.
+//! records below it, as soon as the log has grown past it. A log in another cluster than the backup's may have been
+//! refilled, so none of its records count as read. Timestamps cannot tell old records from new ones, because producers
+//! choose them.
 //!
 //! The offset is lowered instead of left out, because a group without one starts at the latest record by default.
 
@@ -8,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use odradek_client::admin::PAGE;
-use odradek_client::backup::contents::{ClusterContents, OffsetsEntry};
+use odradek_client::backup::contents::{BackupHeader, ClusterContents, OffsetsEntry};
 use odradek_client::error::ClientError;
-use odradek_client::text::{counted, some_of, time};
+use odradek_client::text::{counted, some_of};
 use odradek_proto::admin::OffsetPosition;
 
 use super::RestoreOptions;
@@ -52,27 +53,25 @@ pub async fn fit(
             }
         }
     }
-    ranges.extend(read_ranges(brokers, existing.clone(), None).await?);
+    ranges.extend(read_ranges(brokers, existing).await?);
+    if options.source.is_none() && is_another_cluster(&saved.header, &present.header) {
+        ranges.values_mut().for_each(|log| log.end = log.start);
+    }
 
     // A file does not tell whether an existing log has the old records or new ones, so the group reads all of them.
     let lowered = |log: &Range<i64>| if options.source.is_none() { log.start } else { log.end };
-    let mut beyond = find_beyond(&saved.offsets, &ranges);
+    let beyond = find_beyond(&saved.offsets, &ranges);
     if !options.keep_offsets {
         lower(&mut saved.offsets, &ranges, lowered);
     }
-
-    // A group cannot have read what was written after the backup. Such an offset goes back no further than necessary,
-    // because a producer's clock may merely be ahead.
-    if options.source.is_none()
-        && let Some(created_ms) = time::parse(&saved.header.created)
-    {
-        let older = read_ranges(brokers, existing, Some(created_ms)).await?;
-        beyond.extend(find_beyond(&saved.offsets, &older));
-        if !options.keep_offsets {
-            lower(&mut saved.offsets, &older, |log| log.end);
-        }
-    }
     Ok(beyond)
+}
+
+/// Returns true if the cluster has another ID than the backup's, or has been formatted again since the backup.
+fn is_another_cluster(saved: &BackupHeader, present: &BackupHeader) -> bool {
+    // Backups in the object store have no origin. A file without one predates every cluster that knows its own.
+    let are_comparable = !present.origin.is_empty() && saved.interval_ms.is_none();
+    saved.cluster_id != present.cluster_id || are_comparable && saved.origin != present.origin
 }
 
 /// Lowers the offsets in the topics that have adopted stray logs, whose ends are unknown until they have leaders.
@@ -85,7 +84,7 @@ pub async fn fit_adopted(
     for entry in offsets.iter().filter(|entry| adopted.contains_key(&entry.topic_id)) {
         partitions.extend(entry.partitions.iter().map(|one| (entry.topic.clone(), one.partition)));
     }
-    let ranges = read_ranges(brokers, partitions, None).await?;
+    let ranges = read_ranges(brokers, partitions).await?;
     let beyond = find_beyond(offsets, &ranges);
     lower(offsets, &ranges, |log| log.end);
     Ok(beyond)
@@ -109,7 +108,7 @@ pub fn note(beyond: &GroupsBeyond, written: &[OffsetsEntry], are_kept: bool) -> 
     } else {
         format!(
             "Offsets of {count} lie beyond the old records in their logs, and are lowered, so that no new record is skipped: \
-             {names}. Use --keep-offsets if you will copy the old records to their offsets."
+             {names}. Use --keep-offsets if the old records are at their offsets, or if you will copy them there."
         )
     })
 }
@@ -136,13 +135,8 @@ fn lower(offsets: &mut [OffsetsEntry], ranges: &LogRanges, lowered: impl Fn(&Ran
     }
 }
 
-/// Asks the leaders of all these partitions, and waits for those that have none yet. With `until_ms`, each range
-/// ends before the first record from that time on.
-async fn read_ranges(
-    brokers: &mut BrokerClient,
-    mut left: BTreeSet<(String, i32)>,
-    until_ms: Option<i64>,
-) -> Result<LogRanges, ClientError> {
+/// Asks the leaders of all these partitions, and waits for those that have none yet.
+async fn read_ranges(brokers: &mut BrokerClient, mut left: BTreeSet<(String, i32)>) -> Result<LogRanges, ClientError> {
     let retries = brokers.retries();
     let mut ranges = LogRanges::new();
     loop {
@@ -151,10 +145,7 @@ async fn read_ranges(
         for some in topics.chunks(PAGE) {
             // A broker may not know a new topic yet, so an error counts as no answer.
             let starts = logs::offsets(brokers, some, OffsetPosition::LogStart, None).await.unwrap_or_default();
-            let position = if until_ms.is_some() { OffsetPosition::AtTime } else { OffsetPosition::LogEnd };
-            for (at, end) in logs::offsets(brokers, some, position, until_ms).await.unwrap_or_default() {
-                // A log without such a record has no limit.
-                let end = end.or(until_ms.and(Some(i64::MAX)));
+            for (at, end) in logs::offsets(brokers, some, OffsetPosition::LogEnd, None).await.unwrap_or_default() {
                 if let (Some(Some(start)), Some(end)) = (starts.get(&at), end)
                     && left.remove(&at)
                 {
