@@ -187,10 +187,13 @@ impl Image {
             .map(|broker| (NodeName { kind: NodeKind::Broker, id: broker.id.0 }, authorization_of(&broker.features)))
     }
 
-    /// Returns true if there is no ACL, and a broker without an authorizer is registered. The authorizers of other
-    /// nodes then protect nothing yet, so they are no reason to refuse a node or an operator.
+    /// Returns true if there is no ACL, a broker without an authorizer is registered, and all brokers that deny by
+    /// default are down. Their authorizers then protect nothing, so they are no reason to refuse a node or an operator.
     pub fn admits_missing_authorizers(&self) -> bool {
-        self.acl_count() == 0 && self.broker_authorizations().any(|(_, one)| one == Some(Authorization::Missing))
+        let all = || self.brokers().map(|broker| (authorization_of(&broker.features), broker.fenced));
+        self.acl_count() == 0
+            && all().any(|(one, _)| one == Some(Authorization::Missing))
+            && all().all(|(one, is_down)| is_down || one != Some(Authorization::DenyByDefault))
     }
 
     /// Returns the value that a broker would use if it were alone: a dynamic one, a kept one, or else that of its file.

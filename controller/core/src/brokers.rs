@@ -2,6 +2,7 @@
 //! finalized features (Kafka's `ClusterControlManager.registerBroker`, KIP-631, KIP-866, KIP-966).
 
 use odradek_common::api_error::ApiError;
+use odradek_common::config::Authorization;
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
@@ -201,30 +202,34 @@ impl Decider {
 
     /// Refuses a broker without an authorizer if the cluster enforces ACLs. The broker's previous registration counts
     /// too, so a cluster's only broker cannot lose its authorizer unnoticed. Also refuses a new broker that would
-    /// make the cluster enforce ACLs while this controller has no authorizer.
+    /// make the cluster enforce ACLs while this controller or a registered broker has no authorizer.
     fn check_authorization(&self, request: &RegisterBroker) -> Result<(), ApiError> {
         let Some(authorization) = authorization_of(&request.features) else { return Ok(()) };
-        if self.overlay.admits_missing_authorizers() {
-            return Ok(());
-        }
-
         let has_acls = self.overlay.acl_count() > 0;
         let broker = NodeName { kind: NodeKind::Broker, id: request.broker_id.0 };
+        let controller = NodeName { kind: NodeKind::Controller, id: self.settings.controller_id.0 };
+        let controller = (controller, Some(self.settings.authorization));
+
+        let is_open_beside = |(_, other): &(NodeName, Option<Authorization>)| {
+            other.is_some_and(|other| other.check([(broker, Some(authorization))], has_acls).is_err())
+        };
         if self.overlay.broker(request.broker_id).is_none()
-            && self.settings.authorization.check([(broker, Some(authorization))], has_acls).is_err()
+            && let Some((NodeName { kind, id }, _)) =
+                [controller].into_iter().chain(self.overlay.broker_authorizations()).find(is_open_beside)
         {
             let message = format!(
-                "This broker has an authorizer, but controller {} has none, and would allow all access. Add \
-                 authorizer.class.name and super.users to the configs of the controllers and restart them, or remove \
-                 authorizer.class.name from this broker's config.",
-                self.settings.controller_id.0
+                "This broker has an authorizer, but {kind} {id} has none, and would allow all access. Add \
+                 authorizer.class.name and super.users to that node's config and restart it, or unregister it if it is \
+                 gone. In a cluster without ACLs, remove authorizer.class.name from this broker's config instead."
             );
             return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
         }
 
-        let controller = NodeName { kind: NodeKind::Controller, id: self.settings.controller_id.0 };
-        let others = self.overlay.broker_authorizations().chain([(controller, Some(self.settings.authorization))]);
-        let checked = authorization.check(others, has_acls);
+        let checked = if self.overlay.admits_missing_authorizers() {
+            authorization.check([controller], has_acls)
+        } else {
+            authorization.check(self.overlay.broker_authorizations().chain([controller]), has_acls)
+        };
         checked.map_err(|missing| ApiError::new(ErrorCode::InvalidRegistration, missing.to_string()))
     }
 }

@@ -74,6 +74,13 @@ fn remedy_for(
     let name = config.name;
     let write = |line: String| format!("write {line} into the files of all brokers, and restart those that change");
     if *config == SharedConfig::AUTHORIZER {
+        // Spreading the authorizer of a broker that was only a trial would lock out all clients.
+        if image.admits_missing_authorizers()
+            && let Some(ids) = brokers.get(STANDARD_AUTHORIZER)
+            && ids.iter().all(|id| !image.is_alive(*id))
+        {
+            return format!("start {} again, without {name} unless the cluster is moving to ACLs", named(ids));
+        }
         return write(format!("{name}={STANDARD_AUTHORIZER}"));
     }
     if !config.deletes() && brokers.contains_key("") {

@@ -226,15 +226,23 @@ fn the_first_broker_with_an_authorizer_cannot_join_a_controller_without_one() {
 #[test]
 fn a_stray_broker_with_an_authorizer_keeps_no_broker_out_of_an_open_cluster() {
     let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
-    let mut cluster = cluster_of(&[Some(""), Some(&strict)]);
-    assert_eq!(differing(&cluster), ["authorizer.class.name"]);
-    assert!(cluster.image.admits_missing_authorizers());
-    (1..=2).for_each(|id| register(&mut cluster, id, Some("")).expect("registered"));
-
-    // ACLs are left over from earlier times.
-    assert_eq!(create(&mut cluster, user("admin"), vec![acl("payments")])[0].0, ErrorCode::None);
+    let mut cluster = cluster_of(&[Some(""), Some("")]);
     register(&mut cluster, 3, Some(&strict)).expect_err("the newcomer is refused");
-    register(&mut cluster, 1, Some("")).expect("unchanged");
+    register(&mut cluster, 2, Some(&strict)).expect("converted, and down");
+    assert_eq!(differing(&cluster), ["authorizer.class.name"]);
+    (1..=2).for_each(|id| register(&mut cluster, id, Some("")).expect("registered"));
+}
+
+#[test]
+fn a_registration_without_an_authorizer_does_not_open_a_secured_cluster() {
+    let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}");
+    let mut cluster = cluster_of(&[Some("")]);
+    cluster.change_leader(settings(&[&strict]));
+    for id in 1..=2 {
+        assert_refused(register(&mut cluster, id, Some("")), "controller 1 last ran with an authorizer");
+    }
+    let refusal = register(&mut cluster, 2, Some(&strict)).expect_err("refused");
+    assert!(refusal.message.contains("broker 1 has none"), "{refusal:?}");
 }
 
 #[test]

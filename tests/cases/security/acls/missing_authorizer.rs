@@ -41,7 +41,7 @@ fn check_refused(node: &Node, lines: &str) -> Result<()> {
 }
 
 #[test]
-fn a_stray_broker_with_an_authorizer_locks_nobody_out() {
+fn a_stopped_broker_with_an_authorizer_locks_nobody_out() {
     Spec::new(1, 2).run(|cluster| {
         let stray = cluster.broker(2);
         serve_with(
@@ -49,9 +49,11 @@ fn a_stray_broker_with_an_authorizer_locks_nobody_out() {
             stray,
             &format!("authorizer.class.name={STANDARD_AUTHORIZER}\nsuper.users=User:ANONYMOUS"),
         )?;
+        // While it serves, it may be the first broker of a roll.
+        check_refused(cluster.broker(1), "")?;
         stray.stop()?;
-        serve_with(cluster, cluster.node("controller-1"), "")?;
         serve_with(cluster, cluster.broker(1), "")?;
+        serve_with(cluster, cluster.node("controller-1"), "")?;
         cluster.cli().ok("broker unregister 2").map(drop)
     });
 }
