@@ -194,10 +194,27 @@ impl Decider {
         if !request.has_remote_storage {
             check_broker_without_store(&self.overlay, id)?;
         }
-        let admission = admission_of(&request.features, &request.endpoints);
-        let checked = self.overlay.broker_admissions().try_for_each(|(id, other)| admission.check_beside(id, &other));
-        checked.map_err(|refusal| ApiError::new(ErrorCode::InvalidRegistration, refusal.to_string()))?;
+        self.check_admission(request)?;
         self.check_authorization(request)
+    }
+
+    /// Refuses a broker that lacks `ssl.client.auth` on a listener on which the cluster requires certificates. If the
+    /// broker with the omission has registered first, the new one is refused, so that the cluster does not look closed.
+    fn check_admission(&self, request: &RegisterBroker) -> Result<(), ApiError> {
+        let admission = admission_of(&request.features, &request.endpoints);
+        let is_new = self.overlay.broker(request.broker_id).is_none();
+        let refusal = |message| ApiError::new(ErrorCode::InvalidRegistration, message);
+        for (id, other) in self.overlay.broker_admissions() {
+            admission.check_beside(id, &other).map_err(|missing| refusal(missing.to_string()))?;
+            if is_new && let Some(listener) = other.unguarded.intersection(&admission.mutual).next() {
+                return Err(refusal(format!(
+                    "This broker requires certificates on {listener}, but broker {id} lacks ssl.client.auth, and admits \
+                     anybody there. Add ssl.client.auth=required (or none, to admit anybody on purpose) to that \
+                     broker's config and restart it, or unregister it if it is gone."
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a broker without an authorizer if the cluster enforces ACLs. The broker's previous registration counts

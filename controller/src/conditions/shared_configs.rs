@@ -29,6 +29,7 @@ impl SharedConfigConditions {
             Vec::from_iter(image.config_disagreements().iter().filter_map(|one| of_disagreement(image, one)));
         conditions.extend(SHARED_CONFIGS.iter().filter_map(|config| of_kept(image, *config)));
         conditions.extend(of_unknown(image));
+        conditions.extend(of_unguarded(image));
 
         let mut last = self.0.lock();
         for condition in &mut conditions {
@@ -144,6 +145,17 @@ fn of_unknown(image: &Image) -> Option<NodeCondition> {
         );
     }
     Some(condition(first, ProblemKind::ConfigUnknown, "", message, remedy))
+}
+
+/// A broker still runs without `ssl.client.auth` after a rolling restart has added it to the others.
+fn of_unguarded(image: &Image) -> Option<NodeCondition> {
+    let admissions = Vec::from_iter(image.broker_admissions());
+    let is_required = |listener: &&String| admissions.iter().any(|(_, other)| other.mutual.contains(*listener));
+    let (id, listener) =
+        admissions.iter().find_map(|(id, own)| Some((*id, own.unguarded.iter().find(is_required)?)))?;
+    let message = format!("broker {id} admits anybody on {listener}, where other brokers require a certificate");
+    let remedy = format!("write ssl.client.auth=required into the file of broker {id}, and restart it");
+    Some(condition(BrokerId(id), ProblemKind::SecurityConfigDiffers, "ssl.client.auth", message, remedy))
 }
 
 fn condition(broker: BrokerId, kind: ProblemKind, subject: &str, message: String, remedy: String) -> NodeCondition {

@@ -261,3 +261,21 @@ fn a_cluster_moves_to_acls_and_back_one_broker_at_a_time() {
     register(&mut cluster, 3, Some(WAIVER)).expect("waived");
     register(&mut cluster, 1, Some("")).expect("nobody enforces the remaining ACLs");
 }
+
+#[test]
+fn a_missing_client_auth_is_refused_whichever_broker_registers_first() {
+    let join = |cluster: &mut Cluster, id: u8, admission: &str| {
+        let mut request = cluster.registration(id.into());
+        let name = format!("odradek.shared:admission.{admission}=SSL");
+        request.features.push(FeatureRange { name, min_level: 0, max_level: 1 });
+        cluster.register(&request).map(drop)
+    };
+    for (first, second, words) in
+        [("mutual", "unguarded", "broker 1 last required a certificate"), ("unguarded", "mutual", "broker 1 lacks")]
+    {
+        let mut cluster = cluster_of(&[]);
+        join(&mut cluster, 1, first).expect("registered");
+        let refusal = join(&mut cluster, 2, second).expect_err("refused");
+        assert!(refusal.to_string().contains(words), "{refusal}");
+    }
+}
