@@ -137,13 +137,14 @@ fn bad_lists_admit_nobody_else(
 #[test]
 fn the_options_of_a_jvm_are_honoured_or_stop_each_program() {
     let prepare = |cluster: &Cluster| {
+        cluster.format()?;
         let broker = cluster.broker(1);
         let text = fs::read_to_string(broker.config())?;
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("ssl.truststore.")).collect();
         fs::write(broker.config(), lines.join("\n"))?;
         let trust = format!("-Djavax.net.ssl.trustStore={}", cluster.secured().authority_file().display());
         broker.set_environment(vec![("JAVA_TOOL_OPTIONS", trust.into())]);
-        cluster.format()
+        Ok(())
     };
     Spec::new(1, 1).secured(Security::beside_plaintext()).run_prepared(prepare, |cluster| {
         let secured = cluster.secured();
