@@ -89,6 +89,8 @@ impl MirrorRun {
             fault.end(cluster);
         });
         operator::await_following(cluster, TOPICS.len());
+        let consumer = self.consumer.clone();
+        perform(cluster, here, "an offset is copied", move |context| consumer.await_copied_offset(context));
         misdirected.stop(cluster);
 
         // The copy lags when the move begins.

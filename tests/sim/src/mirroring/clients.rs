@@ -45,6 +45,22 @@ impl MovingConsumer {
         }
     }
 
+    /// Waits until the mirror has copied an offset of the group. A failover keeps only what was copied, and the mirror's
+    /// status does not show whether a round has skipped a partition.
+    pub async fn await_copied_offset(self: Rc<Self>, context: JobContext) {
+        let world = &context.world;
+        let client = &mut context.client();
+        let topic = self.topic;
+        loop {
+            let stored =
+                repeat(world, client, topic, async |client| client.committed(GROUP, topic, &[0], true).await).await;
+            if stored[&0].offset > 0 {
+                return;
+            }
+            world.sleep(PACE).await;
+        }
+    }
+
     /// Moves to a site that was promoted. It must find its offset there, after a failover an earlier one. No position within the
     /// log may look truncated (KIP-320), and no remembered epoch may make the new leader look outdated.
     pub async fn arrive(self: Rc<Self>, context: JobContext, is_failover: bool) {
