@@ -107,7 +107,7 @@ fn status_and_changes_follow_an_outage() {
         operator.sees(&[
             ("status", 1, "some data cannot be read; 4 things need you"),
             ("status | xargs", 1, "no leader for 1 partition of lone odradek topic describe lone"),
-            ("status | xargs", 1, "acks=all in 1 partition of strict odradek"),
+            ("status | xargs", 1, "acks=all in 1 partition of strict remedy start or replace the brokers"),
             ("status | xargs", 1, "out of sync in 1 partition of pair odradek"),
             ("status | true", 1, ""),
             ("reassign list -o tsv", 0, "moving\t0\t1,2\t2\t-\t1\n"),
