@@ -511,8 +511,6 @@ impl LeaderState {
         }
         for follower in &mut self.followers {
             follower.directory = registration.directory(follower.id).unwrap_or(follower.directory);
-        }
-        for follower in &mut self.followers {
             follower.is_added =
                 registration.adding.contains(&follower.id) && !registration.removing.contains(&follower.id);
         }
