@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_client::relay::{CoordinatorKey, LeaderAnswers, Relay, each, first_code};
+use odradek_client::text::counted;
 use odradek_common::time::Instant;
 use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirroredState};
@@ -132,8 +133,8 @@ impl OffsetCopier {
         self.resend_at = now + RESEND_INTERVAL;
     }
 
-    /// Commits the offsets that have changed. `ends` are the local high watermarks, and a partition without one is
-    /// skipped.
+    /// Commits the offsets that have changed. `ends` are the local high watermarks. A partition without one is skipped,
+    /// and is a problem of each group that has an offset in it.
     pub async fn copy(
         &mut self,
         local: &Relay,
@@ -141,9 +142,10 @@ impl OffsetCopier {
         read: &SourceGroups,
         ends: &LeaderAnswers<PartitionOffset>,
     ) -> OffsetsReport {
-        let copies = self.plan(mirror, read, &arrived_logs(&local.image(), ends));
+        let logs = arrived_logs(&local.image(), ends);
+        let copies = self.plan(mirror, read, &logs);
         let mut kept = BTreeMap::<String, GroupPositions>::new();
-        let mut failures = BTreeMap::new();
+        let mut failures = skipped_groups(read, &logs);
         for (outcome, copy) in each(copies, |copy| async move { (copy.send(local).await, copy) }).await {
             match outcome {
                 Ok(refused) => {
@@ -195,6 +197,15 @@ impl OffsetCopier {
         }
         copies
     }
+}
+
+/// Returns the groups that have an offset in a partition which `logs` lacks, each with the reason.
+fn skipped_groups(read: &SourceGroups, logs: &BTreeMap<TopicIdPartition, ArrivedLog>) -> BTreeMap<String, String> {
+    let skipped = read.groups.iter().filter_map(|(name, group)| {
+        let count = group.positions.keys().filter(|at| !logs.contains_key(at)).count();
+        (count > 0).then(|| (name.clone(), format!("no leader has reported the end of {}", counted(count, "partition"))))
+    });
+    skipped.collect()
 }
 
 fn arrived_logs(image: &Image, ends: &LeaderAnswers<PartitionOffset>) -> BTreeMap<TopicIdPartition, ArrivedLog> {
@@ -344,5 +355,19 @@ mod tests {
                 log.fit(&GroupPosition { offset, leader_epoch, metadata: "note".into(), finished: Vec::new() });
             assert_eq!(((fitted.offset, fitted.leader_epoch), &*fitted.metadata), (expected, "note"));
         }
+    }
+
+    #[test]
+    fn a_group_with_an_offset_in_a_partition_of_unknown_length_is_not_followed() {
+        let at = |index| TopicIdPartition { topic_id: odradek_common::Uuid([1; 16]), partition: PartitionIndex(index) };
+        let position = GroupPosition { offset: 1, leader_epoch: -1, metadata: "".into(), finished: Vec::new() };
+        let mut read = SourceGroups::default();
+        for (name, index) in [("copied", 0), ("skipped", 1)] {
+            read.groups.entry(name.to_owned()).or_default().positions.insert(at(index), position.clone());
+        }
+
+        let logs = BTreeMap::from([(at(0), ArrivedLog { high_watermark: 10, leader_epoch: 0 })]);
+        let reason = "no leader has reported the end of 1 partition";
+        assert_eq!(skipped_groups(&read, &logs), [("skipped".to_owned(), reason.to_owned())].into());
     }
 }

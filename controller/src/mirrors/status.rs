@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use odradek_client::text::{counted, some_of, units};
 use odradek_common::PartitionIndex;
-use odradek_metadata::mirrors::{Mirror, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{MirrorListing, MirrorRemark, MirrorState, MirroredPartitionStatus, MirroredTopicStatus};
 use odradek_proto::broker::{MirrorTrouble, MirrorTroubleKind};
@@ -35,8 +35,24 @@ pub(super) struct MirrorKnowledge {
     pub source: Option<MirrorRemarks>,
     /// The problems and notes from the last time that the source was both read and followed successfully.
     pub last_reading: Option<MirrorRemarks>,
-    pub offsets: OffsetsReport,
+    /// It is `None` until offsets have been copied once, or an attempt has failed.
+    pub offsets: Option<OffsetsReport>,
     pub source_writes: Vec<MirrorRemark>,
+}
+
+impl MirrorKnowledge {
+    fn is_pending(&self, image: &Image, mirror: &Mirror) -> bool {
+        self.source.is_none() || self.lacks_offsets(image, mirror)
+    }
+
+    fn lacks_offsets(&self, image: &Image, mirror: &Mirror) -> bool {
+        self.offsets.is_none() && !mirror.groups.is_empty() && is_copying(image, mirror.id)
+    }
+}
+
+/// Returns true if the mirror is running, and has a topic that is neither stopped nor promoted.
+pub(super) fn is_copying(image: &Image, id: MirrorId) -> bool {
+    image.topics_of_mirror(id).any(|(topic, _)| image.running_mirror_of(topic).is_some())
 }
 
 /// A mirror's complete status, not yet filtered by the caller's permissions.
@@ -49,12 +65,12 @@ pub struct MirrorStatus {
 
 impl MirrorManager {
     /// Returns a mirror's status, with fresh reports from this cluster's brokers. If the mirror has just started, first
-    /// waits briefly for it to read its source.
+    /// waits briefly for it to read its source and the offsets there.
     pub async fn status(&self, mirror: &Mirror) -> MirrorStatus {
         let memory = self.memory(mirror.id);
         let mut local = self.local();
         local.renew(FIRST_READING_TIMEOUT);
-        while mirror.is_running() && memory.knowledge.lock().source.is_none() && local.has_time() {
+        while mirror.is_running() && memory.knowledge.lock().is_pending(&self.image(), mirror) && local.has_time() {
             local.pause().await;
         }
         let reports = PartitionReports::read(&local, mirror.id).await;
@@ -103,7 +119,10 @@ impl MirrorJudge<'_> {
         let copied = Vec::from_iter(topics.iter().filter(|topic| topic.state() != MirrorState::Promoted));
         let (lag_records, lag_ms) = total_lag(copied.iter().map(|topic| (topic.lag_records, topic.lag_ms)));
         self.judge_lag(&topics);
-        let group_count = count(knowledge.offsets.group_count);
+        let group_count = count(knowledge.offsets.as_ref().map_or(0, |offsets| offsets.group_count));
+        if knowledge.source.is_some() && knowledge.lacks_offsets(image, mirror) {
+            self.remarks.problems.push(remark("unknown", "the offsets of groups have not been copied yet", ""));
+        }
         self.add_knowledge(knowledge);
 
         let MirrorRemarks { mut problems, notes } = self.remarks;
@@ -133,6 +152,7 @@ impl MirrorJudge<'_> {
 
         let unread = || MirrorRemarks::of_problem(remark("unknown", "the source has not been read yet", ""));
         let source = source.unwrap_or_else(unread);
+        let offsets = offsets.unwrap_or_default();
         // If there is a problem of kind `source`, omit the offset problems that name no group, which usually repeat it.
         let is_named = source.problems.iter().any(|problem| problem.kind == "source");
         let of_offsets = offsets.problems.iter().filter(|(group, _)| !is_named || !group.is_empty());

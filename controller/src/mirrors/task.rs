@@ -22,6 +22,7 @@ use odradek_proto::admin::MirrorRemark;
 use super::remarks::{MirrorRemarks, on_topic, remark};
 use super::reports::PartitionReports;
 use super::sides::{MirrorSides, list_offsets, partitions_of};
+use super::status::is_copying;
 use super::verify::epochs_before_promotion;
 use super::{LOCAL_TIMEOUT, MirrorManager, MirrorMemory};
 
@@ -92,9 +93,12 @@ impl MirrorTask {
         let mut began = None;
         loop {
             let mirror = self.next_round(&mut began, ROUND_INTERVAL).await;
-            if mirror.is_running() {
+            if is_copying(&self.manager.image(), mirror.id) {
                 let report = self.memory.copier.lock().await.sync(&mut sides, &mirror).await;
-                self.memory.knowledge.lock().offsets = report;
+                self.memory.knowledge.lock().offsets = Some(report);
+            } else {
+                self.await_image(|image| is_copying(image, mirror.id)).await;
+                began = None;
             }
         }
     }

@@ -60,8 +60,8 @@ impl MirrorPromoter {
             let message = "the last committed offsets may be missing, so consumers may receive records again";
             warnings.add("offsets", message.to_owned());
         }
-        let known = self.manager.memory(self.mirror.id).knowledge.lock().offsets.kept.clone();
-        for (group, kept) in copied.as_ref().map_or(&known, |report| &report.kept) {
+        let known = self.manager.memory(self.mirror.id).knowledge.lock().offsets.clone().unwrap_or_default();
+        for (group, kept) in &copied.as_ref().unwrap_or(&known).kept {
             if kept.keys().any(|at| topics.iter().any(|topic| topic.id == at.topic_id)) {
                 let message = format!("group {group} has consumed in this cluster, and keeps its own offsets");
                 warnings.add_on_group("local_group", group, message);

@@ -45,8 +45,8 @@ impl MovingConsumer {
         }
     }
 
-    /// Waits until the mirror has copied an offset of the group. A failover keeps only what was copied, and the mirror's
-    /// status does not show whether a round has skipped a partition.
+    /// Waits until the mirror has copied an offset of the group. A failover keeps only what was copied, and the group
+    /// may have made its first commit after the mirror's last round.
     pub async fn await_copied_offset(self: Rc<Self>, context: JobContext) {
         let world = &context.world;
         let client = &mut context.client();
