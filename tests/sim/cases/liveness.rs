@@ -119,3 +119,8 @@ fn no_node_that_half_works_stalls_the_cluster() {
 fn no_failing_node_stalls_the_cluster() {
     play("failing-nodes");
 }
+
+#[test]
+fn no_single_fault_stalls_the_cluster() {
+    play("any-single-fault");
+}

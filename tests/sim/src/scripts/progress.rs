@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use odradek_common::rng::Rng;
 use odradek_node::World;
 
 use super::membership::roles;
@@ -25,6 +26,7 @@ const fn script(name: &'static str, about: &'static str, play: fn(&mut Cluster<'
 pub(super) const SCRIPTS: &[Script] = &[
     script("half-working-nodes", "one node at a time half works, or its name leads to another one", half_working_nodes),
     script("failing-nodes", "one node at a time dies, freezes, is cut off or has a full disk", failing_nodes),
+    script("any-single-fault", "the seed draws faults of one node or link, and their victims", any_single_fault),
 ];
 
 const TOPIC: Topic =
@@ -34,6 +36,38 @@ const FAULT_TIME: Duration = Duration::from_secs(13);
 /// A probe gives up an attempt early, so that the stall is the cluster's and not that of a client's timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_PAUSE: Duration = Duration::from_millis(300);
+
+const DRAWN_FAULTS: usize = 5;
+const SINGLE_FAULTS: &[Fault] = &[
+    Fault::KillBroker,
+    Fault::KillController,
+    Fault::PowerOffBroker,
+    Fault::PowerOffController,
+    Fault::RemountBroker,
+    Fault::WipeBroker,
+    Fault::WipeController,
+    Fault::PauseBroker,
+    Fault::PauseController,
+    Fault::IsolateNode,
+    Fault::ClosedPort,
+    Fault::LonelyController,
+    Fault::PartBrokerAndController,
+    Fault::PartBrokers,
+    Fault::PartControllers,
+    Fault::PartOneWay,
+    Fault::HoldMessages,
+    Fault::FullDisk,
+    Fault::FailedReads,
+    Fault::FailedWrites,
+    Fault::FailedSync,
+    Fault::ReadOnlyDisk,
+    Fault::FailedLogDir,
+    Fault::StalledDirectory,
+    Fault::NoDescriptors,
+    Fault::ClockForward,
+    Fault::ClockBackward,
+    Fault::ClockDrift,
+];
 
 fn half_working_nodes(cluster: &mut Cluster<'_>) {
     let faults = [Fault::ClosedPort, Fault::NoDescriptors, Fault::ClockForward];
@@ -52,8 +86,36 @@ fn failing_nodes(cluster: &mut Cluster<'_>) {
     survive(cluster, faults.into_iter().map(|(of_broker, of_controller)| (of_broker, of_controller, FAULT_TIME)));
 }
 
+fn any_single_fault(cluster: &mut Cluster<'_>) {
+    under_probes(cluster, |cluster| {
+        for _ in 0..DRAWN_FAULTS {
+            let fault = SINGLE_FAULTS[cluster.rng.below(SINGLE_FAULTS.len() as u64) as usize];
+            if let Some(begun) = faults::start(cluster, fault, None) {
+                cluster.run_for(FAULT_TIME);
+                begun.end(cluster);
+                await_recovery(cluster);
+            }
+        }
+    });
+}
+
 /// Applies the first fault of each row to a partition's leader, and then the second to the active controller.
 fn survive(cluster: &mut Cluster<'_>, rows: impl Iterator<Item = (Fault, Fault, Duration)>) {
+    under_probes(cluster, |cluster| {
+        for (of_broker, of_controller, time) in rows {
+            let leader = insist(cluster, "the leader is known", TOPIC.name, async |client| {
+                let leader = client.leaders.get(&0).map(|leader| leader.broker).filter(|leader| *leader >= 0);
+                leader.ok_or(RequestFailure::Kafka(odradek_common::ErrorCode::LeaderNotAvailable))
+            });
+            apply(cluster, of_broker, &broker(leader), time);
+            let [active, ..] = roles(cluster);
+            apply(cluster, of_controller, &active, time);
+        }
+    });
+}
+
+/// Runs `disturb` while probes check the progress of each kind of work.
+fn under_probes(cluster: &mut Cluster<'_>, disturb: impl FnOnce(&mut Cluster<'_>)) {
     let hosts = cluster.bootstrap();
     let history = cluster.history.clone();
     cluster.client(move |world| workload::create_topic(world, hosts, TOPIC, history));
@@ -70,23 +132,19 @@ fn survive(cluster: &mut Cluster<'_>, rows: impl Iterator<Item = (Fault, Fault, 
         join_all(all.map(|(work, index)| probe(&world, hosts.clone(), &probes, work, index))).await;
     });
 
-    for (of_broker, of_controller, time) in rows {
-        let leader = insist(cluster, "the leader is known", TOPIC.name, async |client| {
-            let leader = client.leaders.get(&0).map(|leader| leader.broker).filter(|leader| *leader >= 0);
-            leader.ok_or(RequestFailure::Kafka(odradek_common::ErrorCode::LeaderNotAvailable))
-        });
-        apply(cluster, of_broker, &broker(leader), time);
-        let [active, ..] = roles(cluster);
-        apply(cluster, of_controller, &active, time);
-    }
+    disturb(cluster);
     cluster.run_for(STALL_MAX);
     history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
     cluster.run_for(ATTEMPT_TIMEOUT * 2);
 }
 
-/// Returns once the cluster has recovered from the fault, so that the next one is again the only one.
 fn apply(cluster: &mut Cluster<'_>, fault: Fault, victim: &str, time: Duration) {
     assert!(faults::on(cluster, fault, victim, time), "{fault:?} is possible on {victim}");
+    await_recovery(cluster);
+}
+
+/// Returns once the cluster has recovered from a fault, so that the next one is again the only one.
+fn await_recovery(cluster: &mut Cluster<'_>) {
     cluster.await_whole_quorum();
     cluster.await_full_isr(HEALING_MAX);
     cluster.run_for(Duration::from_secs(2));
