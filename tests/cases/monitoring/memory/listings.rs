@@ -1,10 +1,13 @@
 //! A broker with 256 MiB answers, or clearly refuses, the requests that list things.
 
+mod owners;
+
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_common::ErrorCode;
+use odradek_common::config::STANDARD_AUTHORIZER;
 use odradek_tests::client::Connection;
 use odradek_tests::process::Process;
 use odradek_tests::share::call;
@@ -45,7 +48,8 @@ fn list_all(count: usize) {
         skip(NO_GROUP);
         return;
     };
-    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+    let spec = Spec::new(1, 1).set("authorizer.class.name", STANDARD_AUTHORIZER).set("super.users", "User:ANONYMOUS");
+    spec.small_internal_topics().run(|cluster| {
         let node = cluster.broker(1);
         node.stop()?;
         let program = node.command();
@@ -55,7 +59,10 @@ fn list_all(count: usize) {
         wait_for("the broker serves", LIMIT / 4, || cluster.broker_cli().ok("--timeout 5 wait").map(Some))?;
 
         let names = Vec::from_iter((0..count).map(|number| Str::from(format!("topic-{number}"))));
-        let listed = fill(&mut connect(&node.address)?, &names).and_then(|()| list_at_once(&node.address, &names));
+        let connection = &mut connect(&node.address)?;
+        let listed = fill(connection, &names)
+            .and_then(|()| owners::fill(connection, &names))
+            .and_then(|()| list_at_once(&node.address, &names));
         let log = fs::read_to_string(broker.log())?;
         ensure!(broker.exited().is_none(), "the broker has ended: {listed:?}\n{log}");
         listed
@@ -104,7 +111,8 @@ fn list_at_once(address: &str, names: &[Str]) -> anyhow::Result<()> {
         let connection = &mut connect(address)?;
         describe_configs(connection, names).context("configs")?;
         list_topics(connection, names).context("topics")?;
-        list_partitions(connection, names).context("partitions")
+        list_partitions(connection, names).context("partitions")?;
+        owners::list(connection, names).context("groups, transactions, ACLs and quotas")
     };
     std::thread::scope(|scope| {
         let clients = Vec::from_iter((0..CLIENTS).map(|_| scope.spawn(client)));
@@ -151,11 +159,11 @@ fn list_topics(connection: &mut Connection, names: &[Str]) -> anyhow::Result<()>
     let request = MetadataRequest { topics: Some(named.collect()), ..Default::default() };
     ensure_eq!(call(connection, 12, &request)?.topics.len(), count);
 
-    // These include `__consumer_offsets`.
+    // These include `__consumer_offsets` and `__transaction_state`.
     let request = MetadataRequest { topics: None, ..Default::default() };
-    ensure_eq!(call(connection, 12, &request)?.topics.len(), count + 1);
+    ensure_eq!(call(connection, 12, &request)?.topics.len(), count + 2);
     let request = ListConfigResourcesRequest { resource_types: vec![TOPIC_RESOURCE], ..Default::default() };
-    ensure_eq!(call(connection, 1, &request)?.config_resources.len(), count + 1);
+    ensure_eq!(call(connection, 1, &request)?.config_resources.len(), count + 2);
     let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
     ensure!(call(connection, 4, &request)?.results.iter().any(|dir| dir.topics.len() > count / 2));
 
