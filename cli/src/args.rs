@@ -286,7 +286,7 @@ Examples:
     Unregister {
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
-        /// Unregister the broker even if it is running. It then shuts down.
+        /// Unregister the broker even if it is running, which shuts it down, or if the others have a shorter retention.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

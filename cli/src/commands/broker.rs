@@ -103,6 +103,10 @@ async fn unregister(
         )));
     }
 
+    let subject = format!("broker {id}");
+    let ask = UnregisterBrokerRequest { broker_id: Some(id), force, ..Default::default() };
+    admin.call(&subject, UnregisterBrokerRequest { validate_only: true, ..ask.clone() }).await?;
+
     let replicas = output::counted(broker.replicas as usize, "partition");
     let preview = Page::of(format!("Broker {id} has replicas of {replicas}, which stay missing until a reassignment."));
     let losing_partitions = elections::awaiting(admin, id).await?;
@@ -120,8 +124,7 @@ async fn unregister(
         question::confirm(preview, "Unregister it?")?;
     }
 
-    let ask = UnregisterBrokerRequest { broker_id: Some(id), force, ..Default::default() };
-    match admin.call(&format!("broker {id}"), ask).await {
+    match admin.call(&subject, ask).await {
         Ok(_) => {}
         // An earlier attempt, whose response was lost, may have succeeded.
         Err(error) if error.kind == ErrorKind::NotFound && admin.in_doubt() => {}

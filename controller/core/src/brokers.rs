@@ -15,6 +15,7 @@ use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::TopicSettingsCache;
 use crate::elections::IsrDeparture;
 use crate::features;
+use crate::kept_configs::check_retention_without;
 use crate::power_failure::PowerFailure;
 use crate::settings::Settings;
 use crate::tiering::check_broker_without_store;
@@ -156,8 +157,22 @@ impl Decider {
     /// Without ELR, the last member of an ISR stays in it.
     ///
     /// # Errors
-    /// BROKER_ID_NOT_REGISTERED.
+    /// BROKER_ID_NOT_REGISTERED; INVALID_REQUEST if the other brokers would delete more without it.
     pub fn unregister_broker(&mut self, context: &mut Context<'_>, id: BrokerId) -> Decision<Result<(), ApiError>> {
+        match self.check_removal(context, id) {
+            Ok(()) => self.force_unregistration(context, id),
+            refusal => self.answer(refusal),
+        }
+    }
+
+    pub(crate) fn check_removal(&self, context: &Context<'_>, id: BrokerId) -> Result<(), ApiError> {
+        let mut draft = self.draft(context);
+        draft.remove_registration(registered(&self.overlay, id)?);
+        check_retention_without(id, &self.overlay, &draft.image)
+    }
+
+    /// As [`Self::unregister_broker`], even if a retention becomes shorter.
+    pub fn force_unregistration(&mut self, context: &mut Context<'_>, id: BrokerId) -> Decision<Result<(), ApiError>> {
         let broker = match registered(&self.overlay, id) {
             Ok(broker) => broker.clone(),
             Err(error) => return self.answer(Err(error)),
@@ -311,13 +326,17 @@ fn check_shape(request: &RegisterBroker) -> Result<(), ApiError> {
 
 impl Draft {
     pub(crate) fn unregister(&mut self, broker: &BrokerRegistration, settings: &Settings) {
+        self.remove_registration(broker);
+        self.handle_ended_registration(IsrDeparture::Unregistered(broker.id), settings);
+        self.release_emptied(broker.id);
+    }
+
+    fn remove_registration(&mut self, broker: &BrokerRegistration) {
         self.keep_chosen_configs(broker.id, None);
         self.push(Kind::UnregisterBroker(proto::UnregisterBrokerRecord {
             broker_id: broker.id.0,
             broker_epoch: broker.epoch.0,
         }));
-        self.handle_ended_registration(IsrDeparture::Unregistered(broker.id), settings);
-        self.release_emptied(broker.id);
     }
 
     /// Reassigns a broker's replicas to its new log directories if all its disks were replaced. The replicas would

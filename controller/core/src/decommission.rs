@@ -86,7 +86,8 @@ impl Decider {
     ///
     /// # Errors
     /// BROKER_ID_NOT_REGISTERED; INVALID_REPLICATION_FACTOR when some partition could not keep its chosen replication
-    /// factor without this broker; INVALID_REQUEST when no other broker serves, or the others lack the disk space.
+    /// factor without this broker; INVALID_REQUEST when no other broker serves, the others lack the disk space, or they
+    /// would delete more without it.
     pub fn decommission_broker(
         &mut self,
         context: &mut Context<'_>,
@@ -102,7 +103,7 @@ impl Decider {
         if !broker.decommissioning {
             draft.set_decommissioning(&broker, true);
         }
-        let disks = match forecast(&draft, id) {
+        let disks = match self.check_removal(context, id).and_then(|()| forecast(&draft, id)) {
             Ok(disks) => disks,
             Err(error) => return self.answer(Err(error)),
         };

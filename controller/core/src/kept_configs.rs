@@ -3,10 +3,11 @@
 //! The longest retention among the registered brokers applies. If its broker registers without the line, or is
 //! unregistered, the built-in default of the brokers that lack the line would delete what the user chose to keep. The
 //! controller therefore copies the value into the registrations of those brokers. Each of them keeps it until it
-//! registers a value of its own, so a retention becomes shorter only by values that somebody has written.
+//! registers a value of its own, so a retention becomes shorter only by values that somebody has written. Removing a
+//! broker is refused if even those would delete more.
 
-use odradek_common::BrokerId;
 use odradek_common::config::{SHARED_CONFIGS, SharedConfig};
+use odradek_common::{ApiError, BrokerId, ErrorCode};
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::shared_configs::{chosen_value, default_value, kept_value, set_kept_value, uncovered_retention};
 use odradek_metadata::{BrokerRegistration, ConfigResource, FeatureRange, Image, register_broker_record};
@@ -40,6 +41,34 @@ impl Draft {
             }
         }
     }
+}
+
+/// Checks that the brokers delete no more by their defaults `after` broker `id` was removed than `before`.
+///
+/// # Errors
+/// INVALID_REQUEST, which names the first such config.
+pub(crate) fn check_retention_without(id: BrokerId, before: &Image, after: &Image) -> Result<(), ApiError> {
+    // An unknown value counts as unlimited, but nobody has chosen that.
+    if before.brokers_with_unknown_configs().any(|unknown| unknown == id) || after.brokers().next().is_none() {
+        return Ok(());
+    }
+    let in_force = before.safest_configs();
+    let remaining = after.safest_configs();
+    for SharedConfig { name, .. } in SHARED_CONFIGS.iter().filter(|config| config.deletes()) {
+        if let Some(value) = in_force.get(*name)
+            && let Some(other) = remaining.get(*name)
+            && value != other
+        {
+            let message = format!(
+                "without broker {id}, {name} would change from \"{value}\" to \"{other}\", which deletes more. To keep \
+                 the data, first write {name}={value} into the files of the other brokers, and restart them. To \
+                 delete it, restart broker {id} with {name}={other}; if it is gone, run `odradek broker unregister \
+                 {id} --force` where it can reach the controllers (`force` in the API)"
+            );
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the safest of the values that are kept already, and of those that broker `id` takes out of the cluster.

@@ -203,7 +203,8 @@ impl OffsetCopier {
 fn skipped_groups(read: &SourceGroups, logs: &BTreeMap<TopicIdPartition, ArrivedLog>) -> BTreeMap<String, String> {
     let skipped = read.groups.iter().filter_map(|(name, group)| {
         let count = group.positions.keys().filter(|at| !logs.contains_key(at)).count();
-        (count > 0).then(|| (name.clone(), format!("no leader has reported the end of {}", counted(count, "partition"))))
+        (count > 0)
+            .then(|| (name.clone(), format!("no leader has reported the end of {}", counted(count, "partition"))))
     });
     skipped.collect()
 }

@@ -98,7 +98,10 @@ fn no_broker_deletes_by_a_default_that_another_lacks() {
         check_kept(cluster)?;
         ensure!(has_id()?, "the transactional ID has expired");
         await_status(cluster, 1, "odradek broker unregister 1")?;
-        cluster.cli().ok("broker unregister 1")?;
+        for line in ["broker unregister 1", "broker unregister 1 --dry-run"] {
+            cluster.broker_cli().says(line, 1, "which deletes more")?;
+        }
+        cluster.broker_cli().ok("broker unregister 1 --force")?;
         wait_for("the transactional ID expires", LIMIT, || Ok((!has_id()?).then_some(())))?;
         check_kept(cluster)
     });

@@ -54,9 +54,14 @@ impl ClusterCall for proto::ListBrokersRequest {
     }
 }
 
+/// Kafka's UnregisterBroker can neither be forced nor be validated.
 impl ClusterCall for proto::UnregisterBrokerRequest {
+    const PREFERS_CONTROLLERS: bool = true;
+
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        assert!(!self.validate_only, "Kafka's UnregisterBroker has no dry run");
+        if self.validate_only {
+            return Ok(Default::default());
+        }
         let broker_id = self.broker_id();
         let request = UnregisterBrokerRequest { broker_id, ..Default::default() };
         let response = brokers.call((0, 0), &request).await?;

@@ -97,8 +97,28 @@ fn a_longer_retention_applies_with_the_first_broker_and_a_shorter_one_with_the_l
         assert_eq!(retention_ms(&cluster, short), expected, "broker {id} with {lines:?}");
     }
 
-    cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(1))).expect("unregistered");
+    cluster.run(|decider, context| decider.force_unregistration(context, BrokerId(1))).expect("unregistered");
     assert_eq!(retention_ms(&cluster, short), 1_000);
+}
+
+#[test]
+fn a_broker_is_not_removed_if_the_others_would_delete_more() {
+    for (own, others, change) in [
+        ("log.retention.ms=-1", "log.retention.hours=168", r#"log.retention.ms would change from "-1" to "604800000""#),
+        ("", "log.retention.bytes=5", r#"log.retention.bytes would change from "-1" to "5""#),
+        ("log.cleanup.policy=compact", "log.cleanup.policy=delete", r#"policy would change from "" to "delete""#),
+    ] {
+        let mut cluster = cluster_of(&[Some(own), Some(others), Some(others)]);
+        let unregistered = cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(1)));
+        let decommissioned = cluster.run(|decider, context| decider.decommission_broker(context, BrokerId(1), false));
+        for refusal in [unregistered, decommissioned.map(drop)] {
+            let message = refusal.expect_err(change).message;
+            assert!(message.contains(change), "{message}");
+        }
+
+        register(&mut cluster, 2, Some(own)).expect("registered");
+        cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(1))).expect("unregistered");
+    }
 }
 
 #[test]
@@ -157,7 +177,7 @@ fn the_retention_of_a_removed_broker_stays_with_those_that_lack_the_line() {
 
         for (id, expected) in [(1, -1), (2, -1), (3, 1_000)] {
             assert_eq!(epoch(&cluster), before);
-            cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(id))).expect("unregistered");
+            cluster.run(|decider, context| decider.force_unregistration(context, BrokerId(id))).expect("unregistered");
             assert_eq!(retention_ms(&cluster, short), expected, "without broker {id}");
         }
     }

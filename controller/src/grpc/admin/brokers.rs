@@ -64,8 +64,9 @@ pub async fn unregister(
     let decided = call.decide(request, move |decider, context, request| {
         let id = BrokerId(request.broker_id());
         match guards::check_unregistration(decider.image(), id) {
-            Err(error) if !request.force => decider.answer(Err(status_of_state(&error))),
-            _ => decider.unregister_broker(context, id).map(empty),
+            _ if request.force => decider.force_unregistration(context, id).map(empty),
+            Ok(()) => decider.unregister_broker(context, id).map(empty),
+            refusal => decider.answer(empty(refusal)),
         }
     });
     decided.await
