@@ -40,8 +40,8 @@ pub struct ShareStateConfig {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShareStateOperation {
-    /// Creates or replaces the state. `finished` lists ranges after the start offset that need no delivery. With
-    /// `keeps_existing`, an existing state is left unchanged.
+    /// Creates or replaces the state. `finished` lists ranges after the start offset that need no delivery. An
+    /// existing state is kept if it has the same epoch, or with `keeps_existing`.
     Initialize {
         state_epoch: i32,
         start_offset: Offset,
@@ -125,6 +125,18 @@ impl ShareStateShard {
         let mut ranges = Vec::new();
         match (operation, entry) {
             (Initialize { keeps_existing: true, .. }, Some(entry)) => append(key, [entry.unchanged()], turn),
+            // Every reset has an epoch of its own, so this is a retry. It may arrive after members have made progress,
+            // and must not undo that (KAFKA-21516). It only adds the ranges that an interrupted attempt has left out.
+            (Initialize { state_epoch, start_offset, finished, .. }, Some(entry))
+                if state_epoch == entry.summary.state_epoch =>
+            {
+                let unchanged = entry.unchanged();
+                let mut updates = Vec::new();
+                if start_offset == unchanged.start_offset {
+                    updates = self.finishing(&unchanged, finished);
+                }
+                append(key, [unchanged].into_iter().chain(updates), turn);
+            }
             (Initialize { state_epoch, start_offset, finished, .. }, _) => {
                 let value = ShareStateValue {
                     snapshot: Some(ShareSnapshotHeader { state_epoch, created: turn.wall(), written: turn.wall() }),
@@ -172,7 +184,8 @@ impl ShareStateShard {
         let mut complete = 0;
         for update in &mut updates {
             complete += update.ranges.iter().map(|range| range.last.0 - range.first.0 + 1).sum::<i64>();
-            update.delivery_complete_count = i32::try_from(complete).unwrap_or(i32::MAX);
+            update.delivery_complete_count =
+                i32::try_from(complete).unwrap_or(i32::MAX).max(snapshot.delivery_complete_count);
         }
         updates
     }

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use odradek_common::ErrorCode;
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_tests::differential::Pair;
 use odradek_tests::wire::Batch;
-use odradek_tests::{is_long, wait_for};
+use odradek_tests::{ensure_eq, is_long, wait_for};
 use odradek_wire::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -164,8 +165,28 @@ fn epochs(state: &mut StatePair<'_>) -> anyhow::Result<()> {
     }
     state.read("a former leader after a reset", 2)?;
     state.read("a new leader after a reset", 4)?;
+    later_fixes(state)?;
     state.delete("a state")?;
     state.read("deleted", 4)
+}
+
+/// What Apache Kafka has fixed since 4.4.0. The state has the epoch 3, and its leader the epoch 4.
+fn later_fixes(state: &mut StatePair<'_>) -> anyhow::Result<()> {
+    let StatePair { group, ids, .. } = *state;
+    state.write("progress", (3, 4), (9, 0), &[])?;
+    state.initialize("a late copy of the reset", 3, 4)?;
+    let summary = request!(ReadShareGroupStateSummaryRequest, group, partition: 0);
+    let (kafka, ours) = state.pair.both_of(1, &summary(ids.0), &summary(ids.1))?;
+    ensure_eq!([kafka, ours].map(|answer| answer.results[0].partitions[0].start_offset), [4, 9], "KAFKA-21516");
+
+    let write = request!(
+        WriteShareGroupStateRequest, group, state_epoch: 3, leader_epoch: 4, start_offset: 9,
+        state_batches: vec![batch(10, 11, 0, -1)]
+    );
+    let (kafka, ours) = state.pair.both_of(1, &write(ids.0), &write(ids.1))?;
+    let codes = [kafka, ours].map(|answer| ErrorCode::from_code(answer.results[0].partitions[0].error_code));
+    ensure_eq!(codes, [ErrorCode::None, ErrorCode::InvalidRequest], "a negative delivery count, commit 62dca4d");
+    Ok(())
 }
 
 /// Random overlapping writes, with start offsets that also fall.

@@ -247,8 +247,18 @@ impl ShareStateWorker {
     /// leader that still has the old state.
     async fn replace(&self, partition: TopicIdPartition, group_epoch: i32, start: ShareStart) -> Result<(), ApiError> {
         let key = self.key(partition);
-        let former = self.keeper.states.summary(&key).await?;
-        self.keeper.states.initialize(&key, group_epoch.max(former.state_epoch.saturating_add(1)), start).await
+        let states = &self.keeper.states;
+        let offset = start.offset;
+        let former = states.summary(&key).await?;
+        states.initialize(&key, group_epoch.max(former.state_epoch.saturating_add(1)), start).await?;
+
+        // A late request of an earlier attempt may have taken the same epoch first, which makes this one look like a
+        // retry.
+        if states.summary(&key).await?.start_offset != offset {
+            let message = "Another change of the start offset took effect at the same time. Try again.";
+            return Err(ApiError::new(ErrorCode::CoordinatorNotAvailable, message));
+        }
+        Ok(())
     }
 }
 

@@ -62,11 +62,15 @@ macro_rules! ranges_of {
 }
 
 fn range(first: i64, last: i64, state: i8, delivery_count: i16) -> Result<StateRange, ApiError> {
-    let state = DeliveryState::from_id(state).filter(|_| (0..=last).contains(&first)).ok_or_else(|| {
-        let message = "a state batch needs 0 <= first offset <= last offset, and a delivery state from 0 to 4";
-        ApiError::new(ErrorCode::InvalidRequest, message)
-    })?;
-    Ok(StateRange { first: Offset(first), last: Offset(last), state, delivery_count })
+    if let Some(state) = DeliveryState::from_id(state)
+        && (0..=last).contains(&first)
+        && delivery_count >= 0
+    {
+        return Ok(StateRange { first: Offset(first), last: Offset(last), state, delivery_count });
+    }
+    let message = "a state batch needs 0 <= first offset <= last offset, a delivery state from 0 to 4, and a delivery \
+                   count of at least 0";
+    Err(ApiError::new(ErrorCode::InvalidRequest, message))
 }
 
 fn flag(tag: u32, is_set: bool) -> Vec<RawTaggedField> {
