@@ -322,6 +322,29 @@ fn joining_and_leaving_cost_the_same_with_ten_times_the_members() {
 }
 
 #[test]
+fn a_thousand_joins_cost_a_share_group_no_more_than_a_consumer_group() {
+    // No time passes, so all joins are within one assignment interval, unless that is 0.
+    let cost = |protocol, assignment_interval_ms| {
+        let mut coordinator = Coordinator::new(1, 100, assignment_interval_ms);
+        let epoch = coordinator.heartbeat(protocol, 0, 0);
+        coordinator.create_share_state();
+        coordinator.heartbeat(protocol, 0, epoch);
+        let joins = heap_use(|| {
+            for member in 1..1_000 {
+                coordinator.heartbeat(protocol, member, 0);
+            }
+        });
+        joins.total
+    };
+    let consumers = cost(Protocol::Named, "1000");
+    let batched = cost(Protocol::Share, "1000");
+    let unbatched = cost(Protocol::Share, "0");
+    eprintln!("bytes allocated: consumer group {consumers}, share group {batched}, without batching {unbatched}");
+    assert!(batched * 10 <= consumers * 13, "{batched} and {consumers}");
+    assert!(batched * 3 <= unbatched, "{batched} and {unbatched}");
+}
+
+#[test]
 fn an_offset_takes_little_memory_and_measuring_lag_keeps_no_copy() {
     const GROUPS: usize = 1_000;
     const OFFSETS: isize = GROUPS as isize * 100;

@@ -1,8 +1,8 @@
 //! Validates and handles ShareGroupHeartbeat.
 //!
-//! Two rules shorten the time until a new member receives its first record. A member that waits for share-partition
-//! state to be initialized gets a short heartbeat interval. A member without partitions does not wait for
-//! `share.assignment.interval.ms` if one of its topics has state.
+//! As in a consumer group, one assignment serves all members that join within `share.assignment.interval.ms`. Two rules
+//! shorten the time until a new member receives its first record. A member that waits for share-partition state or for
+//! its first partitions gets a short heartbeat interval. A topic that no member reads yet is assigned at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,6 +57,8 @@ pub(in crate::group) struct ShareDecision {
     pub causes: Vec<Cause>,
     /// True if some subscribed partitions have no share-partition state yet.
     pub is_waiting: bool,
+    /// True if the member has no partitions, and the next target assignment is not due yet.
+    awaits_assignment: bool,
     pub response: ShareGroupHeartbeatResponse,
 }
 
@@ -103,7 +105,7 @@ impl ShareHeartbeat<'_> {
         decision.response = ShareGroupHeartbeatResponse {
             member_id: Some(Str::from(&*id)),
             member_epoch: member.current.epoch,
-            heartbeat_interval_ms: self.interval_ms(decision.is_waiting, turn),
+            heartbeat_interval_ms: self.interval_ms(&decision, turn),
             assignment: has_assignment.then(|| wire_assignment(assigned)),
             ..ShareGroupHeartbeatResponse::default()
         };
@@ -236,11 +238,13 @@ impl ShareHeartbeat<'_> {
         let timestamp = turn.wall().0;
         let own = self.target_of(member);
 
-        let is_ready =
-            |name: &Arc<str>| self.topics.id(name).is_some_and(|id| self.group.topics.initialized_count(id) > 0);
-        let skips_interval = own.is_empty() && (!decision.is_waiting || member.info.topics.iter().any(is_ready));
-        let is_due = skips_interval || members.is_assignment_due(timestamp, self.settings.assignment_interval_ms);
-        if !is_due || epoch <= members.target_epoch() {
+        if epoch <= members.target_epoch() {
+            return (members.target_epoch(), own);
+        }
+        let is_due = members.is_assignment_due(timestamp, self.settings.assignment_interval_ms)
+            || own.is_empty() && self.has_unread_topic(member);
+        if !is_due {
+            decision.awaits_assignment = own.is_empty();
             return (members.target_epoch(), own);
         }
 
@@ -254,12 +258,28 @@ impl ShareHeartbeat<'_> {
         (epoch, own)
     }
 
+    /// Returns true if one of the member's topics has share-partition state, and is in no member's target assignment.
+    fn has_unread_topic(&self, member: &ConsumerMember) -> bool {
+        let members = &self.group.members;
+        let topics = member.info.topics.iter().filter_map(|name| self.topics.id(name));
+        let mut unread = BTreeSet::from_iter(topics.filter(|id| self.group.topics.initialized_count(*id) > 0));
+        let mut targets = members.members().filter_map(|other| members.target(&other.id));
+        while !unread.is_empty()
+            && let Some(target) = targets.next()
+        {
+            for id in target.keys() {
+                unread.remove(id);
+            }
+        }
+        !unread.is_empty()
+    }
+
     /// Returns the heartbeat interval. While the group waits for share-partition state, it starts short and grows with
     /// the wait, so that unavailable share coordinators do not cause a flood of heartbeats.
-    fn interval_ms(&self, is_waiting: bool, turn: &GroupTurn<'_>) -> i32 {
+    fn interval_ms(&self, decision: &ShareDecision, turn: &GroupTurn<'_>) -> i32 {
         let usual = self.settings.heartbeat_interval_ms;
-        if !is_waiting {
-            return usual;
+        if !decision.is_waiting {
+            return if decision.awaits_assignment { usual.min(self.settings.assignment_interval_ms) } else { usual };
         }
         let waited = self.group.waiting_since.map(|since| turn.now.instant.saturating_since(since)).unwrap_or_default();
         i32::try_from(waited.as_millis() / 4).unwrap_or(usual).max(WAITING_INTERVAL_MS_MIN).min(usual)
