@@ -31,7 +31,8 @@ use odradek_broker_services::share::{
     FetchedShare, SessionChange, SessionRequest, ShareFetch, ShareFetchParams, ShareRecords,
 };
 
-/// The wire value of the consumer config `share.acquire.mode=record_limit`.
+/// The wire values of the consumer config `share.acquire.mode`.
+const BATCH_OPTIMIZED_MODE: i8 = 0;
 const RECORD_LIMIT_MODE: i8 = 1;
 
 /// How long a fetch with acknowledgements and `min_bytes` of at most 1 may wait for records. It is short because the
@@ -122,6 +123,15 @@ impl Api {
         let key =
             self.share_member(context, ApiKey::ShareFetch, request.group_id.as_deref(), request.member_id.as_deref())?;
         let epoch = request.share_session_epoch;
+        if request.max_records < 0 {
+            let message = format!("MaxRecords is {}, but must not be negative.", request.max_records);
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+        if !matches!(request.share_acquire_mode, BATCH_OPTIMIZED_MODE | RECORD_LIMIT_MODE) {
+            let mode = request.share_acquire_mode;
+            let message = format!("ShareAcquireMode is {mode}, but must be 0 (batch_optimized) or 1 (record_limit).");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
         if request.is_renew_ack
             && [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4]
         {

@@ -32,6 +32,7 @@ fn sessions_hold_their_records_and_nothing_else_back() {
             a_leader_notices_a_reset_and_a_deleted_group,
             a_throttled_member_gets_its_records,
             another_connection_cannot_use_a_session,
+            an_invalid_fetch_opens_no_session,
         ];
         stories.iter().try_for_each(|story| {
             story(cluster)?;
@@ -242,5 +243,22 @@ fn a_throttled_member_gets_its_records(cluster: &Cluster) -> anyhow::Result<()> 
         Ok(Some(fetch_around(&mut member, 1, || Ok(()))?).filter(|response| response.throttle_time_ms > 0))
     })?;
     ensure_eq!(counts(&response)?, [1]);
+    Ok(())
+}
+
+/// Kafka's commits 058f67e and ef718d7.
+fn an_invalid_fetch_opens_no_session(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut member = queue(cluster, &NewTopic::new("invalid", 1, 1), &[])?;
+    produce(cluster, "invalid", 1)?;
+    let valid = member.requests.fetch(0, &[]);
+    for (request, field) in [
+        (ShareFetchRequest { max_records: -1, ..valid.clone() }, "MaxRecords"),
+        (ShareFetchRequest { share_acquire_mode: 2, ..valid.clone() }, "ShareAcquireMode"),
+    ] {
+        let response = call(cluster.client().connection(cluster.bootstrap())?, 2, &request)?;
+        ensure_eq!(ErrorCode::from_code(response.error_code), ErrorCode::InvalidRequest, "{field}");
+        ensure!(response.error_message.as_deref().is_some_and(|message| message.contains(field)), "{response:?}");
+    }
+    ensure_eq!(member.take(1)?[0].delivery_count, 1);
     Ok(())
 }
