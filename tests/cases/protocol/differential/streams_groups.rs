@@ -1,6 +1,6 @@
 //! Streams groups (KIP-1071): members, their tasks and their offsets. `topologies` has the cases of topics and descriptions.
 //!
-//! Apache Kafka 4.4 documents STREAMS_INVALID_TOPOLOGY_EPOCH and STREAMS_TOPOLOGY_FENCED, and never sends them. The cases in
+//! Apache Kafka 4.4 documents STREAMS_TOPOLOGY_FENCED, and never sends it. The cases in
 //! `security::acls` compare denials.
 
 mod group;
@@ -118,7 +118,8 @@ fn fencing(group: &mut StreamsGroup<'_>) -> anyhow::Result<()> {
         ("a rack", Heartbeat { rack_id: Some("north".into()), ..group.at("a", first) }, Success),
         ("the former epoch without tasks", group.at("a", first), FencedMemberEpoch),
         ("the former epoch with its tasks", group.owning("a", first, vec![tasks("0", &[0, 1, 2, 3])]), Success),
-        ("joins again", group.joining("a"), Success),
+        // A join without the rack would remove it here, but not in Kafka 4.4.0 (KAFKA-21212).
+        ("joins again", Heartbeat { rack_id: Some("north".into()), ..group.joining("a") }, Success),
         ("the second", group.joining("b"), Success),
         ("the third", group.joining("c"), Success),
         ("one too many", group.joining("d"), GroupMaxSizeReached),
@@ -132,7 +133,7 @@ fn sharing(group: &mut StreamsGroup<'_>) -> anyhow::Result<()> {
     group.describe("of one", "Stable")?;
     group.join("b")?;
     group.confirm("a is to revoke", &["a", "b"])?;
-    group.describe("before the revocation", "Reconciling")?;
+    group.describe_revocation("before the revocation", [2, 4])?;
     group.confirm("a has revoked", &["a", "b", "b"])?;
     group.describe("of two", "Stable")?;
     classic(group).delete("a streams group with members", NonEmptyGroup)?;

@@ -81,6 +81,12 @@ impl StreamsGroup {
     fn describe_member(&self, member: &StreamsMember) -> Member {
         let info = &member.info;
         let progress = self.progress.get(&member.id);
+        // A member runs a task until it has confirmed the revocation.
+        let mut held = without_epochs(&member.current.assigned);
+        for (set, tasks) in without_epochs(&member.current.revoking) {
+            held.entry(set).or_default().extend(tasks);
+        }
+
         Member {
             member_id: Str::from(&*member.id),
             member_epoch: member.current.epoch,
@@ -98,7 +104,7 @@ impl StreamsGroup {
             client_tags: info.streams.tags.iter().map(|(key, value)| pair(key, value)).collect(),
             task_offsets: progress.map(|progress| offsets(&progress.offsets)).unwrap_or_default(),
             task_end_offsets: progress.map(|progress| offsets(&progress.end_offsets)).unwrap_or_default(),
-            assignment: assignment(&without_epochs(&member.current.assigned)),
+            assignment: assignment(&held),
             target_assignment: self.members.target(&member.id).map(assignment).unwrap_or_default(),
             ..Member::default()
         }
@@ -117,7 +123,7 @@ impl StreamsGroup {
             let own = self.topology.as_ref().map_or(-1, |topology| topology.epoch);
             let message =
                 format!("Topology epoch {topology_epoch} does not match the group's current topology epoch {own}.");
-            return Err(GroupRefusal::new(ErrorCode::InvalidRequest, message));
+            return Err(GroupRefusal::new(ErrorCode::StreamsInvalidTopologyEpoch, message));
         };
 
         check_description(&topology_description)?;

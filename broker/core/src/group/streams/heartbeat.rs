@@ -17,7 +17,7 @@ use odradek_wire::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
 use super::assign::{self, StickyMember};
 use super::layout::{LayoutError, StreamsStatus, TaskLayout};
-use super::request::{TaskOffsets, claimed_tasks, stored_topology, task_offsets, update_info};
+use super::request::{TaskOffsets, claimed_tasks, is_same_topology, stored_topology, task_offsets, update_info};
 use super::{ASSIGNOR, DerivedTasks, StreamsGroup, StreamsMember};
 use crate::group::consumer::{MemberChange, TargetAssignment};
 use crate::group::journal::{Cause, CauseKind, TOPICS_CHANGED};
@@ -123,10 +123,15 @@ impl StreamsHeartbeat<'_> {
     /// epoch is older, and refused otherwise.
     fn topology(&self, decision: &mut StreamsDecision) -> Result<Arc<StreamsTopology>, GroupRefusal> {
         match (&self.group.topology, self.request.topology.as_ref().map(stored_topology)) {
-            (Some(own), Some(new))
-                if new.epoch > own.epoch || (new.epoch == own.epoch && new.subtopologies != own.subtopologies) =>
-            {
+            (Some(own), Some(new)) if new.epoch > own.epoch => {
                 Err(GroupRefusal::new(ErrorCode::InvalidRequest, "Topology updates are not supported yet."))
+            }
+            (Some(own), Some(new)) if new.epoch == own.epoch && !is_same_topology(own, &new) => {
+                let message = format!(
+                    "The group has another topology in epoch {}. Run the same version of the application in all members.",
+                    own.epoch
+                );
+                Err(GroupRefusal::new(ErrorCode::StreamsInvalidTopologyEpoch, message))
             }
             (Some(own), _) => Ok(own.clone()),
             (None, Some(new)) => {

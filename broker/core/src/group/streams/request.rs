@@ -57,6 +57,10 @@ fn check_topology(topology: &Topology) -> Result<(), GroupRefusal> {
     let invalid = |what: String| Err(GroupRefusal::new(ErrorCode::StreamsInvalidTopology, what));
     let is_below = |indexes: &[i16], end| indexes.iter().all(|index| usize::try_from(*index).is_ok_and(|n| n < end));
 
+    if topology.epoch < 0 {
+        return invalid(format!("The topology epoch is {}, but must not be negative.", topology.epoch));
+    }
+
     let mut ids = BTreeSet::new();
     for one in &topology.subtopologies {
         let id = &one.subtopology_id;
@@ -123,14 +127,36 @@ fn stored_topic(topic: &TopicInfo) -> stored::TopicInfo {
     }
 }
 
+/// Returns true if two topologies have the same subtopologies. Copartition groups are compared as sets, because their
+/// order depends on the order in which an application lists its topics (KAFKA-21302).
+pub(super) fn is_same_topology(one: &StreamsTopology, other: &StreamsTopology) -> bool {
+    one.subtopologies.values().map(with_sorted_groups).eq(other.subtopologies.values().map(with_sorted_groups))
+}
+
+fn with_sorted_groups(subtopology: &stored::Subtopology) -> stored::Subtopology {
+    let mut sorted = subtopology.clone();
+    for group in &mut sorted.copartition_groups {
+        group.source_topics.sort_unstable();
+        group.repartition_source_topics.sort_unstable();
+    }
+    sorted
+        .copartition_groups
+        .sort_by_key(|group| (group.source_topics.clone(), group.repartition_source_topics.clone()));
+    sorted
+}
+
 /// Returns the tasks that a member reports as owned, or `None` if the heartbeat omits them.
 pub(super) fn claimed_tasks(request: &StreamsGroupHeartbeatRequest) -> Option<Partitions<TaskSet>> {
     let lists = [request.active_tasks.as_ref()?, request.standby_tasks.as_ref()?, request.warmup_tasks.as_ref()?];
     Some(partitions_of(tasks_with_roles(lists).map(|(role, one)| (role.of(&*one.subtopology_id), &*one.partitions))))
 }
 
-/// Updates a member's metadata from a heartbeat, which omits unchanged fields.
+/// Updates a member's metadata from a heartbeat, which omits unchanged fields. A join omits the rack and the endpoint
+/// only if the member has none, so a static member that returns does not inherit them.
 pub(super) fn update_info(info: &mut MemberInfo, client: &GroupClient, request: &StreamsGroupHeartbeatRequest) {
+    if request.member_epoch == 0 {
+        info.rack_id = None;
+    }
     client.update(info, request.instance_id.as_ref(), request.rack_id.as_ref(), request.rebalance_timeout_ms);
     let streams = &mut info.streams;
     if let Some(topology) = &request.topology {

@@ -51,7 +51,8 @@ fn heartbeat(words: &Words<'_>, member_epoch: i32, tasks: Option<&str>) -> Strea
         });
         Some(sets.collect())
     });
-    StreamsGroupHeartbeatRequest {
+    let mut request = StreamsGroupHeartbeatRequest {
+        rack_id: words.text("rack"),
         group_id: words.group(),
         member_id: words.word(2).into(),
         member_epoch,
@@ -71,7 +72,15 @@ fn heartbeat(words: &Words<'_>, member_epoch: i32, tasks: Option<&str>) -> Strea
         client_tags: words.text("tag").map(|key| vec![sent::KeyValue { key, ..Default::default() }]),
         shutdown_application: words.named.contains_key("shutdown"),
         ..Default::default()
+    };
+
+    if words.named.contains_key("order") {
+        for one in request.topology.iter_mut().flat_map(|topology| &mut topology.subtopologies) {
+            one.copartition_groups.reverse();
+            one.copartition_groups.iter_mut().for_each(|group| group.source_topics.reverse());
+        }
     }
+    request
 }
 
 fn subtopology((id, text): (usize, &str)) -> sent::Subtopology {
@@ -160,6 +169,7 @@ pub(super) fn described_text(group: &DescribedGroup) -> String {
     for member in &group.members {
         let [has, target] = [&member.assignment, &member.target_assignment].map(active);
         let _ = write!(text, "\n= {}@{} runs {has} of {target}", member.member_id, member.member_epoch);
+        text.extend(member.rack_id.as_ref().map(|rack| format!(" in rack {rack}")));
     }
     text
 }

@@ -194,6 +194,39 @@ impl<'a> StreamsGroup<'a> {
         Ok(())
     }
 
+    /// Expects these numbers of active tasks in the members' assignments, at Apache Kafka and here. Kafka 4.4.0 omits
+    /// the tasks that a member has still to revoke (KAFKA-21182).
+    pub fn describe_revocation(&mut self, what: &str, expected: [usize; 2]) -> anyhow::Result<()> {
+        let request = StreamsGroupDescribeRequest { group_ids: names(&[&self.id]), ..Default::default() };
+        let (theirs, ours) = self.pair.both(self.version, &request)?;
+        let counts = [theirs, ours].map(|answer| {
+            let tasks = answer.groups[0].members.iter().flat_map(|member| &member.assignment.active_tasks);
+            tasks.map(|ids| ids.partitions.len()).sum::<usize>()
+        });
+        ensure_eq!(counts, expected, "{what}");
+
+        let level = |answer: &mut StreamsGroupDescribeResponse| {
+            level_described(answer);
+            answer.groups[0].members.iter_mut().for_each(|member| member.assignment.active_tasks.clear());
+        };
+        let case = format!("{}: {what}", self.id);
+        self.pair.same_in_own_names(&case, self.version, |_| request.clone(), |_, _| (), level).map(drop)
+    }
+
+    /// Expects STREAMS_INVALID_TOPOLOGY_EPOCH here, where Kafka 4.4.0 returns INVALID_REQUEST (KAFKA-21370).
+    pub fn refuse_topology_epoch<R: Request>(
+        &mut self,
+        what: &str,
+        version: i16,
+        request: &R,
+        code: impl Fn(R::Response) -> i16,
+    ) -> anyhow::Result<()> {
+        let (theirs, ours) = self.pair.both(version, request)?;
+        let codes = [theirs, ours].map(code).map(ErrorCode::from_code);
+        ensure_eq!(codes, [ErrorCode::InvalidRequest, ErrorCode::StreamsInvalidTopologyEpoch], "{what}");
+        Ok(())
+    }
+
     pub fn committing(&self, member: &str, epoch: i32, topic: &str) -> OffsetCommitRequest {
         OffsetCommitRequest {
             group_id: self.id.as_str().into(),

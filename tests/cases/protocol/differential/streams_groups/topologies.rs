@@ -61,14 +61,16 @@ pub fn changed(group: &mut StreamsGroup<'_>) -> anyhow::Result<()> {
         topology: Some(Topology { epoch, subtopologies: vec![reading("0", &[source])], ..Default::default() }),
         ..joining.clone()
     };
-    group.beat("another topology in the same epoch", with(1, NARROW), InvalidRequest)?;
+    let version = group.version;
+    let other = with(1, NARROW);
+    group.refuse_topology_epoch("another topology in the same epoch", version, &other, |answer| answer.error_code)?;
     group.beat("another topology in the next epoch", with(2, NARROW), InvalidRequest)?;
     group.beat("the same topology in the next epoch", with(2, INPUT), InvalidRequest)?;
     group.has_status("an earlier epoch", with(0, NARROW), &[STALE_TOPOLOGY])?;
     group.describe("with a stale member", "Reconciling")?;
     group.leave("a")?;
     group.leave("b")?;
-    group.beat("another topology in the empty group", with(1, NARROW), InvalidRequest).map(drop)
+    group.refuse_topology_epoch("another topology in the empty group", version, &other, |answer| answer.error_code)
 }
 
 pub fn missing_sources(group: &mut StreamsGroup<'_>) -> anyhow::Result<()> {
@@ -166,17 +168,18 @@ pub fn descriptions(group: &mut StreamsGroup<'_>) -> anyhow::Result<()> {
         topology_description: description(PROCESSOR, PROCESSOR),
         ..Default::default()
     };
+    let other = Update { topology_epoch: 2, ..valid() };
     let cases = [
         ("no group id", Update { group_id: "".into(), ..valid() }, InvalidRequest),
         ("no member id", Update { member_id: "".into(), ..valid() }, InvalidRequest),
         ("no such group", Update { group_id: "absent".into(), ..valid() }, GroupIdNotFound),
         ("a stranger", Update { member_id: "x".into(), ..valid() }, UnknownMemberId),
-        ("another epoch", Update { topology_epoch: 2, ..valid() }, InvalidRequest),
         ("an unknown node", Update { topology_description: description(9, PROCESSOR), ..valid() }, InvalidRequest),
         ("a global sink", Update { topology_description: description(PROCESSOR, SINK), ..valid() }, InvalidRequest),
         ("valid", valid(), Success),
         ("repeated", valid(), Success),
     ];
+    group.refuse_topology_epoch("another epoch", 0, &other, |answer| answer.error_code)?;
     for (what, request, expected) in cases {
         let theirs = group.same(what, 0, &request)?;
         group.expect(what, ErrorCode::from_code(theirs.error_code), expected);
