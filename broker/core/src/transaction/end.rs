@@ -202,8 +202,8 @@ fn decide_first_protocol(current: &Transaction, producer: Producer, is_commit: b
 }
 
 /// Validates an EndTxn in transaction protocol 2 (KIP-890), which bumps the epoch. A retry carries the previous epoch,
-/// or the last epoch of the previous producer ID. An abort is accepted without an open transaction, because the
-/// coordinator may not know that the client has begun one.
+/// or the last epoch of the previous producer ID. Both outcomes are accepted without an open transaction, because the
+/// coordinator does not know of one that has written nothing (KAFKA-21181).
 fn decide_second_protocol(current: &Transaction, producer: Producer, is_commit: bool) -> EndDecision {
     let is_before = i32::from(current.epoch.0) == i32::from(producer.epoch.0) + 1;
     let is_before_overflow = current.previous_producer == producer.id
@@ -234,7 +234,7 @@ fn decide_second_protocol(current: &Transaction, producer: Producer, is_commit: 
         (TransactionState::CompleteCommit, true) | (TransactionState::CompleteAbort, false) if is_repeated => {
             EndDecision::Repeated
         }
-        (TransactionState::Empty | TransactionState::CompleteCommit | TransactionState::CompleteAbort, false)
+        (TransactionState::Empty | TransactionState::CompleteCommit | TransactionState::CompleteAbort, _)
             if !is_repeated =>
         {
             EndDecision::Prepare

@@ -244,6 +244,23 @@ fn inits(pair: &mut Pair) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Apache Kafka 4.4.0 refuses to commit a transaction that has written nothing (KAFKA-21181).
+fn commit_nothing(pair: &mut Pair, version: i16) -> anyhow::Result<()> {
+    let id = format!("nothing-{version}");
+    let epoch = init(pair, "a producer that writes nothing", &id, 4, None)?;
+    let request = |side: &ComparedCluster| EndTxnRequest {
+        transactional_id: id.as_str().into(),
+        producer_id: known(side, &id),
+        producer_epoch: epoch,
+        committed: true,
+        ..EndTxnRequest::default()
+    };
+    let (kafka, ours) = pair.both_of(version, &request(&pair.kafka), &request(&pair.ours))?;
+    let codes = [kafka, ours].map(|answer| ErrorCode::from_code(answer.error_code));
+    ensure!(codes == [ErrorCode::InvalidTxnState, ErrorCode::None], "an empty transaction is committed: {codes:?}");
+    settle(pair, &id)
+}
+
 /// A producer's life by the protocol of a version of EndTxn.
 fn life(pair: &mut Pair, version: i16) -> anyhow::Result<()> {
     let id = format!("life-{version}");
@@ -252,7 +269,11 @@ fn life(pair: &mut Pair, version: i16) -> anyhow::Result<()> {
     init(pair, "another", &other, 4, None)?;
     let is_bumped = version >= BUMPED;
 
-    end(pair, "an empty transaction is committed", version, (&id, &id, epoch), true)?;
+    if is_bumped {
+        commit_nothing(pair, version)?;
+    } else {
+        end(pair, "an empty transaction is committed", version, (&id, &id, epoch), true)?;
+    }
     epoch = end(pair, "an empty transaction is aborted", version, (&id, &id, epoch), false)?;
     let own = (&*id, &*id, epoch);
     let one: &[(&str, &[i32])] = &[(TOPIC, &[0])];
@@ -296,7 +317,6 @@ fn life(pair: &mut Pair, version: i16) -> anyhow::Result<()> {
     end(pair, "committed again", version, (&id, &id, before), true)?;
     end(pair, "aborted after that", version, (&id, &id, before), false)?;
     if is_bumped {
-        end(pair, "committed in the next epoch", version, (&id, &id, epoch), true)?;
         epoch = end(pair, "aborted in the next epoch", version, (&id, &id, epoch), false)?;
     }
     add(pair, "the next transaction", version, (&id, &id, epoch), one)?;
