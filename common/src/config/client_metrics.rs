@@ -21,13 +21,12 @@ pub struct ClientMatch<'a> {
     pub condition: Option<(&'a str, &'a str)>,
 }
 
-/// Parses the items of a `match` value. As in Kafka, a pattern cannot contain `=`, and trailing `=` characters are
-/// dropped.
+/// Parses the items of a `match` value. The pattern is everything after an item's first `=`.
 pub fn client_matches(value: &str) -> impl Iterator<Item = ClientMatch<'_>> {
     items(value).map(|item| {
-        let parts = item.trim_end_matches('=').split_once('=');
+        let parts = item.split_once('=');
         let condition = parts.map(|(property, pattern)| (property.trim(), pattern.trim()));
-        let condition = condition.filter(|(property, pattern)| PROPERTIES.contains(property) && !pattern.contains('='));
+        let condition = condition.filter(|(property, _)| PROPERTIES.contains(property));
         ClientMatch { item, condition }
     })
 }

@@ -194,8 +194,13 @@ impl GroupLimits {
             }
         }
 
-        if configs.get(DEAD_LETTERS).is_some_and(|topic| topic.trim().starts_with("__")) {
+        let dead_letters = configs.get(DEAD_LETTERS).map_or("", |topic| topic.trim());
+        if dead_letters.starts_with("__") {
             return Err(InvalidConfig::rule(DEAD_LETTERS, ": DLQ topic name must not start with '__'"));
+        }
+        if !dead_letters.is_empty() && !crate::topic_name::is_valid(dead_letters) {
+            let rule = ": DLQ topic name is not valid; use up to 249 ASCII letters, digits, '.', '_' and '-'";
+            return Err(InvalidConfig::rule(DEAD_LETTERS, rule));
         }
         Ok(())
     }
@@ -263,6 +268,11 @@ mod tests {
                 &[("errors.deadletterqueue.topic.name", "__letters")],
                 "errors.deadletterqueue.topic.name: DLQ topic name must not start with '__'",
             ),
+            (
+                &[("errors.deadletterqueue.topic.name", "dead letters")],
+                "errors.deadletterqueue.topic.name: DLQ topic name is not valid; use up to 249 ASCII letters, digits, '.', '_' and '-'",
+            ),
+            (&[("errors.deadletterqueue.topic.name", " ")], ""),
             (&[("nope", "1"), ("consumer.session.timeout.ms", "x")], "Unknown group config name: nope"),
         ] {
             assert_eq!(

@@ -94,7 +94,6 @@ fn wrong_configs_change_nothing() {
         (&named(ResourceType::ClientMetrics, "m"), vec![("interval.ms", set("x"))], ErrorCode::InvalidConfig),
         (&named(ResourceType::ClientMetrics, "m"), vec![("match", set("foo=bar"))], ErrorCode::InvalidConfig),
         (&named(ResourceType::ClientMetrics, "m"), vec![("match", set("client_id=a("))], ErrorCode::InvalidConfig),
-        (&named(ResourceType::ClientMetrics, "m"), vec![("match", set("client_id=a=b"))], ErrorCode::InvalidConfig),
     ] {
         let error = alter(&mut cluster, resource, &operations).expect_err("wrong");
         assert_eq!(error.code, expected, "{error}");

@@ -100,7 +100,16 @@ fn configs_of_topics_groups_and_subscriptions_are_valid_where_they_are_in_kafka(
                 .err()
                 .map(|error| error.to_string()),
         };
-        difference(asked, refusal, of_kafka)
+        let is_fixed_later = match asked[1].as_str() {
+            // KAFKA-21041: Kafka 4.4.0 splits an item at every `=`, and drops empty parts at its end.
+            "match" => {
+                let mut patterns = client_matches(&asked[2]).filter_map(|found| found.condition);
+                refusal.is_none() && patterns.any(|(_, pattern)| pattern.is_empty() || pattern.contains('='))
+            }
+            // Kafka's commit 7abc6af: 4.4.0 accepts a name that no topic can have.
+            _ => refusal.as_ref().is_some_and(|refusal| refusal.contains("DLQ topic name is not valid")),
+        };
+        if is_fixed_later { None } else { difference(asked, refusal, of_kafka) }
     })
 }
 
