@@ -179,6 +179,7 @@ impl ClientTelemetry {
         subscriptions: &Subscriptions,
         now: Instant,
     ) -> Result<GetTelemetrySubscriptionsResponse, ErrorCode> {
+        check_instance_id(id)?;
         let mut instances = self.instances.lock();
         let instance = instances.touch(id, context, subscriptions, now);
         instance.on_fetch(now).inspect_err(|error| self.count_refusal(*error))?;
@@ -202,9 +203,7 @@ impl ClientTelemetry {
         now: Instant,
     ) -> Result<AcceptedPush, ErrorCode> {
         let instance_id = request.client_instance_id;
-        if [Uuid::ZERO, Uuid::ONE].contains(&instance_id) {
-            return Err(ErrorCode::InvalidRequest);
-        }
+        check_instance_id(instance_id)?;
 
         let (codec, subscriptions, expires_at) = {
             let mut instances = self.instances.lock();
@@ -271,4 +270,9 @@ impl ClientTelemetry {
             _ => {}
         }
     }
+}
+
+/// Refuses the UUIDs that Kafka reserves.
+fn check_instance_id(id: Uuid) -> Result<(), ErrorCode> {
+    if [Uuid::ZERO, Uuid::ONE].contains(&id) { Err(ErrorCode::InvalidRequest) } else { Ok(()) }
 }

@@ -133,7 +133,8 @@ impl ClientInstance {
         let outcome = self.check_push(request, bytes_max, now);
         self.may_fetch_early =
             matches!(outcome, Err(ErrorCode::UnknownSubscriptionId | ErrorCode::UnsupportedCompressionType));
-        self.is_terminating = request.terminating;
+        // A client whose last push was refused must be able to send it again (KAFKA-20898).
+        self.is_terminating |= request.terminating && outcome.is_ok();
         outcome
     }
 

@@ -62,6 +62,7 @@ fn requests_are_checked_in_kafkas_order() {
     let unreadable = PushTelemetryRequest { compression_type: 5, ..large.clone() };
     let outdated = PushTelemetryRequest { subscription_id: !good.subscription_id, ..unreadable.clone() };
     let last = PushTelemetryRequest { terminating: true, ..good.clone() };
+    let outdated_last = PushTelemetryRequest { terminating: true, ..outdated.clone() };
     // `None` fetches the subscription.
     for (millis, push, expected) in [
         (0, None, Ok(())),
@@ -76,8 +77,12 @@ fn requests_are_checked_in_kafkas_order() {
         (2003, None, Ok(())),
         (3002, Some(&large), Err(TelemetryTooLarge)),
         (3003, None, Err(ThrottlingQuotaExceeded)),
+        // KAFKA-20898: only an accepted push terminates the instance, and no refused one revives it.
+        (3004, Some(&outdated_last), Err(UnknownSubscriptionId)),
         (3004, Some(&last), Ok(())),
         (9000, Some(&last), Err(InvalidRequest)),
+        (9001, Some(&good), Err(InvalidRequest)),
+        (9002, Some(&good), Err(InvalidRequest)),
     ] {
         let outcome = match push {
             None => instance.on_fetch(at(millis)),
@@ -113,4 +118,13 @@ fn instances_are_bounded() {
         instances.touch(Uuid(number.to_be_bytes()), &client, &Subscriptions::default(), at(0));
     }
     assert_eq!(instances.count(at(0)), INSTANCES_MAX);
+}
+
+/// Kafka 4.4.0 refuses such a pattern (KAFKA-21041).
+#[test]
+fn a_pattern_may_contain_equals_signs() {
+    let all = subscriptions(1, &[["a.", "", "client_id=team=red"], ["b.", "", "client_id=key="]]);
+    for (client_id, prefixes) in [("team=red", vec!["a."]), ("key=", vec!["b."]), ("key", vec![]), ("team", vec![])] {
+        assert_eq!(all.of_client(ID, &context(client_id, "127.0.0.1:1")).prefixes(), prefixes, "{client_id}");
+    }
 }

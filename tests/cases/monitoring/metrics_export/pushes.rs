@@ -127,6 +127,11 @@ async fn expect(connection: &mut Connection, push: &PushTelemetryRequest, expect
 }
 
 async fn push_by_hand(broker: &Node) -> anyhow::Result<()> {
+    // Kafka's commit 787c2b4: a reserved ID gets no subscription either.
+    let reserved = GetTelemetrySubscriptionsRequest { client_instance_id: Uuid::ONE, ..Default::default() };
+    let refused = connect(broker).await?.call(0, &reserved).await?;
+    ensure_eq!(ErrorCode::from_code(refused.error_code), ErrorCode::InvalidRequest);
+
     type PushChange = fn(PushTelemetryRequest) -> PushTelemetryRequest;
     let refusals: [(PushChange, ErrorCode); 7] = [
         (|push| PushTelemetryRequest { client_instance_id: Uuid::ONE, ..push }, ErrorCode::InvalidRequest),
