@@ -120,6 +120,7 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
         ));
     }
     check_not_mirrored(&draft.image, topic)?;
+    crate::topic_name::check_directories(&wanted.topic, wanted.count)?;
 
     let additional = wanted.count - existing;
     if !draft.has_room_for(additional as usize) {

@@ -7,6 +7,9 @@ use odradek_metadata::Image;
 /// Kafka's name for the metadata log. No topic may have it, because clients would mistake the topic for that log.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 
+/// The maximum length of a file name on common file systems.
+const DIRECTORY_NAME_BYTES_MAX: usize = 255;
+
 /// Checks that `name` is a valid topic name.
 ///
 /// # Errors
@@ -16,6 +19,23 @@ pub fn check(name: &str) -> Result<(), ApiError> {
         Some(problem) => Err(ApiError::new(ErrorCode::InvalidTopicException, problem)),
         None => Ok(()),
     }
+}
+
+/// Checks that brokers can create the directory `<topic>-<partition>` for each of `partitions` partitions. A broker that
+/// cannot would take the failure for a fault of its disk.
+///
+/// # Errors
+/// INVALID_PARTITIONS.
+pub fn check_directories(name: &str, partitions: i32) -> Result<(), ApiError> {
+    let last = partitions - 1;
+    if format!("{name}-{last}").len() <= DIRECTORY_NAME_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "The directory name of partition {last} would be longer than {DIRECTORY_NAME_BYTES_MAX} characters. Use fewer \
+         partitions or a shorter topic name."
+    );
+    Err(ApiError::new(ErrorCode::InvalidPartitions, message))
 }
 
 /// Checks that no existing topic differs from `name` only in `.` versus `_`, because metric names would not distinguish

@@ -64,6 +64,7 @@ impl Decider {
         authorize(&self.overlay, &mut context.access, &request.name, name)?;
         let kept = self.find_kept(request)?;
         check_name(&self.overlay, name)?;
+        topic_name::check_directories(name, kept.topic.partition_count())?;
         if !request.force {
             check_complete(&kept, &self.overlay)?;
         }

@@ -207,6 +207,20 @@ fn requests_for_too_many_partitions_are_refused_as_a_whole() {
     }
 }
 
+/// Kafka's commit d09bd96.
+#[test]
+fn a_topic_gets_no_partition_whose_directory_name_is_too_long() {
+    let (mut cluster, _) = Cluster::with_brokers(1);
+    let name = "t".repeat(249);
+    cluster.create(topic(&name, 10_000, 1)).expect("created");
+    for count in (2..=10).map(|step| step * 10_000).chain([100_001]) {
+        let wanted = [NewPartitions { topic: name.clone(), count, assignments: None }];
+        let outcome = cluster.run(|decider, context| decider.create_partitions(context, &wanted, false)).remove(0);
+        let expected = (count > 100_000).then_some(ErrorCode::InvalidPartitions);
+        assert_eq!(outcome.result.err().map(|error| error.code), expected, "{count}");
+    }
+}
+
 #[test]
 fn ten_thousand_partitions_fit_into_one_request() {
     let (mut cluster, _) = Cluster::with_brokers(3);
