@@ -163,7 +163,9 @@ fn compress_xerial(bytes: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
 /// Decompresses `bytes`. Fails if the result is longer than `bytes_max`.
 pub fn decompress(codec: Codec, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, CompressionError> {
     let mut out = Vec::new();
-    let read = with_reader(codec, bytes, |stream| stream.take(bytes_max as u64 + 1).read_to_end(&mut out))?;
+    let read = with_reader(codec, bytes, StreamEnd::Lenient, |stream| {
+        stream.take(bytes_max as u64 + 1).read_to_end(&mut out)
+    })?;
     read.map_err(|error| damaged(codec, &error))?;
     if out.len() > bytes_max { Err(CompressionError::TooLarge { bytes_max }) } else { Ok(out) }
 }
@@ -172,19 +174,33 @@ pub(crate) fn damaged(codec: Codec, error: &io::Error) -> CompressionError {
     CompressionError::Damaged { codec: codec.name(), message: error.to_string() }
 }
 
+/// What may follow the end of a compressed stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamEnd {
+    /// Whatever Kafka's Java client tolerates, because a stored batch may have it: any bytes after an lz4 frame, and
+    /// further gzip or snappy streams.
+    Lenient,
+    /// Nothing, because librdkafka would stop at the batch or miss records. Only zstd may have further frames.
+    Strict,
+}
+
+const BYTES_AFTER_END: &str = "bytes follow the end of the compressed stream, which some clients cannot read";
+
 /// Calls `read` with a stream of the decompressed bytes. The stream is not limited, so the caller must bound what it
 /// reads.
 pub(crate) fn with_reader<T>(
     codec: Codec,
     mut bytes: &[u8],
+    end: StreamEnd,
     read: impl FnOnce(&mut dyn Read) -> T,
 ) -> Result<T, CompressionError> {
     let refused = |message: &str| CompressionError::Damaged { codec: codec.name(), message: message.to_owned() };
     Ok(match codec {
         Codec::None => read(&mut bytes),
+        Codec::Gzip if end == StreamEnd::Strict => read(&mut SingleGzipReader(flate2::bufread::GzDecoder::new(bytes))),
         Codec::Gzip => read(&mut flate2::bufread::MultiGzDecoder::new(bytes)),
-        Codec::Snappy => read(&mut SnappyReader::new(bytes)),
-        Codec::Lz4 => read(&mut Lz4Reader::new(bytes).map_err(refused)?),
+        Codec::Snappy => read(&mut SnappyReader::new(bytes, end)),
+        Codec::Lz4 => read(&mut Lz4Reader::new(bytes, end).map_err(refused)?),
         Codec::Zstd => {
             crate::zstd_frames::check_magic_numbers(bytes).map_err(refused)?;
             zstd_contexts::with_reader(bytes, read).map_err(refused)?
@@ -192,20 +208,34 @@ pub(crate) fn with_reader<T>(
     })
 }
 
+/// Reads one gzip stream, and fails if bytes follow it.
+struct SingleGzipReader<'a>(flate2::bufread::GzDecoder<&'a [u8]>);
+
+impl Read for SingleGzipReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(buffer)?;
+        if read == 0 && !buffer.is_empty() && !self.0.get_ref().is_empty() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, BYTES_AFTER_END));
+        }
+        Ok(read)
+    }
+}
+
 /// Reads the blocks of `snappy-java`'s framing one by one, or a single bare block.
 struct SnappyReader<'a> {
     rest: &'a [u8],
     framed: bool,
+    end: StreamEnd,
     block: Vec<u8>,
     position: usize,
 }
 
 impl<'a> SnappyReader<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
+    fn new(bytes: &'a [u8], end: StreamEnd) -> Self {
         let framed =
             bytes.len() >= XERIAL_HEADER.len() && bytes.starts_with(XERIAL_HEADER.split_at(XERIAL_MAGIC_BYTES).0);
         let rest = if framed { bytes.split_at(XERIAL_HEADER.len()).1 } else { bytes };
-        Self { rest, framed, block: Vec::new(), position: 0 }
+        Self { rest, framed, end, block: Vec::new(), position: 0 }
     }
 
     /// Decompresses the next block into `block`. It stays empty if the next bytes are only the header of a concatenated
@@ -218,6 +248,9 @@ impl<'a> SnappyReader<'a> {
         let block = if self.framed {
             // Streams may be concatenated, as in `snappy-java`.
             if self.rest.starts_with(&XERIAL_HEADER) {
+                if self.end == StreamEnd::Strict {
+                    return Err(invalid(BYTES_AFTER_END));
+                }
                 self.rest = self.rest.get(XERIAL_HEADER.len()..).unwrap_or_default();
                 return Ok(());
             }

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read};
 
 use odradek_common::time::Timestamp;
 
-use crate::compression::{self, Codec, CompressionError};
+use crate::compression::{self, Codec, CompressionError, StreamEnd};
 use crate::header::BatchHeader;
 use crate::record::{DECOMPRESSED_BYTES_MAX, RecordError, codec, skip_headers, skip_nullable};
 use crate::summary::take_plain;
@@ -60,7 +60,7 @@ pub fn scan_records<E: From<RecordError>>(
     }
 
     let scan = |stream: &mut dyn Read| scan_stream(header, (codec, stream), limits, visit);
-    compression::with_reader(codec, payload, scan).map_err(RecordError::from)?
+    compression::with_reader(codec, payload, StreamEnd::Strict, scan).map_err(RecordError::from)?
 }
 
 fn scan_stream<E: From<RecordError>>(
@@ -256,6 +256,33 @@ mod tests {
             compression::compress(Codec::Snappy.into(), &payload, &mut packed).expect("compressed");
             let header = BatchHeader { attributes: crate::BatchAttributes(Codec::Snappy.id().into()), ..plain };
             assert_eq!(scanned(&header, &packed).ok(), scanned(&plain, &payload).ok());
+        }
+    }
+
+    #[test]
+    fn nothing_may_follow_a_produced_stream_but_a_stored_one_stays_readable() {
+        let mut builder = RecordBatchBuilder::new();
+        builder.append_with_headers(Timestamp(1), Some(b"key"), Some(b"value"), &[]);
+        let bytes = builder.build().expect("built");
+        let plain = BatchHeader::parse(&bytes).expect("sound");
+        let records = &bytes[HEADER_BYTES..];
+
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            let header = BatchHeader { attributes: crate::BatchAttributes(codec.id().into()), ..plain };
+            let [whole, empty] = [records, &[]].map(|content| {
+                let mut packed = Vec::new();
+                compression::compress(codec.into(), content, &mut packed).expect("compressed");
+                packed
+            });
+            assert_eq!(scanned(&header, &whole), scanned(&plain, records), "{codec:?}");
+            for after in [&[0][..], &[0; 4], &[0; 9], b"garbage"] {
+                let scan = scanned(&header, &[&whole[..], after].concat());
+                assert!(scan.is_err(), "{codec:?} and {after:?}: {scan:?}");
+            }
+
+            let two_streams = [whole, empty].concat();
+            assert_eq!(scanned(&header, &two_streams).is_ok(), codec == Codec::Zstd, "{codec:?}");
+            assert_eq!(compression::decompress(codec, &two_streams, 100).expect("read"), records, "{codec:?}");
         }
     }
 

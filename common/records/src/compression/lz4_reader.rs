@@ -1,5 +1,5 @@
 //! Reads an lz4 frame as strictly as Kafka does: no legacy frame, no skippable frame, no linked blocks, and an end
-//! mark. Bytes after the frame are ignored.
+//! mark. [`StreamEnd`] decides whether bytes may follow the frame.
 //!
 //! ```text
 //! magic u32, flags u8, block size u8, (content size u64), header checksum u8
@@ -15,6 +15,8 @@ use std::io::{self, Read};
 
 use lz4_flex::block::{DecompressError, decompress_into};
 use twox_hash::XxHash32;
+
+use super::{BYTES_AFTER_END, StreamEnd};
 
 const MAGIC: [u8; 4] = 0x184D_2204u32.to_le_bytes();
 const VERSION_1: u8 = 1 << 6;
@@ -33,6 +35,7 @@ const TRUNCATED: &str = "its frame is cut off";
 pub(super) struct Lz4Reader<'a> {
     /// The blocks that have not been read yet, or `None` after the end mark.
     rest: Option<&'a [u8]>,
+    end: StreamEnd,
     has_block_checksums: bool,
     block_bytes_max: usize,
     /// The content size that the header declares, if it does.
@@ -47,7 +50,7 @@ pub(super) struct Lz4Reader<'a> {
 
 impl<'a> Lz4Reader<'a> {
     /// Checks the header of `frame`.
-    pub fn new(mut frame: &'a [u8]) -> Result<Self, &'static str> {
+    pub fn new(mut frame: &'a [u8], end: StreamEnd) -> Result<Self, &'static str> {
         if take(&mut frame)? != MAGIC {
             return Err("it does not begin with an lz4 frame");
         }
@@ -76,6 +79,7 @@ impl<'a> Lz4Reader<'a> {
 
         Ok(Self {
             rest: Some(frame),
+            end,
             has_block_checksums: flags & BLOCK_CHECKSUMS != 0,
             block_bytes_max,
             declared_bytes,
@@ -143,7 +147,7 @@ impl<'a> Lz4Reader<'a> {
         {
             return Err("its content has a wrong checksum");
         }
-        Ok(())
+        if self.end == StreamEnd::Strict && !trailer.is_empty() { Err(BYTES_AFTER_END) } else { Ok(()) }
     }
 }
 
@@ -204,7 +208,7 @@ mod tests {
     }
 
     fn read(frame: &[u8]) -> Option<Vec<u8>> {
-        read_all(Lz4Reader::new(frame).ok()?)
+        read_all(Lz4Reader::new(frame, StreamEnd::Lenient).ok()?)
     }
 
     fn text(bytes: usize) -> Vec<u8> {
@@ -230,7 +234,7 @@ mod tests {
     fn the_buffer_is_sized_by_the_data() {
         for content in [text(1_024), vec![0; 1_024], vec![0; 100_000]] {
             let frame = frame(&content, BlockSize::Max4MB, 2);
-            let mut reader = Lz4Reader::new(&frame).unwrap();
+            let mut reader = Lz4Reader::new(&frame, StreamEnd::Strict).unwrap();
             assert_eq!(read_all(&mut reader).unwrap().len(), content.len());
             assert!(reader.buffer.capacity() <= BUFFER_FACTOR * content.len(), "{}", reader.buffer.capacity());
         }

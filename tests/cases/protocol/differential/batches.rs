@@ -374,6 +374,7 @@ fn stricter(pair: &mut Pair) -> anyhow::Result<()> {
     for (what, batch) in [
         ("a negative length of a key", batch(Codec::None, &length.sized(0), 1)),
         ("bytes behind a gzip stream", around(Codec::Gzip, &[packed(Codec::Gzip, None), vec![0; 9]].concat(), 40)),
+        ("bytes after an lz4 frame", around(Codec::Lz4, &[packed(Codec::Lz4, None), vec![0; 9]].concat(), 40)),
     ] {
         let (kafka, ours) = pair.both(PRODUCE, &produce_to("batches-odd", 0, batch, -1))?;
         let code = |answer: &ProduceResponse| answer.responses[0].partition_responses[0].error_code;
