@@ -98,9 +98,24 @@ impl ProtobufFile {
     /// Checks that the schema's printed text parses, unless the file cannot be printed completely. A descriptor can
     /// express things that no text can, such as a required field in proto3.
     pub(crate) fn validate(&self) -> Result<(), SchemaError> {
+        self.check_maps()?;
         let printed = print(&self.descriptor, self.maps, false);
         if printed.is_complete {
             from_text(ROOT_FILE, &printed.text.replace(leniency::NAME_MARK, "_"))?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a map, or a map's value, that is declared as a group. No text can express either.
+    fn check_maps(&self) -> Result<(), SchemaError> {
+        let all = self.descriptor.parent_pool().all_messages();
+        for message in all.filter(|message| message.parent_file() == self.descriptor) {
+            for field in message.fields().filter(|field| field.is_group()) {
+                if message.is_map_entry() || field.kind().as_message().is_some_and(MessageDescriptor::is_map_entry) {
+                    let problem = "a map or its value cannot have the type of a group; use TYPE_MESSAGE";
+                    return Err(SchemaError::invalid(field.full_name(), problem));
+                }
+            }
         }
         Ok(())
     }

@@ -2,6 +2,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost_reflect::prost_types::FileDescriptorProto;
+use prost_reflect::prost_types::field_descriptor_proto::Type;
 
 use super::{check_refusal, check_verdicts, valid};
 use crate::SchemaLanguage::Protobuf;
@@ -176,6 +177,20 @@ fn an_invalid_file_is_refused_with_its_place() {
         (FileDescriptorProto { package: Some("a;b".into()), ..file }, "this is not a valid name"),
     ] {
         check_refusal(Protobuf, &STANDARD.encode(changed.encode_to_vec()), problem);
+    }
+}
+
+#[test]
+fn a_descriptor_with_a_map_of_the_type_of_a_group_is_refused() {
+    let file = descriptor(&proto("message A { map<string, A> children = 1; }"));
+    let mut as_map = file.clone();
+    as_map.message_type[0].field[0].set_type(Type::Group);
+    let mut as_value = file;
+    as_value.message_type[0].nested_type[0].field[1].set_type(Type::Group);
+    for changed in [as_map, as_value] {
+        let text = STANDARD.encode(changed.encode_to_vec());
+        check_refusal(Protobuf, &text, "cannot have the type of a group");
+        assert!(super::parse(Protobuf, &text, &[]).is_ok(), "a stored schema stays readable");
     }
 }
 
