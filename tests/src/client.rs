@@ -58,6 +58,11 @@ impl Connection {
         Ok(self.stream.write_all(bytes)?)
     }
 
+    /// Ends the stream of requests. Responses can still be received.
+    pub fn close_sending(&mut self) -> anyhow::Result<()> {
+        Ok(self.stream.shutdown(std::net::Shutdown::Write)?)
+    }
+
     /// The next answer: its correlation id and the rest (a flexible answer's header tags still in it).
     pub fn receive(&mut self) -> anyhow::Result<(i32, Vec<u8>)> {
         let mut length = [0; 4];

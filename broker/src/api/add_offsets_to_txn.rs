@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use odradek_broker_core::group::OFFSETS_TOPIC;
 use odradek_broker_core::transaction::{Producer, TransactionVersion};
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
 use odradek_wire::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey};
 
@@ -18,6 +19,7 @@ impl Api {
     pub(super) fn add_offsets_to_txn(
         self: &Arc<Self>,
         client_request: ClientRequest<AddOffsetsToTxnRequest>,
+        connection: ClientConnection,
     ) -> HandlerOutcome<GuardedResponse<AddOffsetsToTxnResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let id = Resource::TransactionalId(&request.transactional_id);
@@ -36,7 +38,7 @@ impl Api {
         let added: HandlerOutcome<_> = self
             .transactions
             .add_partitions(
-                Some(context.source(version)),
+                Some(&connection),
                 &request.transactional_id,
                 producer,
                 vec![partition],

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_broker_core::transaction::{NamedPartition, Producer, TransactionVersion};
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId};
 use odradek_wire::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use odradek_wire::add_partitions_to_txn_response::{
@@ -28,6 +29,7 @@ impl Api {
     pub(super) fn add_partitions_to_txn(
         self: &Arc<Self>,
         client_request: ClientRequest<AddPartitionsToTxnRequest>,
+        connection: ClientConnection,
     ) -> HandlerOutcome<GuardedResponse<AddPartitionsToTxnResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         if version < FROM_BROKERS {
@@ -38,7 +40,7 @@ impl Api {
                 topics: request.v3_and_below_topics,
                 ..AddPartitionsToTxnTransaction::default()
             };
-            let added = self.add_to_transaction(&context, version, transaction);
+            let added = self.add_to_transaction(&context, &connection, version, transaction);
             let respond = |result: AddPartitionsToTxnResult| AddPartitionsToTxnResponse {
                 results_by_topic_v3_and_below: result.topic_results,
                 ..AddPartitionsToTxnResponse::default()
@@ -54,8 +56,9 @@ impl Api {
         }
 
         let transactions = request.transactions.into_iter();
-        let added: Vec<_> =
-            transactions.map(|transaction| self.add_to_transaction(&context, version, transaction)).collect();
+        let added: Vec<_> = transactions
+            .map(|transaction| self.add_to_transaction(&context, &connection, version, transaction))
+            .collect();
         HandlerOutcome::waiting(async move {
             let mut results_by_transaction = Vec::with_capacity(added.len());
             for result in added {
@@ -68,6 +71,7 @@ impl Api {
     fn add_to_transaction(
         &self,
         context: &RequestContext,
+        connection: &ClientConnection,
         version: i16,
         transaction: AddPartitionsToTxnTransaction,
     ) -> HandlerOutcome<GuardedResponse<AddPartitionsToTxnResult>> {
@@ -115,7 +119,7 @@ impl Api {
         let version_of_client = if is_client { TransactionVersion::V0 } else { TransactionVersion::V2 };
         let added: HandlerOutcome<_> = self
             .transactions
-            .add_partitions(is_client.then(|| context.source(version)), &id, producer, partitions, version_of_client)
+            .add_partitions(is_client.then_some(connection), &id, producer, partitions, version_of_client)
             .into();
         let respond = move |added| match added {
             Ok(()) => same_for_all(id, &topics, ErrorCode::None),

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use odradek_broker_core::coordinator::RequestSource;
 use odradek_broker_core::peer_silence::PeerId;
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
@@ -23,6 +24,7 @@ pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
 use odradek_broker_replica::{HeldSession, PeerContact};
+use odradek_broker_services::coordinators::{ClientConnection, CloseWatch};
 
 /// Identifies the client that sent a request, also when the request is forwarded. Each connection has its own copies of
 /// the strings, so that cloning them does not contend with other connections.
@@ -30,8 +32,6 @@ use odradek_broker_replica::{HeldSession, PeerContact};
 pub struct RequestContext {
     /// The connection's ID, which is unique within the process.
     pub connection: u64,
-    /// When the connection became ready for requests.
-    pub connected_at: Instant,
     pub identity: Identity,
     /// True if the client has authenticated with SASL or a TLS certificate. False once it acts for an operator.
     pub is_authenticated: bool,
@@ -57,6 +57,12 @@ pub struct Client {
     /// Created when a Produce, Fetch, ShareFetch or ShareAcknowledge request first needs it.
     link: Option<Arc<ClientLink>>,
     pub(super) fetch_session: HeldSession,
+    /// When the connection became ready for requests.
+    connected_at: Instant,
+    /// When the connection last had all the requests answered that it had received.
+    pub(crate) silent_since: Instant,
+    /// Created by the first request that a coordinator may refuse as late.
+    pub(crate) close_watch: Option<Arc<CloseWatch>>,
     /// When the connection's last request started.
     pub(super) request_began: Instant,
     /// The time after which the connection's next request must not be executed, if the client has set one.
@@ -72,7 +78,6 @@ impl Client {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
-            connected_at: Instant::default(),
             identity: Identity::anonymous(),
             is_authenticated: false,
             is_for_operator: false,
@@ -88,6 +93,9 @@ impl Client {
             permitted: None,
             link: None,
             fetch_session: HeldSession::default(),
+            connected_at: Instant::default(),
+            silent_since: Instant::default(),
+            close_watch: None,
             request_began: Instant::default(),
             next_request_by: None,
             next_rack_check: Instant::default(),
@@ -97,7 +105,14 @@ impl Client {
 
     /// Records when the connection became ready. Call it after the handshakes and before the first request.
     pub fn on_connected(&mut self, now: Instant) {
-        Arc::make_mut(&mut self.context).connected_at = now;
+        self.connected_at = now;
+        self.silent_since = now;
+    }
+
+    /// Describes the connection to a coordinator, so that it can recognise a late request.
+    pub(super) fn connection(&mut self) -> ClientConnection {
+        let source = RequestSource::new(self.connected_at, self.silent_since, &self.context.client_id);
+        ClientConnection { source, close: self.close_watch.get_or_insert_default().clone() }
     }
 
     /// Sets the identity that TLS or SASL has authenticated. Does nothing on a connection that acts for an operator.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::time::Instant;
 use odradek_node::log::audit;
 use odradek_node::problems::ProblemKind;
@@ -114,11 +115,11 @@ impl Call<'_> {
     pub fn run_guarded<R: Request<Response: Send + 'static>>(
         self,
         client: &mut Client,
-        handler: impl FnOnce(&Arc<Api>, ClientRequest<R>) -> HandlerOutcome<GuardedResponse<R::Response>>,
+        handler: impl FnOnce(&Arc<Api>, ClientRequest<R>, ClientConnection) -> HandlerOutcome<GuardedResponse<R::Response>>,
     ) -> HandlerOutcome<RequestOutcome> {
         let context = self.context.clone();
         let encode = move |envelope, response| late_requests::encode(&context, envelope, response);
-        self.run_with(client, |api, _, client_request| handler(api, client_request), encode)
+        self.run_with(client, |api, client, request| handler(api, request, client.connection()), encode)
     }
 
     /// Like `run`, for a handler that needs the connection's state or a custom response encoder.

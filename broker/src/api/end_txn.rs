@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use odradek_broker_core::transaction::{Producer, TransactionVersion};
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
 use odradek_wire::{ApiKey, EndTxnRequest, EndTxnResponse};
 
@@ -21,6 +22,7 @@ impl Api {
     pub(super) fn end_txn(
         self: &Arc<Self>,
         client_request: ClientRequest<EndTxnRequest>,
+        connection: ClientConnection,
     ) -> HandlerOutcome<GuardedResponse<EndTxnResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let id = Resource::TransactionalId(&request.transactional_id);
@@ -33,10 +35,8 @@ impl Api {
 
         let producer = Producer { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let protocol = if version >= BUMPED_EPOCH { TransactionVersion::V2 } else { TransactionVersion::V0 };
-        let ended: HandlerOutcome<_> = self
-            .transactions
-            .end(context.source(version), &request.transactional_id, producer, request.committed, protocol)
-            .into();
+        let ended: HandlerOutcome<_> =
+            self.transactions.end(connection, &request.transactional_id, producer, request.committed, protocol).into();
 
         let respond = move |ended: Result<Producer, ErrorCode>| match ended {
             Ok(producer) => EndTxnResponse {

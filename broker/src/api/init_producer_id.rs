@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::transaction::{Producer, TwoPhase};
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
 use odradek_wire::ApiKey;
 use odradek_wire::init_producer_id_request::InitProducerIdRequest;
@@ -33,6 +34,7 @@ impl Api {
     pub(super) fn init_producer_id(
         self: &Arc<Self>,
         client_request: ClientRequest<InitProducerIdRequest>,
+        connection: ClientConnection,
     ) -> HandlerOutcome<GuardedResponse<InitProducerIdResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let two_phase = TwoPhase { enable: request.enable2_pc, keep_prepared: request.keep_prepared_txn };
@@ -48,10 +50,8 @@ impl Api {
         let Some(id) = request.transactional_id else { return self.next_producer_id() };
         let expected = has_id
             .then_some(Producer { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) });
-        let mut initialised: HandlerOutcome<_> = self
-            .transactions
-            .init(context.source(version), &id, request.transaction_timeout_ms, expected, two_phase)
-            .into();
+        let mut initialised: HandlerOutcome<_> =
+            self.transactions.init(connection, &id, request.transaction_timeout_ms, expected, two_phase).into();
         if two_phase.keep_prepared {
             let world = self.world.clone();
             initialised = HandlerOutcome::waiting(async move {

@@ -1,5 +1,5 @@
-//! Responds to late requests: those that a coordinator rejects because the client may have abandoned their connection
-//! and retried on a newer one.
+//! Responds to late requests: those that a coordinator rejects because the client has abandoned their connection
+//! and may have retried on a newer one.
 //!
 //! The response has a retriable error, and the connection is closed after it. A client that still uses the connection
 //! reconnects and retries, whereas an abandoned request is never applied.
@@ -7,16 +7,12 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use odradek_broker_core::coordinator::{LATE_REQUEST, RequestSource};
+use odradek_broker_core::coordinator::LATE_REQUEST;
 use odradek_common::ErrorCode;
 use odradek_wire::Message;
 
 use super::response::{self, Envelope};
 use super::{RequestContext, RequestOutcome};
-
-/// The version in which KafkaJS sends all transaction requests. Together with a missing software name (KIP-511), it
-/// identifies that client, which does not retry EndTxn and is unusable after an error.
-const KAFKAJS_VERSION: i16 = 1;
 
 /// The response to a request that the coordinator may reject as a late duplicate from an abandoned connection.
 pub struct GuardedResponse<M> {
@@ -46,15 +42,6 @@ impl<M> GuardedResponse<M> {
     }
 }
 
-impl RequestContext {
-    /// Describes the origin of a request of `version`, so that the coordinator can detect late duplicates.
-    pub(super) fn source(&self, version: i16) -> RequestSource {
-        let mut source = RequestSource::new(self.connected_at, &self.client_id);
-        source.is_known_to_retry = version != KAFKAJS_VERSION || self.software_name.is_some();
-        source
-    }
-}
-
 pub(super) fn encode<M: Message>(
     context: &RequestContext,
     envelope: Envelope,
@@ -68,7 +55,7 @@ pub(super) fn encode<M: Message>(
         let RequestContext { peer, client_id, .. } = context;
         tracing::info!(
             event = "request.late", recurring = %envelope.api_key, %peer, %client_id,
-            "{} was refused and its connection closed, because the client may have repeated it on a newer connection",
+            "{} was refused and its connection closed, because the client has closed or replaced that connection",
             envelope.api_key
         );
     }

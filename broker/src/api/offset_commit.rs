@@ -14,7 +14,6 @@ use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, RawTaggedF
 
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
-use super::late_requests::GuardedResponse;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// The first version that names topics by id.
@@ -41,19 +40,20 @@ impl Api {
     pub(super) fn offset_commit(
         self: &Arc<Self>,
         client_request: ClientRequest<OffsetCommitRequest>,
-    ) -> HandlerOutcome<GuardedResponse<OffsetCommitResponse>> {
+    ) -> HandlerOutcome<OffsetCommitResponse> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
         if !self.authorize(&context, ApiKey::OffsetCommit, Operation::Read, Resource::Group(&request.group_id)) {
             let error = ErrorCode::GroupAuthorizationFailed;
             let topics = request.topics.iter().map(|topic| refused(topic, error)).collect();
-            return HandlerOutcome::Done(OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }.into());
+            return HandlerOutcome::Done(OffsetCommitResponse { topics, ..OffsetCommitResponse::default() });
         }
 
         let draft = self.draft_commit(&context, ApiKey::OffsetCommit, version >= TOPIC_IDS, &mut request.topics);
         if request.topics.is_empty() {
-            return HandlerOutcome::Done(
-                OffsetCommitResponse { topics: draft.topics, ..OffsetCommitResponse::default() }.into(),
-            );
+            return HandlerOutcome::Done(OffsetCommitResponse {
+                topics: draft.topics,
+                ..OffsetCommitResponse::default()
+            });
         }
 
         let group_id = request.group_id.clone();
@@ -61,15 +61,13 @@ impl Api {
             Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),
             None => GroupRequest::Commit(group_client(&context, version), request),
         };
-        let asked: HandlerOutcome<_> = self.groups.commit(context.source(version), &group_id, request).into();
+        let asked: HandlerOutcome<_> = self.groups.request(&group_id, request).into();
         drop((permit, group_id));
 
         let cache = self.cache.clone();
-        asked.map(move |answer| {
-            GuardedResponse::of(answer.and_then(committed), |committed| OffsetCommitResponse {
-                topics: draft.filled(&cache.image(), committed),
-                ..OffsetCommitResponse::default()
-            })
+        asked.map(move |answer| OffsetCommitResponse {
+            topics: draft.filled(&cache.image(), answer.and_then(committed)),
+            ..OffsetCommitResponse::default()
         })
     }
 

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
-use odradek_broker_core::coordinator::{InTransaction, RequestSource};
+use odradek_broker_core::coordinator::InTransaction;
 use odradek_broker_core::group::{GroupRequest, OFFSETS_TOPIC};
 use odradek_broker_core::transaction::Producer;
+use odradek_broker_services::coordinators::ClientConnection;
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId, TopicIdPartition, VerificationGuard};
 use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_commit_response::OffsetCommitResponseTopic;
@@ -35,6 +36,7 @@ impl Api {
     pub(super) fn txn_offset_commit(
         self: &Arc<Self>,
         client_request: ClientRequest<TxnOffsetCommitRequest>,
+        connection: ClientConnection,
     ) -> HandlerOutcome<GuardedResponse<TxnOffsetCommitResponse>> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
         let mut topics: Vec<_> = std::mem::take(&mut request.topics).into_iter().map(to_commit).collect();
@@ -64,7 +66,7 @@ impl Api {
 
         let api = self.clone();
         HandlerOutcome::waiting(async move {
-            let committed = api.commit_in_transaction(context.source(version), version, &request, topics).await;
+            let committed = api.commit_in_transaction(&connection, version, &request, topics).await;
             drop(permit);
             GuardedResponse::of(committed, |committed| response(version, draft.filled(&api.cache.image(), committed)))
         })
@@ -72,7 +74,7 @@ impl Api {
 
     async fn commit_in_transaction(
         self: &Arc<Self>,
-        source: RequestSource,
+        connection: &ClientConnection,
         version: i16,
         request: &TxnOffsetCommitRequest,
         topics: Vec<OffsetCommitRequestTopic>,
@@ -92,7 +94,7 @@ impl Api {
             ..OffsetCommitRequest::default()
         };
         let commit = GroupRequest::CommitInTransaction { transaction, request: commit, api_version: version };
-        self.groups.commit(source, &request.group_id, commit).wait().await.and_then(committed)
+        self.groups.commit_in_transaction(connection, &request.group_id, commit).wait().await.and_then(committed)
     }
 
     /// Ensures that the group's `__consumer_offsets` partition is part of the transaction. Returns the verification

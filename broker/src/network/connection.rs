@@ -306,6 +306,9 @@ impl Connection {
 
     /// Polls the waiting requests, and applies the quotas to those that complete.
     fn poll_queue(&mut self, cx: &mut Context<'_>) {
+        if let Some(watch) = &self.client.close_watch {
+            watch.update(|| self.ended.is_some() || self.writer.is_closed_by_peer());
+        }
         let mut began = None;
         for QueueEntry { state, timed } in self.queue.iter_mut().filter(|entry| !entry.state.is_ready()) {
             began = began.or_else(|| self.client.busy_time().map(|_| self.api.world.instant()));
@@ -545,6 +548,10 @@ impl Connection {
         self.probe.trim(&mut parts)?;
         self.send_unless_departed(&parts).await?;
         self.meter.on_sent();
+        // A request that has already arrived may have been delayed together with the answered ones.
+        if self.queue.is_empty() && self.frames.next_api().is_none() {
+            self.client.silent_since = self.meter.last_reading();
+        }
         self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
         if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }
     }

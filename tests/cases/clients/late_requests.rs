@@ -277,7 +277,7 @@ fn refusals(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 #[ignore = "long: further clients and frameworks"]
-fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_survive_returning_coordinators() {
+fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_by_returning_coordinators() {
     let Some(commands) = CLIENTS.into_iter().map(transactional_load).collect::<Option<Vec<_>>>() else { return };
     rolling_cluster().run(|cluster| {
         let end_file = cluster.scratch("producers")?.join("end");
@@ -301,8 +301,7 @@ fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_survive_
             cluster.cli().ok("elect preferred --all")?;
             wait_for_progress(&mut producers)?;
         }
-        eprintln!("{}", refusals(cluster).join("\n"));
-        ensure!(!refusals(cluster).is_empty(), "no client had to reconnect");
+        ensure_eq!(refusals(cluster), Vec::<String>::new());
 
         fs::write(&end_file, "")?;
         producers.iter_mut().try_for_each(|producer| producer.check(cluster))

@@ -10,6 +10,8 @@ use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::ApiKey;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// Longer than the silence after which a coordinator takes a new connection for a replacement.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_200);
 const ID: &str = "payments";
 const GROUP: &str = "billing";
 const TOPIC: &str = "orders";
@@ -128,10 +130,14 @@ impl Application {
         Ok(())
     }
 
-    /// Also checks that a request which is queued behind the refused one is not answered.
+    /// Sends a request and the end of the stream, as the network delivers them after the client has given up.
     fn be_refused(&mut self, mut connection: Connection, request: Request) -> anyhow::Result<()> {
+        // Neither an earlier request that was delayed too, nor one that is queued behind, may hide the close.
+        let earlier = connection.request(ApiKey::ApiVersions.code(), 0).frame();
         let frames = [request; 2].map(|request| self.encode(&mut connection, request).frame());
-        connection.send_raw(&frames.concat())?;
+        connection.send_raw(&[earlier, frames.concat()].concat())?;
+        connection.close_sending()?;
+        connection.receive()?;
         let (_, response) = connection.receive()?;
         let code = ErrorCode::NotCoordinator.code().to_be_bytes();
         ensure!(response[4..6] == code || response.ends_with(&code), "{request:?} is answered with {response:?}");
@@ -201,54 +207,57 @@ fn no_late_request_of_a_transaction_affects_the_next_one() {
     });
 }
 
+/// A proxy may deliver the request without the client's close.
 #[test]
-fn a_late_offset_commit_does_not_rewind_its_group() {
+fn a_late_end_txn_is_refused_on_an_open_connection_that_was_replaced_after_a_timeout() {
+    one_broker().run(|cluster| {
+        let mut application = Application::start(cluster, || Ok(1))?;
+        let mut abandoned = connect(cluster, 1)?;
+        application.succeed(&mut abandoned, AddPartitions)?;
+        std::thread::sleep(REQUEST_TIMEOUT);
+        let mut current = connect(cluster, 1)?;
+        application.succeed(&mut current, End { commits: true })?;
+        application.succeed(&mut current, AddPartitions)?;
+
+        ensure_eq!(application.send(&mut abandoned, End { commits: true })?, ErrorCode::NotCoordinator);
+        await_state(cluster, "Ongoing")
+    });
+}
+
+#[test]
+fn a_member_seeks_backwards_on_any_of_its_connections() {
     one_broker().run(|cluster| {
         let mut application = Application::start(cluster, || Ok(1))?;
         let mut older = connect(cluster, 1)?;
-        let mut newer = connect(cluster, 1)?;
         application.join(&mut older)?;
+        std::thread::sleep(REQUEST_TIMEOUT);
+        let mut newer = connect(cluster, 1)?;
         application.succeed(&mut newer, Commit { offset: 20 })?;
-        // A member with a pool of connections.
-        application.succeed(&mut older, Commit { offset: 30 })?;
-
-        application.be_refused(older, Commit { offset: 20 })?;
-        ensure_eq!(committed_offset(&mut newer)?, 30);
-
-        // The application seeks backwards.
-        application.succeed(&mut newer, Commit { offset: 3 })?;
+        application.succeed(&mut older, Commit { offset: 3 })?;
         ensure_eq!(committed_offset(&mut newer)?, 3);
         Ok(())
     });
 }
 
 #[test]
-fn a_producer_with_several_connections_keeps_working() {
+fn a_producer_whose_connections_take_turns_is_never_refused() {
     one_broker().run(|cluster| {
         let mut application = Application::start(cluster, || Ok(1))?;
         let mut pool = [connect(cluster, 1)?, connect(cluster, 1)?, connect(cluster, 1)?];
-        for _ in 0..3 {
-            application.succeed(&mut pool[0], AddPartitions)?;
-            application.succeed(&mut pool[1], End { commits: true })?;
+        let requests = [Init, AddPartitions, AddOffsets, CommitInTransaction { offset: 1 }, End { commits: true }];
+        for request in requests {
+            application.succeed(&mut pool[2], request)?;
         }
-
-        // With connections that take turns, some requests have to be repeated.
-        let mut reconnects = 0;
-        for (turn, request) in [AddPartitions, End { commits: true }].repeat(6).into_iter().enumerate() {
-            let connection = &mut pool[turn % 3];
-            if application.send_when_ready(connection, request)? != ErrorCode::None {
-                *connection = connect(cluster, 1)?;
-                reconnects += 1;
-                application.succeed(connection, request)?;
-            }
+        for (turn, request) in requests[1..].repeat(3).into_iter().enumerate() {
+            application.succeed(&mut pool[turn % 3], request)?;
         }
-        ensure!(reconnects > 0);
+        ensure!(!cluster.broker(1).log_text().contains("request.late"));
         await_state(cluster, "CompleteCommit")
     });
 }
 
 #[test]
-fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed() {
+fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed_but_not_a_live_client() {
     let spec = Spec::new(1, 2).small_internal_topics().set("transaction.state.log.replication.factor", 2);
     spec.run(|cluster| {
         let coordinator = || Ok(cluster.client().leader(TRANSACTIONS, 0)?.0);
@@ -267,6 +276,7 @@ fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed() 
             })
         };
         let mut abandoned = connect(cluster, first)?;
+        let mut idle = connect(cluster, first)?;
         let mut at_second = connect(cluster, second)?;
         application.succeed(&mut abandoned, AddPartitions)?;
 
@@ -277,7 +287,7 @@ fn a_coordinator_that_returns_refuses_what_its_successor_has_already_executed() 
 
         move_to(first)?;
         application.be_refused(abandoned, End { commits: false })?;
-        application.succeed(&mut connect(cluster, first)?, End { commits: true })?;
+        application.succeed(&mut idle, End { commits: true })?;
         await_state(cluster, "CompleteCommit")
     });
 }

@@ -48,6 +48,13 @@ const TIMEOUT_MS: i32 = 60_000;
 const RECORDS_BYTES_MAX: usize = 1 << 20;
 const FIRST_PRODUCER_ID: i64 = 1000;
 
+/// Whether the client has closed the connection of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionFate {
+    Open,
+    Closed,
+}
+
 /// All happens at one time, but for the end of what takes too long.
 const NOW: Now = Now { instant: Instant(1_000_000_000), wall: Timestamp(1_000_000) };
 const LATE: Now = Now {
@@ -415,7 +422,7 @@ impl TransactionWorld {
 
     fn request_from(
         &mut self,
-        source: Option<RequestSource>,
+        source: Option<(RequestSource, ConnectionFate)>,
         now: Now,
         request: impl Fn(Option<ProducerId>) -> TransactionRequest,
     ) -> Result<TransactionResponse, ErrorCode> {
@@ -424,8 +431,12 @@ impl TransactionWorld {
         loop {
             let ticket = Ticket(0);
             let mut done = match source {
-                Some(source) => {
-                    self.coordinator.request_from(source, ticket, request(fresh), now, &mut rng, &mut self.log)
+                Some((source, fate)) => {
+                    match self.coordinator.request_from(source, ticket, request(fresh), now, &mut rng, &mut self.log) {
+                        Ok(done) => done,
+                        Err(_) if fate == ConnectionFate::Closed => return Err(LATE_REQUEST),
+                        Err(doubted) => self.coordinator.request(ticket, doubted.request, now, &mut rng, &mut self.log),
+                    }
                 }
                 None => self.coordinator.request(ticket, request(fresh), now, &mut rng, &mut self.log),
             };
@@ -471,8 +482,13 @@ impl TransactionWorld {
         }
     }
 
-    fn ask(&mut self, ask: CoordinatorRequest, connected_at: Instant) -> Result<TransactionResponse, ErrorCode> {
-        let source = self.scope.checks_connections.then(|| RequestSource::new(connected_at, ID));
+    fn ask(
+        &mut self,
+        ask: CoordinatorRequest,
+        connected_at: Instant,
+        fate: ConnectionFate,
+    ) -> Result<TransactionResponse, ErrorCode> {
+        let source = self.scope.checks_connections.then(|| (RequestSource::new(connected_at, connected_at, ID), fate));
         let version = self.scope.version;
         let id: Arc<str> = ID.into();
         match ask {
@@ -866,12 +882,8 @@ impl Model for TransactionWorld {
                     self.late_requests.push((ask, self.clients[client].connected_at));
                     self.reconnect(client);
                 }
-                let mut answer = self.ask(ask, self.clients[client].connected_at);
-                if answer == Err(LATE_REQUEST) {
-                    self.reconnect(client);
-                    answer = self.ask(ask, self.clients[client].connected_at);
-                    assert_ne!(answer, Err(LATE_REQUEST), "a new connection is never refused");
-                }
+                let answer = self.ask(ask, self.clients[client].connected_at, ConnectionFate::Open);
+                assert_ne!(answer, Err(LATE_REQUEST), "a connection that its client uses is never refused");
                 if is_heard {
                     self.hear(client, answer)?;
                 } else {
@@ -881,7 +893,7 @@ impl Model for TransactionWorld {
             TransactionStep::LateRequest(at) => {
                 let (ask, connected_at) = self.late_requests.remove(at);
                 let before = self.transaction().cloned();
-                let _ = self.ask(ask, connected_at);
+                let _ = self.ask(ask, connected_at, ConnectionFate::Closed);
                 let is_end = matches!(ask, CoordinatorRequest::End { .. });
                 if self.scope.checks_connections && !is_end && self.transaction() != before.as_ref() {
                     return Err(format!("rule 6: the late {ask:?} has changed the transaction"));

@@ -6,11 +6,10 @@
 //!                               \_ the retry _/  \______ transaction 2 ______/
 //! ```
 //!
-//! The late copy is identical to a request that the client could send now, so only its connection gives it away. A
-//! client retries on a new connection and never returns to the old one. The coordinator therefore remembers the newest
-//! connection for each [`RetryKey`], and refuses a harmful request on an older one. The broker then closes that
-//! connection. If the client is still there after all, it reconnects and repeats the request. See
-//! `docs/decisions/0046-late-requests.md`.
+//! The late copy is identical to a request that the client could send now, so only its connection gives it away. An
+//! older connection alone proves nothing, because a client with a pool uses its connections in any order. A request is
+//! refused only with evidence that its connection was abandoned: the client has closed it, or has replaced it after a
+//! long silence. See `docs/decisions/0046-late-requests.md`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -31,33 +30,63 @@ pub const REQUEST_DELAY_MAX: Duration = Duration::from_secs(16 * 60);
 /// [`REQUEST_DELAY_MAX`] has passed.
 const KEYS_PER_GENERATION_MAX: usize = 100_000;
 
+/// A pool opens another connection while its others are busy. A client that opens one after an older connection has
+/// been silent for this long has given up waiting for a response there.
+const REPLACED_AFTER: Duration = Duration::from_secs(2);
+
+/// How long after a late request the end of its stream may arrive, which normally takes at most one round trip.
+const CLOSE_DELAY_MAX: Duration = Duration::from_millis(250);
+
 /// The connection on which a request arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestSource {
     connected_at: Instant,
+    /// When the connection last had all its requests answered. The client may have sent this request at any time since.
+    silent_since: Instant,
     client_id_hash: u64,
-    /// Whether the client is known to retry after a [`LATE_REQUEST`] refusal. Other clients may treat the refusal as
-    /// fatal.
-    pub is_known_to_retry: bool,
 }
 
 impl RequestSource {
-    pub fn new(connected_at: Instant, client_id: &str) -> Self {
-        Self { connected_at, client_id_hash: hash(client_id), is_known_to_retry: true }
+    pub fn new(connected_at: Instant, silent_since: Instant, client_id: &str) -> Self {
+        Self { connected_at, silent_since, client_id_hash: hash(client_id) }
     }
+}
+
+/// What is known about the connection of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionVerdict {
+    InUse,
+    /// The connection was abandoned if the client's close has arrived after this wait, and is in use otherwise.
+    AbandonedIfClosed(Duration),
+    Abandoned,
+}
+
+/// A request that has had no effect yet. It must be refused if its connection is closed after `wait`, and otherwise be
+/// submitted again.
+#[derive(Debug)]
+pub struct DoubtedRequest<R> {
+    pub request: R,
+    pub wait: Duration,
 }
 
 /// A hash of the fields that a request has in common with its retries, such as the API and the producer.
 ///
 /// Only requests with the same key and client ID are compared, so clients with one connection for each API, and
-/// processes that share a producer under different client IDs, are not mistaken for retries. A collision costs one
-/// client a reconnect.
+/// processes that share a producer under different client IDs, are not mistaken for retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RetryKey(u64);
+pub struct RetryKey {
+    hash: u64,
+    is_shared: bool,
+}
 
 impl RetryKey {
     pub fn of(fields: impl Hash) -> Self {
-        Self(hash(fields))
+        Self { hash: hash(fields), is_shared: false }
+    }
+
+    /// Creates a key that several processes may use in turn, so that a newer connection need not be a replacement.
+    pub fn shared(fields: impl Hash) -> Self {
+        Self { hash: hash(fields), is_shared: true }
     }
 }
 
@@ -81,15 +110,15 @@ pub struct NewestConnections {
 }
 
 impl NewestConnections {
-    /// Records that this broker became the coordinator again at `returned_at`, which makes all older connections
+    /// Records that this broker became the coordinator again at `returned_at`, which makes all silent connections
     /// suspect. A client may have sent a request on one of them during this broker's previous leadership, and then
     /// retried it at another coordinator.
     pub fn on_returned(&mut self, returned_at: Instant) {
         self.returned_at = Some(returned_at);
     }
 
-    /// Records a request's connection, and returns whether the client may have abandoned it.
-    pub fn may_be_abandoned(&mut self, key: RetryKey, source: RequestSource, now: Instant) -> bool {
+    /// Records a request's connection, and decides whether the client has abandoned it.
+    pub fn judge(&mut self, key: RetryKey, source: RequestSource, now: Instant) -> ConnectionVerdict {
         if now.saturating_since(self.current_since) >= REQUEST_DELAY_MAX
             || self.current.len() >= KEYS_PER_GENERATION_MAX
         {
@@ -97,85 +126,105 @@ impl NewestConnections {
             self.current_since = now;
         }
 
-        let key = key.0 ^ source.client_id_hash;
-        let newest = self.current.entry(key).or_insert_with(|| self.previous.remove(&key).unwrap_or_default());
+        let hash = key.hash ^ source.client_id_hash;
+        let newest = self.current.entry(hash).or_insert_with(|| self.previous.remove(&hash).unwrap_or_default());
         *newest = source.connected_at.max(*newest);
 
-        // Most connections from before this broker became the coordinator again are still in use. They are therefore
-        // only refused if the client is known to retry.
-        let predates_return = self.returned_at.is_some_and(|returned_at| {
-            source.connected_at < returned_at && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
+        let is_older = source.connected_at < *newest;
+        let is_silent_since_return = self.returned_at.is_some_and(|returned_at| {
+            source.silent_since < returned_at && now.saturating_since(returned_at) < REQUEST_DELAY_MAX
         });
-        source.connected_at < *newest || (predates_return && source.is_known_to_retry)
+        if !key.is_shared && newest.saturating_since(source.silent_since) >= REPLACED_AFTER {
+            ConnectionVerdict::Abandoned
+        } else if source.silent_since < *newest || is_silent_since_return {
+            ConnectionVerdict::AbandonedIfClosed(CLOSE_DELAY_MAX)
+        } else if is_older {
+            // The client has used both connections at once. A pool does that all the time, and must not wait.
+            ConnectionVerdict::AbandonedIfClosed(Duration::ZERO)
+        } else {
+            ConnectionVerdict::InUse
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::ConnectionVerdict::{Abandoned, AbandonedIfClosed, InUse};
     use super::*;
 
-    fn minute(minute: u64) -> Instant {
-        Instant(0) + Duration::from_secs(60 * minute)
+    const DOUBTED: ConnectionVerdict = AbandonedIfClosed(CLOSE_DELAY_MAX);
+    const POOLED: ConnectionVerdict = AbandonedIfClosed(Duration::ZERO);
+    const MINUTE: u64 = 60;
+
+    fn second(second: u64) -> Instant {
+        Instant(0) + Duration::from_secs(second)
     }
 
-    /// Each step has the current minute, the key, the client ID, the minute at which the connection was opened, and the
-    /// result.
-    fn check(mut connections: NewestConnections, steps: &[(u64, &str, &str, u64, bool)]) {
-        for step @ &(now, key, client_id, connected, expected) in steps {
-            let source = RequestSource::new(minute(connected), client_id);
-            assert_eq!(connections.may_be_abandoned(RetryKey::of(key), source, minute(now)), expected, "{step:?}");
+    /// Each step has the current second, the key, the client ID, the seconds at which the connection was opened and
+    /// fell silent, and the verdict.
+    fn check(mut connections: NewestConnections, steps: &[(u64, &str, &str, [u64; 2], ConnectionVerdict)]) {
+        for step @ &(now, key, client_id, [connected, silent], expected) in steps {
+            let source = RequestSource::new(second(connected), second(silent), client_id);
+            let key = if key == "init" { RetryKey::shared(key) } else { RetryKey::of(key) };
+            assert_eq!(connections.judge(key, source, second(now)), expected, "{step:?}");
         }
     }
 
     #[test]
-    fn a_connection_is_superseded_only_by_a_newer_one_of_the_same_key_and_client() {
+    fn a_connection_is_replaced_only_by_one_of_the_same_key_and_client_that_follows_a_long_silence() {
         let steps = [
-            (5, "end", "a", 1, false),
-            (5, "end", "a", 2, false),
-            (5, "end", "a", 1, true),
-            (5, "end", "a", 2, false),
-            (5, "add", "a", 1, false),
-            (5, "end", "b", 1, false),
+            (5, "end", "a", [1, 4], InUse),
+            (50, "end", "a", [35, 35], InUse),
+            (50, "end", "a", [1, 5], Abandoned),
+            (50, "end", "a", [1, 34], DOUBTED),
+            (50, "end", "a", [35, 50], InUse),
+            (50, "add", "a", [1, 5], InUse),
+            (50, "end", "b", [1, 5], InUse),
         ];
         check(NewestConnections::default(), &steps);
+    }
+
+    #[test]
+    fn a_connection_that_was_used_beside_the_newest_one_does_not_wait_however_long_it_has_been_idle() {
+        check(NewestConnections::default(), &[(3, "end", "a", [2, 2], InUse), (500, "end", "a", [1, 3], POOLED)]);
+    }
+
+    #[test]
+    fn a_process_may_take_its_transactional_id_back_on_an_idle_connection() {
+        check(NewestConnections::default(), &[(50, "init", "a", [50, 50], InUse), (60, "init", "a", [1, 2], DOUBTED)]);
     }
 
     #[test]
     fn a_key_is_remembered_for_the_longest_delay_and_then_forgotten() {
         let steps = [
-            (15, "kept", "a", 2, false),
-            (15, "idle", "a", 2, false),
-            (16, "other", "a", 1, false),
-            (31, "kept", "a", 1, true),
-            (32, "other", "a", 1, false),
-            (33, "kept", "a", 1, true),
-            (33, "idle", "a", 1, false),
+            (15 * MINUTE, "kept", "a", [9, 9], InUse),
+            (15 * MINUTE, "idle", "a", [9, 9], InUse),
+            (16 * MINUTE, "other", "a", [1, 1], InUse),
+            (31 * MINUTE, "kept", "a", [1, 1], Abandoned),
+            (32 * MINUTE, "other", "a", [1, 1], InUse),
+            (33 * MINUTE, "kept", "a", [1, 1], Abandoned),
+            (33 * MINUTE, "idle", "a", [1, 1], InUse),
         ];
         check(NewestConnections::default(), &steps);
     }
 
     #[test]
-    fn a_coordinator_that_has_returned_distrusts_earlier_connections_for_a_while() {
+    fn a_coordinator_that_has_returned_doubts_a_connection_until_it_has_answered_on_it() {
         let mut connections = NewestConnections::default();
-        connections.on_returned(minute(10));
-        check(connections, &[(10, "end", "a", 9, true), (11, "add", "a", 10, false), (26, "end", "a", 9, false)]);
-    }
-
-    #[test]
-    fn a_client_that_may_not_retry_is_refused_only_after_it_has_used_a_newer_connection() {
-        let mut connections = NewestConnections::default();
-        connections.on_returned(minute(10));
-        for (connected, expected) in [(8, false), (9, false), (8, true)] {
-            let source = RequestSource { is_known_to_retry: false, ..RequestSource::new(minute(connected), "a") };
-            assert_eq!(connections.may_be_abandoned(RetryKey::of("end"), source, minute(11)), expected);
-        }
+        connections.on_returned(second(10));
+        let steps = [
+            (11, "end", "a", [1, 2], DOUBTED),
+            (12, "end", "a", [1, 11], InUse),
+            (17 * MINUTE, "end", "b", [1, 2], InUse),
+        ];
+        check(connections, &steps);
     }
 
     #[test]
     fn memory_is_bounded() {
         let mut connections = NewestConnections::default();
         for key in 0..3 * KEYS_PER_GENERATION_MAX {
-            connections.may_be_abandoned(RetryKey::of(key), RequestSource::new(minute(1), ""), minute(1));
+            connections.judge(RetryKey::of(key), RequestSource::new(second(1), second(1), ""), second(1));
         }
         assert_eq!(connections.current.len() + connections.previous.len(), 2 * KEYS_PER_GENERATION_MAX);
     }

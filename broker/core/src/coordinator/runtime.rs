@@ -12,7 +12,7 @@ use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionDe
 use odradek_records::{Batches, Compression, EndTxnMarker, RecordBatchBuilder};
 
 use super::events::EventCounts;
-use super::late_requests::{LATE_REQUEST, NewestConnections, RequestSource};
+use super::late_requests::{ConnectionVerdict, DoubtedRequest, LATE_REQUEST, NewestConnections, RequestSource};
 use super::shard::{
     Append, AppendKind, AppendOutcome, CoordinatorLog, CoordinatorNote, InTransaction, Origin, Shard, ShardTurn,
     Ticket, Turn, TurnSection, response_error,
@@ -275,8 +275,8 @@ impl<S: Shard> Runtime<S> {
         self.respond(ticket, now, rng, log, |shard, turn| shard.handle(ticket, request, turn))
     }
 
-    /// Handles a client's request like [`Runtime::request`], but replies with [`LATE_REQUEST`] if it may be a delayed
-    /// duplicate from an abandoned connection and would do harm.
+    /// Handles a client's request like [`Runtime::request`], unless it would do harm as a delayed duplicate and its
+    /// connection is suspect. It then replies with [`LATE_REQUEST`], or returns the request without a reply.
     pub fn request_from(
         &mut self,
         source: RequestSource,
@@ -285,14 +285,16 @@ impl<S: Shard> Runtime<S> {
         now: Now,
         rng: &mut dyn Rng,
         log: &mut dyn CoordinatorLog,
-    ) -> Vec<Completion<S>> {
-        if let Some(key) = S::retry_key(&request)
-            && self.connections.may_be_abandoned(key, source, now.instant)
-            && self.shard.is_harmful_if_late(&request)
-        {
-            return vec![(ticket, Err(LATE_REQUEST))];
+    ) -> Result<Vec<Completion<S>>, Box<DoubtedRequest<S::Request>>> {
+        match S::retry_key(&request).map(|key| self.connections.judge(key, source, now.instant)) {
+            Some(ConnectionVerdict::Abandoned) if self.shard.is_harmful_if_late(&request) => {
+                Ok(vec![(ticket, Err(LATE_REQUEST))])
+            }
+            Some(ConnectionVerdict::AbandonedIfClosed(wait)) if self.shard.is_harmful_if_late(&request) => {
+                Err(Box::new(DoubtedRequest { request, wait }))
+            }
+            _ => Ok(self.request(ticket, request, now, rng, log)),
         }
-        self.request(ticket, request, now, rng, log)
     }
 
     /// Appends a no-op record, and sends `answer` once that record is committed. The commit proves that no other

@@ -315,7 +315,7 @@ impl Shard for TransactionShard {
     /// identifies a request's transaction, so only InitProducerId needs a key, because it need not carry an epoch.
     fn retry_key(request: &TransactionRequest) -> Option<RetryKey> {
         match request {
-            TransactionRequest::Init { id, .. } => Some(RetryKey::of((ApiKey::InitProducerId, id))),
+            TransactionRequest::Init { id, .. } => Some(RetryKey::shared((ApiKey::InitProducerId, id))),
             TransactionRequest::AddPartitions { producer, version, .. } if !version.bumps_epoch() => {
                 Some(RetryKey::of((ApiKey::AddPartitionsToTxn, producer.id, producer.epoch)))
             }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::{
-    Append, Completion, CoordinatorLog, RequestSource, Runtime, RuntimeConfig, Shard, Ticket, TransactionEnd,
+    Append, Completion, CoordinatorLog, LATE_REQUEST, Runtime, RuntimeConfig, Shard, Ticket, TransactionEnd,
 };
 use odradek_common::rng::SplitMix64;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::counters::{CoordinatorCounters, CoordinatorPhase};
+use super::late_requests::ClientConnection;
 use super::loader;
 use odradek_broker_replica::{Outcome, ReplicaManager};
 
@@ -31,12 +32,12 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A shard that can move between threads.
 pub trait DrivenShard:
-    Shard<Timer: Send, Pending: Send, Response: Send, Effect: Send> + Send + Sized + 'static
+    Shard<Request: Send, Timer: Send, Pending: Send, Response: Send, Effect: Send> + Send + Sized + 'static
 {
 }
 
 impl<S> DrivenShard for S where
-    S: Shard<Timer: Send, Pending: Send, Response: Send, Effect: Send> + Send + Sized + 'static
+    S: Shard<Request: Send, Timer: Send, Pending: Send, Response: Send, Effect: Send> + Send + Sized + 'static
 {
 }
 
@@ -237,8 +238,26 @@ impl<S: DrivenShard> Driver<S> {
     }
 
     /// Like [`Driver::request`], for a client's request that may be a late duplicate from an abandoned connection.
-    pub fn request_from(&self, source: RequestSource, request: S::Request) -> Outcome<CoordinatorReply<S>> {
-        self.ask(|runtime, ticket, now, rng, log| runtime.request_from(source, ticket, request, now, rng, log))
+    pub fn request_from(&self, connection: &ClientConnection, request: S::Request) -> Outcome<CoordinatorReply<S>> {
+        let mut doubted = None;
+        let asked = self.ask(|runtime, ticket, now, rng, log| {
+            runtime.request_from(connection.source, ticket, request, now, rng, log).unwrap_or_else(|returned| {
+                doubted = Some(returned);
+                vec![(ticket, Err(LATE_REQUEST))]
+            })
+        });
+        let Some(doubted) = doubted else { return asked };
+
+        let close = connection.close.clone();
+        let own = self.own.clone();
+        let world = self.world.clone();
+        Outcome::Waiting(Box::pin(async move {
+            if close.is_closed_after(&world, doubted.wait).await {
+                return Err(LATE_REQUEST);
+            }
+            let asked = own.upgrade().ok_or(ErrorCode::NotCoordinator)?.request(doubted.request);
+            asked.wait().await
+        }))
     }
 
     /// Appends a transaction marker, and replies with `response` once it is committed.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::{RequestSource, RuntimeConfig, TransactionEnd};
+use odradek_broker_core::coordinator::{RuntimeConfig, TransactionEnd};
 use odradek_broker_core::group::{
     Assignor, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard, MigrationPolicy,
     OFFSETS_TOPIC, OffsetKey, TopicCommits,
@@ -22,6 +22,7 @@ use parking_lot::RwLock;
 
 use self::shares::ShareStateKeeper;
 use super::driver::{CoordinatorReply, EffectSink, ShardMaker};
+use super::late_requests::ClientConnection;
 use super::led::{Leaderships, TopicSettings};
 use super::{BATCH_BYTES_MAX, ShareStates};
 use odradek_broker_replica::{Outcome, ReplicaManager};
@@ -103,18 +104,18 @@ impl GroupCoordinators {
         self.led.request(group, request)
     }
 
-    /// Like [`GroupCoordinators::request`], for a client's offset commit, which may be a late duplicate from an
-    /// abandoned connection.
-    pub fn commit(
+    /// Like [`GroupCoordinators::request`], for a TxnOffsetCommit, which may be a late duplicate from an abandoned
+    /// connection.
+    pub fn commit_in_transaction(
         &self,
-        source: RequestSource,
+        connection: &ClientConnection,
         group: &str,
         request: GroupRequest,
     ) -> Outcome<CoordinatorReply<GroupShard>> {
         if let Some(refusal) = request.refusal(&self.groups) {
             return Outcome::Done(Ok(refusal));
         }
-        self.led.request_from(source, group, request)
+        self.led.request_from(connection, group, request)
     }
 
     /// Like [`GroupCoordinators::request`], but returns both the group's and the coordinator's errors as an `ApiError`.

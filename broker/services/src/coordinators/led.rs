@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_broker_core::coordinator::{REQUEST_DELAY_MAX, RequestSource, RuntimeConfig, partition_for};
+use odradek_broker_core::coordinator::{REQUEST_DELAY_MAX, RuntimeConfig, partition_for};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::{Delta, Image};
@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 
 use super::counters::CoordinatorCounters;
 use super::driver::{CoordinatedPartition, CoordinatorReply, DrivenShard, Driver, EffectSink, ShardMaker};
+use super::late_requests::ClientConnection;
 use odradek_broker_replica::{Outcome, ReplicaManager};
 
 /// The settings of all coordinators of a topic.
@@ -93,9 +94,14 @@ impl<S: DrivenShard> Leaderships<S> {
     }
 
     /// Like [`Leaderships::request`], for a client's request that may be a late duplicate from an abandoned connection.
-    pub fn request_from(&self, source: RequestSource, key: &str, request: S::Request) -> Outcome<CoordinatorReply<S>> {
+    pub fn request_from(
+        &self,
+        connection: &ClientConnection,
+        key: &str,
+        request: S::Request,
+    ) -> Outcome<CoordinatorReply<S>> {
         match self.driver(key) {
-            Ok(driver) => driver.request_from(source, request),
+            Ok(driver) => driver.request_from(connection, request),
             Err(error) => Outcome::Done(Err(error)),
         }
     }

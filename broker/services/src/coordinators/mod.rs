@@ -19,6 +19,7 @@ mod counters;
 mod driver;
 mod groups;
 mod lag;
+mod late_requests;
 mod led;
 mod loader;
 mod marker_writer;
@@ -30,6 +31,7 @@ mod transactions;
 
 pub use groups::GroupCoordinators;
 pub use lag::{LagBoard, LagWatch, LeaderOffsets};
+pub use late_requests::{ClientConnection, CloseWatch};
 pub use marker_writer::MarkerWriter;
 pub use markers::MarkerSender;
 pub use peers::Peers;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI16, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use odradek_broker_core::coordinator::{RequestSource, RuntimeConfig};
+use odradek_broker_core::coordinator::RuntimeConfig;
 use odradek_broker_core::transaction::{
     NamedPartition, Producer, TRANSACTIONS_TOPIC, TransactionConfig, TransactionEffect, TransactionQuery,
     TransactionRequest, TransactionResponse, TransactionShard, TransactionVersion, TwoPhase,
@@ -18,6 +18,7 @@ use odradek_records::Compression;
 
 use super::BATCH_BYTES_MAX;
 use super::driver::{CoordinatorReply, Driver, EffectSink, ShardMaker};
+use super::late_requests::ClientConnection;
 use super::led::{Leaderships, TopicSettings};
 use super::markers::MarkerSender;
 use super::producer_ids::ProducerIds;
@@ -104,14 +105,14 @@ impl TransactionCoordinators {
     /// over (KIP-939).
     pub fn init(
         &self,
-        source: RequestSource,
+        connection: ClientConnection,
         id: &str,
         timeout_ms: i32,
         expected: Option<Producer>,
         two_phase: TwoPhase,
     ) -> Outcome<Result<(Producer, Option<Producer>), ErrorCode>> {
         let name: Arc<str> = id.into();
-        let asked = self.ask_with_producer_id(source, id, move |fresh| TransactionRequest::Init {
+        let asked = self.ask_with_producer_id(connection, id, move |fresh| TransactionRequest::Init {
             id: name.clone(),
             timeout_ms,
             expected,
@@ -128,14 +129,14 @@ impl TransactionCoordinators {
     /// Handles EndTxn. Returns the producer ID and epoch for the next transaction.
     pub fn end(
         &self,
-        source: RequestSource,
+        connection: ClientConnection,
         id: &str,
         producer: Producer,
         is_commit: bool,
         version: TransactionVersion,
     ) -> Outcome<Result<Producer, ErrorCode>> {
         let name: Arc<str> = id.into();
-        let asked = self.ask_with_producer_id(source, id, move |fresh| TransactionRequest::End {
+        let asked = self.ask_with_producer_id(connection, id, move |fresh| TransactionRequest::End {
             id: name.clone(),
             producer,
             is_commit,
@@ -148,14 +149,14 @@ impl TransactionCoordinators {
         })
     }
 
-    /// Adds partitions to a transaction. `source` is `None` if a broker adds them on the client's behalf.
+    /// Adds partitions to a transaction. `connection` is `None` if a broker adds them on the client's behalf.
     ///
     /// Waits a limited time for the previous transaction to complete instead of rejecting the request at once. After a
     /// rejection, a client that aborts would end a transaction that never began, and librdkafka treats the resulting
     /// error as fatal.
     pub fn add_partitions(
         &self,
-        source: Option<RequestSource>,
+        connection: Option<&ClientConnection>,
         id: &str,
         producer: Producer,
         partitions: Vec<NamedPartition>,
@@ -163,8 +164,8 @@ impl TransactionCoordinators {
     ) -> Outcome<Result<(), ErrorCode>> {
         let timeout = self.add_partitions_timeout;
         let request = TransactionRequest::AddPartitions { id: id.into(), producer, partitions, version, timeout };
-        let reply = match source {
-            Some(source) => self.led.request_from(source, id, request),
+        let reply = match connection {
+            Some(connection) => self.led.request_from(connection, id, request),
             None => self.led.request(id, request),
         };
         reply.map(|answer| answer.map(drop))
@@ -188,7 +189,7 @@ impl TransactionCoordinators {
     /// transactional ID is new or its epochs have run out.
     fn ask_with_producer_id(
         &self,
-        source: RequestSource,
+        connection: ClientConnection,
         id: &str,
         request: impl Fn(Option<ProducerId>) -> TransactionRequest + Send + 'static,
     ) -> Outcome<CoordinatorReply<TransactionShard>> {
@@ -196,17 +197,24 @@ impl TransactionCoordinators {
             Ok(driver) => driver,
             Err(error) => return Outcome::Done(Err(error)),
         };
-        match driver.request_from(source, request(None)) {
-            Outcome::Done(Ok(TransactionResponse::NeedsProducerId)) => {}
-            asked => return asked,
-        }
-        if let Some(fresh) = self.ids.try_next() {
-            return driver.request_from(source, request(Some(fresh)));
+        let asked = driver.request_from(&connection, request(None));
+        match &asked {
+            Outcome::Done(Ok(TransactionResponse::NeedsProducerId)) => {
+                if let Some(fresh) = self.ids.try_next() {
+                    return driver.request_from(&connection, request(Some(fresh)));
+                }
+            }
+            Outcome::Done(_) => return asked,
+            Outcome::Waiting(_) => {}
         }
         let ids = self.ids.clone();
         Outcome::Waiting(Box::pin(async move {
+            let answer = asked.wait().await;
+            if !matches!(answer, Ok(TransactionResponse::NeedsProducerId)) {
+                return answer;
+            }
             let fresh = ids.next().await?;
-            driver.request_from(source, request(Some(fresh))).wait().await
+            driver.request_from(&connection, request(Some(fresh))).wait().await
         }))
     }
 

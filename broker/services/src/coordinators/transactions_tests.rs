@@ -37,12 +37,13 @@ impl ProducerIdBlocks for Blocks {
     }
 }
 
-/// The coordinators of one broker.
 /// A connection that is newer than every leadership.
-fn source() -> RequestSource {
-    RequestSource::new(odradek_common::time::Instant(u64::MAX), "")
+fn source() -> super::ClientConnection {
+    let newest = odradek_common::time::Instant(u64::MAX);
+    super::ClientConnection { source: RequestSource::new(newest, newest, ""), close: Default::default() }
 }
 
+/// The coordinators of one broker.
 struct Broker {
     cache: MetadataCache,
     groups: Arc<GroupCoordinators>,

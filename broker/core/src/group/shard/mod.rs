@@ -264,11 +264,10 @@ impl Shard for GroupShard {
 
     /// Returns the key by which delayed duplicates of offset commits are detected. An OffsetCommit without a member ID
     /// has none, because unrelated consumers may share a group ID and a client ID.
+    /// OffsetCommit has no key. A late one only makes records be read again, and some clients seek by committing a lower
+    /// offset, so refusing one could skip records.
     fn retry_key(request: &GroupRequest) -> Option<RetryKey> {
         match request {
-            GroupRequest::Commit(_, request) if !request.member_id.is_empty() => {
-                Some(RetryKey::of((ApiKey::OffsetCommit, request.group_id.as_str(), request.member_id.as_str())))
-            }
             GroupRequest::CommitInTransaction { transaction, request, .. } => {
                 let InTransaction { producer, epoch, .. } = transaction;
                 Some(RetryKey::of((ApiKey::TxnOffsetCommit, request.group_id.as_str(), producer, epoch)))
@@ -279,7 +278,6 @@ impl Shard for GroupShard {
 
     fn is_harmful_if_late(&self, request: &GroupRequest) -> bool {
         match request {
-            GroupRequest::Commit(_, request) => self.rewinds_offset(request),
             GroupRequest::CommitInTransaction { transaction, api_version, .. } => {
                 // With transaction protocol 2, the producer epoch fences requests of earlier transactions. A
                 // verification guard means that the current transaction has no offsets in this log that could be

@@ -82,16 +82,6 @@ impl GroupShard {
         turn.reply(ticket, GroupResponse::Commit(response));
     }
 
-    /// Whether the request has an offset that is lower than the one stored under the same topic name and partition.
-    pub(super) fn rewinds_offset(&self, request: &OffsetCommitRequest) -> bool {
-        request.topics.iter().any(|topic| {
-            topic.partitions.iter().any(|partition| {
-                let current = self.committed_offset(&request.group_id, &topic.name, partition.partition_index);
-                current.is_some_and(|current| partition.committed_offset < current.offset)
-            })
-        })
-    }
-
     /// Handles TxnOffsetCommit. The offsets take effect when their transaction commits (KIP-98, KIP-447).
     pub(super) fn commit_in_transaction(
         &mut self,
