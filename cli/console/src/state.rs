@@ -40,20 +40,13 @@ pub struct Console {
 
 impl Console {
     /// Returns a `Console` whose clients and cluster watcher authenticate as a logged-in user. Its spawned tasks end
-    /// when `stop` is triggered, and its watcher when it is dropped. Returns `self` if `user` is the console's own
-    /// account. Pass `None` for a token login: its token may have groups that the console's account lacks, even under
-    /// the same name.
+    /// when `stop` is triggered, and its watcher when it is dropped.
     pub fn of_user(
-        self: &Arc<Self>,
-        user: Option<&str>,
+        &self,
         client: &Client,
         rights: ClusterRights,
         stop: &Shutdown,
     ) -> Result<Arc<Self>, ClientError> {
-        if user.is_some() && self.client.client_settings().and_then(|settings| settings.user()) == user {
-            return Ok(self.clone());
-        }
-
         let site = Site {
             world: client.world.clone(),
             shutdown: stop.clone(),
@@ -143,6 +136,16 @@ impl Site {
             identified: Arc::default(),
             tasks: watch::Sender::new(()),
         })
+    }
+
+    /// Returns a client for the configured addresses, without contacting a node.
+    pub fn unchecked_client(&self) -> Client {
+        self.client.clone()
+    }
+
+    /// Returns the user name in the console's `--command-config`, whoever has logged in.
+    pub fn own_user(&self) -> Option<&str> {
+        self.client.client_settings()?.user()
     }
 
     /// Returns a client for one series of reads. Fails as [`Client::check_cluster`] does.

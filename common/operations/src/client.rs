@@ -128,6 +128,11 @@ impl Client {
         self.dialing(self.world.dialers.brokers.without_certificate().with_tokens(Arc::new(session.clone())))
     }
 
+    /// Sets the broker addresses to use if the user gave none, so that they need not be listed by the controllers.
+    pub fn with_listed_brokers(self, addresses: Vec<HostPort>) -> Self {
+        if addresses.is_empty() { self } else { Self { listed_brokers: addresses.into(), ..self } }
+    }
+
     /// Sets the user name that [`Self::user`] returns.
     pub fn named(self, user: &str) -> Self {
         Self { user: Some(user.to_owned()), ..self }

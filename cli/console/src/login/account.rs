@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use odradek_client::error::{ClientError, Denial};
+use odradek_common::config::SaslLogin;
 use odradek_common::security::{Operation, Secret};
 use odradek_node::Shutdown;
 use odradek_operations::Client;
@@ -40,13 +41,13 @@ impl ClusterRights {
     pub const ALL: Self = Self { may_describe: true, may_alter: true, sees_all_topics: true };
     pub const NONE: Self = Self { may_describe: false, may_alter: false, sees_all_topics: false };
 
-    /// Authenticates to a broker with the user's `client`, and reads the authorized operations. `own` uses the
-    /// console's own account. `known` holds the result of the previous check, and the console's own snapshot.
-    async fn read(client: &Client, own: &Client, known: Option<(Self, &ClusterSnapshot)>) -> Result<Self, ClientError> {
+    /// Authenticates to a broker with the user's `client`, and reads the authorized operations. `own` and `snapshot`
+    /// belong to the console's own account. `before` is the result of the previous check.
+    async fn read(client: &Client, own: &Client, snapshot: &ClusterSnapshot, before: Option<Self>) -> Result<Self, ClientError> {
         let mut brokers = client.within(CHECK_MAX).brokers().await?;
         let operations = brokers.cluster_operations().await?;
         let has = |operation: Operation| operations & 1 << operation.code() != 0;
-        let sees_all_topics = sees_all_topics(&mut brokers, own, known).await.unwrap_or(false);
+        let sees_all_topics = sees_all_topics(&mut brokers, own, snapshot, before).await.unwrap_or(false);
         Ok(Self { may_describe: has(Operation::Describe), may_alter: has(Operation::Alter), sees_all_topics })
     }
 }
@@ -55,20 +56,26 @@ impl ClusterRights {
 ///
 /// A repeated check compares the user's topics with the console's snapshot. Because the snapshot may be a few seconds
 /// old, the first check, and any check whose result would change, lists the console's topics afresh. If the user's list
-/// lacks one of them, it is read again, so that a topic created in between does not count as hidden.
+/// lacks one of them, it is read again, so that a topic created in between does not count as hidden. While the
+/// cluster refuses the console's account, the topics that it last saw count.
 async fn sees_all_topics(
     reader: &mut BrokerClient,
     own: &Client,
-    known: Option<(ClusterRights, &ClusterSnapshot)>,
+    snapshot: &ClusterSnapshot,
+    before: Option<ClusterRights>,
 ) -> Result<bool, ClientError> {
     let mut visible = topic_names(reader).await?;
-    if let Some((before, snapshot)) = known.filter(|(_, snapshot)| snapshot.is_fresh(ClusterPart::Metadata)) {
-        let sees_all = snapshot.topics.iter().all(|topic| visible.contains(&topic.name));
-        if sees_all == before.sees_all_topics {
-            return Ok(sees_all);
-        }
+    let sees_known = snapshot.topics.iter().all(|topic| visible.contains(&topic.name));
+    if snapshot.is_fresh(ClusterPart::Metadata) && before.is_some_and(|before| before.sees_all_topics == sees_known) {
+        return Ok(sees_known);
     }
-    let all = topic_names(&mut own.within(CHECK_MAX).brokers().await?).await?;
+    let listed = async { topic_names(&mut own.within(CHECK_MAX).brokers().await?).await };
+    let all = match listed.await {
+        Err(error) if is_refusal(&error) && snapshot.read_parts.contains(&ClusterPart::Metadata) => {
+            return Ok(sees_known);
+        }
+        listed => listed?,
+    };
     if !all.is_subset(&visible) {
         visible.append(&mut topic_names(reader).await?);
     }
@@ -79,15 +86,21 @@ async fn topic_names(brokers: &mut BrokerClient) -> Result<BTreeSet<String>, Cli
     Ok(brokers.metadata(None).await?.topics.into_iter().filter_map(|topic| topic.name.map(String::from)).collect())
 }
 
-async fn own_client(console: &Console) -> Result<Client, ClientError> {
-    let own = console.cluster().await?;
-    // Discover the brokers with the console's own account, because the controllers do not list them for every user.
-    own.within(CHECK_MAX).brokers().await?;
-    Ok(own)
+/// Returns the client from which a user's client is derived. It sends no request with the console's own account, so that
+/// users can log in while the cluster refuses that account.
+async fn base_client(console: &Console) -> Client {
+    // The controllers do not list the brokers for every user.
+    let snapshot = console.watcher.ready().await;
+    let addresses = snapshot.brokers.iter().filter_map(|broker| broker.address.parse().ok());
+    console.unchecked_client().with_listed_brokers(addresses.collect())
 }
 
 async fn holder(client: &Client, session: &SignInSession) -> Result<SignedInUser, ClientError> {
     SignedInUser::ask(&mut client.within(CHECK_MAX).brokers().await?, session).await
+}
+
+fn is_same_secret(one: &Secret, other: &Secret) -> bool {
+    one.expose().as_bytes().ct_eq(other.expose().as_bytes()).into()
 }
 
 /// Returns true if authentication failed: the cluster rejected the credentials, or there is no valid token.
@@ -134,27 +147,26 @@ impl Drop for ConsoleInUse {
 
 impl Account {
     pub(super) async fn open(console: &Console, name: &str, password: Secret) -> Result<Self, ClientError> {
-        let own = own_client(console).await?;
-        let client = own.as_user(name, &password)?;
-        Self::new(name.to_owned(), Vec::new(), AccountCredential::Password(password), client, own).await
+        let client = base_client(console).await.as_user(name, &password)?;
+        Self::new(console, name.to_owned(), Vec::new(), AccountCredential::Password(password), client).await
     }
 
     pub(super) async fn of_bearer(console: &Console, session: SignInSession) -> Result<Self, ClientError> {
-        let own = own_client(console).await?;
-        let client = own.as_bearer(&session);
+        let client = base_client(console).await.as_bearer(&session);
         let SignedInUser { user, groups } = holder(&client, &session).await?;
         let client = client.named(&user);
-        Self::new(user, groups, AccountCredential::Tokens(session), client, own).await
+        Self::new(console, user, groups, AccountCredential::Tokens(session), client).await
     }
 
     async fn new(
+        console: &Console,
         name: String,
         groups: Vec<String>,
         credential: AccountCredential,
         client: Client,
-        own: Client,
     ) -> Result<Self, ClientError> {
-        let rights = ClusterRights::read(&client, &own, None).await?;
+        let own = console.unchecked_client();
+        let rights = ClusterRights::read(&client, &own, &console.watcher.snapshot(), None).await?;
         let state = AccountState { rights, groups, in_use: None, is_closed: false };
         Ok(Self { name, credential, client, own, state: Mutex::new(state) })
     }
@@ -178,7 +190,7 @@ impl Account {
     fn has_same_password(&self, other: &Self) -> Option<bool> {
         match (&self.credential, &other.credential) {
             (AccountCredential::Password(own), AccountCredential::Password(others)) if self.name == other.name => {
-                Some(own.expose().as_bytes().ct_eq(others.expose().as_bytes()).into())
+                Some(is_same_secret(own, others))
             }
             _ => None,
         }
@@ -205,7 +217,7 @@ impl Account {
             }
             self.set_groups(groups);
         }
-        self.set_rights(ClusterRights::read(&self.client, &self.own, Some((self.rights(), snapshot))).await?);
+        self.set_rights(ClusterRights::read(&self.client, &self.own, snapshot, Some(self.rights())).await?);
         Ok(())
     }
 
@@ -239,13 +251,25 @@ impl Account {
             Some(in_use) => in_use,
             None => {
                 let stop = Shutdown::new();
-                let user = matches!(self.credential, AccountCredential::Password(_)).then_some(self.name.as_str());
-                let console = own.of_user(user, &self.client, state.rights, &stop)?;
+                let console = if self.is_own() { own.clone() } else { own.of_user(&self.client, state.rights, &stop)? };
                 ConsoleInUse { console, stop, last_use: Instant::now() }
             }
         };
         in_use.last_use = Instant::now();
         Ok(Some(state.in_use.insert(in_use).console.clone()))
+    }
+
+    /// Returns true if the user has logged in with the name and the password of the console's own account. The name
+    /// alone is not enough: the console's password may be outdated, and a token may have other groups.
+    fn is_own(&self) -> bool {
+        let login = self.own.client_settings().and_then(|settings| settings.security.sasl.as_ref());
+        match (&self.credential, login) {
+            (
+                AccountCredential::Password(typed),
+                Some(SaslLogin::Plain { user, password } | SaslLogin::Scram { user, password, is_token: false, .. }),
+            ) => *user == self.name && is_same_secret(typed, password),
+            _ => false,
+        }
     }
 
     /// Returns the time of the user's last request, or `None` if the user's cluster watcher is not running.

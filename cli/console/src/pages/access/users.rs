@@ -291,6 +291,7 @@ impl Action for ChangePassword {
             .await?
             .effect(Tone::Warn, v.t("locks out", "失去权限"), clients)
             .effects(is_own.then(|| ActionEffect::bad(v.t("you", "你自己"), own)))
+            .effects(console_effect(v, user))
             .undo(v.t(
                 "Set the old password again. The cluster does not keep it.",
                 "重新设置旧密码即可。集群不会保留旧密码。",
@@ -302,6 +303,16 @@ impl Action for ChangePassword {
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {
         set_password(v, plan, html! { (v.t("The password is changed.", "密码已修改。")) }).await
     }
+}
+
+/// Returns a warning if `user`, whose password is about to become invalid, is the console's own account.
+fn console_effect(v: &Visit, user: &str) -> Option<ActionEffect> {
+    let text = v.t(
+        "The console itself uses this user. Its charts and alarms stop at its next connection, until you put valid \
+         credentials into its `--command-config` file and restart it.",
+        "控制台自身使用此用户。下次建立连接时，其图表和告警将停止，直到你在其 `--command-config` 文件中填入有效凭据并重启控制台。",
+    );
+    (v.console.own_user() == Some(user)).then(|| ActionEffect::bad(v.t("console", "控制台"), ui::message(text)))
 }
 
 fn password_headline(v: &Reader, user: &str) -> Html {
@@ -339,6 +350,7 @@ impl Action for DeleteUser {
         let preview =
             Preview::new(plan, say!(v, { "Delete the user "(who) }, { "删除用户 "(who) }), format!("user {user}"))
                 .effects(is_own.then(|| ActionEffect::bad(v.t("you", "你自己"), html! { b { (own) } })))
+                .effects(console_effect(v, user))
                 .effect(Tone::Warn, v.t("locks out", "失去权限"), locked)
                 .effects((acls > 0).then(|| ActionEffect::plain(v.t("stays", "保留"), left)))
                 .effects((tokens > 0).then(|| ActionEffect::warn(v.t("tokens", "令牌"), valid)))
