@@ -1,7 +1,7 @@
 //! `odradek quota`.
 
 use odradek_client::error::ClientError;
-use odradek_common::security::{QuotaEntity, QuotaKey, group_name};
+use odradek_common::security::{QuotaEntity, QuotaKey};
 use odradek_metadata::quota_entity;
 use odradek_operations::cluster::quotas::{self, ClusterQuotas};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
@@ -71,14 +71,10 @@ pub async fn execute(context: &Context, command: QuotaCommand) -> Result<(), Cli
             return print(&applying, "no quota applies to this client");
         }
         QuotaCommand::Set { holder, limits, validate_only } => {
-            let quotas =
-                ClusterQuotas::from_iter(limits.into_iter().map(|(key, limit)| ((holder.entity(), key), limit)));
+            let entity = quotas::intended(&holder.entity())?;
+            let quotas = ClusterQuotas::from_iter(limits.into_iter().map(|(key, limit)| ((entity.clone(), key), limit)));
             let limits = Vec::from_iter(quotas.iter().map(|((_, key), limit)| (*key, Some(*limit))));
-            quotas::alter(brokers, &holder.entity(), &limits, validate_only).await?;
-            let entity = holder.entity();
-            if quota_entity::parts(&entity).any(|(kind, name)| kind == "user" && name.and_then(group_name).is_some()) {
-                output::note("warning: quotas apply to users, not to groups; set one for each user, or a default");
-            }
+            quotas::alter(brokers, &entity, &limits, validate_only).await?;
             (quotas, false, validate_only)
         }
         QuotaCommand::Remove { holder, keys, validate_only } => {

@@ -59,6 +59,12 @@ pub enum AccessInputError {
     Value(#[from] ValueError),
     #[error("a limit is a number above 0; `odradek quota remove` lifts one")]
     Limit,
+    #[error("a quota has one exact name; --default-{0} limits each {0} without a quota of its own")]
+    QuotaWildcard(&'static str),
+    #[error("quotas apply to users, not to groups; set one for each user, or use --default-user")]
+    QuotaOfGroup,
+    #[error("--{0} takes a name")]
+    NoQuotaName(&'static str),
 }
 
 impl From<AccessInputError> for ClientError {

@@ -65,6 +65,40 @@ pub async fn remove(
     alter(brokers, entity, &removals, validate_only).await.map(|()| quotas)
 }
 
+/// Returns the entity that a person means who has typed these names for a new quota. The cluster would accept
+/// `User:alice`, `alice ` or `*`, and limit nobody.
+pub fn intended(typed: &QuotaEntity) -> Result<QuotaEntity, AccessInputError> {
+    let user = |name| intended_name(quota_entity::USER, name);
+    let client_id = |name| intended_name(quota_entity::CLIENT_ID, name);
+    Ok(match typed {
+        QuotaEntity::User(name) => QuotaEntity::User(user(name)?),
+        QuotaEntity::ClientId(id) => QuotaEntity::ClientId(client_id(id)?),
+        QuotaEntity::UserAndClientId(name, id) => QuotaEntity::UserAndClientId(user(name)?, client_id(id)?),
+        QuotaEntity::Ip(address) => QuotaEntity::Ip(intended_name(quota_entity::IP, address)?),
+    })
+}
+
+fn intended_name(kind: &'static str, typed: &QuotaName) -> Result<QuotaName, AccessInputError> {
+    let QuotaName::Named(typed) = typed else { return Ok(QuotaName::Default) };
+    let name = match typed.trim().split_once(':') {
+        Some((prefix, name)) if kind == quota_entity::USER && prefix.eq_ignore_ascii_case("user") => name.trim(),
+        Some((prefix, _)) if kind == quota_entity::USER && prefix.eq_ignore_ascii_case("group") => {
+            return Err(AccessInputError::QuotaOfGroup);
+        }
+        _ => typed.trim(),
+    };
+    // An empty client id is that of the clients that send none.
+    if name.is_empty() && !(typed.is_empty() && kind == quota_entity::CLIENT_ID) {
+        return Err(AccessInputError::NoQuotaName(kind));
+    }
+    if stands_for_many(name) { Err(AccessInputError::QuotaWildcard(kind)) } else { Ok(QuotaName::Named(name.into())) }
+}
+
+/// Returns true for a name that looks like a wildcard or a default, which a quota would match only literally.
+pub(super) fn stands_for_many(name: &str) -> bool {
+    name.ends_with('*') || name == "<default>"
+}
+
 /// Parses a quota limit with its unit, such as `10MiB/s`, `150%` or `20/s`.
 pub fn limit(key: QuotaKey, text: &str) -> Result<f64, AccessInputError> {
     let limit = match key {
@@ -182,6 +216,31 @@ fn entry(entity: &QuotaEntity, limits: &[(QuotaKey, Option<f64>)]) -> EntryData 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_typed_name_is_that_of_a_client_or_is_refused() {
+        use AccessInputError::{NoQuotaName, QuotaOfGroup, QuotaWildcard};
+        let named = |name: &str| QuotaName::Named(name.into());
+        let user = |name| QuotaEntity::User(named(name));
+        let client = |id| QuotaEntity::ClientId(named(id));
+        for (typed, expected) in [
+            (user("User:carol"), Ok(user("carol"))),
+            (user(" user: carol "), Ok(user("carol"))),
+            (user("system:serviceaccount:a"), Ok(user("system:serviceaccount:a"))),
+            (user("CN=*.example.com"), Ok(user("CN=*.example.com"))),
+            (user("*"), Err(QuotaWildcard("user"))),
+            (user("User:team-*"), Err(QuotaWildcard("user"))),
+            (user("<default>"), Err(QuotaWildcard("user"))),
+            (user("Group:payments"), Err(QuotaOfGroup)),
+            (user("User:"), Err(NoQuotaName("user"))),
+            (client("User:import "), Ok(client("User:import"))),
+            (client(""), Ok(client(""))),
+            (QuotaEntity::UserAndClientId(QuotaName::Default, named("*")), Err(QuotaWildcard("client-id"))),
+            (QuotaEntity::Ip(named("10.0.0.*")), Err(QuotaWildcard("ip"))),
+        ] {
+            assert_eq!(intended(&typed), expected, "{typed:?}");
+        }
+    }
 
     #[test]
     fn the_most_specific_quota_of_each_kind_applies() {

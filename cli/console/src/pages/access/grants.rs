@@ -7,7 +7,6 @@ use odradek_client::access::rights::{self, ResourcePattern};
 use odradek_client::access::{EVERYBODY, messages};
 use odradek_common::security::{AclBinding, AclPermission};
 use odradek_operations::cluster::acls::{self, Judged};
-use odradek_operations::cluster::users;
 use odradek_proto::admin::{AccessLoss, AlterAclsResponse, ExportedAcl};
 
 use super::{STYLE, name, refused, require_alter, resource, rights as form, user_url};
@@ -209,13 +208,7 @@ impl Action for AddAcls {
 
         // Warn about ACLs that may have no effect: a mistyped user, an unknown principal type, or group ACLs that the
         // cluster ignores.
-        let near = users::near(&mut super::brokers(v).await?, &principal).await.map(|near| {
-            let near = ui::some_of(v, near.iter().map(|user| name(user)));
-            let text = say!(v,
-                { "No user with a password has this name. Did you mean " (near) "?" },
-                { "没有使用密码且为此名称的用户。是否想输入 " (near) "？" });
-            ActionEffect::warn(v.t("name", "名称"), text)
-        });
+        let near = super::users::typo_effect(v, &principal).await?;
         let unmatched = (!rights::can_match(&principal)).then(|| {
             let text = v.t(
                 "Every authenticated principal has the type User or Group, so this applies to nobody.",

@@ -304,9 +304,14 @@ impl Action for SetQuota {
     }
 
     async fn preview(v: &Visit) -> PageResult<Preview<Self::Plan>> {
-        let (entity, key) = quota_of(v)?;
+        let (typed, key) = quota_of(v)?;
+        let entity = quotas::intended(&typed).map_err(|error| rights::at_field(v, error))?;
         let value = quotas::limit(key, v.param("limit").trim()).map_err(|error| rights::at_field(v, error))?;
-        QuotaPlan { entity, key, value: Some(value) }.preview(v).await
+        let near = match parts(&entity) {
+            [Some(QuotaName::Named(user)), ..] => super::users::typo_effect(v, &format!("User:{user}")).await?,
+            _ => None,
+        };
+        Ok(QuotaPlan { entity, key, value: Some(value) }.preview(v).await?.effects(near))
     }
 
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {

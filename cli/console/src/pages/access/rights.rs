@@ -120,6 +120,17 @@ pub fn at_field(v: &Reader, error: AccessInputError) -> PageError {
             let text = tr!(v, "This role or operation does not apply to a {noun}.", "此角色或操作不适用于{noun}。");
             PageError::field(field_of(kind), text)
         }
+        QuotaWildcard(field) => fixed(
+            field,
+            "A quota has one exact name. To limit all others, leave it empty and tick the box below.",
+            "配额只能指定一个确切的名称。若要限制其余所有对象，请留空并勾选下方的复选框。",
+        ),
+        QuotaOfGroup => fixed(
+            "user",
+            "Quotas apply to users, not to groups. Set one for each user, or tick the box below.",
+            "配额适用于用户，而不是用户组。请为每个用户分别设置，或勾选下方的复选框。",
+        ),
+        NoQuotaName(field) => fixed(field, "Enter a name.", "请输入名称。"),
         Value(_) | Limit => fixed(
             "limit",
             "Enter a number above 0, such as 10MiB/s or 150.",

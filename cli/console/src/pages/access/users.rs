@@ -127,6 +127,16 @@ pub async fn show(v: &Visit) -> PageResult {
     }))
 }
 
+/// Returns a warning if `principal` looks like a mistyped name of a user with a password.
+pub async fn typo_effect(v: &Visit, principal: &str) -> PageResult<Option<ActionEffect>> {
+    let Some(near) = users::near(&mut brokers(v).await?, principal).await else { return Ok(None) };
+    let near = ui::some_of(v, near.iter().map(|user| name(user)));
+    let text = say!(v,
+        { "No user with a password has this name. Did you mean " (near) "?" },
+        { "没有使用密码且为此名称的用户。是否想输入 " (near) "？" });
+    Ok(Some(ActionEffect::warn(v.t("name", "名称"), text)))
+}
+
 fn password_fields(v: &Visit) -> Html {
     let field = |name, label: &str| Field::text(v, name, label).secret().autocomplete("new-password").required();
     html! {

@@ -562,7 +562,7 @@ pub(super) fn quota_name(kind: &str, text: &str) -> Result<String, String> {
     };
     if name != name.trim() {
         Err(SURROUNDING_SPACES.to_owned())
-    } else if name.ends_with('*') || name == "<default>" {
+    } else if quotas::stands_for_many(&name) {
         Err(format!("a quota has one exact name; for all others, write `default-{kind}: true`"))
     } else {
         Ok(name)
