@@ -1,9 +1,9 @@
 //! Alarms: rules, their evaluation, and notifications.
 //!
-//! `readings` extracts values from the cluster watcher's snapshots, `engine` turns them into events, `dispatch` chooses
-//! each channel's next message, and `outbox` decides when it is due. None of these does I/O. `message`, `alertmanager`,
-//! `webhook` and `mail` build and send the notifications. This module runs three concurrent loops, so that neither a
-//! slow disk nor a slow channel delays anything else:
+//! `readings` extracts values from the cluster watcher's snapshots, `engine` turns them into events, `routing` assigns
+//! those to channels, `dispatch` chooses each channel's next message, and `outbox` decides when it is due. None of these
+//! does I/O. `message`, `alertmanager`, `webhook` and `mail` build and send the notifications. This module runs three
+//! concurrent loops, so that neither a slow disk nor a slow channel delays anything else:
 //!
 //! - One evaluates the rules for each snapshot.
 //! - One starts due deliveries, at most one for each channel.
@@ -27,6 +27,7 @@ mod node_troubles;
 pub mod outbox;
 pub mod readings;
 pub mod refusal;
+mod routing;
 pub mod rule;
 pub mod settings;
 pub mod state;
@@ -104,6 +105,8 @@ pub struct AlarmsView {
     pub state: AlarmState,
     /// Error messages and warnings about the settings file and the state file.
     pub problems: Vec<String>,
+    /// Why the console's own account cannot read the cluster, if it cannot.
+    pub outage: Option<String>,
 }
 
 impl Alarms {
@@ -171,6 +174,7 @@ impl Alarms {
             settings: shared.settings.clone().unwrap_or_else(empty),
             state: shared.state.clone(),
             problems: shared.settings_problem.iter().chain(&shared.state_problem).cloned().collect(),
+            outage: shared.snapshot.outage().map(|gap| gap.message.clone()),
         }
     }
 
@@ -233,7 +237,7 @@ impl AlarmService {
 
         let mut shared = self.shared.lock();
         (shared.state.engine, shared.firing_count) = (engine, firing_count);
-        let is_dropped = shared.state.record(&settings, &output.events, now_ms);
+        let is_dropped = shared.state.record(&settings, &output, now_ms);
         shared.is_unsaved |= output.is_changed || is_dropped;
         drop(shared);
 

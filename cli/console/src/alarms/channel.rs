@@ -43,6 +43,9 @@ pub struct AlarmChannel {
     /// The interval of heartbeats; 0 for none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub heartbeat_ms: i64,
+    /// How often the channel's destination has been changed. A new destination is notified of the alarms that fire.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision: u32,
 }
 
 /// Returns true if serde should omit a field, because it has its default value.
@@ -89,6 +92,11 @@ pub enum MailSecurity {
 }
 
 impl AlarmChannel {
+    pub fn has_same_destination(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|channel| channel.mail.as_ref().map(|route| &route.to));
+        self.kind == other.kind && self.url == other.url && own == others
+    }
+
     pub fn receives(&self, rule: &AlarmRule) -> bool {
         rule.level >= self.level && (rule.channels.is_empty() || rule.channels.contains(&self.name))
     }
@@ -187,7 +195,7 @@ impl ChannelDraft {
         };
         let heartbeat_ms = interval_ms(self.heartbeat.as_deref(), AlarmRefusal::Heartbeat)?.unwrap_or(0);
         let Self { kind, language, level, .. } = *self;
-        Ok(AlarmChannel { id: 0, name, kind, language, level, url, secret, mail, remind_ms, heartbeat_ms })
+        Ok(AlarmChannel { id: 0, name, kind, language, level, url, secret, mail, remind_ms, heartbeat_ms, revision: 0 })
     }
 
     fn mail_route(&self, password: &str) -> Result<MailRoute, AlarmRefusal> {

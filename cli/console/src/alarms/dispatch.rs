@@ -8,7 +8,6 @@ use super::alertmanager::{self, AlertBatch};
 use super::channel::{AlarmChannel, ChannelKind};
 use super::engine::{AlarmChange, AlarmEngine, AlarmEvent, AlarmPhase, SilenceFilter, SubjectAlarm, events};
 use super::outbox::ChannelOutbox;
-use super::rule::AlarmRule;
 
 #[derive(Clone, Debug)]
 pub enum Dispatch {
@@ -82,16 +81,12 @@ impl DispatchFacts<'_> {
         let mut due = received.filter(|it| self.is_over(outbox.told_ms.get(&it.rule.id).copied(), channel.remind_ms));
         due.find_map(|state| {
             let rule = &state.rule;
-            let alarms = state.alarms.values().filter(|alarm| self.is_open(rule, alarm));
+            let alarms = state.alarms.values().filter(|it| it.has_notified(channel.id) && it.is_open(rule, self.silences));
             let fired_ms = alarms.clone().map(|alarm| alarm.since_ms + rule.duration_ms).min()?;
             let changes = alarms.map(|alarm| (AlarmChange::Firing, false, alarm.clone()));
             let is_due = self.now_ms - fired_ms >= channel.remind_ms;
             is_due.then(|| events(rule, changes, self.now_ms))?.pop().map(Dispatch::Reminder)
         })
-    }
-
-    fn is_open(&self, rule: &AlarmRule, alarm: &SubjectAlarm) -> bool {
-        alarm.phase == AlarmPhase::Notified && !alarm.is_settling() && !self.silences.covers(rule, &alarm.name)
     }
 }
 
@@ -100,6 +95,7 @@ mod tests {
     use super::*;
     use crate::alarms::channel::tests::draft;
     use crate::alarms::readings::{RuleReadings, SubjectReading};
+    use crate::alarms::rule::AlarmRule;
     use crate::alarms::settings::{AlarmSettings, AlarmSilence};
     use crate::alarms::state::AlarmState;
 
@@ -117,8 +113,8 @@ mod tests {
             let value = Some(if "#s".contains(input) { 1e9 } else { 0.0 });
             let subjects = vec![SubjectReading { identity: "g".into(), name: "g".into(), value, causes: Vec::new() }];
             let read = |_: &AlarmRule| RuleReadings { subjects: subjects.clone(), unlisted: Vec::new() };
-            let events = state.engine.evaluate(&settings, read, now_ms).events;
-            state.record(&settings, &events, now_ms);
+            let output = state.engine.evaluate(&settings, read, now_ms);
+            state.record(&settings, &output, now_ms);
             let silences = &SilenceFilter::new(&settings.silences, now_ms);
             let is_evaluating = input != 'z';
             let facts = DispatchFacts { engine: &state.engine, silences, firing_count: 0, is_evaluating, now_ms };

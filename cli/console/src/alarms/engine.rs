@@ -5,13 +5,14 @@
 //! values have been normal for the settling time: the rule's duration, but at most a minute. An unknown value changes
 //! nothing. An alarm whose subject, other than a mirror, has been missing for the settling time is *withdrawn* rather
 //! than resolved, because no recovery was observed. A new cause fires an alarm again. All alarms of a rule that change
-//! in the same way at the same time form one event.
+//! in the same way at the same time form one event. `routing` decides which channels are notified.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::readings::{RuleReadings, SubjectReading};
+use super::routing::{self, AlarmAudience};
 use super::rule::{AlarmRule, RuleKind, SubjectFilter};
 use super::settings::{AlarmSettings, AlarmSilence};
 
@@ -50,6 +51,9 @@ pub struct SubjectAlarm {
     /// ends, so that it is announced only once.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     causes: BTreeMap<String, bool>,
+    /// `None` in a state file of release 0.6.0 or older, until the first evaluation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audience: Option<AlarmAudience>,
     /// When the set of causes last changed. `None` after a restart, until the next breaching value.
     #[serde(skip)]
     causes_since_ms: Option<i64>,
@@ -74,7 +78,7 @@ pub enum AlarmPhase {
 pub struct AlarmEvent {
     pub at_ms: i64,
     pub change: AlarmChange,
-    /// If true, the event is recorded in the history but sent to no channel.
+    /// True if a silence has kept the event's alarms from all channels.
     pub is_silenced: bool,
     pub rule: AlarmRule,
     /// The start of the oldest breach among the event's alarms.
@@ -90,6 +94,7 @@ pub enum AlarmChange {
     Firing,
     Resolved,
     /// While the alarm fired, the rule was deleted or changed its kind, or the subject disappeared or stopped matching.
+    /// A channel that no longer receives the rule also gets this change.
     Withdrawn,
 }
 
@@ -99,15 +104,22 @@ pub struct EventSubject {
     pub value: f64,
 }
 
+/// A change of one alarm: its kind, whether it is silenced, and the alarm.
+pub type SubjectChange = (AlarmChange, bool, SubjectAlarm);
+
 /// The result of evaluating all rules once.
 #[derive(Debug, Default)]
 pub struct EngineOutput {
+    /// The events for the history.
     pub events: Vec<AlarmEvent>,
+    /// The events to send, each with the ID of its channel.
+    pub notifications: Vec<(u64, AlarmEvent)>,
     /// True if the state must be saved. A change of measured values alone does not count.
     pub is_changed: bool,
 }
 
 /// The silences that are in force.
+#[derive(Default)]
 pub struct SilenceFilter<'a>(Vec<(&'a AlarmSilence, SubjectFilter<'a>)>);
 
 impl<'a> SilenceFilter<'a> {
@@ -132,26 +144,36 @@ impl AlarmEngine {
         let mut output = EngineOutput::default();
         let silences = SilenceFilter::new(&settings.silences, now_ms);
         let mut earlier = std::mem::take(&mut self.rules);
+        earlier.values_mut().for_each(|known| routing::assume_audiences(known, &settings.channels));
 
         for rule in &settings.rules {
             let is_same = earlier.get(&rule.id).is_some_and(|known| known.rule.kind == rule.kind);
             let known = if is_same { earlier.remove(&rule.id) } else { None };
+            let has_new_level = known.as_ref().is_some_and(|known| known.rule.level != rule.level);
             let (alarms, last_event_ms) = known.map(|known| (known.alarms, known.last_event_ms)).unwrap_or_default();
             let mut state = RuleAlarms { rule: rule.clone(), alarms, last_event_ms };
+            if has_new_level {
+                state.alarms.values_mut().for_each(SubjectAlarm::notify_again);
+                output.is_changed = true;
+            }
             output.is_changed |= state.observe(read(rule), now_ms);
-            output.events.extend(state.advance(&silences, now_ms));
+            let changes = state.advance(&silences, now_ms);
+            output.notifications.extend(routing::route(&mut state, &changes, &settings.channels, &silences, now_ms));
+            output.events.extend(events(rule, changes.into_iter(), now_ms));
             self.rules.insert(rule.id, state);
         }
 
         // The remaining rules were deleted or have changed their kind, so their alarms are withdrawn.
-        for deleted in earlier.into_values() {
+        for mut deleted in earlier.into_values() {
             output.is_changed = true;
-            let firing = deleted.alarms.into_values().filter(SubjectAlarm::is_firing);
+            let firing = std::mem::take(&mut deleted.alarms).into_values().filter(SubjectAlarm::is_firing);
             let changes = firing.map(|alarm| (AlarmChange::Withdrawn, alarm.phase == AlarmPhase::Withheld, alarm));
-            output.events.extend(events(&deleted.rule, changes, now_ms));
+            let changes = Vec::from_iter(changes);
+            output.notifications.extend(routing::route(&mut deleted, &changes, &settings.channels, &silences, now_ms));
+            output.events.extend(events(&deleted.rule, changes.into_iter(), now_ms));
         }
 
-        output.is_changed |= !output.events.is_empty();
+        output.is_changed |= !output.events.is_empty() || !output.notifications.is_empty();
         output
     }
 
@@ -173,9 +195,9 @@ impl RuleAlarms {
                 Some(value) if self.rule.is_breached_by(value) => {
                     is_changed |= known.as_ref().is_none_or(|known| known.normal_since_ms.is_some());
                     let causes_since_ms = known.as_ref().and_then(|known| known.causes_since_ms);
-                    let (phase, since_ms, mut causes) = match known {
-                        Some(known) => (known.phase, known.since_ms, known.causes),
-                        None => (AlarmPhase::Pending, now_ms, BTreeMap::new()),
+                    let (phase, since_ms, mut causes, audience) = match known {
+                        Some(known) => (known.phase, known.since_ms, known.causes, known.audience),
+                        None => (AlarmPhase::Pending, now_ms, BTreeMap::new(), Some(AlarmAudience::default())),
                     };
 
                     // An alarm notified by an older release has no recorded causes, so its current ones count as
@@ -198,6 +220,7 @@ impl RuleAlarms {
                         normal_since_ms: None,
                         causes_since_ms: causes_since_ms.filter(|_| causes == known_causes).or(Some(now_ms)),
                         causes,
+                        audience,
                         is_current: true,
                         is_gone: false,
                     })
@@ -221,8 +244,8 @@ impl RuleAlarms {
         is_changed
     }
 
-    /// Fires the alarms that have been breached for long enough, ends those that have settled, and returns the events.
-    fn advance(&mut self, silences: &SilenceFilter<'_>, now_ms: i64) -> Vec<AlarmEvent> {
+    /// Fires the alarms that have been breached for long enough, ends those that have settled, and returns the changes.
+    fn advance(&mut self, silences: &SilenceFilter<'_>, now_ms: i64) -> Vec<SubjectChange> {
         let rule = &self.rule;
         let settling_ms = rule.duration_ms.min(SETTLING_MS_MAX);
         // Emit no events for one settling time after the last, so that changes in quick succession share an event.
@@ -264,6 +287,7 @@ impl RuleAlarms {
                 && alarm.causes_since_ms.is_some_and(|since_ms| now_ms - since_ms >= rule.cause_duration_ms())
                 && alarm.announce_causes()
             {
+                alarm.notify_again();
                 changes.push((AlarmChange::Firing, false, alarm.clone()));
             }
             true
@@ -272,7 +296,7 @@ impl RuleAlarms {
         if !changes.is_empty() {
             self.last_event_ms = Some(now_ms);
         }
-        events(rule, changes.into_iter(), now_ms)
+        changes
     }
 }
 
@@ -284,6 +308,20 @@ impl SubjectAlarm {
     /// Returns true if the values are normal again, but not yet for long enough to resolve the alarm.
     pub fn is_settling(&self) -> bool {
         self.normal_since_ms.is_some() && !self.is_gone
+    }
+
+    /// Returns true if a channel may be told that the alarm fires: it has not begun to end, and is not silenced.
+    pub fn is_open(&self, rule: &AlarmRule, silences: &SilenceFilter<'_>) -> bool {
+        self.phase == AlarmPhase::Notified && self.normal_since_ms.is_none() && !silences.covers(rule, &self.name)
+    }
+
+    /// Returns true if the channel with this ID has been told that the alarm fires, and not that it has ended.
+    pub fn has_notified(&self, channel: u64) -> bool {
+        self.audience.as_ref().is_some_and(|audience| audience.contains(channel))
+    }
+
+    fn notify_again(&mut self) {
+        self.audience.iter_mut().for_each(AlarmAudience::outdate);
     }
 
     /// Marks all causes as announced. Returns true if any had not been announced before.
@@ -309,7 +347,7 @@ impl SubjectAlarm {
 /// Groups alarm changes into events: one for each combination of the kind of change and whether it is silenced.
 pub fn events(
     rule: &AlarmRule,
-    changes: impl Iterator<Item = (AlarmChange, bool, SubjectAlarm)>,
+    changes: impl Iterator<Item = SubjectChange>,
     at_ms: i64,
 ) -> Vec<AlarmEvent> {
     let mut grouped = BTreeMap::<(AlarmChange, bool), Vec<SubjectAlarm>>::new();

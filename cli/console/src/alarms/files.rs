@@ -226,8 +226,8 @@ mod tests {
             vec![SubjectReading { identity: "g".into(), name: "g".into(), value: Some(1e6), causes: Vec::new() }];
         for now_ms in [0, 300_000] {
             let read = |_: &AlarmRule| RuleReadings { subjects: subjects.clone(), unlisted: Vec::new() };
-            let events = state.engine.evaluate(&settings, read, now_ms).events;
-            state.record(&settings, &events, now_ms);
+            let output = state.engine.evaluate(&settings, read, now_ms);
+            state.record(&settings, &output, now_ms);
         }
         let event = Dispatch::Event(state.history[0].clone());
         state.outboxes.values_mut().next().unwrap().settle(&event, &Err(DeliveryFailure::ServiceCode(19021)), 300_000);

@@ -68,6 +68,14 @@ pub enum SettingsChange {
     Unsilence(u64),
 }
 
+impl AlarmSilence {
+    /// Returns true if `later` only extends this silence. Any other new silence is kept beside it.
+    fn is_renewed_by(&self, later: &Self) -> bool {
+        (&self.rule, &self.pattern, &self.reason) == (&later.rule, &later.pattern, &later.reason)
+            && self.until_ms <= later.until_ms
+    }
+}
+
 impl Default for AlarmSettings {
     fn default() -> Self {
         let rules = AlarmRule::defaults();
@@ -107,8 +115,10 @@ impl AlarmSettings {
                 next.rules.retain(|rule| rule.id != id);
             }
             SettingsChange::PutChannel(channel) => {
-                let id = self.channel(&channel.name).map_or(self.next_id, |earlier| earlier.id);
-                put(&mut next.channels, AlarmChannel { id, ..channel }, |a, b| a.name == b.name, CHANNELS_MAX)?;
+                let earlier = self.channel(&channel.name).ok();
+                let id = earlier.map_or(self.next_id, |earlier| earlier.id);
+                let revision = earlier.map_or(0, |it| it.revision + u32::from(!it.has_same_destination(&channel)));
+                put(&mut next.channels, AlarmChannel { id, revision, ..channel }, |a, b| a.name == b.name, CHANNELS_MAX)?;
             }
             SettingsChange::DeleteChannel(name) => {
                 let deleted = self.channel(&name)?;
@@ -120,7 +130,7 @@ impl AlarmSettings {
             SettingsChange::Silence(SilencePlan { rule, pattern, duration_ms, reason }) => {
                 rule.iter().try_for_each(|name| self.rule(name).map(drop))?;
                 let silence = AlarmSilence { id: self.next_id, rule, pattern, until_ms: now_ms + duration_ms, reason };
-                put(&mut next.silences, silence, |a, b| a.rule == b.rule && a.pattern == b.pattern, SILENCES_MAX)?;
+                put(&mut next.silences, silence, AlarmSilence::is_renewed_by, SILENCES_MAX)?;
             }
             SettingsChange::Unsilence(id) => {
                 let position = next.silences.iter().position(|silence| silence.id == id);
@@ -244,6 +254,21 @@ mod tests {
         let settings = AlarmSettings::default().with(&channel, 0).unwrap().with(&routed, 0).unwrap();
         let refusal = AlarmRefusal::ChannelInUse { rule: "unreachable".into() };
         assert_eq!(settings.with(&SettingsChange::DeleteChannel("ops".into()), 0), Err(refusal));
+    }
+
+    #[test]
+    fn a_silence_never_shortens_another() {
+        let ends = |silences: [(i64, &str); 2]| {
+            let mut settings = AlarmSettings::default();
+            for (duration_ms, reason) in silences {
+                let plan = SilencePlan { rule: None, pattern: "*".into(), duration_ms, reason: reason.into() };
+                settings = settings.with(&SettingsChange::Silence(plan), 0).unwrap();
+            }
+            Vec::from_iter(settings.silences.iter().map(|silence| silence.until_ms))
+        };
+        assert_eq!(ends([(7 * DAY_MS, "move"), (60_000, "move")]), [7 * DAY_MS, 60_000]);
+        assert_eq!(ends([(60_000, "test"), (7 * DAY_MS, "move")]), [60_000, 7 * DAY_MS]);
+        assert_eq!(ends([(60_000, "move"), (7 * DAY_MS, "move")]), [7 * DAY_MS]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::channel::ChannelKind;
-use super::engine::{AlarmEngine, AlarmEvent};
+use super::engine::{AlarmEngine, AlarmEvent, EngineOutput};
 use super::message::MessageOrigin;
 use super::outbox::ChannelOutbox;
 use super::settings::AlarmSettings;
@@ -26,10 +26,10 @@ pub struct AlarmState {
 }
 
 impl AlarmState {
-    /// Adds the events of an evaluation to the history. Queues those that are not silenced for their channels, or makes
+    /// Adds the events of an evaluation to the history. Queues its notifications for their channels, or makes
     /// a post to Alertmanager due. Also drops expired messages and the outboxes of deleted channels, and returns true
     /// if it dropped any.
-    pub fn record(&mut self, settings: &AlarmSettings, events: &[AlarmEvent], now_ms: i64) -> bool {
+    pub fn record(&mut self, settings: &AlarmSettings, output: &EngineOutput, now_ms: i64) -> bool {
         let mut is_dropped = false;
         self.outboxes.retain(|id, outbox| {
             let exists = settings.channels.iter().any(|channel| channel.id == *id);
@@ -37,15 +37,12 @@ impl AlarmState {
             exists
         });
 
-        for event in events {
-            for channel in
-                settings.channels.iter().filter(|channel| !event.is_silenced && channel.receives(&event.rule))
-            {
-                let outbox = self.outboxes.entry(channel.id).or_default();
-                if channel.kind == ChannelKind::Alertmanager { outbox.hurry() } else { outbox.push(event.clone()) }
-            }
-            self.history.push_front(event.clone());
+        for (id, event) in &output.notifications {
+            let is_alertmanager = settings.channels.iter().any(|it| it.id == *id && it.kind == ChannelKind::Alertmanager);
+            let outbox = self.outboxes.entry(*id).or_default();
+            if is_alertmanager { outbox.hurry() } else { outbox.push(event.clone()) }
         }
+        output.events.iter().for_each(|event| self.history.push_front(event.clone()));
         self.history.truncate(HISTORY_MAX);
         is_dropped
     }
@@ -80,8 +77,8 @@ mod tests {
                 causes: Vec::new(),
             };
             let read = |_: &AlarmRule| RuleReadings { subjects: vec![subject.clone()], unlisted: Vec::new() };
-            let events = state.engine.evaluate(&settings, read, now_ms).events;
-            state.record(&settings, &events, now_ms);
+            let output = state.engine.evaluate(&settings, read, now_ms);
+            state.record(&settings, &output, now_ms);
         }
         assert_eq!(state.outboxes.keys().collect::<Vec<_>>(), [&1]);
         assert_eq!((state.history.len(), state.history[0].at_ms), (HISTORY_MAX, 600));

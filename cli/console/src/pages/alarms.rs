@@ -124,6 +124,7 @@ async fn show(v: &Visit) -> PageResult {
     };
 
     let mut concerns: Vec<Html> = firing.iter().map(|standing| firing_concern(v, standing)).collect();
+    concerns.extend(own_outage(v, &view));
     concerns.extend(channels::concerns(v, &view));
     Ok(Page::new(v.t("Alarms", "告警"), headline).lead(lead(v, &view)).body(html! {
         (visibility::notice(v))
@@ -136,22 +137,51 @@ async fn show(v: &Visit) -> PageResult {
     }))
 }
 
-/// Summarises the firing alarms, or a problem with the alarm files, for the overview page. Returns a clause for its
-/// headline and one entry for its list of concerns, or `None` if there is nothing to show.
+/// Summarises the firing alarms, and what keeps alarms from working, for the overview page. Returns the sentences for
+/// its headline, without the last full stop, and the entries for its list of concerns, or `None` if there are none.
 pub fn summary(v: &Visit) -> Option<(String, Html)> {
     let view = v.rights().may_describe.then(|| visibility::view(v))?;
+    let (mut clauses, mut concerns): (Vec<_>, Vec<_>) = firing_summary(v, &view).into_iter().unzip();
+
+    let next = ui::button(&links::alarms(), v.t("Alarms", "告警"));
+    let headline = v.t("The files of the alarms cannot be used", "告警文件无法使用");
+    let of_files = view.problems.first().map(ui::message);
+    let of_files = of_files.map(|problem| ui::concern(Tone::Bad, v.t("alarm", "告警"), headline, problem, next));
+    let faults = Vec::from_iter(own_outage(v, &view).into_iter().chain(of_files));
+    clauses.extend((!faults.is_empty()).then(|| v.t("Alarms may not work", "告警可能无法工作").to_owned()));
+    concerns.extend(faults);
+
+    let failures = channels::failures(v, &view);
+    let failing = v.counted(failures.len(), "alarm channel is failing|alarm channels are failing", "个告警渠道投递失败");
+    clauses.extend((!failures.is_empty()).then_some(failing));
+    concerns.extend(failures);
+
+    (!clauses.is_empty()).then(|| (clauses.join(v.t(". ", "。")), html! { @for concern in &concerns { (concern) } }))
+}
+
+/// Returns a warning if the user can read the cluster and the console's own account, which feeds the alarms, cannot.
+fn own_outage(v: &Visit, view: &AlarmsView) -> Option<Html> {
+    if v.console.watcher.snapshot().outage().is_some() {
+        return None;
+    }
+    let headline = v.t("The console’s own account cannot read the cluster", "控制台自身的账号无法读取集群");
+    let remedy = v.t(
+        "Charts and alarms have no data. If its password has changed, correct the `--command-config` file and restart \
+         the console.",
+        "图表和告警没有数据。如果其密码已更改，请修正 `--command-config` 文件并重启控制台。",
+    );
+    let reason = view.outage.as_ref()?;
+    let detail = html! { (ui::message(reason)) br; (ui::message(remedy)) };
+    Some(ui::concern(Tone::Bad, v.t("console", "控制台"), headline, detail, html! {}))
+}
+
+fn firing_summary(v: &Visit, view: &AlarmsView) -> Option<(String, Html)> {
     let next = ui::button(&links::alarms(), v.t("Alarms", "告警"));
     let label = v.t("alarm", "告警");
-    let mut standings = RuleStanding::all(&view, v.now_ms);
+    let mut standings = RuleStanding::all(view, v.now_ms);
     standings.retain(|standing| !standing.firing.is_empty());
     standings.sort_by_key(|standing| std::cmp::Reverse(standing.rule.level));
-
-    let Some(level) = standings.first().map(|worst| worst.rule.level) else {
-        let problem = ui::message(view.problems.first()?);
-        let headline = v.t("The files of the alarms cannot be used", "告警文件无法使用");
-        let clause = v.t("Alarms may not work", "告警可能无法工作").to_owned();
-        return Some((clause, ui::concern(Tone::Bad, label, headline, problem, next)));
-    };
+    let level = standings.first()?.rule.level;
 
     let alarms = || standings.iter().flat_map(|standing| &standing.firing);
     let is_ending = alarms().all(|alarm| alarm.is_settling() || alarm.is_gone);

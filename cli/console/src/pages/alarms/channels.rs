@@ -43,25 +43,36 @@ pub fn concerns(v: &Visit, view: &AlarmsView) -> Vec<Html> {
         return vec![ui::concern(Tone::Warn, v.t("channel", "渠道"), headline, detail, add)];
     }
 
-    let concern = |channel: &AlarmChannel| {
-        let outbox = outbox(view, channel)?;
-        let trouble = outbox.trouble?;
-        let name = &channel.name;
-        let since = v.time(trouble.since_ms);
-        let headline = say!(v, { "Deliveries to " (name) " have failed since " (since) }, { "自 " (since) " 起无法投递到 " (name) });
-        let waiting = v.counted(outbox.waiting.len(), "message waits|messages wait", "条消息在等待");
-        let pause = language(v).span((trouble.retry_ms - v.now_ms).max(1000));
-        let detail = html! {
-            (trouble.failure.text(channel.kind, language(v))) " "
-            @if !outbox.waiting.is_empty() {
-                (tr!(v, "{waiting}; the next attempt is in {pause}.", "{waiting}，{pause}后重试。"))
-            }
-        };
-        Some(ui::concern(Tone::Bad, v.t("channel", "渠道"), headline, detail, test_button(v, channel)))
-    };
-
+    let concern = |channel| trouble_concern(v, channel, outbox(view, channel)?);
     let refusal = |channel| Some(refusal_concern(v, channel, outbox(view, channel)?.recent_refusal(v.now_ms)?));
     view.settings.channels.iter().flat_map(|channel| [concern(channel), refusal(channel)]).flatten().collect()
+}
+
+/// Returns a warning for each channel whose last attempt has failed or was refused.
+pub fn failures(v: &Visit, view: &AlarmsView) -> Vec<Html> {
+    let failure = |channel: &AlarmChannel| {
+        let outbox = outbox(view, channel)?;
+        let is_last = |refusal: &&ChannelRefusal| outbox.delivered_ms.is_none_or(|at_ms| at_ms <= refusal.at_ms);
+        let refusal = outbox.recent_refusal(v.now_ms).filter(is_last);
+        trouble_concern(v, channel, outbox).or_else(|| Some(refusal_concern(v, channel, refusal?)))
+    };
+    view.settings.channels.iter().filter_map(failure).collect()
+}
+
+fn trouble_concern(v: &Visit, channel: &AlarmChannel, outbox: &ChannelOutbox) -> Option<Html> {
+    let trouble = outbox.trouble?;
+    let name = &channel.name;
+    let since = v.time(trouble.since_ms);
+    let headline = say!(v, { "Deliveries to " (name) " have failed since " (since) }, { "自 " (since) " 起无法投递到 " (name) });
+    let waiting = v.counted(outbox.waiting.len(), "message waits|messages wait", "条消息在等待");
+    let pause = language(v).span((trouble.retry_ms - v.now_ms).max(1000));
+    let detail = html! {
+        (trouble.failure.text(channel.kind, language(v))) " "
+        @if !outbox.waiting.is_empty() {
+            (tr!(v, "{waiting}; the next attempt is in {pause}.", "{waiting}，{pause}后重试。"))
+        }
+    };
+    Some(ui::concern(Tone::Bad, v.t("channel", "渠道"), headline, detail, test_button(v, channel)))
 }
 
 fn refusal_concern(v: &Visit, channel: &AlarmChannel, refusal: &ChannelRefusal) -> Html {
@@ -334,13 +345,18 @@ impl Action for DeleteChannel {
             |rule: &&AlarmRule| settings.channels.iter().all(|other| other.receives(rule) == (other.id == channel.id));
         let orphans = settings.rules.iter().filter(is_only).count();
         let rules = v.counted(orphans, "rule loses its|rules lose their", "条规则");
-        let waiting = outbox(&v.console.alarms.view(), channel).map_or(0, ChannelOutbox::waiting_count);
+        let view = visibility::view(v);
+        let waiting = outbox(&view, channel).map_or(0, ChannelOutbox::waiting_count);
+        let open = view.state.engine.alarms().filter(|(_, alarm)| alarm.has_notified(channel.id)).count();
+        let alarms = v.counted(open, "firing alarm", "个正在触发的告警");
+        let unended = tr!(v, "The channel is not told of the end of {alarms}.", "该渠道不会收到 {alarms}的结束通知。");
         let messages = v.counted(waiting, "waiting message is|waiting messages are", "条等待中的消息");
         let tone = |count| if count > 0 { Tone::Warn } else { Tone::Plain };
 
         Ok(preview_of(v, &settings, SettingsChange::DeleteChannel(name.clone()), headline)?
             .effect(tone(orphans), v.t("rules", "规则"), tr!(v, "{rules} only channel.", "{rules}将失去唯一的渠道。"))
             .effect(tone(waiting), v.t("messages", "消息"), tr!(v, "{messages} discarded.", "{messages}将被丢弃。"))
+            .effects((open > 0).then(|| ActionEffect::warn(v.t("alarms", "告警"), unended)))
             .undo(v.t(
                 "Add the channel again. Its URL and secret are not kept.",
                 "可重新添加该渠道，但地址和密钥不会保留。",

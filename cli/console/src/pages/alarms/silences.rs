@@ -23,7 +23,7 @@ pub fn section(v: &Visit, view: &AlarmsView) -> Html {
         .prose(v.t("Silenced", "静默范围"), |silence| scope(v, silence.rule.as_deref(), &silence.pattern))
         .prose(v.t("Reason", "原因"), |silence| ui::text_up_to(&silence.reason, 200))
         .number(v.t("Firing", "触发中"), |silence| {
-            v.number(covered(view, silence.rule.as_deref(), &silence.pattern))
+            v.number(covered(view, silence.rule.as_deref(), &silence.pattern, &SilenceFilter::default()))
         })
         .text(v.t("Until", "结束时间"), |silence| v.time(silence.until_ms))
         .text(v.t("Action", "操作"), |silence| end(silence.id))
@@ -43,11 +43,11 @@ fn scope(v: &Visit, rule: Option<&str>, pattern: &str) -> Html {
     }
 }
 
-/// Counts the firing alarms that a silence with this rule and pattern would cover.
-fn covered(view: &AlarmsView, rule: Option<&str>, pattern: &str) -> usize {
+/// Counts the firing alarms that a silence with this rule and pattern would cover, and that `others` do not.
+fn covered(view: &AlarmsView, rule: Option<&str>, pattern: &str, others: &SilenceFilter<'_>) -> usize {
     let filter = SubjectFilter::new(pattern);
     let of_rule = view.state.engine.alarms().filter(|(of, _)| rule.is_none_or(|name| name == of.name));
-    of_rule.filter(|(_, alarm)| alarm.is_firing() && filter.matches(&alarm.name)).count()
+    of_rule.filter(|(of, it)| it.is_firing() && filter.matches(&it.name) && !others.covers(of, &it.name)).count()
 }
 
 pub struct Silence;
@@ -88,7 +88,7 @@ impl Action for Silence {
         let scope = scope(v, plan.rule.as_deref(), &plan.pattern);
         let until = v.time(v.now_ms + plan.duration_ms);
         let headline = say!(v, { "Silence " (scope) " until " (until) }, { "静默" (scope) "，直到 " (until) });
-        let count = covered(&visibility::view(v), plan.rule.as_deref(), &plan.pattern);
+        let count = covered(&visibility::view(v), plan.rule.as_deref(), &plan.pattern, &SilenceFilter::default());
         let count = v.counted(count, "firing alarm", "个正在触发的告警");
         let span = language(v).span(plan.duration_ms);
         let tone = if plan.rule.is_none() && plan.pattern == "*" { Tone::Bad } else { Tone::Warn };
@@ -125,11 +125,12 @@ impl Action for Unsilence {
             silence.ok_or_else(|| refused(v, AlarmRefusal::NoSilence(id)))?;
         let scope = scope(v, rule.as_deref(), pattern);
         let headline = say!(v, { "End the silence of "(scope) }, { "结束静默："(scope) });
-        let count = covered(&visibility::view(v), rule.as_deref(), pattern);
+        let others = Vec::from_iter(settings.silences.iter().filter(|other| other.id != id).cloned());
+        let count = covered(&visibility::view(v), rule.as_deref(), pattern, &SilenceFilter::new(&others, v.now_ms));
         let tone = if count > 0 { Tone::Warn } else { Tone::Plain };
         let count = v.counted(count, "firing alarm", "个正在触发的告警");
         let effect =
-            tr!(v, "It covers {count}. Withheld notifications are sent.", "它覆盖 {count}，被暂缓的通知将会发出。");
+            tr!(v, "It covers {count} that no other silence does. Their withheld notifications are sent.", "它覆盖 {count}（不含其他静默也覆盖的），其被暂缓的通知将会发出。");
         let left = duration_text((until_ms - v.now_ms + 59_999) / 60_000 * 60_000);
         Ok(preview_of(v, &settings, SettingsChange::Unsilence(id), headline)?
             .effect(tone, v.t("now", "当前"), effect)
