@@ -203,7 +203,7 @@ fn closing_lines(event: &AlarmEvent, language: MessageLanguage) -> Vec<String> {
             language.advice_for(event.rule.kind, event.subjects.first().map(|worst| worst.value)),
         ));
     } else {
-        let end = format!("{} ({})", time::both(event.at_ms), language.span(event.at_ms - event.since_ms));
+        let end = format!("{} ({})", time::both(event.at_ms), language.measured_span(event.at_ms - event.since_ms));
         lines.push(line("Until: ", "结束时间：", &end));
     }
     lines

@@ -1,5 +1,7 @@
 //! The English and Chinese texts for rules and alarms, shared by pages and notifications.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use odradek_client::text::units;
 use odradek_terminal::output;
@@ -7,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::AlarmChange;
 use super::readings::{ESTRANGED, KEEPS_FAILING};
-use super::rule::{AlarmLevel, AlarmRule, RuleKind, SubjectKind};
+use super::rule::{AlarmLevel, AlarmRule, RuleKind, SubjectKind, ThresholdUnit};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
@@ -23,8 +25,22 @@ impl MessageLanguage {
         if self == Self::En { english } else { chinese }
     }
 
+    /// Formats a configured duration, without rounding it.
     pub fn span(self, ms: i64) -> String {
-        let english = if ms <= 0 { "0 s".to_owned() } else { odradek_operations::insight::span(ms) };
+        self.with_units(units::exact_span(Duration::from_millis(ms.max(0).unsigned_abs())))
+    }
+
+    /// Formats a measured duration. Seconds are kept up to ten minutes, so that a value is not shown as less than a
+    /// threshold such as 90 s, which it exceeds.
+    pub fn measured_span(self, ms: i64) -> String {
+        match ms {
+            ..1000 => self.span(ms),
+            1000..600_000 => self.span(ms / 1000 * 1000),
+            _ => self.with_units(odradek_operations::insight::span(ms)),
+        }
+    }
+
+    fn with_units(self, english: String) -> String {
         let translated = english.split(' ').map(|word| match word {
             "ms" => "毫秒",
             "s" => "秒",
@@ -145,7 +161,15 @@ impl MessageLanguage {
 
     /// Describes a rule's condition, such as `a group is more than 5 min behind`.
     pub fn condition(self, rule: &AlarmRule) -> String {
-        self.condition_with(rule.kind, &self.amount(rule.kind, rule.threshold))
+        let threshold = rule.threshold;
+        let limit = match rule.kind.unit() {
+            None => String::new(),
+            Some(ThresholdUnit::Percent) => format!("{threshold}%"),
+            Some(ThresholdUnit::Milliseconds) => self.span(threshold as i64),
+            Some(ThresholdUnit::RecordsPerSecond) => format!("{threshold} {}", self.pick("records/s", "条/秒")),
+            Some(ThresholdUnit::Bytes) => units::exact_bytes(threshold as u64),
+        };
+        self.condition_with(rule.kind, &limit)
     }
 
     pub fn condition_with(self, kind: RuleKind, limit: &str) -> String {
@@ -299,7 +323,7 @@ impl MessageLanguage {
         let count = units::count(value as u64);
         match kind {
             RuleKind::DiskUsed => format!("{}%", (value * 10.0).round() / 10.0),
-            RuleKind::DiskFull | RuleKind::Lag => self.span(value as i64),
+            RuleKind::DiskFull | RuleKind::Lag => self.measured_span(value as i64),
             RuleKind::RateAbove | RuleKind::RateBelow => {
                 let rate = if value < 100.0 { ((value * 1000.0).round() / 1000.0).to_string() } else { count };
                 format!("{rate} {}", self.pick("records/s", "条/秒"))
@@ -323,5 +347,24 @@ impl MessageLanguage {
             RuleKind::TopicSize => output::bytes(value as u64),
             _ => self.pick(output::counted(value as usize, "partition"), format!("{count} 个分区")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_shows_its_threshold_unrounded() {
+        for (kind, threshold, expected) in [
+            (RuleKind::Lag, 90_000.0, "a group is more than 1 min 30 s behind"),
+            (RuleKind::DiskUsed, 85.25, "a disk is more than 85.25% full"),
+            (RuleKind::TopicSize, f64::from(1280 << 20), "1280 MiB"),
+            (RuleKind::RateAbove, 1_250_000.0, "1250000 records/s"),
+        ] {
+            let text = MessageLanguage::En.condition(&AlarmRule { kind, threshold, ..AlarmRule::defaults().remove(0) });
+            assert!(text.contains(expected), "{text}");
+        }
+        assert_eq!([100_400, 842_000].map(|ms| MessageLanguage::Zh.measured_span(ms)), ["1 分钟 40 秒", "14 分钟"]);
     }
 }

@@ -43,6 +43,14 @@ impl Reader {
         }
     }
 
+    /// Formats a configured duration in words, in the largest unit that divides it: `71 hours`, `90 seconds`.
+    pub fn exact_span_words(&self, span_ms: u64) -> String {
+        match UNITS.iter().find(|(length, ..)| span_ms >= *length && span_ms.is_multiple_of(*length)) {
+            Some((length, _, english, chinese)) => self.counted(span_ms / length, english, chinese),
+            None => self.counted(span_ms, "millisecond", "毫秒"),
+        }
+    }
+
     /// Formats a time relative to now: `3 minutes ago` or `in 3 minutes`.
     pub fn ago(&self, at_ms: i64) -> String {
         let age = self.now_ms.saturating_sub(at_ms);
@@ -164,6 +172,9 @@ mod tests {
             (zh.span(3_660_000), "1 小时 1 分钟"),
             (en.span_words(110 * 60_000), "110 minutes"),
             (en.span_words(DAY), "1 day"),
+            (en.exact_span_words(71 * 3_600_000), "71 hours"),
+            (en.exact_span_words(1_500), "1,500 milliseconds"),
+            (zh.exact_span_words(90_000), "90 秒"),
             (en.ago(NOW - 180_000), "3 minutes ago"),
             (zh.ago(NOW + 2 * DAY), "2 天后"),
             (en.date(NOW + 4 * DAY), "Tuesday, 29 December"),

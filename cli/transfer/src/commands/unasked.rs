@@ -87,7 +87,7 @@ impl RetentionWarning {
             output::note(&format!(
                 "warning: a record of {} is older than the {} that {} keeps (retention.ms), and may be deleted within minutes; {}",
                 time::both(oldest.0),
-                units::span(retention),
+                units::exact_span(retention),
                 self.topic,
                 self.hint
             ));

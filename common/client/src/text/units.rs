@@ -168,6 +168,26 @@ pub fn span(duration: Duration) -> String {
     }
 }
 
+/// Formats a configured duration without rounding it, as in `1 min 30 s` or `2 d 23 h`.
+pub fn exact_span(duration: Duration) -> String {
+    let mut left = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let mut parts = Vec::new();
+    for (length, unit) in [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "min"), (SECOND_MS, "s"), (1, "ms")] {
+        parts.extend((left >= length).then(|| format!("{} {unit}", left / length)));
+        left %= length;
+    }
+    if parts.is_empty() { "0 s".to_owned() } else { parts.join(" ") }
+}
+
+/// Formats a configured size in the largest unit that divides it, as in `1280 MiB` or `5 GB`.
+pub fn exact_bytes(bytes: u64) -> String {
+    let divides = |unit: &&str| {
+        byte_factor(&unit.to_ascii_lowercase()).is_some_and(|size| bytes > 0 && u128::from(bytes).is_multiple_of(size))
+    };
+    let unit = ["TiB", "TB", "GiB", "GB", "MiB", "MB", "KiB", "kB"].into_iter().find(divides).unwrap_or("B");
+    format!("{} {unit}", u128::from(bytes) / byte_factor(&unit.to_ascii_lowercase()).unwrap_or(1))
+}
+
 /// Formats a count, as in `517,161`, or as in `1.2 M` from a million on.
 pub fn count(count: u64) -> String {
     match count {
@@ -181,6 +201,14 @@ pub fn count(count: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn settings_are_not_rounded() {
+        let spans = [0, 1_500, 90_000, 71 * HOUR_MS].map(|ms| exact_span(Duration::from_millis(ms)));
+        assert_eq!(spans, ["0 s", "1 s 500 ms", "1 min 30 s", "2 d 23 h"]);
+        let sizes = [0, 1_025, 1280 << 20, 100 << 30, 5_000_000_000].map(exact_bytes);
+        assert_eq!(sizes, ["0 B", "1025 B", "1280 MiB", "100 GiB", "5 GB"]);
+    }
 
     #[test]
     fn durations_are_read() {

@@ -285,7 +285,7 @@ impl ReplayTarget {
             "a record of {} is older than the {} that {topic} keeps (retention.ms), and may be deleted within minutes; \
              --new-timestamps prevents that",
             time::both(written.0),
-            units::span(retention)
+            units::exact_span(retention)
         ))
     }
 }

@@ -39,7 +39,7 @@ fn table<'a>(v: &'a Visit, events: impl Iterator<Item = &'a AlarmEvent>) -> Html
     };
     let lasted = |event: &AlarmEvent| match event.change {
         AlarmChange::Firing => String::new(),
-        _ => language(v).span(event.at_ms - event.since_ms),
+        _ => language(v).measured_span(event.at_ms - event.since_ms),
     };
     Table::new(v, v.t("History", "历史"), events)
         .text(v.t("Time", "时间"), |event| v.time(event.at_ms))

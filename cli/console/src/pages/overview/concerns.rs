@@ -379,7 +379,7 @@ fn of_directory(v: &Reader, snapshot: &ClusterSnapshot, id: i32, path: &str, tro
             let detail = html! {
                 (say!(v, { (topic) " grows by " (growth) " in " (path) ". " }, { (topic) " 在 " (path) " 中增长 " (growth) "。" }))
                 @if let Some(retention) = snapshot.topic(&forecast.topic).and_then(|topic| topic.retention) {
-                    @match retention.ms.map(|ms| v.span_words(ms.min(i64::MAX as u64) as i64)) {
+                    @match retention.ms.map(|ms| v.exact_span_words(ms)) {
                         Some(span) if retention.is_tiered =>
                             (tr!(v, "It keeps records on disks for {span}.", "其消息在本地磁盘保留 {span}。")),
                         Some(span) => (tr!(v, "It keeps records for {span}.", "其消息保留 {span}。")),

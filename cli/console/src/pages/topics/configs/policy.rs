@@ -42,8 +42,8 @@ impl LogPolicy {
     }
 
     pub fn retention_text(&self, v: &Reader) -> String {
-        let time = self.kept.ms.map(|ms| v.span_words(ms as i64));
-        let size = self.kept.bytes.map(|bytes| v.bytes(bytes));
+        let time = self.kept.ms.map(|ms| v.exact_span_words(ms));
+        let size = self.kept.bytes.map(odradek_client::text::units::exact_bytes);
         let limits = match (time, size) {
             (Some(time), Some(size)) => {
                 tr!(v, "Records stay for {time}, up to {size} a partition.", "记录保留 {time}，每个分区最多 {size}。")
