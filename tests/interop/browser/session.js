@@ -118,6 +118,7 @@ class BrowserSession {
     await page.setViewportSize(PHONE);
     const excess = await page.locator("html").evaluate((root) => root.scrollWidth - root.clientWidth);
     if (excess > 0) this.fault(`the page scrolls sideways by ${excess} px at a width of ${PHONE.width} px`);
+    for (const action of await page.evaluate(findHiddenActions)) this.fault(`at a width of ${PHONE.width} px, ${action}`);
     if (!profile.usesPhone) await page.setViewportSize(WIDE);
   }
 
@@ -147,6 +148,17 @@ function findClippedCells() {
     const parts = [...table.querySelectorAll("td, th, td :not(summary, summary *, .hidden, svg, svg *, input, select)")];
     const clipped = parts.find((part) => part.getBoundingClientRect().right > edge + 1 || hidesText(part));
     return clipped ? [`this cell is cut off: ${clipped.outerHTML.slice(0, 200)}`] : [];
+  });
+}
+
+/**
+ * Runs in the page, and describes the first button of each table that can only be reached by scrolling sideways.
+ * @returns {string[]}
+ */
+function findHiddenActions() {
+  return [...document.querySelectorAll("main table")].flatMap((table) => {
+    const hidden = [...table.querySelectorAll("td > .button")].find((button) => button.getBoundingClientRect().right > innerWidth);
+    return hidden ? [`this action is out of sight: ${hidden.outerHTML.slice(0, 200)}`] : [];
   });
 }
 

@@ -59,7 +59,7 @@ impl PageError {
 
     /// Returns true if the request might succeed with different input.
     pub fn concerns_input(&self) -> bool {
-        matches!(self.status, 400 | 409 | 422)
+        matches!(self.status, 400 | 404 | 409 | 422)
     }
 
     pub fn page(&self, v: &Visit) -> Page {

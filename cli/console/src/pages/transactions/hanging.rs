@@ -15,6 +15,25 @@ pub const PATH: &str = "/transactions/hanging";
 const SILENCE: &str = "15m";
 
 pub async fn show(v: &Visit) -> PageResult {
+    match search(v).await {
+        Err(error) if error.concerns_input() => {
+            let title = v.t("Hanging transactions", "悬挂的事务");
+            Ok(Page::new(title, title).body(head(v)).with_error(&error))
+        }
+        result => result,
+    }
+}
+
+fn head(v: &Visit) -> Html {
+    let filters = html! {
+        (Field::text(v, "topic", v.t("Topic", "主题")).placeholder(v.t("all", "全部")))
+        (Field::text(v, "silent", v.t("No write for", "未写入时长")).value(SILENCE))
+        (ui::submit(v.t("Search", "查找")))
+    };
+    html! { (tabs(v, PATH)) (ui::filters(&Url::new(PATH), filters)) }
+}
+
+async fn search(v: &Visit) -> PageResult {
     let silent = Some(v.param("silent")).filter(|text| !text.is_empty()).unwrap_or(SILENCE);
     let silent_ms = units::duration(silent).map(|duration| duration.as_millis() as i64);
     let silent_ms =
@@ -39,16 +58,10 @@ pub async fn show(v: &Visit) -> PageResult {
         "悬挂的事务在分区中未结束，而协调者并不知道它。在被中止之前，它会一直阻塞 read_committed 消费者和日志压缩。",
     );
 
-    let filters = html! {
-        (Field::text(v, "topic", v.t("Topic", "主题")).placeholder(v.t("all", "全部")))
-        (Field::text(v, "silent", v.t("No write for", "未写入时长")).value(SILENCE))
-        (ui::submit(v.t("Search", "查找")))
-    };
     let same = ["txn", "find-hanging", "--longer-than", silent].map(str::to_owned).into_iter();
     let same: Vec<String> = same.chain(topic.map(|topic| format!("--topic={topic}"))).collect();
     Ok(Page::new(v.t("Hanging transactions", "悬挂的事务"), headline).lead(lead).body(html! {
-        (tabs(v, PATH))
-        (ui::filters(&Url::new(PATH), filters))
+        (head(v))
         (gaps_notice(v, &survey.gaps))
         @if !survey.producers.is_empty() { (table(v, &survey.producers)) }
         (ui::same(v, &v.console.command(same.iter().map(String::as_str))))
