@@ -41,12 +41,7 @@ pub struct Console {
 impl Console {
     /// Returns a `Console` whose clients and cluster watcher authenticate as a logged-in user. Its spawned tasks end
     /// when `stop` is triggered, and its watcher when it is dropped.
-    pub fn of_user(
-        &self,
-        client: &Client,
-        rights: ClusterRights,
-        stop: &Shutdown,
-    ) -> Result<Arc<Self>, ClientError> {
+    pub fn of_user(&self, client: &Client, rights: ClusterRights, stop: &Shutdown) -> Result<Arc<Self>, ClientError> {
         let site = Site {
             world: client.world.clone(),
             shutdown: stop.clone(),

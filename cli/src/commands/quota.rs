@@ -72,7 +72,8 @@ pub async fn execute(context: &Context, command: QuotaCommand) -> Result<(), Cli
         }
         QuotaCommand::Set { holder, limits, validate_only } => {
             let entity = quotas::intended(&holder.entity())?;
-            let quotas = ClusterQuotas::from_iter(limits.into_iter().map(|(key, limit)| ((entity.clone(), key), limit)));
+            let quotas =
+                ClusterQuotas::from_iter(limits.into_iter().map(|(key, limit)| ((entity.clone(), key), limit)));
             let limits = Vec::from_iter(quotas.iter().map(|((_, key), limit)| (*key, Some(*limit))));
             quotas::alter(brokers, &entity, &limits, validate_only).await?;
             (quotas, false, validate_only)

@@ -40,7 +40,9 @@ impl ProbeStep {
 
 const AZURE_READ: &str = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read";
 const AZURE_WRITE: &str = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/write";
-const AZURE_DELETE: &str = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/delete";
+/// Objects are deleted with Blob Batch, whose outer request needs a permission of its own.
+const AZURE_DELETE: &str = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/delete and \
+                            Microsoft.Storage/storageAccounts/blobServices/containers/write";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeFailure {

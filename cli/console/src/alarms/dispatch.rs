@@ -81,7 +81,8 @@ impl DispatchFacts<'_> {
         let mut due = received.filter(|it| self.is_over(outbox.told_ms.get(&it.rule.id).copied(), channel.remind_ms));
         due.find_map(|state| {
             let rule = &state.rule;
-            let alarms = state.alarms.values().filter(|it| it.has_notified(channel.id) && it.is_open(rule, self.silences));
+            let alarms =
+                state.alarms.values().filter(|it| it.has_notified(channel.id) && it.is_open(rule, self.silences));
             let fired_ms = alarms.clone().map(|alarm| alarm.since_ms + rule.duration_ms).min()?;
             let changes = alarms.map(|alarm| (AlarmChange::Firing, false, alarm.clone()));
             let is_due = self.now_ms - fired_ms >= channel.remind_ms;

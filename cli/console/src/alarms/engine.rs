@@ -345,11 +345,7 @@ impl SubjectAlarm {
 }
 
 /// Groups alarm changes into events: one for each combination of the kind of change and whether it is silenced.
-pub fn events(
-    rule: &AlarmRule,
-    changes: impl Iterator<Item = SubjectChange>,
-    at_ms: i64,
-) -> Vec<AlarmEvent> {
+pub fn events(rule: &AlarmRule, changes: impl Iterator<Item = SubjectChange>, at_ms: i64) -> Vec<AlarmEvent> {
     let mut grouped = BTreeMap::<(AlarmChange, bool), Vec<SubjectAlarm>>::new();
     for (change, is_silenced, alarm) in changes {
         grouped.entry((change, is_silenced)).or_default().push(alarm);

@@ -184,7 +184,10 @@ fn subject_line(event: &AlarmEvent, subject: &EventSubject, language: MessageLan
         AlarmChange::Firing => language.state(kind, &subject.name, subject.value),
         AlarmChange::Resolved => language.pick("no longer meets the condition", "不再满足告警条件").to_owned(),
         AlarmChange::Withdrawn => language
-            .pick("is no longer reported here: it, its rule or its route was removed", "不再在此通知：它、其规则或通知路由已被移除")
+            .pick(
+                "is no longer reported here: it, its rule or its route was removed",
+                "不再在此通知：它、其规则或通知路由已被移除",
+            )
             .to_owned(),
     };
     format!("{}{} {state}", language.noun(kind, &subject.name), cut(&inert(&subject.name), NAME_BYTES_MAX))

@@ -118,7 +118,12 @@ impl AlarmSettings {
                 let earlier = self.channel(&channel.name).ok();
                 let id = earlier.map_or(self.next_id, |earlier| earlier.id);
                 let revision = earlier.map_or(0, |it| it.revision + u32::from(!it.has_same_destination(&channel)));
-                put(&mut next.channels, AlarmChannel { id, revision, ..channel }, |a, b| a.name == b.name, CHANNELS_MAX)?;
+                put(
+                    &mut next.channels,
+                    AlarmChannel { id, revision, ..channel },
+                    |a, b| a.name == b.name,
+                    CHANNELS_MAX,
+                )?;
             }
             SettingsChange::DeleteChannel(name) => {
                 let deleted = self.channel(&name)?;

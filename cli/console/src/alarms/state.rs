@@ -38,7 +38,8 @@ impl AlarmState {
         });
 
         for (id, event) in &output.notifications {
-            let is_alertmanager = settings.channels.iter().any(|it| it.id == *id && it.kind == ChannelKind::Alertmanager);
+            let is_alertmanager =
+                settings.channels.iter().any(|it| it.id == *id && it.kind == ChannelKind::Alertmanager);
             let outbox = self.outboxes.entry(*id).or_default();
             if is_alertmanager { outbox.hurry() } else { outbox.push(event.clone()) }
         }

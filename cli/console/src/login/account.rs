@@ -43,7 +43,12 @@ impl ClusterRights {
 
     /// Authenticates to a broker with the user's `client`, and reads the authorized operations. `own` and `snapshot`
     /// belong to the console's own account. `before` is the result of the previous check.
-    async fn read(client: &Client, own: &Client, snapshot: &ClusterSnapshot, before: Option<Self>) -> Result<Self, ClientError> {
+    async fn read(
+        client: &Client,
+        own: &Client,
+        snapshot: &ClusterSnapshot,
+        before: Option<Self>,
+    ) -> Result<Self, ClientError> {
         let mut brokers = client.within(CHECK_MAX).brokers().await?;
         let operations = brokers.cluster_operations().await?;
         let has = |operation: Operation| operations & 1 << operation.code() != 0;

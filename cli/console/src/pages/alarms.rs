@@ -152,7 +152,8 @@ pub fn summary(v: &Visit) -> Option<(String, Html)> {
     concerns.extend(faults);
 
     let failures = channels::failures(v, &view);
-    let failing = v.counted(failures.len(), "alarm channel is failing|alarm channels are failing", "个告警渠道投递失败");
+    let failing =
+        v.counted(failures.len(), "alarm channel is failing|alarm channels are failing", "个告警渠道投递失败");
     clauses.extend((!failures.is_empty()).then_some(failing));
     concerns.extend(failures);
 

@@ -104,6 +104,17 @@ mod tests {
     }
 
     #[test]
+    fn a_denied_deletion_on_azure_names_the_permission_of_the_batch() {
+        let config = config().replace("s3://bucket", "az://container") + "odradek.remote.azure.account=shop\n";
+        let spoil = |facts: &mut crate::Facts| {
+            facts.nodes[0].remote = failed(&[ProbeStep::Delete], StoreErrorKind::Denied);
+            let remedy = crate::judge(facts, Wording::PLAIN).findings.remove(0).remedy;
+            assert!(remedy.contains("containers/blobs/delete and ") && remedy.contains("containers/write"), "{remedy}");
+        };
+        check(&config, spoil, "error remote.permission");
+    }
+
+    #[test]
     fn each_missing_permission_is_named_once() {
         let spoil = |facts: &mut crate::Facts| {
             let steps = [ProbeStep::Put, ProbeStep::Multipart, ProbeStep::Delete];

@@ -63,7 +63,8 @@ fn trouble_concern(v: &Visit, channel: &AlarmChannel, outbox: &ChannelOutbox) ->
     let trouble = outbox.trouble?;
     let name = &channel.name;
     let since = v.time(trouble.since_ms);
-    let headline = say!(v, { "Deliveries to " (name) " have failed since " (since) }, { "自 " (since) " 起无法投递到 " (name) });
+    let headline =
+        say!(v, { "Deliveries to " (name) " have failed since " (since) }, { "自 " (since) " 起无法投递到 " (name) });
     let waiting = v.counted(outbox.waiting.len(), "message waits|messages wait", "条消息在等待");
     let pause = language(v).measured_span((trouble.retry_ms - v.now_ms).max(1000));
     let detail = html! {

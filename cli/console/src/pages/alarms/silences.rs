@@ -129,8 +129,11 @@ impl Action for Unsilence {
         let count = covered(&visibility::view(v), rule.as_deref(), pattern, &SilenceFilter::new(&others, v.now_ms));
         let tone = if count > 0 { Tone::Warn } else { Tone::Plain };
         let count = v.counted(count, "firing alarm", "个正在触发的告警");
-        let effect =
-            tr!(v, "It covers {count} that no other silence does. Their withheld notifications are sent.", "它覆盖 {count}（不含其他静默也覆盖的），其被暂缓的通知将会发出。");
+        let effect = tr!(
+            v,
+            "It covers {count} that no other silence does. Their withheld notifications are sent.",
+            "它覆盖 {count}（不含其他静默也覆盖的），其被暂缓的通知将会发出。"
+        );
         let left = duration_text((until_ms - v.now_ms + 59_999) / 60_000 * 60_000);
         Ok(preview_of(v, &settings, SettingsChange::Unsilence(id), headline)?
             .effect(tone, v.t("now", "当前"), effect)
