@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use odradek_common::time::{Instant, Timestamp};
 
+use crate::empty_batches::HiddenBatches;
+
 /// How long written or verified bytes may be sent without another CRC check. This is long enough for followers and for
 /// consumers that keep up, and far shorter than the kernel keeps a used page in its cache.
 const TRUST_DURATION: Duration = Duration::from_secs(3);
@@ -35,6 +37,8 @@ pub(crate) struct CheckedBytes {
     runs: Vec<(CheckedRun, Instant)>,
     /// The length and the modification time of a closed segment's file, at its last read.
     stat: Option<(u64, Option<Timestamp>)>,
+    /// Includes every hidden batch in the trusted bytes, because both appends and checks see each header.
+    pub hidden: HiddenBatches,
 }
 
 impl CheckedBytes {
@@ -99,6 +103,7 @@ impl CheckedBytes {
     pub fn on_truncate(&mut self, len: u64) {
         self.written = self.written.map(|written| written.map(|(position, since)| (position.min(len), since)));
         self.runs.retain(|(run, _)| run.bytes.end <= len);
+        self.hidden.truncate(len);
     }
 
     /// Stops trusting all bytes if the file's length or modification time has changed. Call it before each read of a

@@ -16,6 +16,7 @@ use odradek_common::fs::File;
 use odradek_common::{Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, HEADER_BYTES};
 
+use crate::empty_batches::HiddenBatches;
 use crate::scan::{LOOKUP_BUFFER_BYTES, Scan, ScanError};
 use crate::timestamp_lookup::{TimestampLookup, first_record};
 
@@ -71,6 +72,7 @@ pub struct ChunkFile {
     index: Vec<(Offset, u64)>,
     /// The CRC-32C of the file up to the start of each block, and lastly of the whole file.
     running_crcs: Vec<u32>,
+    hidden: HiddenBatches,
 }
 
 impl ChunkFile {
@@ -93,12 +95,14 @@ impl ChunkFile {
 
         let mut index: Vec<(Offset, u64)> = Vec::new();
         let mut scan = Scan::new(&*file, 0, bytes, LOOKUP_BUFFER_BYTES);
+        let mut hidden = HiddenBatches::default();
         while let Some((position, header)) = scan.next()? {
+            hidden.visit(position, &header);
             if index.last().is_none_or(|(_, last)| position >= last + INDEX_INTERVAL_BYTES) {
                 index.push((header.base_offset, position));
             }
         }
-        Ok(Self { file, bytes, index, running_crcs })
+        Ok(Self { file, bytes, index, running_crcs, hidden })
     }
 
     /// Verifies the blocks that overlap `range`. A mismatch is an I/O error, because the download was intact.
@@ -117,7 +121,7 @@ impl ChunkFile {
 
     /// Returns the byte range to fetch, starting at the first non-empty batch that reaches offset `from`, or `None` if
     /// the chunk has no such batch. The range has at most `bytes_max` bytes, except that `min_one` includes a larger
-    /// first batch.
+    /// first batch. It ends before a batch that consumers do not receive (`empty_batches`).
     pub fn locate(&self, from: Offset, bytes_max: usize, min_one: bool) -> Result<Option<Range<u64>>, ChunkError> {
         let found = self.visit_from(from, |position, header| {
             let bytes = if header.size <= bytes_max {
@@ -127,7 +131,8 @@ impl ChunkFile {
             } else {
                 0
             };
-            Ok((header.record_count > 0).then(|| position..self.bytes.min(position.saturating_add(bytes))))
+            let end = self.hidden.visible_end(position..self.bytes.min(position.saturating_add(bytes)));
+            Ok((header.record_count > 0).then_some(position..end))
         })?;
         if let Some(range) = &found {
             self.verify(range.clone())?;

@@ -31,6 +31,7 @@ mod cleaner;
 mod config;
 mod descriptors;
 mod disk_calls;
+mod empty_batches;
 mod error;
 
 pub mod files;

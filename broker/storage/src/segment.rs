@@ -21,6 +21,7 @@ use odradek_common::time::Timestamp;
 use odradek_records::BatchHeader;
 use parking_lot::Mutex;
 
+use crate::empty_batches::HiddenBatches;
 use crate::error::{LogError, StorageError};
 use crate::log_file::{LazyFile, LogFile};
 pub(crate) use crate::names::LOG_SUFFIX;
@@ -304,9 +305,14 @@ impl Segment {
     ) -> Result<(), StorageError> {
         written?;
         self.dirty = true;
+        let mut hidden = HiddenBatches::default();
         for header in headers {
+            hidden.visit(self.size, header);
             let result = self.index_batch(dir, header, index_interval_bytes);
             dir.guard("writing", || self.offset_index.file.path(dir), result)?;
+        }
+        if !hidden.is_empty() {
+            self.log_file(dir)?.checked.lock().hidden.extend(hidden);
         }
         Ok(())
     }

@@ -52,6 +52,11 @@ impl FetchParams {
             waits_for_disk: false,
         }
     }
+
+    /// Returns true if a consumer's fetch has Fetch version 10 or older.
+    pub(crate) fn is_before_version_11(&self) -> bool {
+        self.peer.is_some() && !self.any_replica
+    }
 }
 
 /// A client's rack, and the listener through which it reaches the brokers.

@@ -372,8 +372,7 @@ impl Fetch {
         let is_client = matches!(self.params.reader, Reader::Client(_));
         if is_client && self.results.iter().all(|(_, _, result)| result.is_empty()) {
             self.results.iter_mut().filter(|(_, _, result)| result.cold.is_some()).for_each(fail);
-            let is_before_version_11 = self.params.peer.is_some() && !self.params.any_replica;
-            if is_before_version_11 {
+            if self.params.is_before_version_11() {
                 for (_, _, result) in self.results.iter_mut().filter(|(_, _, result)| result.remote.is_some()) {
                     // brod before 4.5.6 stops its consumer on KAFKA_STORAGE_ERROR.
                     *result = FetchResult::failed(ErrorCode::NotLeaderOrFollower);

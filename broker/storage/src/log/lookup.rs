@@ -7,8 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_common::Offset;
 use odradek_common::fs::File;
+use odradek_records::{BatchHeader, HEADER_BYTES};
 use parking_lot::Mutex;
 
+use crate::empty_batches::ClosingBatch;
 use crate::error::LogError;
 use crate::log::Log;
 use crate::log::damage::{first_marked, marked_error};
@@ -38,6 +40,10 @@ pub struct ReadSlice {
     pub available_bytes: usize,
     /// Whether the first batch has records.
     pub has_records: bool,
+    /// True if a consumer's slice was shortened, so that it ends before an empty batch.
+    pub ends_at_empty_batch: bool,
+    /// Set if no records follow in a consumer's read: a file of `len` bytes, to be sent instead of the segment's.
+    pub closing_batch: Option<Arc<dyn File>>,
 }
 
 impl ReadSlice {
@@ -53,6 +59,8 @@ impl ReadSlice {
             first_batch_incomplete: false,
             available_bytes: 0,
             has_records: false,
+            ends_at_empty_batch: false,
+            closing_batch: None,
         }
     }
 
@@ -110,9 +118,9 @@ impl Log {
         look_up_nonblocking(|mode| self.read_with(mode, from, bytes_max, upper, min_one))
     }
 
-    /// Like [`Log::read_nonblocking`], but for consumers: skips leading batches that compaction has emptied, if a batch
-    /// with records follows. Some clients continue after the last record of a response, and would otherwise fetch the
-    /// same empty batches forever. Followers need every batch, because empty ones carry producer state.
+    /// Like [`Log::read_nonblocking`], but for consumers, which are spared empty batches (`empty_batches`). Leading ones
+    /// are all skipped, because some clients continue after the last record of a response, and would fetch them forever.
+    /// Followers need every batch, because empty ones carry leader epochs and producer state.
     pub fn read_records_nonblocking(
         &self,
         from: Offset,
@@ -123,18 +131,39 @@ impl Log {
         look_up_nonblocking(|mode| {
             let slice = self.read_with(mode, from, bytes_max, upper, min_one)?;
             if slice.has_records || slice.is_empty() {
-                return Ok(slice);
+                return self.before_hidden_batch(slice);
             }
-            match self.next_records(mode, from, upper)? {
-                Some(next) => Ok(ReadSlice { from, ..self.read_with(mode, next, bytes_max, upper, min_one)? }),
-                None => Ok(slice),
+            let mut last_empty = None;
+            if let Some(next) = self.next_records(mode, from, upper, &mut last_empty)? {
+                let slice = self.read_with(mode, next, bytes_max, upper, min_one)?;
+                return self.before_hidden_batch(ReadSlice { from, ..slice });
             }
+            let Some(last) = last_empty else { return Ok(ReadSlice::empty(from, slice.segment_base.0)) };
+            Ok(ReadSlice { len: HEADER_BYTES, closing_batch: Some(Arc::new(ClosingBatch::new(last))), ..slice })
         })
     }
 
+    /// Shortens a slice that starts with records and has just been verified, so that it has no hidden batch.
+    fn before_hidden_batch(&self, slice: ReadSlice) -> Result<ReadSlice, LogError> {
+        if slice.is_empty() {
+            return Ok(slice);
+        }
+        let file = self.segments[self.segment_index(slice.segment_base)].log_file(&self.dir)?;
+        let end = file.checked.lock().hidden.visible_end(slice.position..slice.position + slice.len as u64);
+        let len = (end - slice.position) as usize;
+        Ok(ReadSlice { len, ends_at_empty_batch: len < slice.len, ..slice })
+    }
+
     /// Returns the base offset of the first non-empty batch from `from` on, below `upper` and before any offset that is
-    /// marked as corrupt. The skipped batches are verified, because corruption can make a batch look empty.
-    fn next_records(&self, mode: ReadMode<'_>, from: Offset, upper: Offset) -> Result<Option<Offset>, LogError> {
+    /// marked as corrupt, and leaves the last batch that it skips in `last_empty`. The skipped batches are verified,
+    /// because corruption can make a batch look empty.
+    fn next_records(
+        &self,
+        mode: ReadMode<'_>,
+        from: Offset,
+        upper: Offset,
+        last_empty: &mut Option<BatchHeader>,
+    ) -> Result<Option<Offset>, LogError> {
         let marked = first_marked(&self.dir, from..upper);
         let upper = marked.unwrap_or(upper).min(self.log_end);
         for (index, segment) in self.segments.iter().enumerate().skip(self.segment_index(from)) {
@@ -142,7 +171,11 @@ impl Log {
                 break;
             }
             let start = from.max(Offset(segment.base));
-            let found = segment.locate_records(&self.dir, mode, start.0)?;
+            let found = segment.locate_records(&self.dir, mode, start.0, |empty| {
+                if empty.base_offset < upper {
+                    *last_empty = Some(*empty);
+                }
+            })?;
             if let Some(first) = self.locate(mode, index, start)? {
                 let skipped = found.map_or(segment.size, |found| found.position).saturating_sub(first.position);
                 self.checked_len(mode, (index, &segment.log_file(&self.dir)?), start, &first, skipped as usize)?;
@@ -236,6 +269,8 @@ impl Log {
                 first_batch_incomplete,
                 available_bytes: available,
                 has_records: located.has_records,
+                ends_at_empty_batch: false,
+                closing_batch: None,
             });
         }
         Ok(ReadSlice::empty(from, self.active().base))

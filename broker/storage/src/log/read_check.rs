@@ -11,6 +11,7 @@ use odradek_common::Offset;
 use odradek_common::seeded_bugs::{Bug, active};
 
 use crate::checked_bytes::CheckedRun;
+use crate::empty_batches::HiddenBatches;
 use crate::error::{Corruption, LogError};
 use crate::log::damage::{bounds_of, seek_before};
 use crate::log::{Log, ReadSlice};
@@ -137,10 +138,12 @@ impl ReadCheck {
 
         let mut run = CheckedRun { bytes: walk.position..walk.position, next_offset: walk.next_offset.0 };
         let mut damage = None;
+        let mut hidden = HiddenBatches::default();
         'walk: while walk.position < self.until {
             for piece in walk.pieces(self.until - walk.position)? {
                 match piece {
                     SegmentPiece::Batch { position, header, .. } => {
+                        hidden.visit(position, &header);
                         run.bytes.end = position + header.size as u64;
                         run.next_offset = header.next_offset().0;
                     }
@@ -159,6 +162,7 @@ impl ReadCheck {
         }
 
         let mut checked = self.file.checked.lock();
+        checked.hidden.extend(hidden);
         match damage {
             // Nothing after the corruption stays trusted, because the rest of the file may be affected too.
             Some((position, ..)) => checked.invalidate(position..u64::MAX),

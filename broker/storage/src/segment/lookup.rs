@@ -244,15 +244,20 @@ impl Segment {
         self.visit_from_with(dir, mode, target, |position, header| Ok(Some(BatchPosition::new(position, header))))
     }
 
-    /// Finds the first batch with records whose last offset is at least `target`.
+    /// Finds the first batch with records whose last offset is at least `target`. `skip` sees the empty ones before it.
     pub fn locate_records(
         &self,
         dir: &PartitionDir,
         mode: ReadMode<'_>,
         target: i64,
+        mut skip: impl FnMut(&BatchHeader),
     ) -> Result<Option<BatchPosition>, LogError> {
         self.visit_from_with(dir, mode, target, |position, header| {
-            Ok(Some(BatchPosition::new(position, header)).filter(|batch| batch.has_records))
+            if header.record_count > 0 {
+                return Ok(Some(BatchPosition::new(position, header)));
+            }
+            skip(header);
+            Ok(None)
         })
     }
 

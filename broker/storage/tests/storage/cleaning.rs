@@ -150,6 +150,64 @@ fn clients_get_the_next_records_where_a_segment_has_none_left() {
     assert_eq!(replicated.base_offset, Offset(1), "a follower gets every batch");
 }
 
+/// Reads as a consumer does, and describes the batches of each response by offset and number of records.
+fn consume(log: &Log, upper: i64) -> Vec<Vec<(i64, i32)>> {
+    let mut responses = Vec::new();
+    let mut next = Offset::ZERO;
+    while next.0 < upper {
+        let slice = match log.read_records_nonblocking(next, 1 << 20, Offset(upper), true).expect("readable") {
+            ReadOutcome::Slice(slice) => slice,
+            ReadOutcome::Cold(range) => {
+                range.warm();
+                continue;
+            }
+        };
+        let mut bytes = log.load(&slice).expect("loaded").to_vec();
+        if let Some(closing) = &slice.closing_batch {
+            closing.read_exact_at(&mut bytes, 0).expect("in memory");
+        }
+        let mut response = Vec::new();
+        for batch in Batches::new(Bytes::from(bytes)) {
+            let batch = batch.expect("a whole batch");
+            batch.check_crc().expect("a sound batch");
+            assert!(batch.header.record_count > 0 || !batch.header.attributes.is_control(), "{:?}", batch.header);
+            response.push((batch.header.base_offset.0, batch.header.record_count));
+            next = batch.header.next_offset();
+        }
+        responses.push(response);
+    }
+    responses
+}
+
+#[test]
+fn consumers_do_not_receive_the_emptied_first_batches_of_epochs() {
+    let home = Home::memory(&MemFs::new());
+    let mut log = home.open(&compacted(), Recovery::NEW);
+    let marker = EndTxnMarker { is_commit: false, coordinator_epoch: 0 }.batch(ProducerId(7), ProducerEpoch(0), NOW);
+    let batches = [
+        (0, records(&[("a", Some("kept"))]), AppendOrigin::Client),
+        (1, marker.clone(), AppendOrigin::Coordinator),
+        (2, records(&[("b", Some("replaced"))]), AppendOrigin::Client),
+        (2, records(&[("b", Some("kept"))]), AppendOrigin::Client),
+        (2, records(&[("c", Some("kept"))]), AppendOrigin::Client),
+        (3, marker, AppendOrigin::Coordinator),
+    ];
+    for (epoch, batch, origin) in batches {
+        log.append_as_leader(&batch, LeaderEpoch(epoch), origin, NOW).expect("appended");
+    }
+    clean(&mut log, None, NOW);
+    clean(&mut log, None, Timestamp(NOW.0 + 2 * RETENTION_MS));
+
+    let expected = [vec![(0, 1)], vec![(3, 1), (4, 1)], vec![(5, 0)]];
+    assert_eq!(consume(&log, 6), expected, "just written");
+    drop(log);
+    let log = home.reopen_after_crash(&compacted());
+    assert_eq!(consume(&log, 6), expected, "verified after a restart");
+    assert_eq!(consume(&log, 3), [vec![(0, 1)], vec![(2, 0)]], "the next record is not committed yet");
+    let replicated = log.read(Offset(0), 1 << 20, Offset(6), true).expect("readable");
+    assert_eq!(Batches::new(log.load(&replicated).expect("loaded")).count(), 6, "a follower gets every batch");
+}
+
 #[test]
 fn the_latest_value_of_each_key_stays_at_its_offset() {
     for codec in Codec::ALL {

@@ -6,10 +6,11 @@ use odradek_broker_storage::{
     AppendOrigin, CHUNK_BYTES, ChunkEntry, ChunkError, ChunkFile, Log, LogConfig, LogError, Recovery, RetentionLimits,
     SegmentExport,
 };
+use odradek_common::crc32c::crc32c;
 use odradek_common::fs::OpenMode;
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use odradek_records::{EndTxnMarker, HEADER_BYTES, RecordBatchBuilder};
+use odradek_records::{BatchHeader, EndTxnMarker, HEADER_BYTES, RecordBatchBuilder, rewrite};
 use odradek_test_disks::MemFs;
 
 use crate::support::{Home, NOW, append, batch, fill, idempotent};
@@ -163,4 +164,24 @@ fn local_retention_stops_at_the_uploaded_end_and_ignores_timestamps_of_the_futur
         log.view().count_expired_segments(limits, later, usize::MAX).expect("readable")
     };
     assert_eq!([None, Some(0), Some(2), Some(3)].map(count), [0, 0, 2, 3]);
+}
+
+#[test]
+fn a_read_of_a_chunk_ends_before_an_emptied_marker_and_continues_after_it() {
+    let (home, mut log) = new_log();
+    for _ in 0..4 {
+        append(&mut log, &batch(1, 200, NOW)).expect("appended");
+    }
+    roll(&mut log);
+    let (export, mut bytes) = export(&log, 0, 1 << 20).expect("exported");
+    let size = bytes.len() / 4;
+    let marker = EndTxnMarker { is_commit: true, coordinator_epoch: 0 }.batch(ProducerId(7), ProducerEpoch(0), NOW);
+    let header = BatchHeader { base_offset: Offset(2), ..BatchHeader::parse(&marker).expect("a header") };
+    bytes.splice(2 * size..3 * size, rewrite::without_records(&header));
+    let entry = ChunkEntry { bytes: bytes.len() as u32, crc: crc32c(&bytes), ..export.chunks[0] };
+
+    let chunk = chunk_file(&home, &bytes, &entry).expect("intact");
+    let locate = |from| chunk.locate(Offset(from), usize::MAX, true).expect("readable");
+    assert_eq!(locate(0), Some(0..2 * size as u64));
+    assert_eq!(locate(2), Some((2 * size + HEADER_BYTES) as u64..bytes.len() as u64));
 }

@@ -263,7 +263,18 @@ impl PartitionState {
             if is_left_out {
                 result.left_out_bytes = slice.available_bytes.min(entry.bytes_max);
             }
-            result.continues = (is_left_out || !slice.is_empty()) && log.has_later_segment_below(&slice, bound);
+            result.continues = slice.ends_at_empty_batch
+                || (is_left_out || !slice.is_empty()) && log.has_later_segment_below(&slice, bound);
+        }
+
+        if let Some(file) = slice.closing_batch {
+            // Without compaction, the batch stands for lost records, which no log of Kafka has. A response with nothing
+            // else makes kafka-go, which fetches with an old version, read the log again from its start.
+            if log.config().cleanup_compact || !params.is_before_version_11() {
+                result.records = Some(FileRange { file, position: 0, len: slice.len, stream: None });
+            }
+            result.aborted = (params.reader == Reader::Client(Isolation::ReadCommitted)).then(Vec::new);
+            return Ok((result, log_end));
         }
 
         if params.reader == Reader::Client(Isolation::ReadCommitted) {
