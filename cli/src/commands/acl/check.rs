@@ -2,7 +2,7 @@
 
 use odradek_client::access::{messages, rights};
 use odradek_client::error::ClientError;
-use odradek_common::security::group_name;
+use odradek_common::security::{Operation, group_name};
 use odradek_operations::cluster::BrokerClient;
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_operations::sign_in;
@@ -87,11 +87,20 @@ fn decision(decided: &AccessDecision) -> Option<AclDecision> {
         (AccessRule::SuperUser, _) => format!("the user is in {SUPER_USERS}"),
         (AccessRule::BrokerCertificate, _) => "the certificate names a broker".to_owned(),
         (AccessRule::OpenResource, _) => format!("the resource has no ACL, and {IS_OPEN} is true"),
+        (AccessRule::WritableTopic, _) => "the user may write to a topic".to_owned(),
         (AccessRule::NoAcl, _) => "no ACL allows it".to_owned(),
         (AccessRule::MatchingAcl | AccessRule::Unspecified, _) => "a rule that this command does not know".to_owned(),
     };
 
-    let grant = if decided.rule() == AccessRule::NoAcl { rights::grant_flags([&right]).pop() } else { None };
+    let deciding = messages::deciding_right(decided)?;
+    let reason = match (decided.allowed, deciding.1) {
+        _ if deciding == right => reason,
+        (true, Operation::Delete) => format!("DELETE on the cluster deletes topics, but not records: {reason}"),
+        (true, other) => format!("{other} on the cluster is enough: {reason}"),
+        (false, other) => format!("a client also needs {other}: {reason}"),
+    };
+
+    let grant = if decided.rule() == AccessRule::NoAcl { rights::grant_flags([&deciding]).pop() } else { None };
     let (pattern, operation) = right;
     Some(AclDecision {
         operation: operation.name(),

@@ -1,12 +1,15 @@
-//! Evaluates the authorizer's decision for any principal, and reports the ACL or rule that caused it.
+//! Evaluates whether a client of any principal can perform an operation, and reports the ACL or rule that decides.
+//!
+//! That is more than the authorizer's verdict on the one permission: some operations need a second one, and for some, a
+//! permission on another resource is enough.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use odradek_common::security::{AclBinding, Identity, Operation, UserGroups, group_name};
+use odradek_common::security::{AclBinding, Identity, Operation, Resource, ResourceKind, UserGroups, group_name};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
 use odradek_proto::admin::{AccessDecision, AccessRule};
 
-use super::rights::{AccessRight, resource};
+use super::rights::{AccessRight, ResourcePattern, resource};
 use super::selection::applies_to_caller;
 use super::{EVERYBODY, messages};
 
@@ -34,20 +37,87 @@ pub fn decide(policy: &AclPolicy, index: &AclIndex, caller: Caller<'_>, wanted: 
     for (pattern, operation) in wanted {
         let operations =
             if *operation == Operation::All { pattern.kind.operations() } else { std::slice::from_ref(operation) };
-        for operation in operations {
-            let verdict = policy.decide(index, caller, *operation, resource(pattern.kind, &pattern.name));
-            let (rule, acl) = match verdict {
-                Verdict::SuperUser => (AccessRule::SuperUser, None),
-                Verdict::Broker => (AccessRule::BrokerCertificate, None),
-                Verdict::Acl(matched) => (AccessRule::MatchingAcl, Some(messages::of_acl(&matched.binding()))),
-                Verdict::Open => (AccessRule::OpenResource, None),
-                Verdict::Closed => (AccessRule::NoAcl, None),
-            };
-            let check = Some(messages::of_right(&(pattern.clone(), *operation)));
-            decisions.push(AccessDecision { check, allowed: verdict.is_allowed(), rule: rule.into(), acl });
-        }
+        let target = resource(pattern.kind, &pattern.name);
+        decisions.extend(operations.iter().map(|operation| decide_one(policy, index, caller, *operation, target)));
     }
     decisions
+}
+
+fn decide_one(
+    policy: &AclPolicy,
+    index: &AclIndex,
+    caller: Caller<'_>,
+    operation: Operation,
+    target: Resource<'_>,
+) -> AccessDecision {
+    let asked = (ResourcePattern::single(target), operation);
+    let (needed, mut verdict) = on_resource(policy, index, caller, operation, target);
+    let mut deciding = (asked.0.clone(), needed);
+    if !verdict.is_allowed() && is_granted_by_cluster(target.kind(), operation) {
+        let of_cluster = policy.decide(index, caller, operation, Resource::Cluster);
+        if of_cluster.is_allowed() {
+            verdict = of_cluster;
+            deciding = (ResourcePattern::single(Resource::Cluster), operation);
+        }
+    }
+
+    let is_writer =
+        !verdict.is_allowed() && operation == Operation::IdempotentWrite && policy.may_write_some_topic(index, caller);
+    let (rule, acl) = match verdict {
+        _ if is_writer => (AccessRule::WritableTopic, None),
+        Verdict::SuperUser => (AccessRule::SuperUser, None),
+        Verdict::Broker => (AccessRule::BrokerCertificate, None),
+        Verdict::Acl(matched) => (AccessRule::MatchingAcl, Some(messages::of_acl(&matched.binding()))),
+        Verdict::Open => (AccessRule::OpenResource, None),
+        Verdict::Closed => (AccessRule::NoAcl, None),
+    };
+    AccessDecision {
+        check: Some(messages::of_right(&asked)),
+        allowed: verdict.is_allowed() || is_writer,
+        rule: rule.into(),
+        acl,
+        decided_by: (deciding != asked).then(|| messages::of_right(&deciding)),
+    }
+}
+
+/// Returns the first operation on `target` that a client needs for `operation` and is refused, with its verdict. If
+/// there is none, returns `operation` and the verdict that allows it.
+pub(super) fn on_resource<'a>(
+    policy: &AclPolicy,
+    index: &'a AclIndex,
+    caller: Caller<'_>,
+    operation: Operation,
+    target: Resource<'_>,
+) -> (Operation, Verdict<'a>) {
+    use Operation::{Delete, Describe, Read, TwoPhaseCommit, Write};
+    // A client first looks up the leader or the coordinator, which needs DESCRIBE. An ALLOW of these operations implies
+    // it, but a DENY of DESCRIBE takes precedence.
+    let prerequisites: &[Operation] = match operation {
+        Read | Write | Delete if target.kind() != ResourceKind::Cluster => &[Describe],
+        TwoPhaseCommit => &[Write, Describe],
+        _ => &[],
+    };
+    let judge = |one: &Operation| (*one, policy.decide(index, caller, *one, target));
+    let refusal = [operation].iter().chain(prerequisites).map(judge).find(|(_, verdict)| !verdict.is_allowed());
+    refusal.unwrap_or_else(|| judge(&operation))
+}
+
+/// Returns true if the same operation on the cluster allows this one on every resource of the kind, even despite a DENY.
+fn is_granted_by_cluster(kind: ResourceKind, operation: Operation) -> bool {
+    kind == ResourceKind::Topic && matches!(operation, Operation::Create | Operation::Delete)
+}
+
+/// Returns true if `acl` is on a resource that can decide one of the wanted rights.
+fn can_decide(acl: &AclBinding, wanted: &[AccessRight]) -> bool {
+    wanted.iter().any(|(pattern, operation)| {
+        let is_asked = |one: &&Operation| *operation == Operation::All || *one == operation;
+        let is_elsewhere = pattern.kind.operations().iter().filter(is_asked).any(|one| match acl.resource_kind {
+            ResourceKind::Cluster => is_granted_by_cluster(pattern.kind, *one),
+            ResourceKind::Topic => *one == Operation::IdempotentWrite,
+            _ => false,
+        });
+        pattern.overlaps(acl) || is_elsewhere
+    })
 }
 
 /// Returns true if the caller has no groups, and an effective group ACL, for any operation, covers a wanted resource.
@@ -58,10 +128,9 @@ pub fn depends_on_groups<'a>(
     caller: &Identity,
     wanted: &[AccessRight],
 ) -> bool {
-    let is_relevant = |acl: &AclBinding| wanted.iter().any(|(pattern, _)| pattern.overlaps(acl));
     !index.ignores_groups
         && caller.groups.is_empty()
-        && all.any(|acl| group_name(&acl.principal).is_some() && is_relevant(acl))
+        && all.any(|acl| group_name(&acl.principal).is_some() && can_decide(acl, wanted))
 }
 
 /// Returns true if one of the caller's ACLs on a wanted resource, for any operation, is limited to certain hosts. The
@@ -72,6 +141,6 @@ pub fn depends_on_host<'a>(
     wanted: &[AccessRight],
 ) -> bool {
     all.any(|acl| {
-        *acl.host != *"*" && applies_to_caller(acl, caller) && wanted.iter().any(|(pattern, _)| pattern.overlaps(acl))
+        *acl.host != *"*" && applies_to_caller(acl, caller) && can_decide(acl, wanted)
     })
 }

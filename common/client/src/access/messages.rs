@@ -6,7 +6,7 @@ use odradek_common::security::{
     AclBinding, AclPermission, Operation, PatternKind, QuotaEntity, QuotaKey, Resource, ResourceKind,
 };
 use odradek_metadata::quota_entity;
-use odradek_proto::admin::{AccessCheck, AccessLoss, ExportedAcl, ExportedQuota, QuotaEntityPart, UserDescription};
+use odradek_proto::admin::{AccessCheck, AccessDecision, AccessLoss, ExportedAcl, ExportedQuota, QuotaEntityPart, UserDescription};
 
 use super::rights::{AccessRight, ResourcePattern};
 use super::users::UserMechanisms;
@@ -46,6 +46,11 @@ pub fn right(check: &AccessCheck) -> Option<AccessRight> {
     let name = if kind == ResourceKind::Cluster { Resource::CLUSTER_NAME } else { check.resource_name.as_str() };
     let pattern = ResourcePattern { kind, name: name.to_owned(), pattern: PatternKind::Literal };
     Some((pattern, named(Operation::ALL, &check.operation)?))
+}
+
+/// Returns the right to which the decision's rule and ACL apply.
+pub fn deciding_right(decision: &AccessDecision) -> Option<AccessRight> {
+    right(decision.decided_by.as_ref().or(decision.check.as_ref())?)
 }
 
 pub fn lost_pattern(loss: &AccessLoss) -> Option<ResourcePattern> {

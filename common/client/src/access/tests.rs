@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use odradek_common::security::{
     AclBinding, AclPermission, Identity, Operation, ResourceKind, ScramMechanism, UserGroups,
 };
-use odradek_metadata::acls::{AclIndex, AclPolicy};
+use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
 use odradek_proto::admin::ListAclsRequest;
 
 use super::change::{AclAuthor, AclChange};
+use super::decision;
 use super::messages::{self, named};
 use super::rights::{self, ResourcePattern};
 use super::selection;
@@ -52,6 +53,7 @@ fn a_loss_is_what_was_allowed_and_is_refused_now() {
         ("ALLOW * read GROUP *", "DENY a read GROUP g*", "", false, "User:a group g* * READ"),
         ("ALLOW a read TOPIC t 10.0.0.0/8", "DENY a read TOPIC *", "", false, "User:a topic t 10.0.0.0/8 READ"),
         ("ALLOW a read TOPIC t", "DENY a read TOPIC t 10.1.2.3", "", false, "User:a topic t 10.1.2.3 READ"),
+        ("ALLOW a read TOPIC t", "DENY a describe TOPIC t", "", false, "User:a topic t * READ,DESCRIBE"),
         ("ALLOW root read TOPIC t", "DENY * all TOPIC *", "", false, ""),
         ("DENY a read TOPIC t", "ALLOW b read TOPIC t", "DENY a read TOPIC t", false, ""),
         ("", "ALLOW a all TOPIC t", "", true, closed.as_str()),
@@ -97,6 +99,29 @@ fn a_gain_is_listed_if_it_reaches_everybody_or_lifts_a_denial() {
         let present = acls(present);
         let gains = change(&present, add, remove, is_open).gains(present.iter()).gains;
         assert_eq!(String::from_iter(gains.into_iter().map(|gain| gain.principal)), expected, "+{add} -{remove}");
+    }
+}
+
+#[test]
+fn a_check_names_the_other_permission_that_decides() {
+    for (present, question, expected) in [
+        ("ALLOW a create CLUSTER kafka-cluster;DENY a all TOPIC t", "create TOPIC t", "true CREATE CLUSTER"),
+        ("ALLOW a all CLUSTER kafka-cluster", "delete TOPIC t", "true DELETE CLUSTER"),
+        ("ALLOW a all CLUSTER kafka-cluster;ALLOW a create TOPIC t", "create TOPIC t", "true"),
+        ("ALLOW a all CLUSTER kafka-cluster", "delete GROUP g", "false"),
+        ("ALLOW a read TOPIC t;DENY * describe TOPIC *", "read TOPIC t", "false DESCRIBE TOPIC"),
+        ("DENY * describe TOPIC *", "read TOPIC t", "false"),
+        ("ALLOW a two-phase-commit TRANSACTIONAL_ID x", "two-phase-commit TRANSACTIONAL_ID x", "false WRITE TRANSACTIONAL_ID"),
+        ("ALLOW a write TOPIC t", "idempotent-write CLUSTER kafka-cluster", "true"),
+    ] {
+        let mut index = AclIndex::default();
+        acls(present).iter().for_each(|acl| index.insert(acl));
+        let asked = acls(&format!("ALLOW a {question}"));
+        let wanted = Vec::from_iter(asked.iter().map(|acl| (ResourcePattern::of(acl), acl.operation)));
+        let caller = Caller { identity: &Identity::of_user("a"), address: decision::UNNAMED_ADDRESS };
+        let decided = decision::decide(&AclPolicy::default(), &index, caller, &wanted).remove(0);
+        let by = decided.decided_by.map(|by| format!(" {} {}", by.operation, by.resource_type)).unwrap_or_default();
+        assert_eq!(format!("{}{by}", decided.allowed), expected, "{present}: {question}");
     }
 }
 

@@ -24,7 +24,7 @@ use odradek_common::security::{
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
 use odradek_node::diagnostics::NodeQuery;
 use odradek_proto::admin::{
-    AccessDecision, AccessRule, AlterAclsRequest, AlterAclsResponse, ConfigResourceType, DescribeAccessRequest,
+    AccessRule, AlterAclsRequest, AlterAclsResponse, ConfigResourceType, DescribeAccessRequest,
     DescribeAccessResponse, ListAclsRequest, ListAclsResponse,
 };
 use odradek_wire::create_acls_request::AclCreation;
@@ -240,21 +240,14 @@ pub(crate) async fn with_missing(admin: &mut Admin, error: ClientError, needed: 
         return error;
     }
 
-    // CREATE and DELETE on the cluster imply the same operation on every topic.
-    let wider = [Operation::Create, Operation::Delete].map(on_cluster);
-    let checks = needed.iter().chain(&wider).map(messages::of_right).collect();
+    let checks = needed.iter().map(messages::of_right).collect();
     admin.renew();
     let Ok(own) = admin.call("permissions", DescribeAccessRequest { checks, ..Default::default() }).await else {
         return error.for_lack_of(needed);
     };
 
-    let (of_needed, of_wider) = own.decisions.split_at(needed.len().min(own.decisions.len()));
-    let is_covered = |(pattern, operation): &AccessRight| {
-        let mut held = wider.iter().zip(of_wider).filter(|(_, decision)| decision.allowed);
-        pattern.kind == ResourceKind::Topic && held.any(|((_, wide), _)| wide == operation)
-    };
-    let is_missing = |(right, decision): &(AccessRight, &AccessDecision)| !decision.allowed && !is_covered(right);
-    let missing = Vec::from_iter(needed.into_iter().zip(of_needed).filter(is_missing));
+    let refusals = own.decisions.iter().filter(|decision| !decision.allowed);
+    let missing = Vec::from_iter(refusals.filter_map(|decision| Some((messages::deciding_right(decision)?, decision))));
 
     let error = match missing.iter().find(|(_, decision)| decision.rule() == AccessRule::MatchingAcl) {
         Some(((pattern, operation), _)) => {

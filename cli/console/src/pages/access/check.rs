@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use odradek_client::access::messages;
 use odradek_client::access::rights::{self, AccessRight};
-use odradek_common::security::{GROUPS_MAX, group_name};
+use odradek_common::security::{GROUPS_MAX, Operation, group_name};
 use odradek_operations::cluster::acls::{self, IS_OPEN, Judged, SUPER_USERS};
 use odradek_operations::sign_in;
 use odradek_proto::admin::{AccessDecision, AccessRule, DescribeAccessResponse, ListAclsRequest};
@@ -144,6 +144,19 @@ fn headline(v: &Reader, outcome: &DescribeAccessResponse) -> Html {
     }
 }
 
+/// Names the permission that decides, if it is not the one that was asked for.
+fn other_permission(v: &Reader, decision: &AccessDecision) -> Html {
+    let Some(deciding) = decision.decided_by.as_ref().and_then(messages::right) else { return html! {} };
+    let right = super::right(v, &deciding);
+    match (decision.allowed, deciding.1) {
+        (true, Operation::Delete) => {
+            say!(v, { (right) " deletes topics, but not records. " }, { (right) "可删除主题，但不能删除记录。" })
+        }
+        (true, _) => say!(v, { (right) " is enough. " }, { "拥有" (right) "即可。" }),
+        (false, _) => say!(v, { "A client also needs " (right) ". " }, { "客户端还需要" (right) "。" }),
+    }
+}
+
 fn table(v: &Visit, outcome: &DescribeAccessResponse) -> Html {
     let verdict = |one: &AccessDecision| {
         if one.allowed {
@@ -162,12 +175,13 @@ fn table(v: &Visit, outcome: &DescribeAccessResponse) -> Html {
             "The resource has no ACL, and `{IS_OPEN}` is true",
             "该资源没有 ACL，且 `{IS_OPEN}` 为 true"
         )),
+        (_, AccessRule::WritableTopic) => html! { (v.t("The user may write to a topic", "该用户可以写入某个主题")) },
         (_, AccessRule::NoAcl) => html! { (v.t("No ACL allows it", "没有 ACL 允许此操作")) },
         (_, rule) => html! { (rule.as_str_name()) },
     };
 
     let next = |one: &AccessDecision| {
-        let right = right_of(one)?;
+        let right = messages::deciding_right(one)?;
         if one.rule() == AccessRule::NoAcl {
             return Some(action(v, &form::url(AddAcls::PATH, &outcome.principal, &right)?, v.t("Grant…", "授权…")));
         }
@@ -181,7 +195,7 @@ fn table(v: &Visit, outcome: &DescribeAccessResponse) -> Html {
         .prose(v.t("Permission", "权限"), |one| {
             right_of(one).map(|right| super::right(v, &right)).unwrap_or_default()
         })
-        .prose(v.t("Because", "原因"), reason)
+        .prose(v.t("Because", "原因"), |one| html! { (other_permission(v, one)) (reason(one)) })
         .text("", |one| next(one).unwrap_or_default())
         .render()
 }
