@@ -73,7 +73,7 @@ impl AclPlan {
             }))
             .effects(are_settings_assumed.then(|| ActionEffect::plain(v.t("assumed", "假定"), assumed)))
             .undo(back)
-            .facts((&changed, &outcome.losses, outcome.locks_out_caller))
+            .facts((&changed, &outcome.losses, &outcome.gains, outcome.locks_out_caller))
             .button(if is_removal { v.t("Revoke the ACL", "撤销 ACL") } else { v.t("Add the ACLs", "添加 ACL") });
         let preview = same.into_iter().fold(preview, Preview::command);
         Ok(if outcome.locks_out_caller { preview.destructive(rights::short_principal(principal)) } else { preview })
@@ -119,8 +119,7 @@ fn commands(v: &Visit, acls: &[AclBinding], is_removal: bool, force: bool) -> Ve
     rights::flag_words(&wanted).into_iter().map(command).collect()
 }
 
-fn loss_effects(v: &Reader, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
-    let tag = v.t("locks out", "失去权限");
+fn loss_effects(v: &Visit, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
     let own = v.t(
         "You lose ALTER on the cluster, and cannot undo this change yourself.",
         "你将失去集群的 ALTER 权限，且无法自行撤销此变更。",
@@ -129,35 +128,53 @@ fn loss_effects(v: &Reader, outcome: &AlterAclsResponse) -> Vec<ActionEffect> {
         outcome.locks_out_caller.then(|| ActionEffect::bad(v.t("you", "你自己"), html! { b { (own) } })),
     );
 
-    let shown = outcome.losses.iter().take(LOSSES_SHOWN);
-    effects.extend(shown.filter_map(|loss| Some(ActionEffect::warn(tag, effect_sentence(v, loss, false)?))));
-    let more = outcome.losses.len().saturating_sub(LOSSES_SHOWN);
-    if more > 0 || outcome.more_losses {
-        let more = v.number(more);
-        let bound = if outcome.more_losses { v.t("at least ", "至少 ") } else { "" };
-        effects.push(ActionEffect::warn(tag, tr!(v, "And {bound}{more} more.", "另有 {bound}{more} 项。")));
+    let own_user = v.console.own_user().map(|user| format!("User:{user}"));
+    if outcome.losses.iter().any(|loss| own_user.as_ref() == Some(&loss.principal)) {
+        let text = v.t(
+            "The console’s own account loses access. Its charts and alarms cover only what it may describe.",
+            "控制台自身的账号将失去权限。图表和告警只涵盖该账号有权查看的内容。",
+        );
+        effects.push(ActionEffect::bad(v.t("console", "控制台"), text));
     }
 
+    effects.extend(listed_effects(v, &outcome.losses, outcome.more_losses, false));
     if effects.is_empty() {
         effects.push(ActionEffect::plain(v.t("access", "影响"), v.t("Nobody loses access.", "没有人会失去权限。")));
     }
 
-    let gains = outcome.gains.iter().flat_map(|all| &all.gains).take(LOSSES_SHOWN);
-    let tag = v.t("opens", "开放");
-    effects.extend(gains.filter_map(|gain| Some(ActionEffect::warn(tag, effect_sentence(v, gain, true)?))));
+    effects.extend(outcome.gains.iter().flat_map(|all| listed_effects(v, &all.gains, all.more, true)));
+    effects
+}
+
+/// Lists the first losses or gains, and counts the rest. `is_partial` is true if the dry run has not found them all.
+fn listed_effects(v: &Reader, all: &[AccessLoss], is_partial: bool, is_gain: bool) -> Vec<ActionEffect> {
+    let tag = if is_gain { v.t("opens", "开放") } else { v.t("locks out", "失去权限") };
+    let shown = all.iter().take(LOSSES_SHOWN).filter_map(|one| effect_sentence(v, one, is_gain));
+    let mut effects = Vec::from_iter(shown.map(|sentence| ActionEffect::warn(tag, sentence)));
+    let more = all.len().saturating_sub(LOSSES_SHOWN);
+    if more > 0 || is_partial {
+        let more = v.number(more);
+        let bound = if is_partial { v.t("at least ", "至少 ") } else { "" };
+        effects.push(ActionEffect::warn(tag, tr!(v, "And {bound}{more} more.", "另有 {bound}{more} 项。")));
+    }
     effects
 }
 
 fn effect_sentence(v: &Reader, loss: &AccessLoss, is_gain: bool) -> Option<Html> {
     let resource = resource(v, &messages::lost_pattern(loss)?);
     let operations = v.list(&loss.operations);
-    let others = v.t("Every user whom no ACL names", "未被 ACL 点名的所有用户");
+    let others = if is_gain {
+        v.t("Every user", "所有用户")
+    } else {
+        v.t("Every user without a grant of its own", "没有自己的相应授权的所有用户")
+    };
     let who = html! { b { @if loss.principal == EVERYBODY { (others) } @else { (name(&loss.principal)) } } };
     let verb = if is_gain { v.t(" gains ", " 将获得") } else { v.t(" loses ", " 将失去") };
     Some(html! {
         (say!(v, { (who) (verb) (operations) " on " (resource) }, { (who) (verb) (resource) " 的 " (operations) " 权限" }))
         @if loss.host != "*" { (v.t(", from ", "，来源 ")) (name(&loss.host)) }
         @if !loss.member_of.is_empty() { (v.t(", if a member of ", "，前提是属于 ")) (name(&loss.member_of)) }
+        @if is_gain && loss.principal == EVERYBODY { (v.t(", unless an ACL denies it", "，除非有 ACL 拒绝")) }
     })
 }
 
