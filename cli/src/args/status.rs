@@ -28,7 +28,7 @@ Examples:
   odradek changes topic/orders --since 7d
   odradek changes 'broker/*' --since 'yesterday 22:00' --until 06:00")]
 pub struct ChangesArgs {
-    /// Only changes of topic/NAME, broker/ID or group/NAME. A name alone and patterns work too.
+    /// Only changes of topic/NAME, broker/ID, group/NAME or user/NAME. A name alone and patterns work too.
     #[arg(value_name = "WHAT")]
     pub of: Option<String>,
     /// The start, such as 2h, yesterday, 14:00 or '2026-01-31 12:00', in local time.

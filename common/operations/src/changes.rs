@@ -12,10 +12,14 @@ use prost::Message;
 const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// Returns true if `is_named` accepts a resource that the change concerns, with its kind (`topic/orders`) or without
-/// (`orders`).
+/// (`orders`). A user is also offered as a principal (`User:alice`).
 pub fn concerns(change: &Change, is_named: impl Fn(&str) -> bool) -> bool {
-    let mut resources = change.topics.iter().map(|topic| format!("topic/{topic}")).chain([change.resource.clone()]);
-    resources.any(|resource| is_named(&resource) || resource.split_once('/').is_some_and(|(_, name)| is_named(name)))
+    let topics = change.topics.iter().map(|topic| format!("topic/{topic}"));
+    let mut resources = topics.chain(change.subjects.iter().chain([&change.resource]).cloned());
+    resources.any(|resource| {
+        let (kind, name) = resource.split_once('/').unwrap_or(("", &resource));
+        is_named(&resource) || is_named(name) || kind == "user" && is_named(&format!("User:{name}"))
+    })
 }
 
 /// Returns true for an automatic change of partitions, such as of leaders or ISRs, of which one broker restart causes

@@ -3,7 +3,7 @@
 
 use odradek_client::relay::status::shortened;
 use odradek_common::Uuid;
-use odradek_common::security::{AclBinding, QuotaKey, ScramMechanism};
+use odradek_common::security::{AclBinding, PatternKind, QuotaKey, ResourceKind, ScramMechanism};
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{ClientQuotaRecord, DelegationTokenRecord};
 use odradek_metadata::{Image, quota_entity};
@@ -42,7 +42,16 @@ fn of_acl(kind: ChangeKind, verb: &str, acl: &AclBinding) -> Change {
     let [name, principal, host] = [&acl.resource_name, &acl.principal, &acl.host].map(|text| short(text));
     let summary =
         format!("{verb} ACL: {permission} {principal} {operation} on {resource_kind} {name} ({pattern}) from {host}");
-    change(kind, "acls".to_owned(), summary)
+    let end = if *pattern == PatternKind::Prefixed { "*" } else { "" };
+    let resource = format!("{}/{name}{end}", resource_kind.to_string().to_lowercase().replace('_', "-"));
+    let mut subjects = vec![of_principal(&principal)];
+    subjects.extend((*resource_kind != ResourceKind::Cluster).then_some(resource));
+    Change { subjects, ..change(kind, "acls".to_owned(), summary) }
+}
+
+/// Returns a principal in the form of `Change::subjects`.
+fn of_principal(principal: &str) -> String {
+    principal.strip_prefix("User:").map_or_else(|| format!("principal/{principal}"), |user| format!("user/{user}"))
 }
 
 fn of_credential(verb: &str, user: &str, mechanism: ScramMechanism) -> Change {
@@ -61,7 +70,7 @@ fn of_token_record(record: &DelegationTokenRecord, before: &Image) -> Change {
 
 fn of_token(verb: &str, id: &str, owner: &str) -> Change {
     let summary = format!("{verb} delegation token {} of {}", short(id), short(owner));
-    change(ChangeKind::TokenChanged, format!("token/{id}"), summary)
+    Change { subjects: vec![of_principal(&short(owner))], ..change(ChangeKind::TokenChanged, format!("token/{id}"), summary) }
 }
 
 fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
@@ -80,7 +89,8 @@ fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
         None => format!("unset {} for {holder}{was}", key.name()),
     };
     let config = record.key.clone();
-    Some(Change { config, old_value, new_value, ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary) })
+    let subjects = quota_entity::parts(&entity).filter_map(|(kind, name)| Some(format!("{kind}/{}", short(name?)))).collect();
+    Some(Change { config, old_value, new_value, subjects, ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary) })
 }
 
 #[cfg(test)]

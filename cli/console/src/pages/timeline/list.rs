@@ -256,7 +256,7 @@ fn filters(v: &Visit) -> Html {
         ("access", v.t("Users, ACLs and quotas", "用户、ACL 与配额")),
     ];
     let fields = html! {
-        (Field::text(v, "subject", v.t("Topic, group or broker", "主题、消费组或 broker"))
+        (Field::text(v, "subject", v.t("Topic, group, broker or user", "主题、消费组、broker 或用户"))
             .placeholder("orders, test-*, broker/2").grow())
         (Field::select(v, "kind", v.t("Kind", "类别"), kinds))
         (Field::text(v, "since", v.t("From", "从")).placeholder("-2h"))
