@@ -70,6 +70,13 @@ pub struct DiskSpace {
     pub inodes_available: u64,
 }
 
+impl DiskSpace {
+    /// Returns the size without the reserved bytes. As in `df`, the used share of a disk is a share of this.
+    pub fn capacity(&self) -> u64 {
+        self.total.saturating_sub(self.reserved)
+    }
+}
+
 /// Intended use of a range of a file, as a hint for the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {

@@ -208,7 +208,7 @@ impl UsageTracker {
     fn disk(&self, device: u64, directories: &[DirectorySample]) -> Option<DiskUsage> {
         let mut own = directories.iter().filter(|directory| directory.space.device == device);
         let space = own.clone().map(|directory| directory.space).min_by_key(|space| space.available)?;
-        let total_bytes = space.total.saturating_sub(space.reserved);
+        let total_bytes = space.capacity();
         let kept_bytes: u64 = own.clone().map(|directory| directory.kept_bytes).sum();
         Some(DiskUsage {
             total_bytes,

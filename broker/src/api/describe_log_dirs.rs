@@ -56,7 +56,8 @@ impl Api {
             let describe = move || (tells_logs.then(|| replicas.describe_unserved()), replicas.describe_log_dirs());
             let (unserved, directories) = world.spawn_blocking(describe).await;
             let results = directories.into_iter().map(|directory| {
-                let sizes = [directory.kept_bytes, directory.stray_bytes].map(number);
+                let reserved_bytes = directory.space.map_or(0, |space| space.reserved);
+                let sizes = [directory.kept_bytes, directory.stray_bytes, reserved_bytes].map(number);
                 let bytes = tells_bytes.then(|| own::numbers_field(own::UNSERVED_BYTES, sizes));
                 let logs = unserved.as_ref().and_then(|all| serde_json::to_vec(all.get(&directory.path)?).ok());
                 let logs = logs.map(|json| RawTaggedField { tag: own::UNSERVED_LOGS, data: json.into() });

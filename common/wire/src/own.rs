@@ -67,7 +67,8 @@ pub const DEFAULT_FACTOR: u32 = 10_160;
 /// recognise the producer's retry.
 pub const TRANSACTION_LAST_EPOCH: u32 = 10_010;
 /// A tag in DescribeLogDirs that requests the size of the logs that a broker keeps but does not serve. The response has
-/// two numbers per directory: the bytes of deleted topics that can still be restored, and the bytes of stray logs.
+/// three numbers per directory: the bytes of deleted topics that can still be restored, the bytes of stray logs, and
+/// the free bytes that the file system reserves for privileged users. Release 0.6.0 knows only the first two.
 pub const UNSERVED_BYTES: u32 = 10_020;
 /// A tag in DescribeLogDirs that lists the stray logs and the restorable logs of deleted topics. The response has an
 /// `odradek_node::unserved::UnservedLogs` per directory.

@@ -110,7 +110,7 @@ impl ReplicaManager {
                 &|dir| Some(of(dir).uncleanable_bytes),
             ),
             by_dir("odradek_log_directory_total_bytes", "The size of a log directory's file system.", &|dir| {
-                Some(dir.last_space()?.total)
+                Some(dir.last_space()?.capacity())
             }),
             by_dir("odradek_log_directory_usable_bytes", "The free space of a log directory's file system.", &|dir| {
                 Some(dir.last_space()?.available)

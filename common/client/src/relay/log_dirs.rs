@@ -72,15 +72,16 @@ fn log_dir(broker: BrokerId, dir: &DescribeLogDirsResult, topics: &BTreeSet<Stri
 
     let known = |bytes: i64| (bytes >= 0).then_some(bytes);
     let mut unserved = own::field(&dir.unknown_tagged_fields, own::UNSERVED_BYTES).into_iter().flat_map(own::numbers);
+    let [kept_bytes, stray_bytes, reserved_bytes] = std::array::from_fn(|_| unserved.next());
     proto::LogDir {
-        kept_bytes: unserved.next(),
-        stray_bytes: unserved.next(),
+        kept_bytes,
+        stray_bytes,
         integrity: own::field(&dir.unknown_tagged_fields, own::LOG_DIR_INTEGRITY)
             .and_then(|field| proto::LogDirIntegrity::decode(field.clone()).ok()),
         broker_id: broker.0,
         path: dir.log_dir.to_string(),
         error: outcome(&checked(dir.error_code, &dir.log_dir)).0,
-        total_bytes: known(dir.total_bytes),
+        total_bytes: known(dir.total_bytes.saturating_sub(reserved_bytes.unwrap_or(0))),
         usable_bytes: known(dir.usable_bytes),
         replicas: replicas.collect(),
     }

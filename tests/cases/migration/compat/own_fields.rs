@@ -426,7 +426,8 @@ impl<'a> Conversation<'a> {
         let request = wire::DescribeLogDirsRequest { topics: None, unknown_tagged_fields };
         let sizes = wait_for("the kept log", LIMIT, || {
             let fields = self.call(4, &request)?.results.remove(0).unknown_tagged_fields;
-            let sizes = Vec::from_iter(own::numbers(&fields[0].data).map(i64::signum));
+            // The third number depends on the machine's file system.
+            let sizes = Vec::from_iter(own::numbers(&fields[0].data).take(2).map(i64::signum));
             Ok(sizes.contains(&1).then_some(sizes))
         })?;
         self.received(&[own::numbers_field(own::UNSERVED_BYTES, sizes)]);
