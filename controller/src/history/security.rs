@@ -70,7 +70,10 @@ fn of_token_record(record: &DelegationTokenRecord, before: &Image) -> Change {
 
 fn of_token(verb: &str, id: &str, owner: &str) -> Change {
     let summary = format!("{verb} delegation token {} of {}", short(id), short(owner));
-    Change { subjects: vec![of_principal(&short(owner))], ..change(ChangeKind::TokenChanged, format!("token/{id}"), summary) }
+    Change {
+        subjects: vec![of_principal(&short(owner))],
+        ..change(ChangeKind::TokenChanged, format!("token/{id}"), summary)
+    }
 }
 
 fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
@@ -89,8 +92,15 @@ fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
         None => format!("unset {} for {holder}{was}", key.name()),
     };
     let config = record.key.clone();
-    let subjects = quota_entity::parts(&entity).filter_map(|(kind, name)| Some(format!("{kind}/{}", short(name?)))).collect();
-    Some(Change { config, old_value, new_value, subjects, ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary) })
+    let subjects =
+        quota_entity::parts(&entity).filter_map(|(kind, name)| Some(format!("{kind}/{}", short(name?)))).collect();
+    Some(Change {
+        config,
+        old_value,
+        new_value,
+        subjects,
+        ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary)
+    })
 }
 
 #[cfg(test)]

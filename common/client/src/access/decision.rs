@@ -140,7 +140,5 @@ pub fn depends_on_host<'a>(
     caller: &Identity,
     wanted: &[AccessRight],
 ) -> bool {
-    all.any(|acl| {
-        *acl.host != *"*" && applies_to_caller(acl, caller) && can_decide(acl, wanted)
-    })
+    all.any(|acl| *acl.host != *"*" && applies_to_caller(acl, caller) && can_decide(acl, wanted))
 }

@@ -6,7 +6,9 @@ use odradek_common::security::{
     AclBinding, AclPermission, Operation, PatternKind, QuotaEntity, QuotaKey, Resource, ResourceKind,
 };
 use odradek_metadata::quota_entity;
-use odradek_proto::admin::{AccessCheck, AccessDecision, AccessLoss, ExportedAcl, ExportedQuota, QuotaEntityPart, UserDescription};
+use odradek_proto::admin::{
+    AccessCheck, AccessDecision, AccessLoss, ExportedAcl, ExportedQuota, QuotaEntityPart, UserDescription,
+};
 
 use super::rights::{AccessRight, ResourcePattern};
 use super::users::UserMechanisms;

@@ -111,7 +111,11 @@ fn a_check_names_the_other_permission_that_decides() {
         ("ALLOW a all CLUSTER kafka-cluster", "delete GROUP g", "false"),
         ("ALLOW a read TOPIC t;DENY * describe TOPIC *", "read TOPIC t", "false DESCRIBE TOPIC"),
         ("DENY * describe TOPIC *", "read TOPIC t", "false"),
-        ("ALLOW a two-phase-commit TRANSACTIONAL_ID x", "two-phase-commit TRANSACTIONAL_ID x", "false WRITE TRANSACTIONAL_ID"),
+        (
+            "ALLOW a two-phase-commit TRANSACTIONAL_ID x",
+            "two-phase-commit TRANSACTIONAL_ID x",
+            "false WRITE TRANSACTIONAL_ID",
+        ),
         ("ALLOW a write TOPIC t", "idempotent-write CLUSTER kafka-cluster", "true"),
     ] {
         let mut index = AclIndex::default();

@@ -24,8 +24,8 @@ use odradek_common::security::{
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller};
 use odradek_node::diagnostics::NodeQuery;
 use odradek_proto::admin::{
-    AccessRule, AlterAclsRequest, AlterAclsResponse, ConfigResourceType, DescribeAccessRequest,
-    DescribeAccessResponse, ListAclsRequest, ListAclsResponse,
+    AccessRule, AlterAclsRequest, AlterAclsResponse, ConfigResourceType, DescribeAccessRequest, DescribeAccessResponse,
+    ListAclsRequest, ListAclsResponse,
 };
 use odradek_wire::create_acls_request::AclCreation;
 use odradek_wire::delete_acls_request::DeleteAclsFilter;

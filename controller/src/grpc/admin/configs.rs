@@ -8,7 +8,7 @@
 use futures::future::join_all;
 use odradek_client::relay::Relay;
 use odradek_client::relay::configs::alter_at;
-use odradek_client::relay::status::{outcome, status, status_at};
+use odradek_client::relay::status::{outcome, status, status_at, status_with};
 use odradek_common::ErrorCode;
 use odradek_common::security::Operation;
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
@@ -17,7 +17,7 @@ use odradek_metadata::{ConfigResource, ResourceType};
 use odradek_operations::cluster::configs::ConfigOwnerKind;
 use odradek_operations::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_proto::admin as proto;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Call;
 use super::lists::{only, page};
@@ -56,13 +56,21 @@ pub async fn alter(call: Call, request: proto::AlterConfigsRequest) -> Result<pr
     let previewed = request.with_loss.then(|| request.clone());
     let decided = call.decide(request, move |decider, context, _| {
         decide(decider, context, changes)
-            .map(|results| only(results)?.map(|()| Default::default()).map_err(|error| status_at("changes", &error)))
+            .map(|results| only(results)?.map(|()| Default::default()).map_err(|error| status_of_change(&error)))
     });
     let mut response: proto::AlterConfigsResponse = decided.await?;
     if let Some(request) = previewed {
         response.loss = Some(loss(&call, request).await.into());
     }
     Ok(response)
+}
+
+/// Converts the error of a change. A failed condition is a lost race, after which the caller should read again.
+fn status_of_change(error: &ApiError) -> Status {
+    match error.code {
+        ErrorCode::InvalidUpdateVersion => status_with(Code::Aborted, error, Vec::new()),
+        _ => status_at("changes", error),
+    }
 }
 
 async fn loss(call: &Call, request: proto::AlterConfigsRequest) -> ConfigLoss {
