@@ -196,22 +196,28 @@ impl<K: Ord + Clone> ConsumerGroup<K> {
             return Ok(KnownMember::new(member));
         };
 
+        if joins && self.members.get(id).is_some_and(|known| known.info.instance_id.as_deref() != Some(instance_id)) {
+            let message = format!(
+                "Member {id} cannot take the instance id {instance_id}, because it is already in the group without \
+                 that id. Join with a new member id."
+            );
+            return Err(GroupRefusal::new(ErrorCode::InvalidRequest, message));
+        }
+
         match self.static_member(instance_id) {
-            None if joins => {
-                let member = self.members.get(id).cloned().unwrap_or_else(|| ConsumerMember::new(id.clone()));
-                Ok(KnownMember::new(member))
-            }
-            Some(existing) if joins => {
-                if !existing.is_classic() && existing.current.epoch != AWAY_EPOCH {
-                    let message = format!(
-                        "Static member {id} with instance id {instance_id} cannot join the group because the \
-                         instance id is owned by {} member.",
-                        existing.id
-                    );
-                    return Err(GroupRefusal::new(ErrorCode::UnreleasedInstanceId, message));
-                }
+            None if joins => Ok(KnownMember::new(ConsumerMember::new(id.clone()))),
+            Some(existing) if joins && (existing.is_classic() || existing.current.epoch == AWAY_EPOCH) => {
                 Ok(self.replace(existing, id.clone()))
             }
+            Some(existing) if joins && existing.id != *id => {
+                let message = format!(
+                    "Static member {id} with instance id {instance_id} cannot join the group because the instance id \
+                     is owned by {} member.",
+                    existing.id
+                );
+                Err(GroupRefusal::new(ErrorCode::UnreleasedInstanceId, message))
+            }
+            // This includes a member that joins again under its own ID, after it was fenced or missed a response.
             _ => {
                 let member = self.expect_static(instance_id, id)?;
                 member.check_epoch(self.kind, epoch, claimed)?;
