@@ -64,10 +64,19 @@ impl ClassicGroup {
     pub(crate) fn join(&mut self, join: JoinAttempt<'_>, turn: &mut GroupTurn<'_>) {
         let JoinAttempt { ticket, request, config, .. } = join;
         let member_id = request.member_id.as_str();
-        if !self.accepts(member_id, request.group_instance_id.as_deref(), config) {
-            self.trace_member(CauseKind::TooLarge, member_id, "did not find room when it joined again");
-            self.remove(member_id);
+        // A static member that returns without its member ID counts as the member that it replaces.
+        let known_id = match request.group_instance_id.as_deref().and_then(|id| self.static_member(id)) {
+            Some(replaced) if member_id.is_empty() => replaced.clone(),
+            _ => member_id.into(),
+        };
+
+        if !self.accepts(&known_id, config) {
+            self.trace_member(CauseKind::TooLarge, &known_id, "did not find room when it joined again");
+            self.remove(&known_id);
+            self.end_session(&known_id, turn);
             turn.reply_now(ticket, join_refused("", ErrorCode::GroupMaxSizeReached));
+            // The other members may have been waiting only for this one (KAFKA-21362).
+            self.complete_join_if_due(turn);
         } else if member_id.is_empty() {
             self.join_new(join, turn);
         } else {
@@ -76,12 +85,8 @@ impl ClassicGroup {
     }
 
     /// Returns true if the group has room for the member. In the join phase only members that have rejoined count, so
-    /// if the group has become too large, the last to rejoin are refused. A static member that returns without its
-    /// member ID counts as the member that it replaces.
-    fn accepts(&self, member_id: &str, instance_id: Option<&str>, config: &GroupConfig) -> bool {
-        let known =
-            instance_id.filter(|_| member_id.is_empty()).and_then(|instance_id| self.static_member(instance_id));
-        let member_id = known.map_or(member_id, |id| &**id);
+    /// if the group has become too large, the last to rejoin are refused.
+    fn accepts(&self, member_id: &str, config: &GroupConfig) -> bool {
         match self.state() {
             ClassicState::Empty | ClassicState::Dead => true,
             ClassicState::PreparingRebalance => {

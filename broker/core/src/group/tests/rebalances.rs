@@ -201,3 +201,25 @@ fn an_unused_member_id_expires_with_its_session_timeout() {
     let late = bench.join(&id, None);
     assert_eq!(joined(bench.answer(late)).0, ErrorCode::UnknownMemberId);
 }
+
+/// KAFKA-21362.
+#[test]
+fn a_full_group_does_not_wait_for_a_member_that_it_has_refused() {
+    for instance in [None, Some("last")] {
+        let mut bench = Bench::new(config());
+        let joins = [None, None, instance].map(|instance| bench.join_with("", instance, &[("range", &["t"])], 3));
+        bench.pass_until(joins[0]);
+        let ids = joins.map(|join| joined(bench.answer(join)).1.member_id.to_string());
+        bench.assign(&ids, 1);
+
+        let mut bench = Bench::over(GroupConfig { size_max: 2, ..config() }, bench.log.batches.clone(), bench.now);
+        let first = bench.join(&ids[0], None);
+        bench.join(&ids[1], None);
+        assert!(bench.answer(first).is_none());
+        // A static member that has restarted has no member ID.
+        let last = bench.join(if instance.is_some() { "" } else { ids[2].as_str() }, instance);
+        assert_eq!(joined(bench.answer(last)).0, ErrorCode::GroupMaxSizeReached);
+        let (error, response) = joined(bench.answer(first));
+        assert_eq!((error, response.members.len()), (ErrorCode::None, 2), "{instance:?}");
+    }
+}
