@@ -137,9 +137,9 @@ impl ComparedCluster {
         self.names.insert(name.to_owned(), text.to_owned());
     }
 
-    /// Whether an alias replaces this text already.
-    pub fn has_alias(&self, text: &str) -> bool {
-        self.aliases.contains_key(text)
+    /// The alias that replaces this text, if there is one already.
+    pub fn alias_of(&self, text: &str) -> Option<&str> {
+        self.aliases.get(text).map(String::as_str)
     }
 
     /// What this side calls that; without such a name, the word stands for itself.

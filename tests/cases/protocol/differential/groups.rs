@@ -1,6 +1,8 @@
 //! Groups: what is answered before there is a coordinator, FindCoordinator, and what stands on its own of JoinGroup,
 //! SyncGroup, Heartbeat and LeaveGroup. [`Group`] is what the files beside this one ask groups with.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odradek_common::{ErrorCode, Uuid};
@@ -197,7 +199,7 @@ fn name_member(side: &mut ComparedCluster, id: &str, name: &str) {
 /// The leader, and whoever describes the group, sees ids of members that have not been answered yet.
 fn learn_others<'a>(side: &mut ComparedCluster, ids: impl Iterator<Item = &'a Str>) {
     for id in ids {
-        if !side.has_alias(id) {
+        if side.alias_of(id).is_none() {
             side.alias(id.as_str(), &member_alias(id, "not answered yet"));
         }
     }
@@ -267,17 +269,21 @@ impl<'a> Group<'a> {
     pub fn describe(&mut self, case: &str) -> anyhow::Result<()> {
         let version = self.at::<DescribeGroupsRequest>(0..=i16::MAX)?;
         let request = DescribeGroupsRequest { groups: vec![self.id.as_str().into()], ..Default::default() };
+        // Member ids are random, so members are ordered by their aliases.
+        let aliases = RefCell::new(BTreeMap::<Str, Option<String>>::new());
         let level = |answer: &mut odradek_wire::DescribeGroupsResponse| {
             for group in &mut answer.groups {
-                let key = |member: &odradek_wire::describe_groups_response::DescribedGroupMember| {
-                    (member.member_metadata.clone(), member.group_instance_id.clone(), member.member_assignment.clone())
-                };
-                group.members.sort_by_key(key);
+                // Kafka 4.4.0 shows a rebalancing group with its last assignment (KAFKA-21648).
+                if group.group_state == "PreparingRebalance" || group.group_state == "CompletingRebalance" {
+                    group.members.iter_mut().for_each(|member| member.member_assignment.clear());
+                }
+                group.members.sort_by_key(|member| aliases.borrow().get(&member.member_id).cloned());
             }
         };
         let learn = |side: &mut ComparedCluster, answer: &odradek_wire::DescribeGroupsResponse| {
-            let members = answer.groups.iter().flat_map(|group| &group.members);
-            learn_others(side, members.map(|member| &member.member_id));
+            let ids = answer.groups.iter().flat_map(|group| &group.members).map(|member| &member.member_id);
+            learn_others(side, ids.clone());
+            aliases.borrow_mut().extend(ids.map(|id| (id.clone(), side.alias_of(id).map(String::from))));
         };
         self.pair.same_in_own_names(case, version, |_| request.clone(), learn, level)?;
         Ok(())

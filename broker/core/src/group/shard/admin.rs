@@ -59,8 +59,8 @@ impl GroupShard {
             };
         };
 
-        // Report the protocol and member metadata only for a stable group, because they can change until the assignment
-        // is stored.
+        // Report the protocol, member metadata and assignments only for a stable group. They can change until the next
+        // assignment is stored, and eager members have already given up the last one (KAFKA-21648).
         let protocol = group.protocol_name.as_deref().filter(|_| group.is(ClassicState::Stable));
         let members = group.members().map(|member| DescribedGroupMember {
             member_id: Str::from(&*member.id),
@@ -68,7 +68,7 @@ impl GroupShard {
             client_id: Str::from(&member.client_id),
             client_host: Str::from(&member.client_host),
             member_metadata: protocol.map(|protocol| member.metadata(protocol)).unwrap_or_default(),
-            member_assignment: member.assignment.clone(),
+            member_assignment: protocol.map(|_| member.assignment.clone()).unwrap_or_default(),
             ..DescribedGroupMember::default()
         });
 

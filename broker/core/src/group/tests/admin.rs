@@ -29,3 +29,18 @@ fn groups_are_listed_and_described() {
     assert_eq!((describe("x", 5).error_code, describe("x", 5).group_state.as_str()), (0, "Dead"));
     assert_eq!(describe("x", 6).error_code, ErrorCode::GroupIdNotFound.code());
 }
+
+/// KAFKA-21648.
+#[test]
+fn a_rebalancing_group_is_described_without_its_last_assignment() {
+    let mut bench = Bench::new(config());
+    let ids = bench.stable(1);
+    bench.join_new();
+    for state in ["PreparingRebalance", "CompletingRebalance"] {
+        let query = GroupQuery::Describe { groups: vec!["g".into()], api_version: 6 };
+        let GroupResponse::Describe(groups) = bench.runtime.query(query, bench.now) else { panic!("another answer") };
+        let sizes = Vec::from_iter(groups[0].members.iter().map(|member| member.member_assignment.len()));
+        assert_eq!((groups[0].group_state.as_str(), sizes), (state, vec![0, 0]));
+        bench.join(&ids[0], None);
+    }
+}
