@@ -27,14 +27,32 @@ impl Api {
         let group_id = request.group_id.clone();
         let outcome: HandlerOutcome<_> = self.groups.request(&group_id, GroupRequest::Sync(request)).into();
         drop((permit, group_id));
-        outcome.map(|answer| match answer {
-            Ok(GroupResponse::Sync(response)) => response,
-            Ok(_) => failed(ErrorCode::UnknownServerError),
-            Err(error) => failed(error),
-        })
+        outcome.map(response)
+    }
+}
+
+fn response(answer: Result<GroupResponse, ErrorCode>) -> SyncGroupResponse {
+    match answer {
+        Ok(GroupResponse::Sync(response)) => response,
+        Ok(_) => failed(ErrorCode::UnknownServerError),
+        // Java's consumer and Connect treat this error in a SyncGroup response as fatal (KAFKA-21468).
+        Err(ErrorCode::CoordinatorLoadInProgress) => failed(ErrorCode::RebalanceInProgress),
+        Err(error) => failed(error),
     }
 }
 
 fn failed(error: ErrorCode) -> SyncGroupResponse {
     SyncGroupResponse { error_code: error.code(), ..SyncGroupResponse::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_that_is_loading_makes_the_member_rejoin() {
+        let error = |error| ErrorCode::from_code(response(Err(error)).error_code);
+        assert_eq!(error(ErrorCode::CoordinatorLoadInProgress), ErrorCode::RebalanceInProgress);
+        assert_eq!(error(ErrorCode::NotCoordinator), ErrorCode::NotCoordinator);
+    }
 }
