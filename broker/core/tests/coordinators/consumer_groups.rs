@@ -505,6 +505,10 @@ impl Bench {
                 };
                 self.load();
             }
+            "assignors" => {
+                self.config.consumer.assignors = words.word(1).split(',').filter_map(Assignor::by_name).collect();
+                self.load();
+            }
             "interval" => {
                 self.config.limits = limits(words.number(1));
                 self.load();

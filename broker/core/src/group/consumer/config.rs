@@ -35,9 +35,3 @@ pub struct ConsumerConfig {
     /// How often regex subscriptions are resolved again, even if no topic is known to have changed.
     pub regex_refresh_interval_ms: i64,
 }
-
-impl ConsumerConfig {
-    pub fn default_assignor(&self) -> Assignor {
-        self.assignors.first().copied().unwrap_or_default()
-    }
-}

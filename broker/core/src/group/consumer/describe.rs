@@ -8,8 +8,7 @@ use odradek_wire::Str;
 use odradek_wire::consumer_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions};
 use odradek_wire::list_groups_response::ListedGroup;
 
-use super::target::preferred_assignor;
-use super::{ConsumerConfig, ConsumerGroup, ConsumerMember, ConsumerState};
+use super::{ConsumerConfig, ConsumerGroup, ConsumerMember, ConsumerState, MemberChange};
 use crate::group::topics::GroupTopics;
 
 /// The values of `MemberType` in ConsumerGroupDescribe (KIP-1099).
@@ -30,13 +29,12 @@ impl<K> ConsumerGroup<K> {
 
 impl ConsumerGroup {
     pub(in crate::group) fn describe(&self, topics: &GroupTopics, config: &ConsumerConfig) -> DescribedGroup {
-        let assignor = preferred_assignor(&self.assignors).map(|name| Str::from(&**name));
         DescribedGroup {
             group_id: Str::from(&*self.id),
             group_state: Str::from_static(self.state().name()),
             group_epoch: self.epoch(),
             assignment_epoch: self.target_epoch(),
-            assignor_name: assignor.unwrap_or_else(|| Str::from_static(config.default_assignor().name())),
+            assignor_name: Str::from_static(self.assignor_after(MemberChange::default(), config).name()),
             members: self.members.values().map(|member| self.describe_member(member, topics)).collect(),
             error_message: None,
             ..DescribedGroup::default()

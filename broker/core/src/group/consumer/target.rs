@@ -1,5 +1,6 @@
 //! Computes a group's target assignment and its inputs, taking pending membership changes into account.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -71,8 +72,8 @@ impl ConsumerGroup {
         names.filter_map(|name| topics.id(name)).collect()
     }
 
-    /// Returns the assignor that most members request once `change` is applied, or the default if none is requested or
-    /// it is not enabled.
+    /// Returns the enabled assignor that most members request once `change` is applied. A tie goes to the one that
+    /// comes first in `group.consumer.assignors` (KAFKA-21566).
     pub(super) fn assignor_after(&self, change: MemberChange<'_>, config: &ConsumerConfig) -> Assignor {
         let mut votes = self.assignors.clone();
         for assignor in self.replaced_by(change).into_iter().filter_map(|member| member.info.assignor.as_ref()) {
@@ -81,8 +82,8 @@ impl ConsumerGroup {
         if let Some(assignor) = change.updated.and_then(|updated| updated.info.assignor.as_ref()) {
             count(&mut votes, assignor, true);
         }
-        let preferred = preferred_assignor(&votes).and_then(|name| Assignor::by_name(name));
-        preferred.filter(|assignor| config.assignors.contains(assignor)).unwrap_or_else(|| config.default_assignor())
+        let preferred = config.assignors.iter().min_by_key(|assignor| Reverse(votes.get(assignor.name())));
+        preferred.copied().unwrap_or_default()
     }
 
     /// Runs `assignor` to compute the target assignment for `epoch`.
@@ -127,10 +128,4 @@ impl ConsumerGroup {
         }
         input
     }
-}
-
-/// Returns the assignor with the most votes. A tie goes to `uniform`, as it does in Kafka through the order of a hash
-/// map.
-pub(super) fn preferred_assignor(votes: &BTreeMap<Arc<str>, usize>) -> Option<&Arc<str>> {
-    votes.iter().max_by_key(|(_, count)| **count).map(|(name, _)| name)
 }
