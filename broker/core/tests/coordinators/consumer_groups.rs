@@ -428,9 +428,9 @@ impl Bench {
         self.request(GroupRequest::Join(client, request));
     }
 
-    /// `classic-sync a 1 a=t:0 b=t:1`, with `data=…` of the assignor's own
+    /// `classic-sync a 1 a=t:0 b=t:1`, with `data=…` of the assignor's own, and a `protocol=…` other than `range`
     fn classic_sync(&mut self, words: &Words<'_>) {
-        let others = ["group", "instance", "data"];
+        let others = ["group", "instance", "data", "protocol"];
         let assignments = words.named.iter().filter(|(name, _)| !others.contains(name));
         let assignments = assignments.map(|(member, owned)| {
             let topics = self.owned(owned);
@@ -455,7 +455,7 @@ impl Bench {
             member_id: words.word(1).into(),
             group_instance_id: words.text("instance"),
             protocol_type: Some("consumer".into()),
-            protocol_name: Some("range".into()),
+            protocol_name: words.text("protocol").or_else(|| Some("range".into())),
             assignments: assignments.collect(),
             ..Default::default()
         };

@@ -37,6 +37,11 @@ impl ClassicGroup {
         if request.generation_id != self.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
+        // After a downgrade, the member's stored assignment may contain partitions that it has to revoke. It may also
+        // name its first protocol instead of the selected one, as the consumer group's JoinGroup response did.
+        if self.is(ClassicState::PreparingRebalance) || self.owes_rebalance() {
+            return Err(ErrorCode::RebalanceInProgress);
+        }
         let differs = |named: &Option<Str>, own: &Option<Arc<str>>| match (named, own) {
             (Some(named), Some(own)) => *named != **own,
             _ => false,
@@ -70,10 +75,6 @@ impl ClassicGroup {
             }
             ClassicState::Stable => {
                 self.on_synced(id, turn);
-                if self.owes_rebalance() {
-                    // The member's stored assignment may contain partitions that it has to revoke.
-                    return turn.reply_now(ticket, sync_refused(ErrorCode::RebalanceInProgress));
-                }
                 let assignment = self.member(id).map(|member| member.assignment.clone()).unwrap_or_default();
                 turn.reply_now(ticket, self.synced(assignment));
             }

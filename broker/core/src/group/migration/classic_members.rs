@@ -115,9 +115,7 @@ pub(in crate::group) fn sync(
     if member.current.epoch != request.generation_id {
         return Err(ErrorCode::IllegalGeneration);
     }
-    let protocol = classic.protocols.first().map(|(name, _)| &**name).unwrap_or_default();
-    let differs = |named: &Option<Str>, own: &str| named.as_deref().is_some_and(|named| named != own);
-    if differs(&request.protocol_type, CONSUMER) || differs(&request.protocol_name, protocol) {
+    if request.protocol_type.as_deref().is_some_and(|named| named != CONSUMER) {
         return Err(ErrorCode::InconsistentGroupProtocol);
     }
 
@@ -125,6 +123,13 @@ pub(in crate::group) fn sync(
         let member = member.id.clone();
         await_join(group, &member, turn);
         return Err(ErrorCode::RebalanceInProgress);
+    }
+
+    // The JoinGroup response may have come from the classic group, which named the protocol that it had selected
+    // instead of the member's first (KAFKA-21719).
+    let is_offered = |named: &str| classic.protocols.iter().any(|(name, _)| **name == *named);
+    if !request.protocol_name.as_deref().is_none_or(is_offered) {
+        return Err(ErrorCode::InconsistentGroupProtocol);
     }
 
     let of = || (group.id.clone(), member.id.clone());

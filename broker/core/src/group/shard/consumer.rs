@@ -77,6 +77,12 @@ impl GroupShard {
                 created = self.create_consumer_group(id, &mut records)?;
                 &created
             }
+            // The group was downgraded when this member was removed. GROUP_ID_NOT_FOUND would be fatal for the client.
+            None if let Some(classic) = self.groups.get(id) => {
+                let found = classic.check_member(&request.member_id, request.instance_id.as_deref());
+                let message = format!("Member {} is not a member of group {id}.", request.member_id);
+                return Err(GroupRefusal::new(found.err().unwrap_or(ErrorCode::UnknownMemberId), message));
+            }
             None if self.kind_of(id).is_some() => return Err(GroupKind::Consumer.mismatch(id)),
             None => {
                 let message = format!("Consumer group {id} not found.");
