@@ -1,11 +1,11 @@
 //! JoinGroup: new members, members that join again, and static members that come back under a new id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_common::ErrorCode;
-use odradek_wire::JoinGroupRequest;
+use odradek_wire::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, JoinGroupRequest, decode_versioned_up_to};
 
 use super::{CONSUMER, ClassicGroup, ClassicMember, ClassicState, new_member_id, protocols};
 use crate::coordinator::{AppendOutcome, Ticket};
@@ -205,10 +205,11 @@ impl ClassicGroup {
     }
 
     /// Assigns a new member ID to a static member that has returned without one. A stable group rebalances only if the
-    /// selected protocol or the member's subscription changes.
+    /// selected protocol or the member's subscription changes, or the member was handing partitions over.
     fn join_replacing(&mut self, join: JoinAttempt<'_>, old_id: Arc<str>, new_id: Arc<str>, turn: &mut GroupTurn<'_>) {
         let JoinAttempt { ticket, client, request, config } = join;
         let Some(old) = self.member(&old_id) else { return };
+        let was_handing_over = self.is(ClassicState::Stable) && self.is_handing_over(old);
         let replacement = StaticReplacement {
             group: self.id.clone(),
             join: ticket,
@@ -232,6 +233,10 @@ impl ClassicGroup {
         let reads_the_same = self.topics_of(&new_id) == read_before;
 
         match self.state() {
+            ClassicState::Stable if was_handing_over => {
+                let reason = format!("static member {new_id} has released partitions; client reason: {}", reason(request));
+                self.rebalance_or_complete(&reason, turn, config);
+            }
             ClassicState::Stable if self.select_protocol() == self.protocol_name && reads_the_same => {
                 turn.note_of_group(&self.id, format!("static member {old_id} is now {new_id}"));
                 turn.record(GroupRecord::Group(self.id.clone(), Some(self.to_record(&BTreeMap::new()))));
@@ -249,6 +254,33 @@ impl ClassicGroup {
             }
             _ => self.complete_join_if_due(turn),
         }
+    }
+
+    /// Returns true if the member's last JoinGroup reported a partition that the leader then assigned to nobody. A
+    /// cooperative member revokes such a partition and rejoins, and only that rebalance gives it a new owner (KIP-429).
+    fn is_handing_over(&self, member: &ClassicMember) -> bool {
+        let metadata = member.metadata(self.protocol_name.as_deref().unwrap_or_default());
+        let Ok((_, subscription)) = decode_versioned_up_to::<ConsumerProtocolSubscription>(metadata) else {
+            return false;
+        };
+        let mut unassigned = BTreeSet::new();
+        for topic in subscription.owned_partitions {
+            unassigned.extend(topic.partitions.iter().map(|partition| (topic.topic.clone(), *partition)));
+        }
+
+        // The member's own assignment usually has them all.
+        let assignments = std::iter::once(member).chain(self.members()).map(|member| member.assignment.clone());
+        for (_, assignment) in assignments.flat_map(decode_versioned_up_to::<ConsumerProtocolAssignment>) {
+            for topic in assignment.assigned_partitions {
+                for partition in topic.partitions {
+                    unassigned.remove(&(topic.topic.clone(), partition));
+                }
+            }
+            if unassigned.is_empty() {
+                break;
+            }
+        }
+        self.is_consumer_group() && !unassigned.is_empty()
     }
 
     /// Fails the waiting JoinGroup and SyncGroup of a static member's old member ID, and cancels its session timer.
