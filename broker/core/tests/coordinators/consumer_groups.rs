@@ -509,6 +509,10 @@ impl Bench {
                 self.config.consumer.assignors = words.word(1).split(',').filter_map(Assignor::by_name).collect();
                 self.load();
             }
+            "delay" => {
+                self.config.initial_rebalance_delay_ms = words.number(1);
+                self.load();
+            }
             "interval" => {
                 self.config.limits = limits(words.number(1));
                 self.load();

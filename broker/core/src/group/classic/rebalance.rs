@@ -114,9 +114,10 @@ impl ClassicGroup {
     }
 
     pub(crate) fn prepare_rebalance(&mut self, reason: &str, turn: &mut GroupTurn<'_>, config: &GroupConfig) {
-        // Members that wait for the assignment of this generation have to join the next one.
+        // Members that wait for the assignment of this generation have to join the next one. Their last assignments
+        // stay, because an upgrade must know what cooperative members still consume (KAFKA-21645).
         if self.is(ClassicState::CompletingRebalance) {
-            self.reset_assignment(ErrorCode::RebalanceInProgress, turn);
+            self.answer_syncs(ErrorCode::RebalanceInProgress, turn);
         }
         self.pending_sync.clear();
         turn.cancel(GroupTimer::Sync(self.id.clone()));
@@ -288,17 +289,10 @@ impl ClassicGroup {
             }
             Err(error) => {
                 self.trace(Cause::of_group(CauseKind::NotStored, &error.to_string()));
-                self.reset_assignment(error, turn);
+                self.answer_syncs(error, turn);
                 self.rebalance_or_complete(&format!("the assignment could not be stored: {error}"), turn, config);
             }
         }
-    }
-
-    fn reset_assignment(&mut self, error: ErrorCode, turn: &mut GroupTurn<'_>) {
-        for member in self.members_mut() {
-            member.assignment = Bytes::new();
-        }
-        self.answer_syncs(error, turn);
     }
 
     fn answer_syncs(&mut self, error: ErrorCode, turn: &mut GroupTurn<'_>) {

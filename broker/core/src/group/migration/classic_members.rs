@@ -10,7 +10,7 @@ use odradek_wire::{
     ConsumerProtocolSubscription, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, Str, SyncGroupRequest,
 };
 
-use super::{classic_assignment, may_downgrade, subscribed_by_name, subscription};
+use super::{classic_assignment, may_downgrade, owned_partitions, subscribed_by_name, subscription};
 use crate::group::classic::{CONSUMER, KNOWN_MEMBER_ID, protocols};
 use crate::group::config::GroupConfig;
 use crate::group::consumer::{
@@ -72,12 +72,11 @@ pub(in crate::group) fn join(
         may_downgrade(group, change, config)
     });
 
-    let claimed = subscription.owned_partitions.iter().map(|topic| (&*topic.topic, &*topic.partitions));
     let update = MemberUpdate {
         group,
         known,
         info,
-        claimed: Some(context.topics.by_id(claimed)),
+        claimed: Some(owned_partitions(&subscription, context.topics)),
         joins: true,
         may_assign: !is_downgrade,
         may_reconcile: true,

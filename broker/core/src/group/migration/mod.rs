@@ -23,7 +23,7 @@ use odradek_wire::{
 pub(super) use self::classic_members::{ClassicHeartbeat, ClassicJoin, heartbeat, join, named_member, sync};
 pub(super) use self::downgrade::{downgrade, may_downgrade};
 pub(super) use self::upgrade::{dismiss_members, upgrade};
-use super::records::MemberInfo;
+use super::records::{MemberInfo, Partitions};
 use super::topics::GroupTopics;
 
 /// Decodes a classic consumer's protocol metadata into its version and its subscription.
@@ -38,6 +38,11 @@ fn subscribed_by_name(subscription: &ConsumerProtocolSubscription) -> MemberInfo
         topics: Arc::new(subscription.topics.iter().map(|topic| topic.as_str().into()).collect()),
         ..MemberInfo::default()
     }
+}
+
+/// Returns the partitions that a classic consumer reports as owned. Only cooperative ones own any while they join.
+fn owned_partitions(subscription: &ConsumerProtocolSubscription, topics: &GroupTopics) -> Partitions {
+    topics.by_id(subscription.owned_partitions.iter().map(|topic| (&*topic.topic, &*topic.partitions)))
 }
 
 /// Encodes an assignment for a classic consumer, in the supported version that is nearest to `version`. Unknown topics

@@ -1,25 +1,33 @@
 //! From the classic to the consumer protocol.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use odradek_common::ErrorCode;
+use odradek_common::{ErrorCode, TopicId};
 use odradek_wire::{ConsumerProtocolAssignment, DecodeError, decode_versioned_up_to};
 
-use super::{subscribed_by_name, subscription};
-use crate::group::classic::ClassicGroup;
+use super::{owned_partitions, subscribed_by_name, subscription};
+use crate::group::classic::{ClassicGroup, ClassicMember};
 use crate::group::consumer::{ConsumerConfig, ConsumerGroup};
 use crate::group::messages::{GroupKind, GroupRefusal, join_refused, sync_refused};
 use crate::group::records::{
-    Assigned, ClassicInfo, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupRecord, MemberInfo, MemberState,
+    ClassicInfo, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupRecord, MemberInfo, MemberState,
     Partitions, TargetEpoch, assigned_in,
 };
 use crate::group::topics::GroupTopics;
 use crate::group::turn::{GroupPending, GroupTimer, GroupTurn};
 
+/// The hash that an upgraded group starts with. Its topics have another, so the heartbeat that causes the upgrade bumps
+/// the group epoch: the leader's last assignment may be incomplete or outdated (KAFKA-21582).
+const UNKNOWN_METADATA_HASH: i64 = -1;
+
+/// The standard cooperative assignor. If librdkafka leads the group, it copies the user data of each subscription into
+/// the assignment, but no client needs it there.
+const COOPERATIVE_STICKY: &str = "cooperative-sticky";
+
 /// The reason why a classic group cannot become a consumer group.
 enum UpgradeError {
-    /// A member's metadata or assignment cannot be decoded, or two members hold the same partition.
+    /// A member's metadata or assignment cannot be decoded.
     Malformed,
     /// The client-side assignor attaches user data to assignments, which the coordinator could not reproduce.
     OwnAssignor,
@@ -49,7 +57,7 @@ impl From<DecodeError> for UpgradeError {
 }
 
 /// Converts a classic group into a consumer group, and adds the records for that to `records`. The generation becomes
-/// the group epoch, in which all members are stable.
+/// the group epoch.
 pub(in crate::group) fn upgrade(
     classic: &ClassicGroup,
     config: &ConsumerConfig,
@@ -65,11 +73,6 @@ pub(in crate::group) fn upgrade(
     let mut group = ConsumerGroup::new(id.clone());
     records.push(GroupRecord::Group(id.clone(), None));
     for record in upgrade_records(classic, topics).map_err(|error| error.refusal(id))? {
-        if let ConsumerRecord::Current(_, Some(current)) = &record
-            && current.held().any(|(topic, partition)| group.owner(topic, partition).is_some())
-        {
-            return Err(UpgradeError::Malformed.refusal(id));
-        }
         records.push(GroupRecord::Consumer(id.clone(), record.clone()));
         group.replay(record);
     }
@@ -102,29 +105,59 @@ pub(in crate::group) fn dismiss_members(classic: &mut ClassicGroup, turn: &mut G
 }
 
 /// Decodes the partitions that the leader has assigned to a classic member.
-fn assigned(assignment: &Bytes, topics: &GroupTopics) -> Result<Partitions, UpgradeError> {
-    if assignment.is_empty() {
+fn assigned(classic: &ClassicGroup, member: &ClassicMember, topics: &GroupTopics) -> Result<Partitions, UpgradeError> {
+    if member.assignment.is_empty() {
         return Ok(Partitions::new());
     }
-    let (_, assignment) = decode_versioned_up_to::<ConsumerProtocolAssignment>(assignment.clone())?;
-    if assignment.user_data.is_some_and(|data| !data.is_empty()) {
+    let (_, assignment) = decode_versioned_up_to::<ConsumerProtocolAssignment>(member.assignment.clone())?;
+    let has_user_data = assignment.user_data.is_some_and(|data| !data.is_empty());
+    if has_user_data && classic.protocol_name.as_deref() != Some(COOPERATIVE_STICKY) {
         return Err(UpgradeError::OwnAssignor);
     }
     Ok(topics.by_id(assignment.assigned_partitions.iter().map(|topic| (&*topic.topic, &*topic.partitions))))
 }
 
+/// Returns those of `partitions` that exist and are not yet `taken`, and adds them to it. A client-side assignor may
+/// have assigned a partition twice (KAFKA-21684), or one that a recreated topic lacks (KAFKA-21649).
+fn take_free(mut partitions: Partitions, taken: &mut BTreeSet<(TopicId, i32)>, topics: &GroupTopics) -> Partitions {
+    partitions.retain(|topic, indexes| {
+        let existing = 0..topics.partition_count(*topic);
+        indexes.retain(|index| existing.contains(index) && taken.insert((*topic, *index)));
+        !indexes.is_empty()
+    });
+    partitions
+}
+
+/// Returns the records of the consumer group that continues `classic`.
+///
+/// A member holds its last assignment, and must revoke the unassigned partitions that its last JoinGroup reported. A
+/// cooperative rebalance leaves a partition unassigned while its owner still consumes it (KAFKA-21647):
+///
+/// ```text
+/// generation   a reports   a gets   b gets
+/// 2            0, 1        0        -        a consumes 1 until it has revoked it and rejoined
+/// 3            0           0        1
+/// ```
 fn upgrade_records(classic: &ClassicGroup, topics: &GroupTopics) -> Result<Vec<ConsumerRecord>, UpgradeError> {
-    let epoch = classic.generation;
+    // Epoch 0 means that a member is joining (KAFKA-21581).
+    let epoch = classic.generation.max(1);
+
+    let mut taken = BTreeSet::new();
+    let mut assignments = Vec::new();
+    for member in classic.members() {
+        assignments.push(take_free(assigned(classic, member, topics)?, &mut taken, topics));
+    }
+
     let mut infos = Vec::new();
     let mut targets = Vec::new();
     let mut currents = Vec::new();
-    for member in classic.members() {
-        // Use the member's first protocol, as its next JoinGroup would. The group may have no selected protocol yet, or
-        // one that a member which joined during a rebalance does not support (KAFKA-21467).
-        let metadata = member.protocols.first().map(|(_, metadata)| metadata.clone()).unwrap_or_default();
-        let (_, subscription) = subscription(&metadata)?;
-        let target = assigned(&member.assignment, topics)?;
-        let assigned = assigned_in(epoch, &target);
+    for (member, target) in classic.members().zip(assignments) {
+        // Read the subscription that the leader has seen. The group may have no selected protocol yet, or one that a
+        // member which joined during a rebalance does not support (KAFKA-21467).
+        let selected = member.protocols.iter().find(|(name, _)| classic.protocol_name.as_ref() == Some(name));
+        let (_, metadata) = selected.or(member.protocols.first()).ok_or(UpgradeError::Malformed)?;
+        let (_, subscription) = subscription(metadata)?;
+        let revoking = take_free(owned_partitions(&subscription, topics), &mut taken, topics);
 
         let info = MemberInfo {
             instance_id: member.instance_id.clone(),
@@ -140,9 +173,9 @@ fn upgrade_records(classic: &ClassicGroup, topics: &GroupTopics) -> Result<Vec<C
         let current = CurrentAssignment {
             epoch,
             previous_epoch: epoch,
-            state: MemberState::Stable,
-            assigned,
-            revoking: Assigned::new(),
+            state: if revoking.is_empty() { MemberState::Stable } else { MemberState::Unrevoked },
+            assigned: assigned_in(epoch, &target),
+            revoking: assigned_in(epoch, &revoking),
         };
 
         infos.push(ConsumerRecord::Member(member.id.clone(), Some(info)));
@@ -151,7 +184,7 @@ fn upgrade_records(classic: &ClassicGroup, topics: &GroupTopics) -> Result<Vec<C
     }
 
     let mut records = infos;
-    records.push(ConsumerRecord::Group(Some(GroupEpoch { epoch, metadata_hash: 0 })));
+    records.push(ConsumerRecord::Group(Some(GroupEpoch { epoch, metadata_hash: UNKNOWN_METADATA_HASH })));
     records.append(&mut targets);
     records.push(ConsumerRecord::Target(Some(TargetEpoch { epoch, timestamp: 0 })));
     records.append(&mut currents);
