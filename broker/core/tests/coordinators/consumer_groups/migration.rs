@@ -1,5 +1,8 @@
-//! Random tests of groups whose consumers restart with the other protocol, while coordinators fail and records are refused,
-//! committed late or lost. No partition ever has two owners, and after the faults end every partition is read again.
+//! Random tests of groups whose consumers restart with the other protocol, in both directions. Consumers are eager or
+//! cooperative, static or dynamic. They revoke slowly and lose responses, while coordinators fail and records are refused,
+//! committed late or lost.
+//!
+//! No partition ever has two owners, no consumer gets a fatal error, and after the faults end every partition is read again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,13 +13,13 @@ use odradek_broker_core::coordinator::{Completion, Ticket};
 use odradek_broker_core::group::{GroupClient, GroupRequest, GroupResponse, GroupShard, MigrationPolicy};
 use odradek_common::rng::{Rng as _, SplitMix64};
 use odradek_common::{ErrorCode, Offset, TopicId};
-use odradek_wire::consumer_protocol_assignment::TopicPartition;
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
 use odradek_wire::leave_group_request::MemberIdentity;
 use odradek_wire::sync_group_request::SyncGroupRequestAssignment;
 use odradek_wire::{
     ConsumerProtocolAssignment, ConsumerProtocolSubscription, HeartbeatRequest, JoinGroupRequest, JoinGroupResponse,
-    LeaveGroupRequest, Str, SyncGroupRequest, decode_versioned_up_to, encode_versioned,
+    LeaveGroupRequest, Str, SyncGroupRequest, consumer_protocol_assignment, consumer_protocol_subscription,
+    decode_versioned_up_to, encode_versioned,
 };
 
 use super::Bench;
@@ -31,52 +34,90 @@ enum Phase {
     Live,
 }
 
+/// How a consumer's turn goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Luck {
+    Good,
+    /// The consumer does not finish revoking.
+    Slow,
+    /// The response that the consumer waits for is lost.
+    Lost,
+}
+
 /// A consumer with its partitions. A restart may change its `group.protocol`.
 #[derive(Debug)]
 struct Client {
     consumer: Consumer,
     is_classic: bool,
+    /// With the classic protocol, the consumer keeps its partitions while it rejoins (KIP-429).
+    is_cooperative: bool,
+    /// The classic protocols in the order of preference.
+    protocols: [&'static str; 2],
     phase: Phase,
     /// The partitions that the leader of a classic group assigned last. It rejoins when the topics' partitions change.
     leads: Option<BTreeMap<&'static str, i32>>,
+    /// The coordinator has failed since the consumer's last assignment. A classic group stores a static member's new ID only
+    /// with that assignment, so the next coordinator may know the old ID and fence the new one, as in Kafka.
+    may_have_unstored_id: bool,
 }
 
 struct World {
+    seed: u64,
     bench: Bench,
     /// The high watermark; records below it survive every failure.
     committed: i64,
-    /// Whether all consumers speak the classic protocol; absent if restarts change their protocols.
-    all_are_classic: Option<bool>,
+    /// The percentage of restarts after which a consumer speaks the classic protocol.
+    classic_percent: u64,
+    /// Only the leader of a classic group learns what its members own, and the coordinator does not.
+    hides_ownership: bool,
     clients: Vec<Client>,
     answers: BTreeMap<Ticket, Result<GroupResponse, ErrorCode>>,
 }
 
 const TOPICS: [&str; 2] = ["t", "u"];
+const FIRST_PARTITION_COUNT: i32 = 3;
+
+type Owned = BTreeSet<(TopicId, i32)>;
 
 impl World {
-    fn new(rng: &mut SplitMix64) -> Self {
+    fn new(seed: u64, rng: &mut SplitMix64) -> Self {
         let mut bench = Bench::new();
-        (bench.config.size_max, bench.config.consumer.size_max) = (10, 10);
+        (bench.config.size_max, bench.config.consumer.size_max) = (100, 100);
         bench.config.limits = super::limits([0, 1_000][rng.below(2) as usize]);
+        bench.config.initial_rebalance_delay_ms = [0, 3_000][rng.below(2) as usize];
         bench.config.consumer.migration =
-            [MigrationPolicy::Bidirectional, MigrationPolicy::Upgrade][rng.below(2) as usize];
+            if rng.below(4) == 0 { MigrationPolicy::Upgrade } else { MigrationPolicy::Bidirectional };
         bench.load();
-        TOPICS.iter().for_each(|topic| bench.run(&format!("topic {topic} 3")));
-        let all_are_classic = [None, None, Some(true), Some(false)][rng.below(4) as usize];
-        let is_classic = |n: usize| all_are_classic.unwrap_or(n.is_multiple_of(2));
-        let client = |n: usize| Client {
+        TOPICS.iter().for_each(|topic| bench.run(&format!("topic {topic} {FIRST_PARTITION_COUNT}")));
+        let mut world = Self {
+            seed,
+            bench,
+            committed: 0,
+            classic_percent: [0, 50, 70, 70, 85, 85, 85, 100][rng.below(8) as usize],
+            hides_ownership: false,
+            clients: Vec::new(),
+            answers: BTreeMap::new(),
+        };
+        world.clients = (0..4).map(|n| world.start(n, rng)).collect();
+        world
+    }
+
+    fn start(&self, n: usize, rng: &mut SplitMix64) -> Client {
+        let is_classic = rng.below(100) < self.classic_percent;
+        Client {
             consumer: Consumer {
-                id: if is_classic(n) { String::new() } else { format!("c{n}") },
+                id: if is_classic { String::new() } else { format!("c{n}-{}", rng.below(1 << 30)) },
                 instance: (n < 2).then(|| format!("i{n}")),
                 topics: if n == 3 { vec!["u"] } else { TOPICS.to_vec() },
                 ..Consumer::default()
             },
-            is_classic: is_classic(n),
+            is_classic,
+            is_cooperative: rng.below(4) > 0,
+            protocols: if rng.below(2) == 0 { ["range", "sticky"] } else { ["sticky", "range"] },
             phase: Phase::Out,
             leads: None,
-        };
-        let clients = (0..4).map(client).collect();
-        Self { bench, committed: 0, all_are_classic, clients, answers: BTreeMap::new() }
+            may_have_unstored_id: false,
+        }
     }
 
     fn take(&mut self, done: Vec<Completion<GroupShard>>) {
@@ -91,6 +132,7 @@ impl World {
             self.committed = committed;
         }
         self.bench.runtime.take_notes();
+        self.notice_removals();
     }
 
     fn send(&mut self, request: GroupRequest) -> Ticket {
@@ -126,7 +168,8 @@ impl World {
         let end = Offset(bench.log.end);
         let done = bench.runtime.loaded(end, end, bench.now, &mut bench.rng, &mut bench.log);
         self.take(done);
-        for client in &self.clients {
+        for client in &mut self.clients {
+            client.may_have_unstored_id = true;
             if let Phase::Joining(ticket) | Phase::Syncing(ticket) = client.phase {
                 self.answers.entry(ticket).or_insert(Err(ErrorCode::NotCoordinator));
             }
@@ -137,161 +180,207 @@ impl World {
         self.bench.image.topic_by_name(topic).map_or(0, |topic| topic.partition_count())
     }
 
-    // ---- consumers ----
-
-    fn live(&mut self, n: usize) {
-        if self.clients[n].is_classic { self.live_as_classic(n) } else { self.live_as_consumer(n) }
+    fn encode_assignment(&self, owned: &Owned) -> Bytes {
+        let partitions = owned.iter().map(|(topic, partition)| consumer_protocol_assignment::TopicPartition {
+            topic: self.bench.name(*topic).into(),
+            partitions: vec![*partition],
+        });
+        let assignment = ConsumerProtocolAssignment { assigned_partitions: partitions.collect(), user_data: None };
+        encode_versioned(&assignment, 3).expect("encoded")
     }
 
-    fn live_as_consumer(&mut self, n: usize) {
-        let consumer = &mut self.clients[n].consumer;
-        if let Some(told) = consumer.told.take() {
-            consumer.owned = told;
+    fn decode_assignment(&self, bytes: Bytes) -> Owned {
+        let (_, assignment) = decode_versioned_up_to::<ConsumerProtocolAssignment>(bytes).expect("an assignment");
+        let topics = assignment.assigned_partitions.iter().map(|one| (self.bench.topic(&one.topic), &one.partitions));
+        topics.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
+    }
+
+    // ---- consumers ----
+
+    fn live(&mut self, n: usize, luck: Luck) {
+        let client = &mut self.clients[n];
+        if luck != Luck::Slow
+            && let Some(told) = client.consumer.told.take()
+        {
+            client.consumer.owned = told;
+            client.phase = Phase::Out;
+            // Others may act before the consumer has reported this.
+            return;
         }
+        if client.is_classic { self.live_as_classic(n, luck) } else { self.live_as_consumer(n, luck) }
+    }
+
+    fn live_as_consumer(&mut self, n: usize, luck: Luck) {
+        let consumer = &self.clients[n].consumer;
         let request = consumer.request(true, false);
+        let is_instance_taken = self.bench.runtime.shard().consumer_group("g").is_some_and(|group| {
+            let mut others = group.members().filter(|member| *member.id != *consumer.id);
+            others.any(|member| member.info.instance_id.as_deref() == consumer.instance.as_deref())
+        });
         let client = GroupClient { api_version: 1, ..GroupClient::default() };
         let image = Arc::new(self.bench.image.clone());
         let ticket = self.send(GroupRequest::ConsumerHeartbeat(client, image, request));
-        let consumer = &mut self.clients[n].consumer;
+
+        let client = &mut self.clients[n];
         let response = match self.answers.remove(&ticket) {
-            Some(Ok(GroupResponse::ConsumerHeartbeat(response))) => response,
-            // The consumer gave up waiting for this reply.
-            None | Some(Err(_)) => return consumer.has_missed = true,
-            other => panic!("{other:?}"),
+            Some(Ok(GroupResponse::ConsumerHeartbeat(response))) if luck != Luck::Lost => response,
+            _ => return client.consumer.has_missed = true,
         };
-        consumer.has_missed = false;
+        client.consumer.has_missed = false;
         match ErrorCode::from_code(response.error_code) {
-            ErrorCode::None => consumer.accept(response),
-            ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound => consumer.forget(),
-            // To the group, the consumer's former incarnation is still a member.
-            ErrorCode::UnreleasedInstanceId => {}
-            other => panic!("{other} {:?}", response.error_message),
+            ErrorCode::None => {
+                client.consumer.accept(response);
+                client.adopt();
+            }
+            ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId => client.consumer.forget(),
+            // The consumer's former process did not leave, and is a member until its session expires.
+            ErrorCode::UnreleasedInstanceId if is_instance_taken => {}
+            other => panic!("seed {}: {other} is fatal: {:?} {client:?}", self.seed, response.error_message),
         }
     }
 
-    fn live_as_classic(&mut self, n: usize) {
-        match self.clients[n].phase {
+    fn live_as_classic(&mut self, n: usize, luck: Luck) {
+        let ticket = match self.clients[n].phase {
             Phase::Out => {
                 let ticket = self.send_join(n);
-                self.clients[n].phase = Phase::Joining(ticket);
+                return self.clients[n].phase = Phase::Joining(ticket);
             }
-            Phase::Joining(ticket) => match self.answers.remove(&ticket) {
-                None => {}
-                Some(Ok(GroupResponse::Join(response))) if response.error_code == 0 => {
-                    let ticket = self.joined(n, &response);
-                    self.clients[n].phase = Phase::Syncing(ticket);
+            Phase::Live => return self.heartbeat_as_classic(n, luck),
+            Phase::Joining(ticket) | Phase::Syncing(ticket) => ticket,
+        };
+
+        let error = match self.answers.remove(&ticket) {
+            _ if luck == Luck::Lost => ErrorCode::CoordinatorNotAvailable,
+            None => return,
+            Some(Ok(GroupResponse::Join(response))) => match ErrorCode::from_code(response.error_code) {
+                ErrorCode::None => {
+                    let ticket = self.send_sync(n, &response);
+                    return self.clients[n].phase = Phase::Syncing(ticket);
                 }
-                Some(Ok(GroupResponse::Join(response))) => {
-                    let error = ErrorCode::from_code(response.error_code);
-                    if error == ErrorCode::MemberIdRequired {
-                        self.clients[n].consumer.id = response.member_id.to_string();
-                        self.clients[n].phase = Phase::Out;
-                    } else {
-                        self.clients[n].on_error(error);
-                    }
+                ErrorCode::MemberIdRequired => {
+                    self.clients[n].consumer.id = response.member_id.to_string();
+                    return self.clients[n].phase = Phase::Out;
                 }
-                Some(Err(error)) => self.clients[n].on_error(error),
-                other => panic!("{other:?}"),
+                error => error,
             },
-            Phase::Syncing(ticket) => match self.answers.remove(&ticket) {
-                None => {}
-                Some(Ok(GroupResponse::Sync(response))) if response.error_code == 0 => {
-                    let (_, assigned): (_, ConsumerProtocolAssignment) =
-                        decode_versioned_up_to(response.assignment).expect("an assignment");
-                    let topics = assigned.assigned_partitions.iter();
-                    let ids = topics.map(|topic| (self.bench.topic(&topic.topic), &topic.partitions));
-                    let owned = ids.flat_map(|(id, partitions)| partitions.iter().map(move |p| (id, *p))).collect();
-                    self.clients[n].consumer.owned = owned;
-                    self.clients[n].phase = Phase::Live;
-                }
-                Some(Ok(GroupResponse::Sync(response))) => {
-                    self.clients[n].on_error(ErrorCode::from_code(response.error_code));
-                }
-                Some(Err(error)) => self.clients[n].on_error(error),
-                other => panic!("{other:?}"),
-            },
-            Phase::Live => {
-                let leads = self.clients[n].leads.as_ref();
-                if leads.is_some_and(|leads| leads.iter().any(|(topic, n)| self.partition_count(topic) != *n)) {
-                    return self.clients[n].on_error(ErrorCode::RebalanceInProgress);
-                }
-                let consumer = &self.clients[n].consumer;
-                let request = HeartbeatRequest {
-                    group_id: "g".into(),
-                    generation_id: consumer.epoch,
-                    member_id: consumer.id.as_str().into(),
-                    group_instance_id: consumer.instance.as_deref().map(Str::from),
-                    ..Default::default()
-                };
-                let ticket = self.send(GroupRequest::Heartbeat(request));
-                match self.answers.remove(&ticket) {
-                    Some(Ok(GroupResponse::Heartbeat(response))) if response.error_code != 0 => {
-                        self.clients[n].on_error(ErrorCode::from_code(response.error_code));
-                    }
-                    // The consumer retries.
-                    _ => {}
-                }
+            Some(Ok(GroupResponse::Sync(response))) if response.error_code == 0 => {
+                let assigned = self.decode_assignment(response.assignment);
+                let client = &mut self.clients[n];
+                client.consumer.told = Some(assigned);
+                client.adopt();
+                return client.phase = Phase::Live;
             }
+            Some(Ok(GroupResponse::Sync(response))) => ErrorCode::from_code(response.error_code),
+            Some(Err(error)) => error,
+            Some(Ok(other)) => panic!("{other:?}"),
+        };
+        self.clients[n].rejoin(error, self.seed);
+    }
+
+    fn heartbeat_as_classic(&mut self, n: usize, luck: Luck) {
+        let consumer = &self.clients[n].consumer;
+        let request = HeartbeatRequest {
+            group_id: "g".into(),
+            generation_id: consumer.epoch,
+            member_id: consumer.id.as_str().into(),
+            group_instance_id: consumer.instance.as_deref().map(Str::from),
+            ..Default::default()
+        };
+        let ticket = self.send(GroupRequest::Heartbeat(request));
+        if let Some(Ok(GroupResponse::Heartbeat(response))) = self.answers.remove(&ticket)
+            && luck != Luck::Lost
+        {
+            match ErrorCode::from_code(response.error_code) {
+                ErrorCode::None => self.clients[n].may_have_unstored_id = false,
+                error => return self.clients[n].rejoin(error, self.seed),
+            }
+        }
+
+        let leads = self.clients[n].leads.as_ref();
+        if leads.is_some_and(|leads| leads.iter().any(|(topic, count)| self.partition_count(topic) != *count)) {
+            self.clients[n].rejoin(ErrorCode::RebalanceInProgress, self.seed);
         }
     }
 
     fn send_join(&mut self, n: usize) -> Ticket {
-        let consumer = &self.clients[n].consumer;
-        let topics = consumer.topics.iter().map(|topic| Str::from(*topic)).collect();
-        let subscription = ConsumerProtocolSubscription { topics, ..Default::default() };
+        let Client { consumer, protocols, .. } = &self.clients[n];
+        let owned = consumer.owned.iter().map(|(topic, partition)| consumer_protocol_subscription::TopicPartition {
+            topic: self.bench.name(*topic).into(),
+            partitions: vec![*partition],
+        });
+        let is_hidden = self.hides_ownership && self.bench.runtime.shard().group("g").is_some();
+        let subscription = ConsumerProtocolSubscription {
+            topics: consumer.topics.iter().map(|topic| Str::from(*topic)).collect(),
+            owned_partitions: if is_hidden { Vec::new() } else { owned.collect() },
+            user_data: Some(self.encode_assignment(&consumer.owned)),
+            ..Default::default()
+        };
+        let metadata = encode_versioned(&subscription, 3).expect("encoded");
+        let protocols = protocols.iter().map(|name| JoinGroupRequestProtocol {
+            name: Str::from(*name),
+            metadata: metadata.clone(),
+            ..Default::default()
+        });
         let request = JoinGroupRequest {
             group_id: "g".into(),
             session_timeout_ms: 10_000,
-            rebalance_timeout_ms: 20_000,
+            // Java's default. A group that waits for it does not come to rest in time.
+            rebalance_timeout_ms: 300_000,
             member_id: consumer.id.as_str().into(),
             group_instance_id: consumer.instance.as_deref().map(Str::from),
             protocol_type: "consumer".into(),
-            protocols: vec![JoinGroupRequestProtocol {
-                name: "range".into(),
-                metadata: encode_versioned(&subscription, 3).expect("encoded"),
-                ..Default::default()
-            }],
+            protocols: protocols.collect(),
             ..Default::default()
         };
         self.send(GroupRequest::Join(GroupClient { api_version: 9, ..GroupClient::default() }, request))
     }
 
-    /// The consumer has joined a generation. The leader assigns each partition to one member that subscribes to its topic.
-    fn joined(&mut self, n: usize, response: &JoinGroupResponse) -> Ticket {
-        let is_leader = !response.leader.is_empty() && response.leader == response.member_id;
-        let members = response.members.iter().filter(|_| is_leader && !response.skip_assignment);
-        let mut assignments: BTreeMap<Str, Vec<TopicPartition>> =
-            members.map(|member| (member.member_id.clone(), Vec::new())).collect();
-        for topic in TOPICS.iter().filter(|_| is_leader && !response.skip_assignment) {
-            let reads = |metadata| {
-                let (_, said): (_, ConsumerProtocolSubscription) = decode_versioned_up_to(metadata).expect("good");
-                said.topics.iter().any(|read| read == topic)
-            };
-            let readers = response.members.iter().filter(|member| reads(member.metadata.clone()));
-            let readers: Vec<Str> = readers.map(|member| member.member_id.clone()).collect();
-            for partition in (0..self.partition_count(topic)).filter(|_| !readers.is_empty()) {
-                let reader = readers[partition as usize % readers.len()].clone();
-                let partition = TopicPartition { topic: (*topic).into(), partitions: vec![partition] };
-                assignments.entry(reader).or_default().push(partition);
+    /// The leader assigns each partition to one member that subscribes to its topic, or to none while another owns it.
+    fn assign(&self, response: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
+        let mut subscriptions = Vec::new();
+        let mut owned = Vec::new();
+        for member in &response.members {
+            let (_, subscription) =
+                decode_versioned_up_to::<ConsumerProtocolSubscription>(member.metadata.clone()).expect("decoded");
+            owned.push(self.decode_assignment(subscription.user_data.expect("the owned partitions")));
+            subscriptions.push(subscription.topics);
+        }
+
+        let mut assigned = vec![Owned::new(); owned.len()];
+        for topic in TOPICS {
+            let readers = Vec::from_iter((0..owned.len()).filter(|m| subscriptions[*m].contains(&topic.into())));
+            for (index, reader) in (0..self.partition_count(topic)).zip(readers.iter().cycle()) {
+                let partition = (self.bench.topic(topic), index);
+                if (0..owned.len()).all(|m| m == *reader || !owned[m].contains(&partition)) {
+                    assigned[*reader].insert(partition);
+                }
             }
         }
-        let assignments = assignments.into_iter().map(|(member_id, assigned_partitions)| SyncGroupRequestAssignment {
-            member_id,
-            assignment: encode_versioned(&ConsumerProtocolAssignment { assigned_partitions, user_data: None }, 3)
-                .expect("encoded"),
+
+        let assignments = response.members.iter().zip(assigned).map(|(member, assigned)| SyncGroupRequestAssignment {
+            member_id: member.member_id.clone(),
+            assignment: self.encode_assignment(&assigned),
             ..Default::default()
         });
+        assignments.collect()
+    }
+
+    fn send_sync(&mut self, n: usize, response: &JoinGroupResponse) -> Ticket {
+        let is_leader = response.leader == response.member_id;
+        let assigns = is_leader && !response.skip_assignment;
         let request = SyncGroupRequest {
             group_id: "g".into(),
             generation_id: response.generation_id,
             member_id: response.member_id.clone(),
             group_instance_id: self.clients[n].consumer.instance.as_deref().map(Str::from),
-            protocol_type: Some("consumer".into()),
-            protocol_name: Some("range".into()),
-            assignments: assignments.collect(),
+            protocol_type: response.protocol_type.clone(),
+            protocol_name: response.protocol_name.clone(),
+            assignments: if assigns { self.assign(response) } else { Vec::new() },
             ..Default::default()
         };
-        let seen = TOPICS.iter().map(|topic| (*topic, self.partition_count(topic))).collect();
+        // A restarted leader does not know which partitions its former process has seen.
+        let count = |topic| if assigns { self.partition_count(topic) } else { FIRST_PARTITION_COUNT };
+        let seen = TOPICS.into_iter().map(|topic| (topic, count(topic))).collect();
         let client = &mut self.clients[n];
         client.leads = is_leader.then_some(seen);
         client.consumer.id = response.member_id.to_string();
@@ -302,116 +391,150 @@ impl World {
     /// Restarts the consumer, perhaps with the other protocol. Its LeaveGroup may be lost.
     fn restart(&mut self, n: usize, rng: &mut SplitMix64) {
         let is_heard = rng.below(4) > 0;
-        let life = rng.below(1 << 30);
-        let client = &self.clients[n];
-        let consumer = &client.consumer;
-        let is_static = client.consumer.instance.is_some();
-        if is_heard && !client.is_classic && consumer.epoch > 0 {
+        let started = self.start(n, rng);
+        let Client { consumer, is_classic, .. } = std::mem::replace(&mut self.clients[n], started);
+        let is_static = consumer.instance.is_some();
+        if is_heard && !is_classic && consumer.epoch > 0 {
             let mut request = consumer.request(false, true);
             request.member_epoch = if is_static { -2 } else { -1 };
             let client = GroupClient { api_version: 1, ..GroupClient::default() };
             let image = Arc::new(self.bench.image.clone());
             self.send(GroupRequest::ConsumerHeartbeat(client, image, request));
-        } else if is_heard && client.is_classic && !is_static {
+        } else if is_heard && is_classic && !is_static {
             let member = MemberIdentity { member_id: consumer.id.as_str().into(), ..Default::default() };
             let request = LeaveGroupRequest { group_id: "g".into(), members: vec![member], ..Default::default() };
             self.send(GroupRequest::Leave(request));
         }
-        let client = &mut self.clients[n];
-        client.is_classic = self.all_are_classic.unwrap_or(rng.below(2) == 0);
-        client.phase = Phase::Out;
-        client.leads = None;
-        client.consumer.forget();
-        client.consumer.has_missed = false;
-        client.consumer.id = if client.is_classic { String::new() } else { format!("c{n}-{life}") };
+    }
+
+    /// A consumer that the group has removed has exceeded a timeout, and stops consuming.
+    fn notice_removals(&mut self) {
+        let shard = self.bench.runtime.shard();
+        for client in &mut self.clients {
+            let consumer = &mut client.consumer;
+            let is_member = shard.consumer_group("g").is_some_and(|group| group.member(&consumer.id).is_some())
+                || shard.group("g").is_some_and(|group| group.member(&consumer.id).is_some());
+            if !is_member && !consumer.owned.is_empty() {
+                consumer.owned.clear();
+                consumer.told = None;
+                consumer.has_missed = true;
+                client.phase = Phase::Out;
+            }
+        }
     }
 
     // ---- invariants ----
 
-    fn is_known(&self, id: &str) -> bool {
-        let shard = self.bench.runtime.shard();
-        shard.consumer_group("g").is_some_and(|group| group.member(id).is_some())
-            || shard.group("g").is_some_and(|group| group.member(id).is_some())
-    }
-
-    fn owners(&self, what: &str) -> BTreeMap<(TopicId, i32), usize> {
+    /// Returns how many partitions are read, and checks that none is read twice.
+    fn count_owned(&mut self) -> usize {
+        self.notice_removals();
         let mut owners = BTreeMap::new();
-        for (n, client) in self.clients.iter().enumerate().filter(|(_, client)| self.is_known(&client.consumer.id)) {
+        for (n, client) in self.clients.iter().enumerate() {
             for partition in &client.consumer.owned {
                 if let Some(other) = owners.insert(*partition, n) {
-                    panic!("{what}: {partition:?} is with {other} and {n}: {:#?}", self.clients);
+                    panic!("seed {}: {partition:?} has two owners, {other} and {n}: {:#?}", self.seed, self.clients);
                 }
             }
         }
-        owners
+        owners.len()
     }
 
-    fn is_all_read(&self, what: &str) -> bool {
-        let owners: BTreeSet<_> = self.owners(what).into_keys().collect();
+    /// Lets all consumers work without faults, and checks that they then read every partition.
+    fn rest(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.pass(1_000);
+            for n in 0..self.clients.len() {
+                self.live(n, Luck::Good);
+                self.count_owned();
+            }
+        }
         let all = TOPICS.iter().map(|topic| self.partition_count(topic) as usize).sum::<usize>();
-        owners.len() == all
+        assert_eq!(self.count_owned(), all, "seed {}: partitions are not read: {:#?}", self.seed, self.clients);
     }
 }
 
 impl Client {
-    /// As Java's consumer: gives up all partitions and rejoins, with a new id if the group does not know the old one.
-    fn on_error(&mut self, error: ErrorCode) {
+    /// Starts to read the new partitions of the assignment at once. It stays `told` until the others are revoked.
+    fn adopt(&mut self) {
+        let Consumer { owned, told, .. } = &mut self.consumer;
+        owned.extend(told.iter().flatten());
+        told.take_if(|told| *told == *owned);
+    }
+
+    /// Reacts to an error of the classic protocol as Java's consumer does.
+    fn rejoin(&mut self, error: ErrorCode, seed: u64) {
         match error {
             ErrorCode::RebalanceInProgress | ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {}
-            ErrorCode::UnknownMemberId | ErrorCode::IllegalGeneration | ErrorCode::FencedInstanceId => {
+            ErrorCode::IllegalGeneration => self.consumer.forget(),
+            ErrorCode::FencedInstanceId if !self.may_have_unstored_id => panic!("seed {seed}: fenced: {self:?}"),
+            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => {
+                self.consumer.forget();
                 self.consumer.id.clear();
             }
-            other => panic!("{other}: {self:?}"),
+            other => panic!("seed {seed}: {other} is fatal: {self:?}"),
         }
-        self.consumer.owned.clear();
-        self.phase = Phase::Out;
+        if !self.is_cooperative && !self.consumer.owned.is_empty() {
+            self.consumer.told = Some(Owned::new());
+        }
+        // The consumer sends heartbeats until it has revoked its partitions.
+        self.phase = if self.consumer.told.is_some() { Phase::Live } else { Phase::Out };
     }
 }
 
-/// Sessions expire after 45 s; then members have up to 30 s to give up partitions.
-const QUIET_AFTER_S: u64 = 120;
-
-fn play(seed: u64) {
+/// Runs the faults of one seed, and returns the group after them.
+fn disturb(seed: u64, hides_ownership: bool) -> World {
     let mut rng = SplitMix64::new(seed);
-    let mut world = World::new(&mut rng);
-    for step in 0..150 {
+    let mut world = World { hides_ownership, ..World::new(seed, &mut rng) };
+    for _ in 0..400 {
         let n = rng.below(world.clients.len() as u64) as usize;
-        let what = rng.below(40);
-        match what {
-            0..3 => world.restart(n, &mut rng),
-            3 => {
+        match rng.below(200) {
+            0..8 => world.restart(n, &mut rng),
+            8 => {
                 let count = world.partition_count("t") + 1;
                 world.bench.run(&format!("grow t {count}"));
             }
-            4 => world.fail_over(rng.below(2) == 0),
-            5 => world.pass(15_000),
-            6 => world.bench.log.refuse = Some(ErrorCode::NotEnoughReplicas),
-            7 => world.bench.is_held = true,
-            8..11 => (world.bench.log.refuse, world.bench.is_held) = (None, false),
-            _ => world.live(n),
+            9..11 => world.fail_over(rng.below(2) == 0),
+            11 => world.pass([15_000, 50_000][rng.below(2) as usize]),
+            12..14 => world.bench.log.refuse = Some(ErrorCode::NotEnoughReplicas),
+            14..16 => world.bench.is_held = true,
+            16..36 => {
+                (world.bench.log.refuse, world.bench.is_held) = (None, false);
+                world.take(Vec::new());
+            }
+            36..48 => world.live(n, Luck::Lost),
+            48..140 => world.live(n, Luck::Slow),
+            _ => world.live(n, Luck::Good),
         }
-        world.pass(rng.below(1_000));
-        world.owners(&format!("seed {seed}, step {step}, {what}"));
+        world.count_owned();
+        world.pass(rng.below(600));
     }
     (world.bench.log.refuse, world.bench.is_held) = (None, false);
-    let mut seconds = 0;
-    let what = format!("seed {seed}, at rest");
-    while seconds < QUIET_AFTER_S || !world.is_all_read(&what) {
-        assert!(seconds <= QUIET_AFTER_S, "{what}: some partitions are not read: {:#?}", world.clients);
-        world.pass(1_000);
-        (0..world.clients.len()).for_each(|n| world.live(n));
-        seconds += 1;
-    }
-    // New partitions are assigned as well.
-    world.bench.run("grow u 5");
-    (0..60).for_each(|_| {
-        world.pass(1_000);
-        (0..world.clients.len()).for_each(|n| world.live(n));
-    });
-    assert!(world.is_all_read(&what), "{what}: new partitions are not read: {:#?}", world.clients);
+    world.take(Vec::new());
+    world
+}
+
+/// `MIGRATION_SEEDS=100000` searches for longer.
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("MIGRATION_SEEDS").map_or(250, |count| count.parse().expect("a number of seeds"))
 }
 
 #[test]
-fn every_partition_is_read_again_after_changes_of_protocol() {
-    (0..200).for_each(play);
+fn every_partition_has_one_owner_through_changes_of_protocol() {
+    for seed in seeds() {
+        let mut world = disturb(seed, false);
+        // Sessions expire after 45 s; then members have up to 30 s to give up partitions.
+        world.rest(120);
+        // New partitions are assigned as well.
+        world.bench.run("grow u 5");
+        world.rest(40);
+    }
+}
+
+/// An upgrade that cannot see what cooperative members report behaves as Kafka did before KAFKA-21647.
+#[test]
+#[should_panic(expected = "has two owners")]
+fn the_model_finds_an_upgrade_that_misses_partitions_under_revocation() {
+    for seed in seeds() {
+        disturb(seed, true);
+    }
 }

@@ -108,7 +108,7 @@ impl Bench {
             ErrorCode::None => consumer.accept(response),
             // The consumer was removed from the group and starts without partitions.
             ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound => consumer.forget(),
-            ErrorCode::GroupMaxSizeReached | ErrorCode::UnreleasedInstanceId => {}
+            ErrorCode::GroupMaxSizeReached => {}
             other => panic!("{other} {:?}", response.error_message),
         }
     }
