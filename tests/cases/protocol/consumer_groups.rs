@@ -1,5 +1,5 @@
 //! Consumer groups of the newer protocol (KIP-848) through librdkafka: members share partitions under both assignors, come
-//! and go, name topics by an expression, are static, and outlive their coordinator.
+//! and go, name topics by an expression, are static, outlive their coordinator, and migrate from and to the classic protocol.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -186,6 +186,37 @@ fn topics_are_named_by_expressions_and_members_are_static() {
         let mut one = join("one")?;
         until("it has its half again", &mut [&mut one, &mut two], |members| Ok(members[0].partitions()? == share))?;
         ensure_eq!(two.partitions()?, other, "the other member's partitions have moved");
+        Ok(())
+    });
+}
+
+/// Kafka 4.4.0 refuses the first consumer of the new protocol, because of the user data in librdkafka's assignments.
+#[test]
+fn a_cooperative_sticky_group_rolls_to_the_consumer_protocol_and_back() {
+    const CLASSIC: &[(&str, &str)] = &[
+        ("group.protocol", "classic"),
+        ("partition.assignment.strategy", "cooperative-sticky"),
+        ("heartbeat.interval.ms", "200"),
+    ];
+    spec().set("group.initial.rebalance.delay.ms", 0).run(|cluster| {
+        filled(cluster, TOPIC)?;
+        let join = |settings: &[(&str, &str)]| Member::join(cluster, "rolling", TOPIC, settings);
+        let mut one = join(CLASSIC)?;
+        until("all is the first member's", &mut [&mut one], is_split)?;
+        // Assignments carry user data from the second generation on.
+        let mut two = join(CLASSIC)?;
+        until("each has a half", &mut [&mut one, &mut two], is_split)?;
+
+        for settings in [&[][..], &[][..], CLASSIC, CLASSIC] {
+            let mut next = join(settings)?;
+            until(
+                &format!("a member with {settings:?} has its share"),
+                &mut [&mut one, &mut two, &mut next],
+                is_split,
+            )?;
+            one = std::mem::replace(&mut two, next);
+            until("two have taken over", &mut [&mut one, &mut two], is_split)?;
+        }
         Ok(())
     });
 }

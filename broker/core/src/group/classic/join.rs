@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_common::ErrorCode;
-use odradek_wire::{ConsumerProtocolAssignment, ConsumerProtocolSubscription, JoinGroupRequest, decode_versioned_up_to};
+use odradek_wire::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, JoinGroupRequest, decode_versioned_up_to,
+};
 
 use super::{CONSUMER, ClassicGroup, ClassicMember, ClassicState, new_member_id, protocols};
 use crate::coordinator::{AppendOutcome, Ticket};
@@ -234,7 +236,8 @@ impl ClassicGroup {
 
         match self.state() {
             ClassicState::Stable if was_handing_over => {
-                let reason = format!("static member {new_id} has released partitions; client reason: {}", reason(request));
+                let reason =
+                    format!("static member {new_id} has released partitions; client reason: {}", reason(request));
                 self.rebalance_or_complete(&reason, turn, config);
             }
             ClassicState::Stable if self.select_protocol() == self.protocol_name && reads_the_same => {

@@ -11,8 +11,8 @@ use crate::group::classic::{ClassicGroup, ClassicMember};
 use crate::group::consumer::{ConsumerConfig, ConsumerGroup};
 use crate::group::messages::{GroupKind, GroupRefusal, join_refused, sync_refused};
 use crate::group::records::{
-    ClassicInfo, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupRecord, MemberInfo, MemberState,
-    Partitions, TargetEpoch, assigned_in,
+    ClassicInfo, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupRecord, MemberInfo, MemberState, Partitions,
+    TargetEpoch, assigned_in,
 };
 use crate::group::topics::GroupTopics;
 use crate::group::turn::{GroupPending, GroupTimer, GroupTurn};
