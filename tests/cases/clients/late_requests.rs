@@ -276,6 +276,19 @@ fn refusals(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
+fn workers_that_share_the_connection_pool_of_kafka_go_get_no_error() {
+    let Some(program) = go::program() else { return };
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new("orders", 1, 1))?;
+        let mut command = Command::new(program);
+        command.args(["kafka-go", "pooled", cluster.bootstrap(), "orders"]);
+        run_ok(command, RUN_LIMIT)?;
+        ensure_eq!(refusals(cluster), Vec::<String>::new());
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "long: further clients and frameworks"]
 fn transactions_of_all_clients_are_undisturbed_by_a_rolling_restart_and_by_returning_coordinators() {
     let Some(commands) = CLIENTS.into_iter().map(transactional_load).collect::<Option<Vec<_>>>() else { return };

@@ -10,6 +10,10 @@
 //	                                       for whoever runs it to do so
 //	interop franz-go|sarama transactions BOOTSTRAP TOPIC NAME FILE
 //	                                       commits and aborts transactions until FILE is there, and prints DONE
+//	interop CLIENT reread BOOTSTRAP TOPIC GROUP FILE
+//	                                       reads the topic, and again when FILE is there
+//	interop kafka-go pooled BOOTSTRAP TOPIC
+//	                                       runs the transactions of several workers on one pool of connections
 //	interop franz-go share-worker BOOTSTRAP
 //	                                       works in a share group until it is killed
 //	interop franz-go|sarama secured PLAN   logs in with each login of a JSON file, and produces and consumes
@@ -49,6 +53,18 @@ func main() {
 		check(len(os.Args) == 7, "transactions needs a topic, a name and a file")
 		transactionLoad(name, bootstrap, os.Args[4], os.Args[5], os.Args[6])
 		fmt.Println("DONE")
+		return
+	}
+	if scenario == "reread" {
+		check(len(os.Args) == 7, "reread needs a topic, a group and a file")
+		reread(name, bootstrap, os.Args[4], os.Args[5], os.Args[6])
+		fmt.Println("OK")
+		return
+	}
+	if scenario == "pooled" {
+		check(len(os.Args) == 5, "pooled needs a topic")
+		pooledTransactions(bootstrap, os.Args[4])
+		fmt.Println("OK")
 		return
 	}
 	if scenario == "registry" {
