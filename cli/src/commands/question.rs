@@ -1,9 +1,9 @@
 //! Shows what a destructive command would delete, and prompts for confirmation. The previews themselves are computed by
 //! the crate `odradek-operations`.
 
-use std::fs::File;
+mod terminal;
+
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
-use std::os::fd::AsFd;
 use std::time::Duration;
 
 use odradek_client::error::ClientError;
@@ -11,6 +11,8 @@ use odradek_client::text::units::span;
 use odradek_operations::cluster::groups::OffsetLoss;
 use odradek_operations::cluster::record_loss::RecordLoss;
 use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
+
+use self::terminal::Terminal;
 
 /// The last line of a dry run's output, for commands that apply their change by default.
 pub const NOT_DONE: &str = "Nothing is changed yet. Repeat without --dry-run.";
@@ -21,31 +23,15 @@ const ANSWER_BYTES_MAX: u64 = 1024;
 /// Returns true if the user should be prompted for confirmation: `--yes` was not given, and the command runs in the
 /// foreground of a terminal, wherever its input and output are redirected.
 pub fn is_due(yes: bool) -> bool {
-    !yes && terminal().is_some()
-}
-
-/// Opens the terminal at which a person can answer. Returns `None` if there is none, or if the command runs in the
-/// background, where reading from the terminal would suspend it.
-fn terminal() -> Option<File> {
-    let Ok(terminal) = File::options().read(true).write(true).open("/dev/tty") else {
-        // `su -c` takes the controlling terminal away, but leaves the standard streams connected to it.
-        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return None;
-        }
-        return io::stdin().as_fd().try_clone_to_owned().ok().map(File::from);
-    };
-
-    // `getpgrp` is only called after `tcgetpgrp` has succeeded, because rustix cannot represent process group 0, which
-    // a process has after entering a PID namespace.
-    let is_foreground = rustix::termios::tcgetpgrp(&terminal).is_ok_and(|group| group == rustix::process::getpgrp());
-    is_foreground.then_some(terminal)
+    !yes && Terminal::open().is_some()
 }
 
 /// Shows the preview at the terminal and prompts with `question`. Fails unless the user answers yes.
 pub fn confirm(preview: Page, question: &str) -> Result<(), ClientError> {
     let unasked =
         || ClientError::failed("nothing is changed, because the command has left the terminal before it could ask");
-    let mut terminal = terminal().ok_or_else(unasked)?;
+    let opened = Terminal::open().ok_or_else(unasked)?;
+    let mut terminal = &opened.file;
     if io::stdout().is_terminal() {
         output::print(OutputFormat::Text, &(), |()| preview)?;
     } else {

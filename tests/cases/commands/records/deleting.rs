@@ -38,6 +38,7 @@ pub fn a_deletion_has_a_preview_and_refuses_the_future(operator: &Operator) -> a
         "odradek records delete precious --before latest 2>&1 | tee log",
         "odradek topic delete precious --purge | tee log",
         "yes | odradek topic delete precious --purge >log 2>&1",
+        "timeout 60 odradek topic delete precious --purge && true",
         "setsid -w odradek topic delete precious --purge | tee log",
     ] {
         let mut deletion = operator.start_at_terminal(100, &format!("bash -o pipefail -c \"{line}\""))?;
