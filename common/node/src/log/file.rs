@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// The upper bound of `odradek.logging.files.max`.
 const FILES_MAX: u32 = 1000;
-/// The permissions of new application log files and audit log files, before the umask.
-const LOG_MODE: u32 = 0o666;
-const TRAIL_MODE: u32 = 0o640;
+/// The permissions of new log files, before the umask. Logs name users, topics and addresses, so others cannot read them.
+const FILE_MODE: u32 = 0o640;
 const PAGE_BYTES: u64 = 512 * 1024;
 
 /// The size limits of the log files.
@@ -39,7 +38,6 @@ pub struct LogFile {
     /// True if standard error is redirected to this file. It is then redirected again after each rotation, so that a
     /// crash message is kept.
     is_stderr: bool,
-    mode: u32,
     /// The number of lines deleted by rotation since [`Self::take_deleted_lines`], or `None` if they are not counted.
     deleted_lines: Option<u64>,
 }
@@ -47,12 +45,12 @@ pub struct LogFile {
 impl LogFile {
     /// Opens a file for appending, and deletes rotated files above the limit.
     pub fn open(path: &Path, limits: LogFileLimits, heading: fn() -> String) -> io::Result<Self> {
-        Self::open_with(path, limits, heading, LOG_MODE, None)
+        Self::open_with(path, limits, heading, None)
     }
 
-    /// Like [`Self::open`], for an audit log: new files are not world-readable, and deleted lines are counted.
+    /// Like [`Self::open`], for an audit log, whose deleted lines are counted.
     pub(super) fn open_trail(path: &Path, limits: LogFileLimits) -> io::Result<Self> {
-        Self::open_with(path, limits, String::new, TRAIL_MODE, Some(0))
+        Self::open_with(path, limits, String::new, Some(0))
     }
 
     /// Locks an audit log until the result is dropped, because two nodes that shared it would rotate each other's file
@@ -63,7 +61,7 @@ impl LogFile {
             return Ok(None);
         }
         // Create the file first, because a symbolic link can be resolved only if its target exists.
-        append_to(path, TRAIL_MODE)?;
+        append_to(path)?;
         RealFs.lock(&resolved(path).with_added_extension("lock")).map(Some)
     }
 
@@ -71,15 +69,14 @@ impl LogFile {
         path: &Path,
         limits: LogFileLimits,
         heading: fn() -> String,
-        mode: u32,
         deleted_lines: Option<u64>,
     ) -> io::Result<Self> {
-        let file = append_to(path, mode)?;
+        let file = append_to(path)?;
         let own = rustix::fs::fstat(&file)?;
         let stderr = rustix::fs::fstat(io::stderr());
         let is_stderr = stderr.is_ok_and(|stderr| (stderr.st_dev, stderr.st_ino) == (own.st_dev, own.st_ino));
         let path = resolved(path);
-        let mut log = Self { path, limits, file: Some(file), heading, is_stderr, mode, deleted_lines };
+        let mut log = Self { path, limits, file: Some(file), heading, is_stderr, deleted_lines };
 
         for number in limits.files_max..FILES_MAX {
             let lines = log.lines_of(number);
@@ -136,7 +133,7 @@ impl LogFile {
     }
 
     fn reopen(&self) -> io::Result<File> {
-        let mut file = append_to(&self.path, self.mode)?;
+        let mut file = append_to(&self.path)?;
         if self.is_stderr {
             // A failure is harmless: only a crash message would go to the previous file.
             let _ = rustix::stdio::dup2_stderr(&file);
@@ -176,8 +173,13 @@ fn write_whole(file: &mut File, lines: &[u8]) -> io::Result<()> {
     file.write_all(lines).inspect_err(|_| drop(file.set_len(len)))
 }
 
-fn append_to(path: &Path, mode: u32) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(mode).open(path)
+fn append_to(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)?;
+    // A shell's redirection or an older version may have created the file. One of another user keeps its mode.
+    if file.metadata()?.is_file() {
+        let _ = RealFs.exclude_others(path);
+    }
+    Ok(file)
 }
 
 /// Resolves symbolic links, so that rotation renames a link's target instead of the link.
