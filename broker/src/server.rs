@@ -275,6 +275,7 @@ async fn join(
         schema_registry: registry.clone(),
         cache: cache.clone(),
         config: live.clone(),
+        authorization: config.security.authorization(),
         replicas: replicas.clone(),
         groups: groups.clone(),
         transactions: transactions.clone(),

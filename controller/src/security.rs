@@ -5,6 +5,7 @@
 
 pub mod probation;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,9 @@ use crate::raft::view::MetadataView;
 
 /// The size limit of a SASL message on a listener without SASL settings. SCRAM needs a few hundred bytes.
 const SCRAM_BYTES_MAX: usize = 16 * 1024;
+
+/// The maximum number of principals that a controller without an authorizer remembers as those of nodes.
+const NODE_PRINCIPALS_MAX: usize = 4096;
 
 const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -122,7 +126,11 @@ pub struct ControllerSecurity {
     /// Verifies `authorization` headers. Present whenever `sasl` is.
     pub http_logins: Option<HttpLogins>,
     pub authorizer: Authorizer,
-    authorization: Authorization,
+    pub authorization: Authorization,
+    /// If the authorizer is missing: the principals that acted as a broker or a controller while the cluster was open.
+    /// They are exempt from an adopted policy, whose super users may omit them, or one broker's file could stop the
+    /// quorum.
+    node_principals: Mutex<BTreeSet<Arc<str>>>,
     pub route: Arc<BrokerRoute>,
     /// True if the credentials for connecting to brokers differ from those for connecting to controllers.
     has_credentials_for_brokers: bool,
@@ -187,6 +195,7 @@ impl ControllerSecurity {
             sasl,
             authorizer: Authorizer::new(config.authorizer.as_ref()),
             authorization: config.authorization(),
+            node_principals: Mutex::default(),
             route: Arc::new(BrokerRoute {
                 listener: config.broker_listener.clone(),
                 protocol: config.to_brokers.protocol(),
@@ -274,6 +283,38 @@ impl ControllerSecurity {
             return Ok(());
         }
         Ok(self.authorization.check(image.broker_authorizations(), image.acl_count() > 0)?)
+    }
+
+    /// Returns the authorizer for a call of `identity`. If this controller's own is missing, that has the policy of
+    /// the brokers that enforce ACLs.
+    pub fn authorizer_for(&self, identity: &Identity) -> Authorizer {
+        let adopted = if self.may_adopt_policy(identity) { self.image().enforced_policy() } else { None };
+        adopted.map_or_else(|| self.authorizer.clone(), |policy| self.authorizer.with_policy(Arc::new(policy)))
+    }
+
+    /// Remembers the caller of a method that only brokers or only controllers use, which no policy has checked.
+    pub fn note_node(&self, identity: &Identity) {
+        let mut known = self.node_principals.lock();
+        if self.authorization == Authorization::Missing && known.len() < NODE_PRINCIPALS_MAX {
+            known.insert(identity.principal.clone());
+        }
+    }
+
+    /// Completes when [`Self::authorizer_for`] returns an adopted policy for `identity`.
+    pub async fn policy_adopted(&self, identity: &Identity) {
+        let mut progress = self.view.subscribe();
+        while self.may_adopt_policy(identity) {
+            if self.image().enforced_policy().is_some() {
+                return;
+            }
+            // `changed` cannot fail, because `self` keeps the sender alive.
+            let _ = progress.changed().await;
+        }
+        std::future::pending().await
+    }
+
+    fn may_adopt_policy(&self, identity: &Identity) -> bool {
+        self.authorization == Authorization::Missing && !self.node_principals.lock().contains(&identity.principal)
     }
 
     /// Completes when the ACLs differ from those of `known`.

@@ -181,7 +181,7 @@ impl Front {
             node.clone(),
             handle.clone(),
             security.route.clone(),
-            security.authorizer.clone(),
+            security.authorization,
         );
         let balancer = BalancerTask { world: self.world.clone(), node: node.clone(), decider: handle.clone() };
         let admin = AdminApi::new(

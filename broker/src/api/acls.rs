@@ -30,7 +30,7 @@ impl Api {
         HandlerOutcome::Done(
             if !self.authorize(&context, ApiKey::DescribeAcls, Operation::Describe, Resource::Cluster) {
                 refusal(ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.")
-            } else if self.config.security.authorizer.is_none() {
+            } else if !self.authorizer.is_enabled() {
                 refusal(ErrorCode::SecurityDisabled, "No Authorizer is configured on the broker")
             } else {
                 DescribeAclsResponse { resources: describe(&self.cache.image(), &request), ..Default::default() }

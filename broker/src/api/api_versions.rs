@@ -96,7 +96,7 @@ impl Api {
         // Without an authorizer, every client counts as a super user here. An ordinary client must not be able to
         // choose the principal of its forwarded requests, because a controller that has an authorizer would trust it.
         let is_controller = context.identity.node.is_some_and(|node| node.kind == NodeKind::Controller);
-        if self.config.security.authorizer.is_some() || is_controller {
+        if self.authorizer.is_enabled() || is_controller {
             client.act_for(Identity { groups, ..Identity::of_principal(principal) }, address);
         }
         Ok(())

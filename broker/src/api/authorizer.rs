@@ -3,6 +3,7 @@
 //! Handlers call [`Api::authorize`] for an operation that the client has requested, and [`Api::allows`] to filter a
 //! list or to try an alternative. Only the first writes a denial to the audit log.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ const UNRESTRICTED: u64 = 0;
 /// The maximum number of callers whose audience number is cached. An evicted caller receives a new number.
 const AUDIENCES_MAX: usize = 1024;
 
-/// Kafka's `StandardAuthorizer`, on the broker's current metadata. Without `authorizer.class.name` it allows
-/// everything, and reads no metadata.
+/// Kafka's `StandardAuthorizer`, on the broker's current metadata. Without `authorizer.class.name` it applies the policy
+/// of the brokers that enforce ACLs. If there are none, it allows everything, and reads no metadata.
 pub struct Authorizer {
     node: NodeAuthorizer,
     cache: MetadataCache,
@@ -51,7 +52,8 @@ impl Authorizer {
     }
 
     pub fn allows(&self, context: &RequestContext, operation: Operation, resource: Resource<'_>) -> bool {
-        !self.node.is_enabled() || self.node.allows(&self.cache.image(), caller(context), operation, resource)
+        let node = self.of_node();
+        !node.is_enabled() || node.allows(&self.cache.image(), caller(context), operation, resource)
     }
 
     /// Returns the authorized operations on the resource as the bit field of KIP-430.
@@ -60,12 +62,13 @@ impl Authorizer {
     }
 
     pub fn may_write_some_topic(&self, context: &RequestContext) -> bool {
-        !self.node.is_enabled() || self.node.may_write_some_topic(&self.cache.image(), caller(context))
+        let node = self.of_node();
+        !node.is_enabled() || node.may_write_some_topic(&self.cache.image(), caller(context))
     }
 
     /// Returns true if the client is a super user. Without an authorizer, every client is.
     pub fn is_super_user(&self, context: &RequestContext) -> bool {
-        self.node.is_super_user(&context.identity)
+        self.of_node().is_super_user(&context.identity)
     }
 
     /// Returns the client's audience number. Clients with the same number have the same permissions for a given
@@ -89,13 +92,20 @@ impl Authorizer {
     }
 
     /// Returns the underlying authorizer, for callers that do not use a Kafka protocol connection.
-    pub fn of_node(&self) -> &NodeAuthorizer {
-        &self.node
+    pub fn of_node(&self) -> Cow<'_, NodeAuthorizer> {
+        match self.cache.adopted_policy() {
+            Some(policy) => Cow::Owned(self.node.with_policy(policy)),
+            None => Cow::Borrowed(&self.node),
+        }
     }
 
-    /// Returns the ACL policy, or `None` if `authorizer.class.name` is not set.
-    pub fn policy(&self) -> Option<&AclPolicy> {
-        self.node.policy().map(|policy| &**policy)
+    /// Returns false if every request is allowed.
+    pub fn is_enabled(&self) -> bool {
+        self.of_node().is_enabled()
+    }
+
+    pub fn policy(&self) -> Option<Arc<AclPolicy>> {
+        self.of_node().policy().cloned()
     }
 
     pub fn metrics(&self) -> Vec<Metric> {
@@ -116,8 +126,8 @@ impl Api {
         operation: Operation,
         resource: Resource<'_>,
     ) -> bool {
-        let Authorizer { node, cache, .. } = &*self.authorizer;
-        !node.is_enabled() || node.authorize(&cache.image(), caller(context), api.name(), operation, resource)
+        let node = self.authorizer.of_node();
+        !node.is_enabled() || node.authorize(&self.cache.image(), caller(context), api.name(), operation, resource)
     }
 
     /// Returns the authorized operations on the cluster as a bit field. As in Kafka, it is 0 if the client lacks

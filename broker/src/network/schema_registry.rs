@@ -250,7 +250,7 @@ impl SchemaRegistryServer {
             setting,
         };
 
-        let authorizer = self.api.authorizer.of_node().clone();
+        let authorizer = self.api.authorizer.of_node().into_owned();
         let caller = SchemaRegistryCaller { identity, address: connection.peer.ip(), authorizer };
         let response = self.api.schema_registry.serve(call, &caller).await?;
         let mut response = CountedBody { bytes: response.into_bytes(), ..CountedBody::default() };

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use odradek_metadata::Delta;
+use odradek_common::config::Authorization;
+use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::BoxFuture;
 
@@ -16,6 +17,7 @@ use odradek_broker_services::metadata::{LiveConfig, MetadataCache, Publish};
 use odradek_broker_services::schema_registry::SchemaRegistry;
 
 pub struct Publisher {
+    pub authorization: Authorization,
     pub cache: MetadataCache,
     pub config: LiveConfig,
     pub replicas: Arc<ReplicaManager>,
@@ -23,6 +25,20 @@ pub struct Publisher {
     pub transactions: Arc<TransactionCoordinators>,
     pub share_states: Arc<ShareStates>,
     pub schema_registry: Arc<SchemaRegistry>,
+}
+
+impl Publisher {
+    fn adopt_policy(&self, image: &Image) {
+        let policy = image.enforced_policy_for_brokers();
+        let is_enforced = policy.is_some();
+        if self.cache.adopt_policy(policy) {
+            tracing::warn!(
+                event = "acl.adopted", is_enforced,
+                remedy = "add authorizer.class.name and super.users to this broker's config, and restart it",
+                "this broker has no authorizer, and follows the brokers that enforce ACLs for as long as they do"
+            );
+        }
+    }
 }
 
 impl Publish for Publisher {
@@ -33,6 +49,9 @@ impl Publish for Publisher {
     fn publish(&self, delta: Delta) {
         let offset = delta.after.offset();
         self.schema_registry.publish_rules(&delta);
+        if self.authorization == Authorization::Missing && (delta.acls || !delta.brokers.is_empty()) {
+            self.adopt_policy(&delta.after);
+        }
         self.cache.set_image(Arc::new(delta.after.clone()));
         if delta.touches_shared_configs() {
             let config = self.config.publish(&delta.after);

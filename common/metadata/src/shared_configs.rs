@@ -8,8 +8,11 @@
 //! For the configs that delete data, `odradek.chosen:NAME` says that the file has the line. Where it is missing, the
 //! controller may add `odradek.kept:NAME=VALUE`, an earlier choice that counts instead of the built-in default.
 //! `odradek.chosen:NAME=VALUE` lists the file's retention lines, because one of them may hide another.
+//!
+//! A broker also registers each of its super users, for the nodes that [lack an authorizer](Image::enforced_policy).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use odradek_common::BrokerId;
 use odradek_common::config::{
@@ -17,6 +20,7 @@ use odradek_common::config::{
 };
 use odradek_common::security::{NodeKind, NodeName};
 
+use crate::acls::AclPolicy;
 use crate::{BrokerRegistration, ConfigResource, Delta, Endpoint, FeatureRange, Image, ResourceType};
 
 const FEATURE_PREFIX: &str = "odradek.shared:";
@@ -28,6 +32,7 @@ const RETENTION_LINES: [&str; 3] = ["log.retention.ms", "log.retention.minutes",
 const CLOSED: &str = "admission.closed";
 const MUTUAL: &str = "admission.mutual";
 const UNGUARDED: &str = "admission.unguarded";
+const SUPER_USER: &str = "super.user";
 
 /// Returns the names of the features with which a broker registers the values in its `file`.
 pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
@@ -37,7 +42,10 @@ pub fn shared_features(file: &BrokerConfig) -> impl Iterator<Item = String> {
     let chosen = chosen.map(|config| format!("{CHOSEN_PREFIX}{}", config.name));
     let line = |name: &&str| Some(format!("{CHOSEN_PREFIX}{name}={}", file.effective.get(*name)?.trim()));
     let chosen = chosen.chain(RETENTION_LINES.iter().filter_map(line));
-    SHARED_CONFIGS.iter().filter_map(feature).chain(chosen).chain(admission_features(Admission::of_file(file)))
+    let super_users = BTreeSet::from_iter(file.security.authorizer.iter().flat_map(|settings| &settings.super_users));
+    let super_users = super_users.into_iter().map(|user| format!("{FEATURE_PREFIX}{SUPER_USER}={user}"));
+    let security = admission_features(Admission::of_file(file)).chain(super_users);
+    SHARED_CONFIGS.iter().filter_map(feature).chain(chosen).chain(security)
 }
 
 fn admission_features(Admission { is_closed, mutual, unguarded }: Admission) -> impl Iterator<Item = String> {
@@ -194,6 +202,46 @@ impl Image {
         self.acl_count() == 0
             && all().any(|(one, _)| one == Some(Authorization::Missing))
             && all().all(|(one, is_down)| is_down || one != Some(Authorization::DenyByDefault))
+    }
+
+    /// Returns the policy of the brokers that enforce ACLs, or `None` if no broker is known to. A node that is already
+    /// running without an authorizer adopts it, because stopping such nodes would end the roll that adds the authorizer.
+    pub fn enforced_policy(&self) -> Option<AclPolicy> {
+        if self.admits_missing_authorizers() {
+            return None;
+        }
+        let enforcers = Vec::from_iter(self.enforcers());
+        let values = enforcers.iter().flat_map(|broker| shared_values(&broker.features));
+        let super_users = values.filter(|(name, _)| *name == SUPER_USER).map(|(_, user)| user.to_owned()).collect();
+        let is_open_without_acls =
+            enforcers.iter().all(|broker| authorization_of(&broker.features) == Some(Authorization::AllowByDefault));
+        (!enforcers.is_empty()).then_some(AclPolicy { super_users, is_open_without_acls })
+    }
+
+    /// Like [`Self::enforced_policy`], for a broker. While there is no ACL, the policy admits only super users, so it
+    /// applies once half of the brokers have it. Otherwise, one broker's file could lock all clients out.
+    pub fn enforced_policy_for_brokers(&self) -> Option<AclPolicy> {
+        let is_meant = self.acl_count() > 0 || self.enforcers().count() * 2 >= self.brokers().count();
+        if is_meant { self.enforced_policy() } else { None }
+    }
+
+    /// Returns true if brokers are registered, and each has reported that its authorizer is missing.
+    pub fn lacks_all_authorizers(&self) -> bool {
+        self.brokers().next().is_some()
+            && self.broker_authorizations().all(|(_, broker)| broker == Some(Authorization::Missing))
+    }
+
+    /// Returns false if a controller with the authorization `own`, or a broker, lets everybody read a topic that has
+    /// no ACL.
+    pub fn denies_by_default(&self, own: Authorization) -> bool {
+        let brokers = self.broker_authorizations().filter_map(|(_, broker)| broker);
+        brokers.chain([own]).all(|one| one == Authorization::DenyByDefault)
+    }
+
+    /// Returns the brokers that have reported an authorizer which denies some request.
+    fn enforcers(&self) -> impl Iterator<Item = &Arc<BrokerRegistration>> {
+        let has_acls = self.acl_count() > 0;
+        self.brokers().filter(move |broker| authorization_of(&broker.features).is_some_and(|own| own.enforces(has_acls)))
     }
 
     /// Returns the value that a broker would use if it were alone: a dynamic one, a kept one, or else that of its file.

@@ -143,6 +143,10 @@ impl CallGrant {
     }
 
     async fn denied(&self) -> Status {
+        if !self.rights.authorizer.is_enabled() {
+            self.security.policy_adopted(&self.rights.identity).await;
+            return Status::unavailable("the cluster has begun to enforce ACLs; repeat the call");
+        }
         if self.operation().is_none() {
             return std::future::pending().await;
         }
@@ -280,13 +284,15 @@ impl AccessControl {
         };
 
         let address = peer.ip();
-        let authorizer = self.security.authorizer.clone();
+        let authorizer = self.security.authorizer_for(&identity);
         let rights = CallRights { identity, address, authorizer, method };
         let is_private = caller.connection.has_tls || address.to_canonical().is_loopback();
-        caller
-            .grant
-            .insert(CallGrant { rights, security: self.security.clone(), is_private, permission, login_end })
-            .check_first()?;
+        let grant = CallGrant { rights, security: self.security.clone(), is_private, permission, login_end };
+        grant.check_first()?;
+        if matches!(permission, Permission::Controller | Permission::Broker) && !grant.rights.authorizer.is_enabled() {
+            self.security.note_node(&grant.rights.identity);
+        }
+        caller.grant = Some(grant);
         match permission {
             Permission::Controller | Permission::Broker | Permission::Node => {
                 old_nodes::check_release(request.headers(), peer)

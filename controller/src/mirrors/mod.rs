@@ -40,9 +40,8 @@ use odradek_common::{ApiError, ErrorCode};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::{Mirror, MirrorId};
 use odradek_node::World;
-use odradek_node::security::authorizer::Authorizer;
 use odradek_node::world::TaskHandle;
-use odradek_operations::cluster::acls;
+use odradek_operations::cluster::mirrors::has_authorizer;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -67,7 +66,7 @@ pub struct MirrorManager {
     node: RaftNode,
     decider: DeciderHandle,
     route: Arc<BrokerRoute>,
-    authorizer: Authorizer,
+    authorization: Authorization,
     memories: Arc<Mutex<BTreeMap<MirrorId, Arc<MirrorMemory>>>>,
 }
 
@@ -99,9 +98,9 @@ impl MirrorManager {
         node: RaftNode,
         decider: DeciderHandle,
         route: Arc<BrokerRoute>,
-        authorizer: Authorizer,
+        authorization: Authorization,
     ) -> Self {
-        Self { world, node, decider, route, authorizer, memories: Arc::default() }
+        Self { world, node, decider, route, authorization, memories: Arc::default() }
     }
 
     /// Starts and stops the mirrors' tasks whenever the metadata or the quorum's leader changes. Never returns.
@@ -158,23 +157,10 @@ impl MirrorManager {
     /// default, and no operator has allowed that. A topic without ACLs may be open only to super users at the source,
     /// whose `allow.everyone.if.no.acl.found` a client cannot read.
     pub async fn is_unprotected(&self, source: &mut BrokerClient, mirror: &Mirror) -> Result<bool, SourceError> {
-        if mirror.allows_unprotected || self.denies_by_default() {
+        if mirror.allows_unprotected || self.image().denies_by_default(self.authorization) {
             return Ok(false);
         }
-        match acls::list(source).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => Ok(true),
-            Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Returns false if this controller or a broker lets everybody read a topic that has no ACL.
-    fn denies_by_default(&self) -> bool {
-        let is_closed =
-            |(_, broker): (_, Option<Authorization>)| broker.is_none_or(|it| it == Authorization::DenyByDefault);
-        self.authorizer.policy().is_some_and(|policy| !policy.is_open_without_acls)
-            && self.image().broker_authorizations().all(is_closed)
+        Ok(has_authorizer(source).await?)
     }
 
     pub async fn sides(&self, mirror: &Mirror) -> Result<MirrorSides, ApiError> {

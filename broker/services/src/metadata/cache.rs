@@ -1,11 +1,13 @@
 //! The metadata image that every part of the broker reads.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_metadata::Image;
+use odradek_metadata::acls::AclPolicy;
 use odradek_node::World;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use odradek_node::thread_copies::ThreadCopies;
@@ -20,6 +22,15 @@ pub struct MetadataCache {
     /// The metadata offset that all components of the broker have applied.
     published: Arc<watch::Sender<i64>>,
     versions: Arc<SecurityVersions>,
+    adopted: Arc<AdoptedPolicy>,
+}
+
+/// The policy that a broker without an authorizer has taken from the other brokers.
+#[derive(Debug, Default)]
+struct AdoptedPolicy {
+    /// True if there is a policy. The requests of a cluster without ACLs read only this, and take no lock.
+    is_set: AtomicBool,
+    policy: Mutex<Option<Arc<AclPolicy>>>,
 }
 
 /// The versions with which a connection validates its cached ACL and quota decisions without loading the image. Each is
@@ -39,6 +50,7 @@ impl Default for MetadataCache {
             copies: Arc::default(),
             published: Arc::new(watch::Sender::new(published)),
             versions: Arc::default(),
+            adopted: Arc::default(),
         }
     }
 }
@@ -52,6 +64,23 @@ impl MetadataCache {
     /// keeps the value that was read before it.
     pub fn acl_changes(&self) -> u64 {
         self.versions.acl_changes.load(Ordering::Acquire)
+    }
+
+    /// Returns the policy that this broker applies because its own authorizer is missing.
+    pub fn adopted_policy(&self) -> Option<Arc<AclPolicy>> {
+        if self.adopted.is_set.load(Ordering::Acquire) { self.adopted.policy.lock().clone() } else { None }
+    }
+
+    /// Replaces the adopted policy. Returns true if it has changed, which counts as a change of the ACLs.
+    pub fn adopt_policy(&self, policy: Option<AclPolicy>) -> bool {
+        let mut adopted = self.adopted.policy.lock();
+        if adopted.as_deref() == policy.as_ref() {
+            return false;
+        }
+        *adopted = policy.map(Arc::new);
+        self.adopted.is_set.store(adopted.is_some(), Ordering::Release);
+        self.versions.acl_changes.fetch_add(1, Ordering::Release);
+        true
     }
 
     /// [`Image::quotas_version`] of the current image.

@@ -26,7 +26,7 @@ pub(super) struct PermittedTopics {
 impl Client {
     /// Authorises an operation on a topic for a request of this API.
     pub(in crate::api) fn may_use(&mut self, api: &Api, key: ApiKey, operation: Operation, topic: &Topic) -> bool {
-        if api.config.security.authorizer.is_none() {
+        if !api.authorizer.is_enabled() {
             return true;
         }
 

@@ -37,6 +37,11 @@ impl Authorizer {
         Self { policy: policy.map(Arc::new), ..Self::default() }
     }
 
+    /// Returns an authorizer that applies `policy`, and shares this one's counters.
+    pub fn with_policy(&self, policy: Arc<AclPolicy>) -> Self {
+        Self { policy: Some(policy), denials: self.denials.clone() }
+    }
+
     pub fn is_enabled(&self) -> bool {
         self.policy.is_some()
     }

@@ -17,11 +17,23 @@ use odradek_proto::admin::{
 };
 use odradek_proto::call::AdminCall;
 
+use super::{BrokerClient, acls};
+
 /// The timeout for calls that involve the source cluster. It exceeds the controller's own timeout for the source, so
 /// that the error blames the source and not the controller.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between progress reports while a promotion is waiting.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns true if a mirror's source has an authorizer. Only controllers and `odradek doctor` have a client for it.
+pub async fn has_authorizer(source: &mut BrokerClient) -> Result<bool, ClientError> {
+    match acls::list(source).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.code == Some(ErrorCode::ClusterAuthorizationFailed) => Ok(true),
+        Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
 
 pub async fn list(admin: &mut Admin) -> Result<Vec<MirrorListing>, ClientError> {
     admin.renew();

@@ -44,6 +44,15 @@ impl SecurityConfig {
 }
 
 impl Authorization {
+    /// Returns true if a node with this authorization denies some request.
+    pub fn enforces(self, has_acls: bool) -> bool {
+        match self {
+            Self::Missing | Self::Waived => false,
+            Self::AllowByDefault => has_acls,
+            Self::DenyByDefault => true,
+        }
+    }
+
     /// Checks that a node with this authorization may serve beside `others`, which include its own previous
     /// registration. `None` stands for a broker that has not reported its authorization, such as one of release 0.6.0.
     ///
@@ -57,11 +66,7 @@ impl Authorization {
         if self != Self::Missing {
             return Ok(());
         }
-        let enforcers = others.into_iter().filter(|(_, other)| match other {
-            Some(Self::Missing | Self::Waived) => false,
-            Some(Self::AllowByDefault) | None => has_acls,
-            Some(Self::DenyByDefault) => true,
-        });
+        let enforcers = others.into_iter().filter(|(_, other)| other.map_or(has_acls, |it| it.enforces(has_acls)));
         match enforcers.min_by_key(|(_, other)| other.is_none()) {
             Some((enforcer, other)) => Err(MissingAuthorizer { enforcer, is_reported: other.is_some() }),
             None => Ok(()),

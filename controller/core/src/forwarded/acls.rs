@@ -33,6 +33,9 @@ impl Decider {
     ) -> Decision<Result<(), ApiError>> {
         self.alter_security(context, Operation::Alter, |draft, context| {
             check_authorizer(context)?;
+            if !additions.is_empty() {
+                check_enforced(&draft.image)?;
+            }
             for binding in removals {
                 if let Some(id) = draft.image.acl_id(binding) {
                     draft.push(Kind::RemoveAcl(RemoveAclRecord { id: id.0.to_vec() }));
@@ -50,6 +53,7 @@ impl Decider {
     ) -> Decision<CreateAclsResponse> {
         let decision = self.alter_security(context, Operation::Alter, |draft, context| {
             check_authorizer(context)?;
+            check_enforced(&draft.image)?;
             let mut results = Vec::new();
             for creation in &request.creations {
                 results.push(binding(creation, draft).map(|binding| draft.create_acl(context, &binding)));
@@ -110,6 +114,16 @@ fn check_authorizer(context: &Context<'_>) -> Result<(), ApiError> {
     } else {
         Err(ApiError::new(ErrorCode::SecurityDisabled, "No Authorizer is configured."))
     }
+}
+
+/// Refuses new ACLs while only controllers have an authorizer, because the brokers would go on serving everybody.
+fn check_enforced(image: &Image) -> Result<(), ApiError> {
+    if !image.lacks_all_authorizers() {
+        return Ok(());
+    }
+    let message = "No broker has an authorizer, so none would enforce this ACL. Restart the brokers with \
+                   authorizer.class.name first.";
+    Err(ApiError::new(ErrorCode::SecurityDisabled, message))
 }
 
 impl Draft {

@@ -3,12 +3,16 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use odradek_common::ErrorCode;
 use odradek_common::config::STANDARD_AUTHORIZER;
 use odradek_common::security::{AclPermission, Operation, Resource};
+use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::Node;
-use odradek_tests::secure::Security;
+use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Cluster, Spec, wait_for};
+use odradek_wire::CreateAclsRequest;
 
+use super::requests::Target;
 use super::{LIMIT, UserConnection, acl};
 
 const WAIVER: &str = "odradek.authorizer.required=false";
@@ -97,5 +101,51 @@ fn a_node_without_an_authorizer_does_not_serve_a_cluster_that_enforces_acls() {
             cluster.nodes().iter().try_for_each(|node| serve_with(cluster, node, lines))?;
         }
         await_answer("status", 0, "all data is safe")
+    });
+}
+
+fn await_errors(user: &mut UserConnection, topic: &str, expected: &[ErrorCode]) -> Result<()> {
+    wait_for(&format!("{expected:?} for a write to {topic}"), LIMIT, || {
+        let errors = user.errors(9, &Target::named(topic).produce())?;
+        ensure!(errors == expected, "{errors:?}");
+        Ok(Some(()))
+    })
+}
+
+#[test]
+fn a_running_broker_without_an_authorizer_enforces_the_acls_of_the_others() {
+    let strict = format!("authorizer.class.name={STANDARD_AUTHORIZER}\nsuper.users=User:admin;User:ANONYMOUS");
+    Spec::new(1, 3).secured(Security::beside_plaintext().without_authorizer()).run(|cluster| {
+        let denied = [ErrorCode::TopicAuthorizationFailed];
+        for topic in ["payments", "refunds"] {
+            cluster.client().create_topic(&NewTopic::assigned(topic, &[&[3]]))?;
+        }
+        let forgotten = |user| UserConnection::open(cluster.secured(), 3, &Login::plain(user));
+        let mut alice = forgotten("alice")?;
+        let mut admin = forgotten("admin")?;
+
+        // An ACL that no broker would enforce is refused.
+        serve_with(cluster, cluster.node("controller-1"), &strict)?;
+        let creations = vec![acl(AclPermission::Allow, "alice", Operation::Write, Resource::Topic("payments"))];
+        let grant = CreateAclsRequest { creations, ..Default::default() };
+        assert_eq!(admin.errors(3, &grant)?, [ErrorCode::SecurityDisabled]);
+
+        // One broker's file locks nobody out of the others, but two of three close the open connection.
+        serve_with(cluster, cluster.broker(1), &strict)?;
+        await_errors(&mut alice, "payments", &[])?;
+        serve_with(cluster, cluster.broker(2), &strict)?;
+        await_errors(&mut alice, "payments", &denied)?;
+        await_errors(&mut admin, "payments", &[])?;
+        assert_eq!(alice.errors(12, &Target::named("payments").metadata())?, denied);
+
+        admin.succeed(3, &grant)?;
+        await_errors(&mut alice, "payments", &[])?;
+        await_errors(&mut alice, "refunds", &denied)?;
+
+        // The broker follows the others back too.
+        for id in [1, 2] {
+            serve_with(cluster, cluster.broker(id), WAIVER)?;
+        }
+        await_errors(&mut alice, "refunds", &[])
     });
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use odradek_common::config::{SaslMechanism, SecurityProtocol};
+use odradek_common::config::{STANDARD_AUTHORIZER, SaslMechanism, SecurityProtocol};
 use odradek_proto::broker;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_wire::DeleteAclsRequest;
@@ -68,6 +68,40 @@ fn a_sasl_listener_serves_nodes_by_their_acls_and_ends_expired_sessions() {
 
         controller.kill()?;
         create_topic(cluster, |node| TestCaller::new(cluster, node, &Login::plain("admin")), "after-failover")
+    });
+}
+
+#[test]
+fn a_running_controller_without_an_authorizer_keeps_its_metadata_from_users() {
+    let security = Security::closed().without_node_certificates().without_authorizer();
+    Spec::new(1, 1).secured(security.controllers_on(SecurityProtocol::SaslPlaintext)).run(|cluster| {
+        let [controller, broker] = ["controller-1", "broker-1"].map(|name| cluster.node(name));
+        let by = |user| TestCaller::new(cluster, controller, &Login::plain(user).on(SecurityProtocol::SaslPlaintext));
+        let request = || message!(broker::MetadataRequest { cluster_id: cluster.cluster_id.as_str() });
+
+        // The super users omit `admin`, as whom the broker logs in to the controller.
+        let add_authorizer = || {
+            broker.stop()?;
+            let lines = format!("authorizer.class.name={STANDARD_AUTHORIZER}\nsuper.users=User:alice;User:broker-1\n");
+            fs::write(broker.config(), fs::read_to_string(broker.config())? + &lines)?;
+            broker.start()
+        };
+        let ended = by("bob").on_channel(async |channel| {
+            let mut updates = BrokerServiceClient::new(channel).metadata(request()).await?.into_inner();
+            updates.message().await?;
+            add_authorizer().expect("restarted");
+            while updates.message().await?.is_some() {}
+            Result::<(), Status>::Ok(())
+        });
+        ensure!(ended.as_ref().is_err_and(|status| status.message().contains("enforce ACLs")), "{ended:?}");
+
+        let open = |user| by(user).on_channel(async |channel| BrokerServiceClient::new(channel).metadata(request()).await.map(drop));
+        assert_eq!(["bob", "alice", "admin"].map(open).map(code_of), [Code::PermissionDenied, Code::Ok, Code::Ok]);
+        assert_eq!(code_of(by("bob").ask(odradek_proto::admin::ElectLeadersRequest::default())), Code::PermissionDenied);
+        wait_for("the broker's return", LIMIT, || {
+            let brokers = by("alice").ask_once(ListBrokersRequest::default())?.brokers;
+            Ok(brokers.iter().any(|broker| !broker.fenced).then_some(()))
+        })
     });
 }
 
