@@ -25,7 +25,7 @@ use odradek_common::config::{BrokerConfig, HostPort};
 use odradek_common::remote::RemoteStore;
 use odradek_common::security::NodeKind;
 use odradek_common::{BrokerEpoch, Uuid};
-use odradek_node::metrics::MetricsExporter;
+use odradek_node::metrics::{Metrics, MetricsExporter};
 use odradek_node::world::BoxFuture;
 use odradek_node::{Shutdown, World};
 use tokio::sync::oneshot;
@@ -72,6 +72,8 @@ pub struct BrokerOptions {
     pub remote_store: Option<Arc<dyn RemoteStore>>,
     /// The address of a combined node's controller, which the config need not list.
     pub own_controller: Option<HostPort>,
+    /// The metrics of a combined node's controller, which the broker's listener serves too.
+    pub controller_metrics: Metrics,
 }
 
 /// Runs a broker until `shutdown` is triggered or the broker is decommissioned, and then stops it cleanly.
@@ -114,6 +116,7 @@ async fn serve(world: World, config: BrokerConfig, options: BrokerOptions, shutd
         &config.otlp,
     )
     .await?;
+    exporter.serve_also(options.controller_metrics);
     metrics::register_security(exporter.metrics(), &security);
     let progress = BrokerProgress::start(&exporter, config.node_id, shutdown.clone(), options.on_serving);
 
@@ -272,10 +275,10 @@ async fn join(
     });
 
     let publisher = Publisher {
+        authorization: config.security.authorization(),
         schema_registry: registry.clone(),
         cache: cache.clone(),
         config: live.clone(),
-        authorization: config.security.authorization(),
         replicas: replicas.clone(),
         groups: groups.clone(),
         transactions: transactions.clone(),

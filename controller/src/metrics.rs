@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use odradek_common::config::ControllerConfig;
 use odradek_common::time::Instant;
-use odradek_node::metrics::{Distribution, Labels, Metric, MetricsExporter, Readiness};
+use odradek_node::metrics::{Distribution, Labels, Metric, Metrics, MetricsExporter, Readiness};
 use odradek_node::{Shutdown, World};
 
 use self::quorum::QuorumMetrics;
@@ -19,19 +19,16 @@ use crate::raft::RaftNode;
 use crate::raft::activity::ControllerActivity;
 use crate::raft::types::WatchReceiver;
 
-/// Registers this node's metrics and its `/ready` check with the exporter, unless neither a metrics listener nor an
-/// OTLP endpoint is configured. Call this on the thread that runs Raft.
+/// Registers this controller's metrics with `own`, and its `/ready` check with the exporter. Call this on the thread
+/// that runs Raft.
 pub fn register(
     exporter: &MetricsExporter,
+    own: &Metrics,
     world: &World,
     node: &RaftNode,
     config: &ControllerConfig,
     shutdown: &Shutdown,
 ) {
-    if config.metrics_listener.is_none() && config.otlp.endpoint.is_none() {
-        return;
-    }
-
     let clock = world.clone();
     let probed = node.clone();
     let shutdown = shutdown.clone();
@@ -40,7 +37,7 @@ pub fn register(
     let quorum = QuorumMetrics::start(world, node, config.brokers.session_timeout);
     let world = world.clone();
     let view = Arc::clone(&node.view);
-    exporter.metrics().register(move || {
+    own.register(move || {
         let now = world.now();
         let image = view.image();
         let mut metrics = quorum.metrics(&image, now);

@@ -13,7 +13,7 @@ use odradek_common::fs::RealFs;
 use odradek_common::security::NodeKind;
 use odradek_controller_core::Settings;
 use odradek_metadata::Image;
-use odradek_node::metrics::MetricsExporter;
+use odradek_node::metrics::{Metrics, MetricsExporter};
 use odradek_node::program::{self, NodeProgram};
 use odradek_node::world::BoxFuture;
 use odradek_node::{Shutdown, World};
@@ -105,7 +105,8 @@ async fn serve(
     let (raft_options, bootstrap, lock) = open_directory(&world, &config, &options).await?;
     let world = security::dialing(&world, &config).await?;
     let (ended, end) = oneshot::channel();
-    let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shutdown };
+    let shared_metrics = options.shared_metrics;
+    let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shared_metrics, shutdown };
     world.spawn_isolated("controller", async move {
         let _ = ended.send(front.run(on_active).await);
     });
@@ -120,6 +121,7 @@ struct Front {
     config: ControllerConfig,
     options: RaftOptions,
     bootstrap: Option<Image>,
+    shared_metrics: Option<Metrics>,
     shutdown: Shutdown,
 }
 
@@ -138,10 +140,14 @@ impl Front {
         let node = crate::raft::start(self.world.clone(), self.options.clone()).await?;
         let security =
             ControllerSecurity::start(&self.world, security, tls, node.view.clone(), self.bootstrap.clone()).await?;
-        crate::metrics::register(&exporter, &self.world, &node, &self.config, &self.shutdown);
-        let world = self.world.clone();
-        let measured = security.clone();
-        exporter.metrics().register(move || measured.metrics(&world));
+        if metrics_listener.is_some() || otlp.endpoint.is_some() || self.shared_metrics.is_some() {
+            let own = self.shared_metrics.clone().unwrap_or_default();
+            crate::metrics::register(&exporter, &own, &self.world, &node, &self.config, &self.shutdown);
+            let world = self.world.clone();
+            let measured = security.clone();
+            own.register(move || measured.metrics(&world));
+            exporter.metrics().register(move || own.collect());
+        }
 
         let (handle, task) = self.decider(&node);
         let (failed, failure) = oneshot::channel();

@@ -26,11 +26,13 @@ groups:
             Run `odradek status`, and check the pods and Prometheus' discovery. If the cluster was removed, silence this
             alert for a day.
 
+      # A combined node counts once for each role.
       - alert: OdradekNodeUnseen
         expr: >-
           max by (job) (kafka_server_raft_metrics_number_of_voters{job=~"odradek.*"})
           + max by (job) (kafka_controller_kafkacontroller_activebrokercount)
-          - count by (job) (kafka_server_raft_metrics_current_epoch or kafka_server_kafkaserver_brokerstate) > 0
+          - count by (job) (label_replace(kafka_server_raft_metrics_current_epoch, "role", "controller", "", "")
+          or label_replace(kafka_server_kafkaserver_brokerstate, "role", "broker", "", "")) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

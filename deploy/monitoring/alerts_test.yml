@@ -33,7 +33,7 @@ tests:
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
   - name: OdradekNodeUnseen
-    # The target of the second controller is gone.
+    # The target of the second controller is gone. The healthy cluster has a combined node.
     interval: 1m
     input_series:
       - series: kafka_server_raft_metrics_number_of_voters{job="odradek-sick", instance="a"}
@@ -54,7 +54,7 @@ tests:
         values: 1+0x20
       - series: kafka_server_raft_metrics_current_epoch{job="odradek-well", instance="b"}
         values: 1+0x20
-      - series: kafka_server_kafkaserver_brokerstate{job="odradek-well", instance="c"}
+      - series: kafka_server_kafkaserver_brokerstate{job="odradek-well", instance="a"}
         values: 3+0x20
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="OdradekNodeUnseen", alertstate="firing"})

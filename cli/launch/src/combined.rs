@@ -7,6 +7,7 @@ use odradek_broker::BrokerOptions;
 use odradek_common::config::{BrokerConfig, ControllerConfig, HostPort, Properties, joint_warnings};
 use odradek_common::fs::RealFs;
 use odradek_controller::ControllerOptions;
+use odradek_node::metrics::Metrics;
 use odradek_node::program::{self, NodeProgram};
 use odradek_node::runtime::NodeRuntime;
 use odradek_node::{Shutdown, World, diagnostics, log};
@@ -64,8 +65,10 @@ async fn run_both(
 ) -> anyhow::Result<()> {
     let own_controller = Some(controller_address(&world, &controller));
     let stop_controller = Shutdown::new();
+    let controller_metrics = Metrics::default();
+    let shared_metrics = broker.metrics_listener.is_some().then(|| controller_metrics.clone());
     let controller = async {
-        let options = ControllerOptions::default();
+        let options = ControllerOptions { shared_metrics, ..ControllerOptions::default() };
         let result =
             odradek_controller::run(world.for_another_node(), controller, options, stop_controller.clone()).await;
         stop.cancel();
@@ -73,7 +76,7 @@ async fn run_both(
     };
 
     let broker = async {
-        let options = BrokerOptions { own_controller, ..BrokerOptions::default() };
+        let options = BrokerOptions { own_controller, controller_metrics, ..BrokerOptions::default() };
         let result = odradek_broker::run_with(world.clone(), broker, options, stop.clone()).await;
         if result.is_ok() {
             // A decommission stops only the broker. Keep the controller running, because the quorum still depends on

@@ -20,9 +20,11 @@ mod text;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::fmt;
 use std::sync::Arc;
 
 pub use self::exporter::{MetricsExporter, Readiness};
+use self::family::MetricKind;
 pub use self::family::{Distribution, Gauge, Labels, Metric};
 pub use self::recorders::{Counter, Histogram, Recent, Writers};
 use parking_lot::Mutex;
@@ -64,6 +66,32 @@ impl Metrics {
         families
     }
 
+    /// Returns the metrics of both roles of a combined node. Of a series that both have, the counts are added, and a
+    /// gauge keeps the value in `self`.
+    fn joined(&self, other: &Self) -> Self {
+        let joined = Self { sources: Arc::default(), turn: self.turn.clone() };
+        let own = self.clone();
+        let other = other.clone();
+        joined.register(move || {
+            let mut families = own.collect();
+            for added in other.collect() {
+                let Some(family) = families.iter_mut().find(|family| family.name == added.name) else {
+                    families.push(added);
+                    continue;
+                };
+                for series in added.series {
+                    match family.series.iter_mut().find(|known| known.labels == series.labels) {
+                        Some(known) if family.kind == MetricKind::Counter => known.value += series.value,
+                        Some(_) => {}
+                        None => family.series.push(series),
+                    }
+                }
+            }
+            families
+        });
+        joined
+    }
+
     /// Collects and encodes the metrics on a thread that may block.
     async fn encode<T: Send + 'static>(
         &self,
@@ -82,6 +110,12 @@ impl Metrics {
     }
 }
 
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Metrics").finish_non_exhaustive()
+    }
+}
+
 /// Compresses at the fastest level, which already reduces metrics to about a tenth.
 fn gzip(bytes: &[u8]) -> Vec<u8> {
     use std::io::Write;
@@ -92,6 +126,21 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_series_of_a_combined_node_occurs_twice() {
+        let role = |listener: &'static str, value| {
+            let metrics = Metrics::default();
+            metrics.register(move || {
+                let logins = Metric::counter("logins", "Logins.").with(vec![("listener", listener.to_owned())], value);
+                vec![Metric::counter("denials", "Denials.").of(value), Metric::gauge("version", "Version.").of(value), logins]
+            });
+            metrics
+        };
+        let collected = role("a", 1.0).joined(&role("b", 2.0)).collect();
+        let values = collected.iter().map(|metric| Vec::from_iter(metric.series.iter().map(|series| series.value)));
+        assert_eq!(Vec::from_iter(values), [vec![3.0], vec![1.0], vec![1.0, 2.0]]);
+    }
 
     #[test]
     fn families_of_one_name_are_merged_and_empty_ones_left_out() {

@@ -12,6 +12,7 @@ use odradek_common::fs::Fs;
 use odradek_common::meta_properties::{self, MetaPropertiesError};
 use odradek_metadata::{Image, bootstrap};
 use odradek_node::World;
+use odradek_node::metrics::Metrics;
 
 use super::startup_check::{refusal, with_remedy};
 use super::types::NodeId;
@@ -20,18 +21,20 @@ use super::{LogStoreKind, RaftOptions, with_path};
 /// The name of the file that a process locks while it uses the directory.
 const LOCK_FILE: &str = ".lock";
 
-/// Options for tests and simulations, which the configuration does not have.
+/// Options for tests, simulations and combined nodes, which the configuration does not have.
 #[derive(Clone, Debug)]
 pub struct ControllerOptions {
     /// Overrides the kind of Raft log store. `None` uses the configured one.
     pub log_store: Option<LogStoreKind>,
     /// A snapshot is taken after this many entries, whatever their size, so that a restart stays quick.
     pub snapshot_interval_entries: u64,
+    /// Receives the controller's metrics, if a broker in the same process serves them.
+    pub shared_metrics: Option<Metrics>,
 }
 
 impl Default for ControllerOptions {
     fn default() -> Self {
-        Self { log_store: None, snapshot_interval_entries: 20_000 }
+        Self { log_store: None, snapshot_interval_entries: 20_000, shared_metrics: None }
     }
 }
 

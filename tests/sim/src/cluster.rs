@@ -253,7 +253,7 @@ impl<'a> Cluster<'a> {
         let snapshot_interval_entries = self.shape.snapshot_interval_entries;
         self.add_node(name, id, fs, vec![PathBuf::from("/data")], move |world, shutdown, settings| {
             let loaded = ControllerConfig::load(&text, "simulated", &settings);
-            let options = odradek_controller::ControllerOptions { log_store: None, snapshot_interval_entries };
+            let options = odradek_controller::ControllerOptions { snapshot_interval_entries, ..Default::default() };
             async move {
                 let (config, _) = loaded?;
                 odradek_controller::run(world, config, options, shutdown).await

@@ -47,6 +47,8 @@ impl ReadinessProbe {
 pub struct MetricsExporter {
     world: World,
     metrics: Metrics,
+    /// The metrics of a combined node's other role. The listener serves them, but that role pushes them itself.
+    of_other_role: Metrics,
     readiness: ReadinessProbe,
     start: Timestamp,
     /// The OTLP collector, if one is configured. `push_as` takes it when pushing starts.
@@ -69,6 +71,7 @@ impl MetricsExporter {
         otlp: &OtlpConfig,
     ) -> anyhow::Result<Self> {
         let metrics = Metrics::default();
+        let of_other_role = Metrics::default();
         let readiness = ReadinessProbe::default();
         let start = world.timestamp();
         let otlp = OtlpTarget::of(otlp)?;
@@ -92,14 +95,19 @@ impl MetricsExporter {
             let address = HostPort { host: address.host.clone(), port };
             tracing::info!(event = "metrics.listening", %address, "metrics are served at /metrics");
             let hosts = KnownHosts::new([address.host, world.host_name()]);
-            tasks.push(server::serve(world, listener, guard, hosts, metrics.clone(), readiness.clone()));
+            tasks.push(server::serve(world, listener, guard, hosts, metrics.joined(&of_other_role), readiness.clone()));
         }
 
-        Ok(Self { world: world.clone(), metrics, readiness, start, otlp, tasks })
+        Ok(Self { world: world.clone(), metrics, of_other_role, readiness, start, otlp, tasks })
     }
 
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    /// Adds the metrics of a combined node's other role to those that the listener serves.
+    pub fn serve_also(&self, other: Metrics) {
+        self.of_other_role.register(move || other.collect());
     }
 
     /// Sets the callback that decides the response to `/ready`. It runs on a worker thread for each request, and must
