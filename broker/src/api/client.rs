@@ -21,6 +21,7 @@ use odradek_wire::{ApiKey, Str};
 pub(super) use self::link::ClientLink;
 use self::permitted_topics::PermittedTopics;
 pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
+use super::destruction::StandaloneCommits;
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
 use odradek_broker_replica::{HeldSession, PeerContact};
@@ -71,6 +72,7 @@ pub struct Client {
     pub(super) next_rack_check: Instant,
     /// Tracks the fetches of the follower on this connection. Created by its first Fetch request.
     contact: Option<Box<PeerContact>>,
+    pub(super) standalone_commits: Option<Box<StandaloneCommits>>,
 }
 
 impl Client {
@@ -100,6 +102,7 @@ impl Client {
             next_request_by: None,
             next_rack_check: Instant::default(),
             contact: None,
+            standalone_commits: None,
         }
     }
 

@@ -8,6 +8,7 @@ use odradek_common::ErrorCode;
 use odradek_wire::delete_groups_response::DeletableGroupResult;
 use odradek_wire::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse, Str};
 
+use super::destruction::log_destruction;
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
 
@@ -27,6 +28,7 @@ impl Api {
                 results.push(HandlerOutcome::Done(result(id, ErrorCode::GroupAuthorizationFailed)));
                 continue;
             }
+            log_destruction(&context, ApiKey::DeleteGroups, &id, "the group");
             let deleted = self.groups.delete(&id);
             results.push(HandlerOutcome::waiting(async move { result(id, deleted.await) }));
         }

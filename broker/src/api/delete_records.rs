@@ -15,6 +15,7 @@ use odradek_wire::delete_records_response::{
 };
 use odradek_wire::{ApiKey, Str, own};
 
+use super::destruction::log_destruction;
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
 
@@ -57,6 +58,7 @@ impl Api {
                 Err(ErrorCode::TopicAuthorizationFailed)
             };
 
+            let first_entry = entries.len();
             let mut results = Vec::with_capacity(named.partitions.len());
             for (partition_at, partition) in named.partitions.iter().enumerate() {
                 let mut result = DeleteRecordsPartitionResult {
@@ -72,6 +74,11 @@ impl Api {
                     Err(error) => result.error_code = error.code(),
                 }
                 results.push(result);
+            }
+            if entries.len() > first_entry {
+                let limits = entries.iter().skip(first_entry).map(|(id, offset)| format!("{}:{}", id.partition.0, offset.0));
+                let records = format!("the records before the offsets {}", Vec::from_iter(limits).join(","));
+                log_destruction(&context, ApiKey::DeleteRecords, &named.name, records);
             }
             response.topics.push(DeleteRecordsTopicResult {
                 name: named.name,

@@ -28,6 +28,7 @@ mod describe_producers;
 mod describe_topic_partitions;
 mod describe_traffic;
 mod describe_transactions;
+mod destruction;
 mod dispatch;
 mod end_txn;
 mod enlist;

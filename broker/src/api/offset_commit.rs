@@ -12,9 +12,11 @@ use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, RawTaggedField, Str, own};
 
+use super::destruction::{StandaloneCommits, log_offsets_set, offsets_in};
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
-use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
+use super::response::{self, Envelope};
+use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 
 /// The first version that names topics by id.
 const TOPIC_IDS: i16 = 10;
@@ -36,9 +38,14 @@ struct PendingTopic {
     named: Option<TopicId>,
 }
 
+pub(super) fn encode(envelope: Envelope, response: OffsetCommitResponse) -> RequestOutcome {
+    response::encode(envelope, &response.into())
+}
+
 impl Api {
     pub(super) fn offset_commit(
         self: &Arc<Self>,
+        client: &mut Client,
         client_request: ClientRequest<OffsetCommitRequest>,
     ) -> HandlerOutcome<OffsetCommitResponse> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
@@ -57,7 +64,15 @@ impl Api {
         }
 
         let group_id = request.group_id.clone();
-        let request = match committing_mirror(&request.unknown_tagged_fields) {
+        let mirror = committing_mirror(&request.unknown_tagged_fields);
+        if request.generation_id_or_member_epoch < 0
+            && mirror.is_none()
+            && StandaloneCommits::begins_series(&mut client.standalone_commits, &group_id, client.request_began)
+        {
+            let offsets = offsets_in(request.topics.iter().map(|topic| topic.name.as_str()));
+            log_offsets_set(&context, ApiKey::OffsetCommit, &group_id, offsets);
+        }
+        let request = match mirror {
             Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),
             None => GroupRequest::Commit(group_client(&context, version), request),
         };

@@ -9,6 +9,7 @@ use odradek_common::{ErrorCode, PartitionIndex};
 use odradek_wire::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
 use odradek_wire::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse};
 
+use super::destruction::{log_destruction, offsets_in};
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
 
@@ -50,6 +51,10 @@ impl Api {
 
         request.topics.retain(|topic| !topic.partitions.is_empty());
         let group_id = request.group_id.clone();
+        if !request.topics.is_empty() {
+            let offsets = offsets_in(request.topics.iter().map(|topic| topic.name.as_str()));
+            log_destruction(&context, ApiKey::OffsetDelete, &group_id, offsets);
+        }
         let outcome: HandlerOutcome<_> =
             self.groups.request(&group_id, GroupRequest::DeleteOffsets(image, request)).into();
         outcome.map(move |answer| match answer {

@@ -15,7 +15,7 @@ use odradek_wire::{
 
 use super::dispatch::Call;
 use super::order::{BEHIND_COMMITS, BEHIND_PRODUCES, BEHIND_SHARE_POLL, FOLLOWER_ENDS_POLL, FOR_MANY_CLIENTS, Overlap};
-use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, share_acknowledge, share_fetch};
+use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, offset_commit, share_acknowledge, share_fetch};
 
 /// An API that this broker serves: one row of [`APIS`].
 pub struct ServedApi {
@@ -63,7 +63,7 @@ pub const APIS: &[ServedApi] = apis! {
     Fetch 4..=18, InHandler, run_to_frame(Api::fetch), FOLLOWER_ENDS_POLL;
     ListOffsets 1..=11, InHandler, run(Api::list_offsets), FOR_MANY_CLIENTS;
     Metadata 0..=13, InHandler, run_with_body(Api::metadata);
-    OffsetCommit 2..=10, InHandler, run(Api::offset_commit), BEHIND_COMMITS;
+    OffsetCommit 2..=10, InHandler, run_with(Api::offset_commit, offset_commit::encode), BEHIND_COMMITS;
     OffsetFetch 1..=10, InHandler, run(Api::offset_fetch);
     FindCoordinator 0..=6, InHandler, run(Api::find_coordinator);
     JoinGroup 0..=9, InHandler, run(Api::join_group);

@@ -11,6 +11,10 @@ use serde::Serialize;
 use super::Context;
 use crate::args::ChangesArgs;
 
+/// The changes that go to brokers, and so never appear in the history.
+const NOT_LISTED: &str = "not listed: deletions of records, groups and offsets, and offset resets by other tools; the brokers log who \
+                          asked for them (admin.destructive, admin.offsets_set)";
+
 #[derive(Serialize)]
 struct ChangesReport {
     since_ms: i64,
@@ -18,6 +22,8 @@ struct ChangesReport {
     complete_since_ms: Option<i64>,
     /// The number of automatic leader and ISR changes that were omitted because `--all` was not given.
     left_out: usize,
+    /// Says which kinds of changes the history never has.
+    not_listed: &'static str,
     /// The changes, oldest first.
     changes: Vec<ChangeEntry>,
 }
@@ -91,7 +97,7 @@ pub async fn execute(context: &Context, ChangesArgs { of, since, until, all }: C
     let is_named = |name: &str| name == of || pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
 
     let mut admin = context.controllers("changes").await?;
-    let mut report = ChangesReport { since_ms: since, complete_since_ms: None, left_out: 0, changes: Vec::new() };
+    let mut report = ChangesReport { since_ms: since, complete_since_ms: None, left_out: 0, not_listed: NOT_LISTED, changes: Vec::new() };
     let mut next = Some(0);
     while let Some(after_offset) = next {
         admin.renew();
@@ -122,6 +128,7 @@ fn page(report: &ChangesReport, format: OutputFormat) -> Page {
     let left_out = (report.left_out > 0).then(|| counted(report.left_out, "automatic change"));
     Page::of(format!("since {}", time::both(report.since_ms)))
         .lines(report.complete_since_ms.map(|time| format!("changes before {} are no longer kept", time::both(time))))
-        .table(table.optional(&["TOOL"]).if_empty("no changes"))
+        .table(table.optional(&["TOOL"]).if_empty("no changes of the metadata"))
         .lines(left_out.map(|changes| format!("and {changes} of leaders and ISRs (--all)")))
+        .line(report.not_listed)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -384,5 +385,41 @@ fn the_guide_lists_exactly_the_events_of_the_code() -> anyhow::Result<()> {
     let stale = &documented - &events;
     ensure!(missing.is_empty() && stale.is_empty(), "troubleshooting.md lacks {missing:?}; the code lacks {stale:?}");
     ensure!(unnamed.is_empty(), "the first field must be `event = \"area.thing\"`:\n{}", unnamed.join("\n"));
+    Ok(())
+}
+
+#[test]
+fn deletions_and_resets_have_an_author_in_a_private_log() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("broker.log");
+    fs::write(&file, "")?;
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
+    Spec::new(1, 1).small_internal_topics().set_broker(1, "odradek.logging.file", file.display()).run(|cluster| {
+        let cli = cluster.broker_cli();
+        cli.ok("topic create orders -p 1")?;
+        cluster.client().produce("orders", 0, &[b"a".to_vec(), b"b".to_vec()])?;
+        for line in [
+            "group reset-offsets billing --topic orders --to-earliest --execute",
+            "group reset-offsets shipping --topic orders --to-earliest --execute",
+            "group delete-offsets billing --topic orders",
+            "group delete shipping",
+            "records delete orders --before 1",
+        ] {
+            cli.ok(line)?;
+        }
+        for facts in [
+            ["admin.offsets_set", "OffsetCommit", "billing", "the offsets in orders"],
+            ["admin.destructive", "OffsetDelete", "billing", "the offsets in orders"],
+            ["admin.destructive", "DeleteGroups", "shipping", "the group"],
+            ["admin.destructive", "DeleteRecords", "orders", "before the offsets 0:1"],
+        ] {
+            let words = || facts.iter().chain(&["User:ANONYMOUS", "127.0.0.1"]);
+            wait_for(&format!("a line with {facts:?}"), LIMIT, || {
+                Ok(fs::read_to_string(&file)?.lines().any(|line| words().all(|word| line.contains(word))).then_some(()))
+            })?;
+        }
+        assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o640);
+        cli.says("changes", 0, "not listed: deletions of records, groups and offsets")
+    });
     Ok(())
 }
