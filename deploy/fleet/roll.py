@@ -89,7 +89,8 @@ def _prepare(control: NodeControl, due: list[Node], with_doctor: bool) -> None:
         control.stage(node)
         if with_doctor:
             # The running node holds its ports and locks.
-            control.examine(node, ("config.", "certificate."))
+            for warning in control.examine(node, ("config.", "certificate.")):
+                warn(f"warning: {node}: {warning}")
 
     if control.fleet.each(control.supply(due), prepare) != due:
         raise FleetError("no node is restarted")

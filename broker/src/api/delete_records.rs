@@ -76,7 +76,8 @@ impl Api {
                 results.push(result);
             }
             if entries.len() > first_entry {
-                let limits = entries.iter().skip(first_entry).map(|(id, offset)| format!("{}:{}", id.partition.0, offset.0));
+                let limits =
+                    entries.iter().skip(first_entry).map(|(id, offset)| format!("{}:{}", id.partition.0, offset.0));
                 let records = format!("the records before the offsets {}", Vec::from_iter(limits).join(","));
                 log_destruction(&context, ApiKey::DeleteRecords, &named.name, records);
             }

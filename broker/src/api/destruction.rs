@@ -70,7 +70,11 @@ mod tests {
     fn a_consumer_without_membership_is_logged_once() {
         let mut last = None;
         let begun = [("a", 0), ("a", 200), ("a", 400), ("b", 401), ("a", 402), ("a", 702)].map(|(group, seconds)| {
-            StandaloneCommits::begins_series(&mut last, &group.into(), Instant::default() + Duration::from_secs(seconds))
+            StandaloneCommits::begins_series(
+                &mut last,
+                &group.into(),
+                Instant::default() + Duration::from_secs(seconds),
+            )
         });
         assert_eq!(begun, [true, false, false, true, true, true]);
     }

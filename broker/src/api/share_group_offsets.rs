@@ -211,7 +211,12 @@ impl Api {
         let mirror = committing_mirror(&request.unknown_tagged_fields);
         if mirror.is_none() && !starts.is_empty() {
             let permitted = topics.iter().filter(|topic| !topic.topic_id.is_zero());
-            log_offsets_set(context, api, &request.group_id, offsets_in(permitted.map(|topic| topic.topic_name.as_str())));
+            log_offsets_set(
+                context,
+                api,
+                &request.group_id,
+                offsets_in(permitted.map(|topic| topic.topic_name.as_str())),
+            );
         }
         let results =
             self.groups.alter_share_offsets(&request.group_id, Vec::from_iter(starts.clone()), mirror).await?;

@@ -33,7 +33,8 @@ impl Publisher {
         let is_enforced = policy.is_some();
         if self.cache.adopt_policy(policy) {
             tracing::warn!(
-                event = "acl.adopted", is_enforced,
+                event = "acl.adopted",
+                is_enforced,
                 remedy = "add authorizer.class.name and super.users to this broker's config, and restart it",
                 "this broker has no authorizer, and follows the brokers that enforce ACLs for as long as they do"
             );

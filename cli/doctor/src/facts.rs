@@ -13,6 +13,7 @@ use odradek_common::meta_properties::{MetaProperties, MetaPropertiesError};
 use odradek_common::remote::StoreError;
 use odradek_common::security::NodeName;
 use odradek_common::time::Timestamp;
+use odradek_metadata::Image;
 use odradek_node::security::sasl::kerberos::KerberosError;
 use odradek_stores::ProbeFailure;
 
@@ -33,6 +34,33 @@ pub struct Facts {
     pub(crate) load: ExpectedLoad,
     /// What each running controller says about its quorum, by the path of its config file.
     pub(crate) quorums: BTreeMap<PathBuf, QuorumFacts>,
+    /// What the metadata of each controller says about its next start, by the path of its config file.
+    pub(crate) metadata: BTreeMap<PathBuf, MetadataFacts>,
+}
+
+/// The facts from a controller's metadata that are not those of its directory.
+#[derive(Clone, Debug)]
+pub enum MetadataFacts {
+    /// The running mirrors that need a source without an authorizer, by name.
+    Mirrors(Vec<(String, SourceFacts)>),
+    /// The reason why the metadata could not be read.
+    Unknown(String),
+}
+
+/// What a mirror's source says about its authorizer.
+#[derive(Clone, Debug)]
+pub enum SourceFacts {
+    Open,
+    Protected,
+    /// The reason why the source could not be asked.
+    Unknown(String),
+}
+
+/// A controller that has run on this machine, and so has metadata.
+pub struct UsedController {
+    pub file: PathBuf,
+    pub config: ControllerConfig,
+    pub is_running: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -204,14 +232,15 @@ pub struct DirFacts {
     /// True if this controller directory overrides the configured voters, because it belongs to a dynamic quorum or was
     /// formatted with initial controllers.
     pub ignores_voters: bool,
-    /// The authorization of each registered broker, from a broker's copy of the metadata.
+    /// The authorization of each registered broker, from a broker's copy of the metadata or a controller's own.
     pub authorizations: Vec<(NodeName, Option<Authorization>)>,
-    /// The admission of each registered broker, from that copy.
+    /// The admission of each registered broker, from that metadata.
     pub admissions: Vec<(i32, Admission)>,
-    /// True if that copy has an ACL.
+    /// True if that metadata has an ACL.
     pub has_acls: bool,
     pub partitions: u64,
     pub newest_file: Option<(PathBuf, Timestamp)>,
+    pub has_lock_file: bool,
     pub lock_holder: Option<Holder>,
     /// The reason why a file cannot be written, synced or locked.
     pub write_fault: Option<String>,
@@ -316,6 +345,28 @@ impl Facts {
         running.filter_map(|facts| Some((facts.node.path.clone(), facts.node.controller()?.clone()))).collect()
     }
 
+    /// Returns the controllers that have metadata, which decides whether they start and their mirrors continue.
+    pub fn used_controllers(&self) -> Vec<UsedController> {
+        let controllers = self.nodes.iter().filter_map(|facts| {
+            let config = facts.node.controller()?;
+            let has_run = facts.usable_dirs().any(|(_, dir)| dir.has_lock_file);
+            let is_running = facts.running.is_some();
+            has_run.then(|| UsedController { file: facts.node.path.clone(), config: config.clone(), is_running })
+        });
+        controllers.collect()
+    }
+
+    /// Adds the metadata of the controller with this config file. `image` is `None` if it could not be read.
+    pub fn add_metadata(&mut self, file: PathBuf, image: Option<&Image>, facts: MetadataFacts) {
+        let controllers = self.nodes.iter_mut().filter(|own| own.node.path == file && own.node.controller().is_some());
+        for (_, dir) in controllers.flat_map(|own| &mut own.dirs) {
+            if let (Ok(dir), Some(image)) = (dir, image) {
+                dir.add_metadata(image);
+            }
+        }
+        self.metadata.insert(file, facts);
+    }
+
     /// Adds what the running controller with this config file says about its quorum.
     pub fn add_quorum(&mut self, file: PathBuf, quorum: QuorumFacts) {
         self.quorums.insert(file, quorum);
@@ -362,6 +413,14 @@ impl NodeFacts {
 }
 
 impl DirFacts {
+    pub(crate) fn add_metadata(&mut self, image: &Image) {
+        if !image.admits_missing_authorizers() {
+            self.authorizations = image.broker_authorizations().collect();
+        }
+        self.admissions = image.broker_admissions().collect();
+        self.has_acls = image.acl_count() > 0;
+    }
+
     pub fn valid_meta(&self) -> Option<&MetaProperties> {
         self.meta.as_ref()?.as_ref().ok()
     }

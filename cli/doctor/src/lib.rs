@@ -16,7 +16,7 @@ mod judge;
 mod node;
 
 pub use diagnosis::{Diagnosis, Finding, PassedCheck, Severity, Wording};
-pub use facts::{ExpectedLoad, Facts, Lookup, LookupFailure, QuorumFacts};
+pub use facts::{ExpectedLoad, Facts, Lookup, LookupFailure, MetadataFacts, QuorumFacts, SourceFacts, UsedController};
 pub use gather::{gather, look_up};
 pub use judge::judge;
 pub use node::NodeFile;

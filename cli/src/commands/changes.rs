@@ -97,7 +97,13 @@ pub async fn execute(context: &Context, ChangesArgs { of, since, until, all }: C
     let is_named = |name: &str| name == of || pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
 
     let mut admin = context.controllers("changes").await?;
-    let mut report = ChangesReport { since_ms: since, complete_since_ms: None, left_out: 0, not_listed: NOT_LISTED, changes: Vec::new() };
+    let mut report = ChangesReport {
+        since_ms: since,
+        complete_since_ms: None,
+        left_out: 0,
+        not_listed: NOT_LISTED,
+        changes: Vec::new(),
+    };
     let mut next = Some(0);
     while let Some(after_offset) = next {
         admin.renew();

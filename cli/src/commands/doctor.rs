@@ -2,6 +2,7 @@
 //! `odradek-doctor`.
 
 mod client;
+mod metadata;
 mod quorum;
 mod route;
 
@@ -102,6 +103,10 @@ async fn examine_machine(context: &Context, args: &DoctorArgs) -> Result<Examina
     let mut facts = odradek_doctor::gather(files, load, global.timeout);
     for (file, config) in facts.running_controllers() {
         facts.add_quorum(file, quorum::ask(&context.world, &config, global.timeout).await);
+    }
+    for controller in facts.used_controllers() {
+        let (image, found) = Box::pin(metadata::read(&context.world, &controller, global.timeout)).await;
+        facts.add_metadata(controller.file, image.as_ref(), found);
     }
     let checked = [vec!["this machine".to_owned()], facts.node_names()].concat().join(", ");
     let diagnosis = odradek_doctor::judge(&facts, WORDING);

@@ -241,7 +241,8 @@ impl Image {
     /// Returns the brokers that have reported an authorizer which denies some request.
     fn enforcers(&self) -> impl Iterator<Item = &Arc<BrokerRegistration>> {
         let has_acls = self.acl_count() > 0;
-        self.brokers().filter(move |broker| authorization_of(&broker.features).is_some_and(|own| own.enforces(has_acls)))
+        self.brokers()
+            .filter(move |broker| authorization_of(&broker.features).is_some_and(|own| own.enforces(has_acls)))
     }
 
     /// Returns the value that a broker would use if it were alone: a dynamic one, a kept one, or else that of its file.

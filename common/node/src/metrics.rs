@@ -133,7 +133,11 @@ mod tests {
             let metrics = Metrics::default();
             metrics.register(move || {
                 let logins = Metric::counter("logins", "Logins.").with(vec![("listener", listener.to_owned())], value);
-                vec![Metric::counter("denials", "Denials.").of(value), Metric::gauge("version", "Version.").of(value), logins]
+                vec![
+                    Metric::counter("denials", "Denials.").of(value),
+                    Metric::gauge("version", "Version.").of(value),
+                    logins,
+                ]
             });
             metrics
         };

@@ -33,6 +33,8 @@ pub struct Omissions {
     pub closed_metrics: Option<ConfigError>,
     /// What a broker requires of its clients, which the other nodes must not undercut.
     pub admission: Admission,
+    /// True for a broker that connects to its controllers without TLS and SASL.
+    pub has_plaintext_controllers: bool,
     /// See [`SecurityConfig::is_open_controller`].
     pub is_open_controller: bool,
     /// Whether a missing authorizer prevents the start depends on the other nodes, as [`Authorization::check`] decides.
@@ -102,7 +104,8 @@ impl Omissions {
         let default_dir = default_dir(reader, &["log.dirs", "log.dir"]);
         let authorization = security.authorization();
         let refusals = refusal.into_iter().chain(admission.open_listeners()).collect();
-        Self { refusals, default_dir, loopback, admission, authorization, ..Self::default() }
+        let has_plaintext_controllers = protocol == Some(SecurityProtocol::Plaintext);
+        Self { refusals, default_dir, loopback, admission, has_plaintext_controllers, authorization, ..Self::default() }
     }
 
     fn of_controller(reader: &mut ConfigReader<'_>) -> Self {

@@ -49,16 +49,13 @@ pub fn read(dir: &Path) -> DirFacts {
         facts.meta = MetaProperties::read(&RealFs, dir).map_err(Into::into).transpose();
         let quorum = QuorumProperties::read(&RealFs, dir).unwrap_or_default();
         facts.ignores_voters = quorum.generation.is_some() || quorum.initial_controllers.is_some();
+        facts.has_lock_file = present.join(LOCK).exists();
         facts.lock_holder = lock_holder(&present.join(LOCK));
         read_entries(&mut facts, &present);
         if let Ok(file) = File::open(dir.join(broker_copy::FILE_NAME))
             && let Ok(copy) = broker_copy::read(&mut io::BufReader::new(file))
         {
-            if !copy.image.admits_missing_authorizers() {
-                facts.authorizations = copy.image.broker_authorizations().collect();
-            }
-            facts.admissions = copy.image.broker_admissions().collect();
-            facts.has_acls = copy.image.acl_count() > 0;
+            facts.add_metadata(&copy.image);
         }
     }
 

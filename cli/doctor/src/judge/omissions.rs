@@ -4,7 +4,7 @@
 use super::cannot_start;
 use super::files::is_one_cluster;
 use crate::diagnosis::{Diagnosis, Severity};
-use crate::facts::{Facts, NodeFacts};
+use crate::facts::{Facts, MetadataFacts, NodeFacts, SourceFacts};
 use crate::node::Node;
 
 const REMEDY: &str = "add that line before the node's next start";
@@ -41,6 +41,34 @@ pub fn judge(facts: &Facts, own: &NodeFacts, out: &mut Diagnosis) {
 
     let cluster = facts.nodes.iter().filter(|other| is_one_cluster(node, &other.node));
     judge_beside(node, &Vec::from_iter(cluster), out);
+    match node.controller().and(facts.metadata.get(&node.path)) {
+        None => {}
+        Some(MetadataFacts::Mirrors(mirrors)) => {
+            mirrors.iter().for_each(|(name, source)| judge_mirror(name, source, out))
+        }
+        Some(MetadataFacts::Unknown(reason)) => out.note(
+            "config.unchecked",
+            &format!("the controller's metadata cannot be read: {reason}"),
+            "a missing authorizer, and mirrors that would stop, may not be reported",
+            "run `odradek cluster roll --dry-run`",
+        ),
+    }
+}
+
+fn judge_mirror(name: &str, source: &SourceFacts, out: &mut Diagnosis) {
+    let problem = match source {
+        SourceFacts::Open => return,
+        SourceFacts::Protected => format!("mirror {name} will stop, because its source has an authorizer"),
+        SourceFacts::Unknown(reason) => {
+            format!("mirror {name} will stop if its source has an authorizer, which is unknown ({reason})")
+        }
+    };
+    let remedy = format!(
+        "give all nodes authorizer.class.name without allow.everyone.if.no.acl.found=true, or run `odradek mirror alter \
+         {name} --allow-unprotected` and `odradek mirror resume {name}` once the controllers run this version"
+    );
+    let effect = "this version copies no protected records into a cluster that does not deny access by default";
+    out.warning("config.unprotected_mirror", &problem, effect, &remedy);
 }
 
 /// Applies the checks that controllers make with the registered brokers to what this machine has of the `cluster`.

@@ -4,6 +4,7 @@
 //! - `survey` reads the state of the cluster, and `preflight` determines from it whether a node can be stopped safely.
 //! - `plan` orders the nodes, and refuses a roll that cannot succeed.
 //! - `configs` names the nodes that this version would not start with their present configs.
+//! - `plaintext` reaches the controllers of a cluster in which only the brokers require credentials.
 //! - `step` restarts one node, and `witness` detects that a controller's old process has exited.
 //! - `listeners` checks that clients can reach the brokers.
 //! - `journal` persists the progress, so that an interrupted roll can be resumed.
@@ -13,6 +14,7 @@
 mod configs;
 mod journal;
 mod listeners;
+mod plaintext;
 mod plan;
 mod preflight;
 mod step;
@@ -70,6 +72,8 @@ struct RollEvent<'a> {
 }
 
 pub async fn execute(context: &Context, args: RollArgs) -> Result<(), ClientError> {
+    let mixed = Box::pin(plaintext::for_controllers(context)).await;
+    let context = mixed.as_ref().unwrap_or(context);
     let surveyor = ClusterSurveyor::new(context).await?;
     let journal = RollJournal::open(&args, &surveyor.cluster_id, context.world.timestamp().0)?;
     let listeners = ExpectedListeners::default();
@@ -145,7 +149,7 @@ impl RollRun<'_> {
     }
 
     /// Fails with `error`, after naming the nodes that this version would refuse. The two go together if only the
-    /// brokers require credentials, because one set of credentials then does not reach all nodes.
+    /// brokers require credentials, and this command has none.
     async fn fail_with_refusals(&mut self, error: ClientError) -> Result<(), ClientError> {
         let mut refusals = Vec::new();
         if let Ok(survey) = self.surveyor.survey(SurveyDepth::Nodes).await {

@@ -41,7 +41,9 @@ impl LineBudget {
         match line.event.as_str() {
             // An operator has enabled these lines, or they are about the process itself.
             _ if line.is_verbose || line.is_about_node() => Self::new(10_000, 10),
-            "metadata.changed" | "admin.relayed" | "admin.destructive" | "admin.offsets_set" => Self::new(10_000, 1_000),
+            "metadata.changed" | "admin.relayed" | "admin.destructive" | "admin.offsets_set" => {
+                Self::new(10_000, 1_000)
+            }
             "acl.denied" => Self::new(1_000, 1_000),
             "group.changed" => Self::new(50, 20_000),
             _ if line.level == Level::ERROR => Self::new(20, 60_000),

@@ -95,9 +95,14 @@ fn a_running_controller_without_an_authorizer_keeps_its_metadata_from_users() {
         });
         ensure!(ended.as_ref().is_err_and(|status| status.message().contains("enforce ACLs")), "{ended:?}");
 
-        let open = |user| by(user).on_channel(async |channel| BrokerServiceClient::new(channel).metadata(request()).await.map(drop));
+        let open = |user| {
+            by(user).on_channel(async |channel| BrokerServiceClient::new(channel).metadata(request()).await.map(drop))
+        };
         assert_eq!(["bob", "alice", "admin"].map(open).map(code_of), [Code::PermissionDenied, Code::Ok, Code::Ok]);
-        assert_eq!(code_of(by("bob").ask(odradek_proto::admin::ElectLeadersRequest::default())), Code::PermissionDenied);
+        assert_eq!(
+            code_of(by("bob").ask(odradek_proto::admin::ElectLeadersRequest::default())),
+            Code::PermissionDenied
+        );
         wait_for("the broker's return", LIMIT, || {
             let brokers = by("alice").ask_once(ListBrokersRequest::default())?.brokers;
             Ok(brokers.iter().any(|broker| !broker.fenced).then_some(()))

@@ -12,7 +12,9 @@ use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
 use odradek_node::version;
 use odradek_operations::cluster::discovery::{NodeAddress, NodeClient};
 use odradek_operations::cluster::{BrokerClient, brokers, configs};
-use odradek_proto::admin::{ConfigResourceType, ConfigSource, ExportMetadataRequest};
+use odradek_proto::admin::{
+    ConfigResourceType, ConfigSource, ExportMetadataRequest, ListMirrorsRequest, MirrorListing, MirrorState,
+};
 use odradek_terminal::output;
 
 use super::survey::{ClusterSurvey, RollNode};
@@ -37,9 +39,7 @@ pub async fn check(
     survey: &ClusterSurvey,
     pending: &[RollNode],
 ) -> Vec<String> {
-    if args.configs_updated || std::env::var(UPDATED_VARIABLE).is_ok_and(|value| value == "true") {
-        return Vec::new();
-    }
+    let is_updated = args.configs_updated || std::env::var(UPDATED_VARIABLE).is_ok_and(|value| value == "true");
     let is_pending = |name: &NodeName| pending.iter().any(|node| node.id == name.id);
     let nodes = addresses(context, survey);
     let answers = join_all(nodes.iter().map(|(name, address)| read(context, survey, *name, address))).await;
@@ -47,12 +47,20 @@ pub async fn check(
     for ((name, _), answer) in nodes.iter().zip(answers) {
         match answer {
             Ok(config) => running.push(config),
-            Err(error) if is_pending(name) => output::note(&format!(
+            Err(error) if is_pending(name) && !is_updated => output::note(&format!(
                 "warning: the config of {} is not checked: {error}. Run `odradek doctor` on its machine.",
                 shown(*name)
             )),
             Err(_) => {}
         }
+    }
+
+    let is_upgrade = running.iter().any(|node| node.name.kind == NodeKind::Controller && !node.is_current);
+    if is_upgrade && running.iter().any(|node| node.omissions.authorization != Authorization::DenyByDefault) {
+        announce_mirrors(admin).await;
+    }
+    if is_updated {
+        return Vec::new();
     }
 
     let authorize = |node: &RunningConfig, has_acls| {
@@ -83,6 +91,37 @@ pub async fn check(
     refusals
 }
 
+/// Warns of the mirrors that this version stops if their source has an authorizer. Only a controller can ask a source.
+async fn announce_mirrors(admin: &mut Admin) {
+    admin.renew();
+    let mirrors = match admin.call("mirrors", ListMirrorsRequest::default()).await {
+        Ok(listed) => listed.mirrors,
+        Err(error) => return output::note(&format!("warning: the mirrors are not checked: {error}")),
+    };
+    for MirrorListing { name, .. } in mirrors.iter().filter(|mirror| mirror.state() != MirrorState::Promoted) {
+        output::note(&format!(
+            "warning: mirror {name} stops after an upgrade if its source has an authorizer, because not all nodes deny \
+             access by default; `odradek doctor` on a controller asks the source. To let everybody read the copy, run \
+             `odradek mirror alter {name} --allow-unprotected` and `odradek mirror resume {name}` after the roll."
+        ));
+    }
+}
+
+/// Returns what the settings of a running node lack.
+pub async fn read_omissions(context: &Context, node: &NodeAddress) -> Result<Omissions, ClientError> {
+    let settings = node_client(context, node.role).query(node, NodeQuery::Settings).await?;
+    let lines = Vec::from_iter(String::from_utf8_lossy(&settings).lines().map(str::to_owned));
+    let properties = Properties::load("", "", &lines).map_err(|error| ClientError::failed(error.to_string()))?;
+    Ok(Omissions::read(node.role, &properties))
+}
+
+/// A `NodeClient` dials every node as it would a broker, but the controllers may have another security protocol.
+fn node_client(context: &Context, role: NodeKind) -> NodeClient {
+    let dialers = &context.world.dialers;
+    let dialer = if role == NodeKind::Controller { &dialers.controllers } else { &dialers.brokers };
+    NodeClient::new(&context.world.dialing(dialer.clone(), dialer.clone()), context.options.timeout)
+}
+
 /// Returns each role of each node that is up, with an address at which this command can ask it.
 fn addresses(context: &Context, survey: &ClusterSurvey) -> Vec<(NodeName, HostPort)> {
     let controllers = survey.controllers.iter().filter(|(_, controller)| controller.responds);
@@ -103,11 +142,8 @@ async fn read(
     address: &HostPort,
 ) -> Result<RunningConfig, ClientError> {
     let node = NodeAddress { role: name.kind, id: Some(name.id), address: address.clone() };
-    let client = NodeClient::new(&context.world, context.options.timeout);
-    let settings = client.query(&node, NodeQuery::Settings).await?;
-    let lines = Vec::from_iter(String::from_utf8_lossy(&settings).lines().map(str::to_owned));
-    let properties = Properties::load("", "", &lines).map_err(|error| ClientError::failed(error.to_string()))?;
-    let mut omissions = Omissions::read(name.kind, &properties);
+    let client = node_client(context, name.kind);
+    let mut omissions = read_omissions(context, &node).await?;
 
     // A node does not report a line that has the default value, such as `listeners=PLAINTEXT://:9092`.
     let is_local = survey.address(name.id).is_some_and(|address| address.is_loopback());
