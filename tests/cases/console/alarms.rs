@@ -1,6 +1,7 @@
 //! Alarms of a real cluster, from the forms to the messages that mock servers receive.
 
 mod delivery;
+mod edits;
 mod groups;
 mod quiet;
 mod receivers;

@@ -64,6 +64,9 @@ fn check(bootstrap: &str) -> Result<()> {
     {
         ensure_eq!(console.get(path)?.status, 404, "{path}");
     }
+    console.get("/transactions/hanging?topic=x")?.form("Search")?;
+    let mistyped = console.submit(&console.get("/cluster/moves/plan")?, "Show the plan", &[("topics", "ordres")])?;
+    ensure!(mistyped.expect("There is no topic ordres")?.body.contains(r#"value="ordres""#), "{mistyped}");
     Ok(())
 }
 

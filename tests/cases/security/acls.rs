@@ -1,5 +1,7 @@
-//! Authorisation: each API beside Apache Kafka (`table`, `comparison`), and the rules that only Odradek has (`own`).
+//! Authorisation: each API beside Apache Kafka (`table`, `comparison`), the rules that only Odradek has (`own`), and
+//! `odradek acl check` beside real requests (`checks`).
 
+mod checks;
 mod comparison;
 mod missing_authorizer;
 mod own;

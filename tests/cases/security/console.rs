@@ -1,6 +1,7 @@
 //! The login of the console, and what its readers may see and change.
 
 mod access;
+mod account;
 mod history;
 
 use std::process::Command;

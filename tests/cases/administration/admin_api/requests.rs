@@ -90,6 +90,49 @@ fn a_reset_takes_seconds_and_kafkas_numbers_for_positions() {
 }
 
 #[test]
+fn a_call_that_achieves_nothing_fails_with_a_code_that_says_why() {
+    spec(1, 1).run(|cluster| {
+        let node = cluster.active_controller()?;
+        ask(node, new_topic("orders"))?;
+        ask(node, set_config("orders", "retention.ms", "1000000"))?;
+        let expected = Some(message!(ExpectedConfigs { unset: ["retention.ms".to_owned()] }));
+        let outdated = AlterConfigsRequest { expected, ..set_config("orders", "retention.ms", "2000000") };
+        assert_fails(ask(node, outdated), Code::Aborted, "INVALID_UPDATE_VERSION");
+
+        ask_any(cluster, reset("billing", "orders", ResetKind::Earliest, 0))?;
+        let mut mistyped = reset("billing", "orders", ResetKind::Uncommitted, 0);
+        mistyped.resets.extend(reset("billing", "ordres", ResetKind::Latest, 0).resets);
+        let planned = ask(node, ResetOffsetsRequest { validate_only: true, ..mistyped.clone() })?.offsets;
+        assert_eq!(Vec::from_iter(planned.iter().map(|one| one.error.as_str())), ["", "UNKNOWN_TOPIC_OR_PARTITION"]);
+        let status = assert_fails(ask(node, mistyped), Code::NotFound, "UNKNOWN_TOPIC_OR_PARTITION");
+        assert!(status.message().contains("ordres"), "{status}");
+        assert_eq!(committed(cluster, "billing")?, Some(0));
+
+        let progress = read_all(node, async |mut client| {
+            client.watch_decommission(message!(WatchDecommissionRequest { broker_id: 7 })).await
+        });
+        assert_fails(progress, Code::NotFound, "BROKER_ID_NOT_REGISTERED");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_size_of_a_disk_excludes_the_space_reserved_for_root() {
+    spec(1, 1).run(|cluster| {
+        let node = cluster.active_controller()?;
+        let listed =
+            read_all(node, async |mut client| client.describe_log_dirs(DescribeLogDirsRequest::default()).await)?;
+        let dir = &listed[0].dirs[0];
+        let stat = rustix::fs::statvfs(dir.path.as_str())?;
+        let capacity = (stat.f_blocks - stat.f_bfree + stat.f_bavail) * stat.f_frsize;
+        // Where the host limits the free space, the reserve follows the writes of other programs.
+        let total = dir.total_bytes.context("a size")?.unsigned_abs();
+        ensure!(total.abs_diff(capacity) < capacity / 50, "{total} instead of {capacity}");
+        Ok(())
+    });
+}
+
+#[test]
 fn guards_protect_every_caller_until_it_forces() {
     spec(1, 1).run(|cluster| {
         let node = cluster.active_controller()?;

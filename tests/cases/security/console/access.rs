@@ -110,6 +110,9 @@ fn acls(console: &Console, settings: &str) -> Result<()> {
         .expect("User:alice loses READ on topic orders")?
         .expect(&format!("{HOSTILE} loses READ on topic orders"))?;
 
+    let grant = console.submit(&form, "Preview", &[("user", "*"), ("right", "WRITE"), ("topic", "news")])?;
+    grant.expect("Every user gains WRITE and DESCRIBE on topic news, unless an ACL denies it")?;
+
     // The command of a preview does what its button does.
     let revocation = console.follow(&console.get(&url("/access", &[("q", group)]))?, "Revoke")?;
     console.run(&revocation.expect("loses READ and DESCRIBE")?.command()?.replace("client.properties", settings))?;
@@ -151,9 +154,19 @@ fn quotas(cli: &Cli, console: &Console) -> Result<()> {
     console
         .submit(&form, "Preview", &[("ip", "192.0.2.1"), ("limit", "1MiB/s")])?
         .expect("Invalid configuration key")?;
-    let preview = console.submit(&form, "Preview", &[("user", HOSTILE), ("limit", "1MiB/s")])?;
+    console.submit(&form, "Preview", &[("user", "*"), ("limit", "1MiB/s")])?.expect("A quota has one exact name")?;
+    console.submit(&form, "Preview", &[("user", "alcie"), ("limit", "1MiB/s")])?.expect("Did you mean alice?")?;
+    cli.says("quota set --user * producer_byte_rate=1MiB/s", 2, "--default-user")?;
+    let typed = format!("User:{HOSTILE} ");
+    let preview = console.submit(&form, "Preview", &[("user", &typed), ("limit", "1MiB/s")])?;
     let page = console.confirm(preview.expect("none → 1 MiB/s")?, "")?;
     ensure!(cli.ok("quota list")?.contains("O'Neil"));
+    console.get(&url("/access/quotas", &[("user", HOSTILE)]))?.expect("1 quota applies")?;
+    for subject in [HOSTILE, typed.trim()] {
+        let found = console.wait_for(&url("/timeline", &[("subject", subject)]), "producer_byte_rate")?;
+        ensure!(!found.expect("READ on TOPIC orders")?.text().contains("User:alice"), "{found}");
+    }
+    ensure!(cli.ok("changes user/alice")?.contains("ALLOW User:alice"));
     console.get("/access/quotas?user=alice")?.expect("0 quotas apply")?;
     console.confirm(&console.follow(&page, "Remove")?, "")?.expect("No quota limits the clients").map(drop)
 }
