@@ -38,6 +38,7 @@ pub struct SelectedLetters<'a> {
     /// decoding.
     decoders: BTreeMap<String, Option<RecordDecoder>>,
     reader: LetterReader,
+    window: ReadWindow,
     filter: Option<ConsumeFilter>,
     /// The selected offset ranges of the dead-letter topic, in ascending order and without overlaps.
     selected: Vec<LetterRange>,
@@ -98,6 +99,7 @@ impl<'a> SelectedLetters<'a> {
                 consumer,
                 selected.iter().map(|range| within(range, &present)).collect(),
             ),
+            window,
             filter,
             selected,
             starts: present.iter().map(|(partition, offsets)| (*partition, offsets.start)).collect(),
@@ -113,6 +115,9 @@ impl<'a> SelectedLetters<'a> {
 
     pub async fn next(&mut self) -> Result<Option<SelectedLetter>, ClientError> {
         while let Some((letter, original)) = self.reader.next().await? {
+            if !self.window.has_time(letter.record.timestamp.0) {
+                continue;
+            }
             let readable = match original.record() {
                 Some(record) => Some(self.readable(&letter, record).await?),
                 None => None,

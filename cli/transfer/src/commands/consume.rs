@@ -103,15 +103,12 @@ async fn open_readers(
     topics: &[String],
     command: &ConsumeArgs,
 ) -> Result<Vec<TopicReader>, ClientError> {
-    let mut selection = command.selection.clone();
-    // Search all partitions for a decoded key, because its text does not determine the partition.
-    selection.filter.all_partitions |= command.decoding.is_on() && !selection.filter.has_hex_key();
     let window = window(command);
 
     let mut readers = Vec::new();
     for topic in topics {
         let decoder = RecordDecoder::new(context, topic, &command.decoding, &command.selection.filter)?;
-        let mut reader = TopicReader::open(context, topic, &selection, window).await?;
+        let mut reader = TopicReader::open(context, topic, &command.selection, window).await?;
         reader.decoder = decoder;
         if topics.len() > 1 {
             reader.progress.label = format!("{topic}: ");

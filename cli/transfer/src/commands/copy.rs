@@ -118,7 +118,6 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), Client
     }
 
     reader.progress.clear();
-    reader.explain_missing_key();
     output::print(context.output, &summary, text)?;
     interrupt.exit_if_caught();
     if !command.follow || command.selection.until.is_some() {

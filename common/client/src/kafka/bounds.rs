@@ -3,13 +3,14 @@
 //! A retriable error in one partition does not fail the others. It becomes a [`ReadGap`], which the caller must report.
 //! A command that changes data uses [`TopicClient::offsets`] instead, which returns all partitions or fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_common::ErrorCode;
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use odradek_wire::{FetchResponse, Str};
 
+use super::consumer::{Consumer, FetchedBatches, PartitionRanges};
 use super::leaders::LeaderQuery;
 use super::offsets::OffsetQuery;
 use super::{AttemptFailure, Isolation, TopicClient};
@@ -38,6 +39,9 @@ pub enum ReadGap {
     /// watermark that it knew as a follower, and cannot advance it while the ISR is below `min.insync.replicas`. Until
     /// then, it answers ListOffsets with OFFSET_NOT_AVAILABLE (KIP-207).
     UnconfirmedEnd,
+    /// Committed records may lie after the first record of an open transaction, where a `read_committed` reader must
+    /// stop. See [`TopicClient::hiding_transactions`].
+    OpenTransaction,
 }
 
 pub type ReadGaps = BTreeMap<i32, ReadGap>;
@@ -59,19 +63,27 @@ pub fn check_gaps(topic: &str, gaps: &ReadGaps) -> Result<(), ClientError> {
         by_cause.entry(gap).or_default().push(format!("{topic}-{partition}"));
     }
 
+    let mut remedies = Vec::new();
+    if gaps.values().any(|gap| *gap != ReadGap::OpenTransaction) {
+        remedies.push(format!("`odradek topic describe {topic}` shows the replicas"));
+    }
+    if by_cause.contains_key(&ReadGap::OpenTransaction) {
+        remedies.push("`odradek txn list` shows the transaction".to_owned());
+    }
+
     let clauses = by_cause.into_iter().map(|(gap, names)| {
         let verb = if names.len() == 1 { "has" } else { "have" };
         let names = some_of(&names);
         match gap {
             ReadGap::NoLeader => format!("{names} {verb} no leader"),
             ReadGap::LeaderFails(cause) => format!("{names} cannot be read ({cause})"),
+            ReadGap::OpenTransaction => format!("an open transaction hides other records of {names}"),
             ReadGap::UnconfirmedEnd => {
                 format!("the newest records of {names} cannot be read until enough replicas are in sync")
             }
         }
     });
-    let clauses = Vec::from_iter(clauses).join("; ");
-    let message = format!("{clauses}; `odradek topic describe {topic}` shows the replicas");
+    let message = Vec::from_iter(clauses.chain(remedies)).join("; ");
     Err(ClientError { code: Some(ErrorCode::OffsetNotAvailable), ..ClientError::failed(message) })
 }
 
@@ -111,6 +123,34 @@ impl TopicClient {
             }
         }
         Ok(bounds)
+    }
+
+    /// Returns the partitions in which an open transaction may hide committed records. `behind` has the offsets to
+    /// check, from a last stable offset on. They hide nothing if all are transactional records, without a marker that
+    /// ends a transaction.
+    pub async fn hiding_transactions(&self, mut behind: PartitionRanges) -> Result<BTreeSet<i32>, ClientError> {
+        let mut hiding = BTreeSet::new();
+        behind.retain(|_, offsets| !offsets.is_empty());
+        if behind.is_empty() {
+            return Ok(hiding);
+        }
+
+        let topic = Self::open(self.brokers.sibling(), &self.topic).await?;
+        let mut consumer = Consumer::new(topic, Isolation::ReadUncommitted);
+        consumer.assign(behind);
+        while let Some(found) = consumer.next_batches().await? {
+            for FetchedBatches { partition, batches, offsets, .. } in found {
+                let headers = batches.iter().map(|batch| batch.header);
+                let open = headers.filter(|header| header.attributes.is_transactional());
+                let lengths =
+                    open.map(|header| header.next_offset().0.min(offsets.end) - header.base_offset.0.max(offsets.start));
+                if lengths.sum::<i64>() < offsets.end - offsets.start {
+                    hiding.insert(partition);
+                    consumer.stop_reading(partition);
+                }
+            }
+        }
+        Ok(hiding)
     }
 
     /// Refreshes the leaders, and keeps the known ones if no broker responds. Fails if the topic has been deleted.

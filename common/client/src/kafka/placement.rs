@@ -14,7 +14,6 @@ use odradek_common::security::Operation;
 use super::bounds::{LEADER_CHANGE_TIMEOUT, check_gaps};
 use super::client::metadata_request;
 use super::consumer::{Consumer, FetchLimits, PartitionRanges};
-use super::leaders::EARLIEST;
 use super::partitioner::KeyPartitioner;
 use super::{Isolation, TopicClient};
 use crate::error::ClientError;
@@ -206,22 +205,10 @@ fn is_proven_by_any(partitioner: KeyPartitioner, sample: &KeySample, mut counts:
     counts.any(|count| odds(partitioner, sample, count) >= odds_min)
 }
 
-/// Samples the first records from `time` on, and returns true if one is in another partition than Java's producer would
-/// choose for its key. Returns false if they cannot be read.
-pub async fn has_misplaced_key(topic: &TopicClient, time: i64) -> bool {
-    let sample = async {
-        let (mut consumer, logs) = open(topic, time).await?;
-        let ranges = first_offsets(&logs);
-        keys(&mut consumer, ranges).await
-    };
-    let Ok(Ok(sample)) = topic.brokers.world.timeout(SAMPLE_TIMEOUT, sample).await else { return false };
-    fitting(KeyPartitioner::Murmur2, &sample, topic.partitions.len()) < sample.len()
-}
-
 /// Samples the keys of the newest records. Returns `None` if only leaderless partitions may have records, or the caller
 /// may not read the topic. The permission is checked first, because a rejected fetch would appear in the audit log.
 async fn newest_keys(topic: &TopicClient) -> Result<Option<(Consumer, PartitionRanges, KeySample)>, ClientError> {
-    let (mut consumer, logs) = open(topic, EARLIEST).await?;
+    let (mut consumer, logs) = open(topic).await?;
     if logs.is_empty() {
         let has_leaders = consumer.cluster.partitions.values().all(|partition| partition.leader >= 0);
         return Ok(has_leaders.then(|| (consumer, logs, KeySample::new())));
@@ -242,14 +229,12 @@ async fn newest_keys(topic: &TopicClient) -> Result<Option<(Consumer, PartitionR
     Ok(Some((consumer, logs, newest)))
 }
 
-/// Returns a consumer with its own connections, and the offset ranges from `time` on in the first few partitions that
-/// have a leader and records.
-async fn open(topic: &TopicClient, time: i64) -> Result<(Consumer, PartitionRanges), ClientError> {
+/// Returns a consumer with its own connections, and the offset ranges of the first few partitions that have a
+/// leader and records.
+async fn open(topic: &TopicClient) -> Result<(Consumer, PartitionRanges), ClientError> {
     let mut topic = TopicClient::open(topic.brokers.sibling(), &topic.topic).await?;
-    let mut bounds = topic.bounds(Isolation::ReadUncommitted, &topic.led_partitions(), LEADER_CHANGE_TIMEOUT).await?;
-    bounds.logs.retain(|_, log| log.end > 0);
-    let starts = topic.offsets_within(&bounds, time).await?;
-    let logs = starts.into_iter().map(|(partition, start)| (partition, start..bounds.logs[&partition].end));
+    let bounds = topic.bounds(Isolation::ReadUncommitted, &topic.led_partitions(), LEADER_CHANGE_TIMEOUT).await?;
+    let logs = bounds.logs.iter().map(|(partition, log)| (*partition, log.start..log.end));
     let logs: PartitionRanges = logs.filter(|(_, log)| !log.is_empty()).take(PARTITIONS_MAX).collect();
     if logs.is_empty() {
         // The topic is not known to be empty.

@@ -77,7 +77,7 @@ pub struct DlqReplayArgs {
 }
 
 #[derive(Debug, ClapArgs)]
-#[command(mut_arg("all_partitions", |arg| arg.hide(true)), mut_arg("key", |arg| arg.help("The original's key is this text")))]
+#[command(mut_arg("key", |arg| arg.help("The original's key is this text")))]
 pub struct LetterSelection {
     /// Dead letters by their partition and offset, as `list` shows them: 0:17, 0:17-20, or 0:17- for all from there on.
     /// Default: all.

@@ -217,7 +217,7 @@ pub struct SelectionArgs {
     /// The same as --from earliest.
     #[arg(long, conflicts_with = "from")]
     pub from_beginning: bool,
-    /// Stop before this offset, or before each partition's first record at or after this time.
+    /// Stop before this offset, or select only records whose timestamp is before this time.
     #[arg(long, alias = "to", value_name = "WHERE", allow_hyphen_values = true, value_parser = end)]
     pub until: Option<StartPosition>,
     /// Only the newest N matching records of all partitions together, for each topic.
@@ -246,16 +246,15 @@ impl SelectionArgs {
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Filters, which must all match")]
 pub struct FilterArgs {
-    /// The key is this text. Reads only the partition that Kafka's Java producer chooses for it, unless a sample shows
-    /// keys in other partitions, or the key is decoded.
+    /// The key is this text.
     #[arg(long, short, value_name = "KEY", allow_negative_numbers = true, value_parser = literal)]
     key: Option<Bytes>,
     /// Like --key, in hexadecimal digits.
     #[arg(long, value_name = "DIGITS", value_parser = hexadecimal, conflicts_with = "key")]
     key_hex: Option<Bytes>,
-    /// Look for the key in all partitions: for producers with another partitioner, or after partitions were added.
-    #[arg(long, conflicts_with = "partition")]
-    pub all_partitions: bool,
+    /// Has no effect, because all partitions are searched for a key.
+    #[arg(long = "all-partitions", hide = true)]
+    _all_partitions: bool,
     /// The key, the value or a header's value contains this regular expression. Can be repeated.
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     pub grep: Vec<String>,

@@ -4,21 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use odradek_client::error::ClientError;
-use odradek_client::kafka::bounds::{LEADER_CHANGE_TIMEOUT, ReadGaps, check_gaps};
-use odradek_client::kafka::consumer::{Consumer, ENDLESS, FetchedRecords, PartitionRanges};
-use odradek_client::kafka::leaders::EARLIEST;
-use odradek_client::kafka::partitioner::{KeyPartitioner, partition_of};
-use odradek_client::kafka::placement::{KeyPlacement, has_misplaced_key};
+use odradek_client::kafka::bounds::{LEADER_CHANGE_TIMEOUT, ReadGap, ReadGaps, check_gaps};
+use odradek_client::kafka::consumer::{Consumer, ENDLESS, FetchLimits, FetchedRecords, PartitionRanges};
 use odradek_client::kafka::watcher::TopicWatcher;
-use odradek_terminal::output;
 
 use super::decoding::RecordDecoder;
 use super::filter::ConsumeFilter;
 use super::gaps::GapRetries;
 use super::progress::ReadProgress;
-use super::tail::TailSearch;
+use super::tail::{TailRecords, TailSearch};
 use super::window::ReadWindow;
 use crate::args::StartPosition;
 use crate::args::records::SelectionArgs;
@@ -26,6 +21,8 @@ use crate::commands::Context;
 
 /// How long a reader sleeps before it checks again, while it waits for unreadable partitions or has none to fetch from.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// Small fetches keep the memory of `--tail` close to the size of its result.
+const TAIL_FETCH_LIMITS: FetchLimits = FetchLimits { bytes_max: 1 << 20, partition_bytes_max: 1 << 20 };
 
 pub struct TopicReader {
     pub consumer: Consumer,
@@ -39,6 +36,11 @@ pub struct TopicReader {
     /// The offset range of `window` in each selected partition, as far as it could be read.
     ranges: PartitionRanges,
     retries: GapRetries,
+    /// The high watermark that each partition had when an open transaction first hid its records. The read ends there,
+    /// because later transactions could keep it waiting for ever.
+    awaited_ends: BTreeMap<i32, i64>,
+    /// The records that `--tail` has found and not returned yet.
+    tail_records: TailRecords,
     /// Where reading starts in a partition that was not readable at first.
     late_start: StartPosition,
     /// The partitions to which a group restricts the reader, each with its committed offset.
@@ -76,6 +78,8 @@ impl TopicReader {
             window,
             ranges: PartitionRanges::new(),
             retries: GapRetries::start(&cluster, ReadGaps::new(), window.follows),
+            awaited_ends: BTreeMap::new(),
+            tail_records: TailRecords::default(),
             late_start,
             resumed: None,
             watcher: TopicWatcher::start(&cluster),
@@ -89,7 +93,6 @@ impl TopicReader {
             reader.progress.note(&format!("reading {topic} {times}"));
         }
 
-        reader.check_key_routing().await;
         let partitions = reader.partitions();
         let (ranges, gaps) = reader.resolve(window, &partitions, LEADER_CHANGE_TIMEOUT).await?;
         reader.retries = GapRetries::start(&reader.consumer.cluster, gaps, window.follows);
@@ -121,12 +124,7 @@ impl TopicReader {
     /// Returns the partitions that the flags select.
     pub fn partitions(&self) -> Vec<i32> {
         let named = &self.selection.partition;
-        match self.routing_key() {
-            Some(key) => vec![partition_of(key, self.partition_count) as i32],
-            None => {
-                (0..self.partition_count as i32).filter(|index| named.is_empty() || named.contains(index)).collect()
-            }
-        }
+        (0..self.partition_count as i32).filter(|index| named.is_empty() || named.contains(index)).collect()
     }
 
     /// Restricts the reader to `partitions`, starting at the `committed` offsets where there are any. Returns the start
@@ -160,8 +158,14 @@ impl TopicReader {
     /// Like `next`, but ignores `--max-messages`. It is for callers that share that limit among several readers by
     /// calling `limit_to`.
     pub async fn next_unlimited(&mut self) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
-        match self.selection.tail.take() {
-            Some(count) => self.tail(count as usize).await.map(Some),
+        if let Some(count) = self.selection.tail.take() {
+            self.tail_records = self.tail(count as usize).await?;
+            if let Some(decoder) = &mut self.decoder {
+                decoder.report_among(&self.tail_records.extents());
+            }
+        }
+        match self.tail_records.next_part() {
+            Some(found) => Ok(Some(found)),
             None => self.fetch().await,
         }
     }
@@ -188,57 +192,6 @@ impl TopicReader {
         if !is_complete || !self.selection.filter.is_empty() || self.progress.matches == 0 {
             self.progress.note(&self.progress.text(is_complete));
         }
-        self.explain_missing_key();
-    }
-
-    pub fn explain_missing_key(&self) {
-        let has_found_nothing = self.progress.matches == 0 && self.retries.gaps.is_empty();
-        if has_found_nothing && self.partition_count > 1 && self.routing_key().is_some() {
-            output::note(&format!(
-                "no match in partition {}, where Kafka's Java producer puts this key; add --all-partitions for other \
-                 producers, such as librdkafka, or if partitions were added",
-                output::ids(&self.partitions())
-            ));
-        }
-    }
-
-    /// Makes `--key` read all partitions if a sample of the topic's keys is not where murmur2 and the current partition
-    /// count would put it.
-    async fn check_key_routing(&mut self) {
-        let count = self.partition_count;
-        if self.routing_key().is_none() || count == 1 {
-            return;
-        }
-
-        let is_misplaced = match self.window.from {
-            StartPosition::Earliest => has_misplaced_key(&self.consumer.cluster, EARLIEST).await,
-            StartPosition::Time(time) => has_misplaced_key(&self.consumer.cluster, time).await,
-            // An explicit offset refers to the key's own partition.
-            StartPosition::Offset(_) => false,
-            // New records use the current partition count, so only the producers' partitioner can differ.
-            StartPosition::Latest => {
-                KeyPlacement::detect(&self.consumer.cluster).await.partitioner != KeyPartitioner::Murmur2
-            }
-        };
-
-        if is_misplaced {
-            self.selection.filter.all_partitions = true;
-            output::note(&format!(
-                "{} has grown, or its producers place keys in another way; reading all {count} partitions, as with \
-                 --all-partitions",
-                self.consumer.cluster.topic
-            ));
-        } else {
-            let partition = output::ids(&self.partitions());
-            self.progress
-                .note(&format!("reading only the key's partition {partition}; --all-partitions reads all {count}"));
-        }
-    }
-
-    /// Returns the `--key` value if it restricts the read to that key's partition.
-    fn routing_key(&self) -> Option<&Bytes> {
-        let filter = &self.selection.filter;
-        if filter.all_partitions || !self.selection.partition.is_empty() { None } else { filter.key() }
     }
 
     fn assign(&mut self, ranges: PartitionRanges) {
@@ -249,7 +202,7 @@ impl TopicReader {
 
     async fn fetch(&mut self) -> Result<Option<Vec<FetchedRecords>>, ClientError> {
         self.consumer.check_topic(self.watcher.topic_id())?;
-        self.read_added_partitions().await?;
+        self.read_added_partitions();
         self.retry_gaps().await?;
         self.close_if_due().await?;
 
@@ -269,23 +222,22 @@ impl TopicReader {
         };
 
         for fetched in &mut found {
-            self.stop_at_closing_time(fetched);
+            self.stop_member_at_end_time(fetched);
             self.progress.count(fetched);
-            self.decode(fetched).await?;
-            fetched.records.retain(|record| self.filter.matches(record));
+            self.select(fetched).await?;
         }
         Ok(Some(found))
     }
 
     /// Finds the newest `count` matches among the current records. Records that arrive later are left to `fetch`.
-    async fn tail(&mut self, count: usize) -> Result<Vec<FetchedRecords>, ClientError> {
+    async fn tail(&mut self, count: usize) -> Result<TailRecords, ClientError> {
         self.await_gaps().await?;
         self.late_start = StartPosition::Time(self.opened_ms);
 
         let partitions = Vec::from_iter(self.consumer.unread().keys().copied());
         let isolation = self.consumer.isolation;
         let bounds = self.consumer.cluster.bounds(isolation, &partitions, LEADER_CHANGE_TIMEOUT).await?;
-        let mut unreadable = bounds.gaps;
+        let mut unreadable = bounds.gaps.clone();
         unreadable.retain(|partition, _| !bounds.logs.contains_key(partition));
         check_gaps(self.topic(), &unreadable)?;
         let split = self.consumer.unread().iter().map(|(partition, range)| {
@@ -295,25 +247,38 @@ impl TopicReader {
         let (current, later) = split.unzip();
 
         let mut search = TailSearch::new(count, current);
+        self.consumer.limit(TAIL_FETCH_LIMITS);
         while let Some(ranges) = search.next_round() {
             self.consumer.assign(ranges);
             while let Some(found) = self.consumer.next().await? {
                 for mut fetched in found {
                     self.progress.count(&fetched);
-                    self.decode(&mut fetched).await?;
-                    search.add(fetched, |record| self.filter.matches(record));
+                    self.select(&mut fetched).await?;
+                    search.add(&fetched);
                 }
                 self.progress.redraw_if_due();
             }
+            if let Some(oldest) = search.end_round() {
+                search.skip_before(&self.consumer.cluster.offsets_within(&bounds, oldest.0).await?);
+            }
         }
 
+        self.consumer.limit(FetchLimits::default());
         self.consumer.assign(later);
         Ok(search.finish())
     }
 
-    async fn decode(&mut self, fetched: &mut FetchedRecords) -> Result<(), ClientError> {
-        let Some(decoder) = &mut self.decoder else { return Ok(()) };
-        decoder.decode(fetched).await
+    /// Keeps the records that have the window's times and match the filters, and decodes them.
+    async fn select(&mut self, fetched: &mut FetchedRecords) -> Result<(), ClientError> {
+        // For a group, `--from` only stands in for a missing offset.
+        let from = if self.resumed.is_some() { StartPosition::Earliest } else { self.window.from };
+        let window = ReadWindow { from, ..self.window };
+        fetched.records.retain(|record| window.has_time(record.timestamp.0));
+        if let Some(decoder) = &mut self.decoder {
+            decoder.decode(fetched).await?;
+        }
+        fetched.records.retain(|record| self.filter.matches(record));
+        Ok(())
     }
 
     fn is_assigned(&self, partition: i32) -> bool {
@@ -326,8 +291,19 @@ impl TopicReader {
         partitions: &[i32],
         retry_timeout: Duration,
     ) -> Result<(PartitionRanges, ReadGaps), ClientError> {
-        let bounds = self.consumer.cluster.bounds(self.consumer.isolation, partitions, retry_timeout).await?;
-        window.resolve(&mut self.consumer.cluster, bounds).await
+        let mut bounds = self.consumer.cluster.bounds(self.consumer.isolation, partitions, retry_timeout).await?;
+        for (partition, log) in &mut bounds.logs {
+            if let Some(end) = self.awaited_ends.get(partition) {
+                log.high_watermark = log.high_watermark.min(*end);
+                log.end = log.end.min(*end);
+            }
+        }
+
+        let logs = bounds.logs.clone();
+        let (ranges, gaps) = window.resolve(&mut self.consumer.cluster, bounds).await?;
+        let hidden = gaps.iter().filter(|(_, gap)| **gap == ReadGap::OpenTransaction);
+        self.awaited_ends.extend(hidden.map(|(partition, _)| (*partition, logs[partition].high_watermark)));
+        Ok((ranges, gaps))
     }
 
     /// Starts reading the partitions that have come back, and extends the ranges of those whose end has advanced.
@@ -367,32 +343,29 @@ impl TopicReader {
 
     /// Starts reading partitions that were added to the topic, unless the read has an end offset or a group assigns
     /// them. All their records are newer than the command, so they are read from the beginning.
-    async fn read_added_partitions(&mut self) -> Result<(), ClientError> {
+    fn read_added_partitions(&mut self) {
         let count = self.watcher.partition_count();
         if count <= self.partition_count || !self.window.is_open() || self.is_group_member {
-            return Ok(());
+            return;
         }
         let first_new = std::mem::replace(&mut self.partition_count, count) as i32;
-        let added = self.partitions().into_iter().filter(|partition| !self.ranges.contains_key(partition));
-        // With more partitions, `--key` may also map to an older partition, which is then read from the time the
-        // command started.
-        let (new, older): (Vec<i32>, Vec<i32>) = added.partition(|partition| *partition >= first_new);
-        let since_opening = ReadWindow { from: StartPosition::Time(self.opened_ms), ..self.window };
-        let (mut ranges, gaps) = self.resolve(since_opening, &older, LEADER_CHANGE_TIMEOUT).await?;
-        self.retries.gaps.extend(gaps);
-        ranges.extend(new.into_iter().map(|partition| (partition, 0..ENDLESS)));
+        let added = self.partitions().into_iter().filter(|partition| *partition >= first_new);
+        let mut ranges: PartitionRanges = added.map(|partition| (partition, 0..ENDLESS)).collect();
         self.ranges.extend(ranges.clone());
         ranges.extend(self.consumer.unread().clone());
         self.assign(ranges);
-        Ok(())
     }
 
-    /// For `--follow --until TIME`, stops reading a partition at its first record at or after that time.
-    fn stop_at_closing_time(&mut self, fetched: &mut FetchedRecords) {
-        let Some(until) = self.window.closes_at_ms() else { return };
-        if let Some(index) = fetched.records.iter().position(|record| record.timestamp.0 >= until) {
+    /// Stops a group member at a partition's first record at or after `--until TIME`. It cannot skip that record, because
+    /// it commits its position.
+    fn stop_member_at_end_time(&mut self, fetched: &mut FetchedRecords) {
+        if self.is_group_member
+            && let Some(StartPosition::Time(until)) = self.window.until
+            && let Some(index) = fetched.records.iter().position(|record| record.timestamp.0 >= until)
+        {
             fetched.truncate(index);
             self.consumer.stop_reading(fetched.partition);
+            self.retries.gaps.remove(&fetched.partition);
         }
     }
 
@@ -411,7 +384,11 @@ impl TopicReader {
         }
         self.retries.gaps.retain(|partition, _| !self.ranges.contains_key(partition));
         self.retries.gaps.extend(gaps);
-        self.retries.give_up();
+        if self.awaited_ends.is_empty() || self.is_group_member {
+            self.retries.give_up();
+        } else {
+            self.retries = GapRetries::start(&self.consumer.cluster, self.retries.gaps.clone(), false);
+        }
         self.assign(unread);
         Ok(())
     }

@@ -7,18 +7,26 @@
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use odradek_client::kafka::consumer::{FetchedRecords, PartitionRanges};
+use odradek_common::Offset;
 use odradek_common::time::Timestamp;
-use odradek_records::Record;
+use odradek_records::{Record, RecordHeader};
 
 const FIRST_STEP_MIN: usize = 16;
-const STEP_GROWTH: i64 = 4;
+const STEP_GROWTH: usize = 4;
+/// A round aims at a part of the wanted matches, but may always find this many. Its matches are in memory beside those
+/// that they may replace.
+const ROUND_MATCHES_MIN: usize = 4096;
+const ROUNDS_MIN: usize = 8;
+/// The number of records that are unpacked and printed at once.
+const PART_RECORDS: usize = 1024;
 
 pub struct TailSearch {
     wanted: usize,
     /// The number of offsets to read from each partition in the next round.
-    step: i64,
+    step: usize,
+    round_matches_max: usize,
     partitions: BTreeMap<i32, PartitionTail>,
 }
 
@@ -26,123 +34,193 @@ pub struct TailSearch {
 struct PartitionTail {
     unsearched: Range<i64>,
     /// The matches of earlier rounds, the newest first.
-    kept: Vec<Record>,
+    kept: Vec<PackedRecord>,
     /// The matches of this round, the oldest first.
-    round: VecDeque<Record>,
-    /// The newest timestamp among all records read in this round, whether or not they match.
-    round_newest: Option<Timestamp>,
+    round: VecDeque<PackedRecord>,
 }
 
 impl TailSearch {
     pub fn new(wanted: usize, ranges: PartitionRanges) -> Self {
-        let step = wanted.div_ceil(ranges.len().max(1)).max(FIRST_STEP_MIN) as i64;
+        let round_matches_max = (wanted / ROUNDS_MIN).max(ROUND_MATCHES_MIN);
+        let step = wanted.min(round_matches_max).div_ceil(ranges.len().max(1)).max(FIRST_STEP_MIN);
         let tail = |(partition, unsearched)| (partition, PartitionTail { unsearched, ..Default::default() });
-        Self { wanted, step, partitions: ranges.into_iter().map(tail).collect() }
+        Self { wanted, step, round_matches_max, partitions: ranges.into_iter().map(tail).collect() }
     }
 
-    /// Ends the current round, and returns the offset ranges for the next one, or `None` if the search is complete.
+    /// Returns the offset ranges for the next round, or `None` if the search is complete.
     pub fn next_round(&mut self) -> Option<PartitionRanges> {
-        self.partitions.values_mut().for_each(|tail| tail.kept.extend(tail.round.drain(..).rev()));
-
-        let newest = self.newest();
-        let oldest = newest.iter().map(|(partition, index)| self.partitions[partition].kept[*index].timestamp).min();
-        let oldest = if newest.len() == self.wanted { oldest } else { None };
-        let mut shares = BTreeMap::new();
-        shares.extend(newest.into_iter().map(|(partition, index)| (partition, index + 1)));
-
-        // A partition is finished once its older records cannot be among the newest `wanted` matches. `is_too_old`
-        // assumes that records with lower offsets do not have later timestamps.
         let mut ranges = PartitionRanges::new();
         for (partition, tail) in &mut self.partitions {
-            let share = shares.get(partition).copied().unwrap_or(0);
-            let is_too_old = tail.round_newest.take().zip(oldest).is_some_and(|(newest, oldest)| newest < oldest);
-            if share < tail.kept.len() || share == self.wanted || is_too_old {
-                tail.unsearched = 0..0;
-            }
-            tail.kept.truncate(share);
-            if !tail.unsearched.is_empty() {
-                let start = tail.unsearched.end.saturating_sub(self.step).max(tail.unsearched.start);
+            if !tail.unsearched.is_empty() && tail.kept.len() < self.wanted {
+                let start = tail.unsearched.end.saturating_sub_unsigned(self.step as u64).max(tail.unsearched.start);
                 ranges.insert(*partition, start..tail.unsearched.end);
                 tail.unsearched.end = start;
             }
         }
-
-        self.step = self.step.saturating_mul(STEP_GROWTH);
         (!ranges.is_empty()).then_some(ranges)
     }
 
-    pub fn add(&mut self, fetched: FetchedRecords, matches: impl Fn(&Record) -> bool) {
+    /// Adds the matches of one fetch.
+    pub fn add(&mut self, fetched: &FetchedRecords) {
         let Some(tail) = self.partitions.get_mut(&fetched.partition) else { return };
-        tail.round_newest = tail.round_newest.max(fetched.records.iter().map(|record| record.timestamp).max());
         let room = self.wanted - tail.kept.len();
-        let newest: Vec<Record> = fetched.records.into_iter().rev().filter(matches).take(room).collect();
-        tail.round.extend(newest.into_iter().rev().map(detached));
+        tail.round.extend(fetched.records[fetched.records.len().saturating_sub(room)..].iter().map(PackedRecord::of));
         tail.round.drain(..tail.round.len().saturating_sub(room));
     }
 
-    /// Returns the records that were found, oldest first.
-    pub fn finish(mut self) -> Vec<FetchedRecords> {
-        let oldest_first = self.newest().into_iter().rev();
-        let take = |(partition, _)| {
-            let record = self.partitions.get_mut(&partition)?.kept.pop()?;
-            Some(FetchedRecords { partition, offsets: record.offset.0..record.offset.0 + 1, records: vec![record] })
-        };
-        oldest_first.filter_map(take).collect()
+    /// Ends a round. If the search has `wanted` matches and is not complete, returns the oldest of their timestamps,
+    /// which the caller looks up for [`Self::skip_before`].
+    pub fn end_round(&mut self) -> Option<Timestamp> {
+        let matches: usize = self.partitions.values().map(|tail| tail.round.len()).sum();
+        if matches * STEP_GROWTH < self.round_matches_max {
+            self.step = self.step.saturating_mul(STEP_GROWTH);
+        }
+        self.partitions.values_mut().for_each(|tail| tail.kept.extend(tail.round.drain(..).rev()));
+
+        let mut shares = BTreeMap::<i32, usize>::new();
+        self.newest().for_each(|partition| *shares.entry(partition).or_default() += 1);
+        for (partition, tail) in &mut self.partitions {
+            // The older records of a partition cannot be among the newest once one of its matches is not.
+            let share = shares.get(partition).copied().unwrap_or(0);
+            if share < tail.kept.len() || share == self.wanted {
+                tail.unsearched = 0..0;
+            }
+            tail.kept.truncate(share);
+        }
+
+        let is_complete = self.partitions.values().all(|tail| tail.unsearched.is_empty());
+        if is_complete || shares.values().sum::<usize>() < self.wanted {
+            return None;
+        }
+        let oldest = self.partitions.values().flat_map(|tail| &tail.kept).map(|record| record.timestamp).min();
+        // Negative timestamps have special meanings in a lookup.
+        oldest.filter(|oldest| oldest.0 >= 0)
     }
 
-    /// Returns the newest `wanted` matches, newest first, each as its partition and its index in that partition's
-    /// `kept`.
-    fn newest(&self) -> Vec<(i32, usize)> {
+    /// Leaves out the offsets before `starts`, whose records are all older than the matches that were found.
+    pub fn skip_before(&mut self, starts: &BTreeMap<i32, i64>) {
+        for (partition, tail) in &mut self.partitions {
+            tail.unsearched.start = tail.unsearched.start.max(starts.get(partition).copied().unwrap_or(0));
+        }
+    }
+
+    pub fn finish(self) -> TailRecords {
+        let order = self.newest().collect();
+        TailRecords { order, kept: self.partitions.into_iter().map(|(index, tail)| (index, tail.kept)).collect() }
+    }
+
+    /// Iterates over the partitions of the newest `wanted` matches, newest first.
+    fn newest(&self) -> impl Iterator<Item = i32> {
         let entry = |partition: i32, index: usize| {
             self.partitions[&partition].kept.get(index).map(|record| (record.timestamp, partition, index))
         };
         let mut heads: BinaryHeap<_> = self.partitions.keys().filter_map(|partition| entry(*partition, 0)).collect();
-        let merged = std::iter::from_fn(|| {
+        let merged = std::iter::from_fn(move || {
             let (_, partition, index) = heads.pop()?;
             heads.extend(entry(partition, index + 1));
-            Some((partition, index))
+            Some(partition)
         });
-        merged.take(self.wanted).collect()
+        merged.take(self.wanted)
     }
 }
 
-/// Copies a record's contents, which would otherwise keep the whole fetch response in memory.
-fn detached(mut record: Record) -> Record {
-    let of_headers = record.headers.iter_mut().flat_map(|header| [Some(&mut header.key), header.value.as_mut()]);
-    for content in of_headers.chain([record.key.as_mut(), record.value.as_mut()]).flatten() {
-        *content = Bytes::copy_from_slice(content);
+/// The result of a [`TailSearch`].
+#[derive(Default)]
+pub struct TailRecords {
+    /// The partition of each record, and each partition's records, the newest first.
+    order: Vec<i32>,
+    kept: BTreeMap<i32, Vec<PackedRecord>>,
+}
+
+impl TailRecords {
+    /// Returns the offsets over which the records extend in each partition, without the records.
+    pub fn extents(&self) -> Vec<FetchedRecords> {
+        let extent = |(partition, kept): (&i32, &Vec<PackedRecord>)| {
+            let offsets = kept.last()?.offset.0..kept.first()?.offset.0 + 1;
+            Some(FetchedRecords { partition: *partition, offsets, records: Vec::new() })
+        };
+        self.kept.iter().filter_map(extent).collect()
     }
-    record
+
+    /// Removes and returns the oldest records, or `None` if none are left.
+    pub fn next_part(&mut self) -> Option<Vec<FetchedRecords>> {
+        let take = |partition| {
+            let record = self.kept.get_mut(&partition)?.pop()?.unpack();
+            Some(FetchedRecords { partition, offsets: record.offset.0..record.offset.0 + 1, records: vec![record] })
+        };
+        let oldest = self.order.drain(self.order.len().saturating_sub(PART_RECORDS)..).rev();
+        Some(Vec::from_iter(oldest.filter_map(take))).filter(|part| !part.is_empty())
+    }
+}
+
+/// A copy of a record in one allocation. A [`Record`] is larger, and keeps its whole fetch response in memory.
+struct PackedRecord {
+    offset: Offset,
+    timestamp: Timestamp,
+    /// The key, the value, and each header's name and value, each after its length, which is -1 for null.
+    contents: Box<[u8]>,
+}
+
+impl PackedRecord {
+    fn of(record: &Record) -> Self {
+        let of_headers = record.headers.iter().flat_map(|header| [Some(&header.key), header.value.as_ref()]);
+        let parts = [record.key.as_ref(), record.value.as_ref()].into_iter().chain(of_headers);
+        let sizes = parts.clone().map(|part| size_of::<i32>() + part.map_or(0, Bytes::len));
+        let mut contents = Vec::with_capacity(sizes.sum());
+        for part in parts {
+            contents.extend_from_slice(&part.map_or(-1, |bytes| bytes.len() as i32).to_be_bytes());
+            contents.extend_from_slice(part.map(|bytes| &bytes[..]).unwrap_or_default());
+        }
+        Self { offset: record.offset, timestamp: record.timestamp, contents: contents.into() }
+    }
+
+    fn unpack(self) -> Record {
+        let take = |rest: &mut Bytes| usize::try_from(rest.get_i32()).ok().map(|length| rest.split_to(length));
+        let mut rest = Bytes::from(self.contents);
+        let key = take(&mut rest);
+        let value = take(&mut rest);
+        let mut headers = Vec::new();
+        while !rest.is_empty() {
+            headers.push(RecordHeader { key: take(&mut rest).unwrap_or_default(), value: take(&mut rest) });
+        }
+        Record { offset: self.offset, timestamp: self.timestamp, sequence: -1, key, value, headers }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use odradek_common::Offset;
-
     use super::*;
+
+    fn record(offset: i64, timestamp: i64) -> Record {
+        let timestamp = Timestamp(timestamp);
+        Record { offset: Offset(offset), timestamp, sequence: -1, key: None, value: None, headers: vec![] }
+    }
 
     /// Searches logs of timestamps for multiples of `divisor`. Returns them, and the number of records that were read.
     fn search(logs: &[Vec<i64>], wanted: usize, divisor: i64) -> (Vec<i64>, usize) {
         let mut search = TailSearch::new(wanted, (0..).zip(logs.iter().map(|log| 0..log.len() as i64)).collect());
         let mut read = 0;
         while let Some(ranges) = search.next_round() {
-            for (partition, offset) in ranges.into_iter().flat_map(|(at, range)| range.map(move |offset| (at, offset)))
-            {
-                let timestamp = Timestamp(logs[partition as usize][offset as usize]);
-                let record =
-                    Record { offset: Offset(offset), timestamp, sequence: -1, key: None, value: None, headers: vec![] };
-                let fetched = FetchedRecords { partition, records: vec![record], offsets: offset..offset + 1 };
-                search.add(fetched, |record| record.timestamp.0 % divisor == 0);
-                read += 1;
+            for (partition, offsets) in ranges {
+                let records = offsets.clone().map(|offset| record(offset, logs[partition as usize][offset as usize]));
+                let records = records.filter(|record| record.timestamp.0 % divisor == 0).collect();
+                read += offsets.clone().count();
+                search.add(&FetchedRecords { partition, records, offsets });
+            }
+            if let Some(oldest) = search.end_round() {
+                let starts = logs.iter().map(|log| log.iter().take_while(|time| **time < oldest.0).count() as i64);
+                search.skip_before(&(0..).zip(starts).collect());
             }
         }
-        (search.finish().iter().map(|found| found.records[0].timestamp.0).collect(), read)
+        let mut found = search.finish();
+        let found = std::iter::from_fn(|| found.next_part()).flatten();
+        (found.map(|found| found.records[0].timestamp.0).collect(), read)
     }
 
     #[test]
     fn the_result_is_the_end_of_the_merged_partitions() {
-        let logs = [(0..3000).step_by(3).collect(), (1..900).step_by(3).collect(), vec![], vec![2, 2999]];
-        for (wanted, divisor) in [0, 1, 5, 100, 800, 5000].into_iter().flat_map(|n| [1, 7, 499].map(|d| (n, d))) {
+        let logs = [(0..30_000).step_by(3).collect(), (1..9000).step_by(3).collect(), vec![], vec![2, 29_999]];
+        for (wanted, divisor) in [0, 1, 5, 100, 8000, 50_000].into_iter().flat_map(|n| [1, 7, 499].map(|d| (n, d))) {
             let mut all: Vec<i64> = logs.concat().into_iter().filter(|time| time % divisor == 0).collect();
             all.sort_unstable();
             assert_eq!(search(&logs, wanted, divisor).0, all[all.len().saturating_sub(wanted)..], "{wanted} {divisor}");
@@ -156,7 +234,20 @@ mod tests {
     }
 
     #[test]
+    fn a_recent_match_is_found_before_older_records() {
+        let late = std::iter::once(5000).chain((1..2000).step_by(2)).collect();
+        assert_eq!(search(&[vec![3000, 4000], late], 2, 2).0, [4000, 5000]);
+    }
+
+    #[test]
     fn a_partition_keeps_its_order_whatever_its_timestamps_are() {
         assert_eq!(search(&[vec![9, 5, 7, 1]], 3, 1).0, [5, 7, 1]);
+    }
+
+    #[test]
+    fn packing_keeps_null_and_empty_contents_apart() {
+        let headers = [None, Some(Bytes::new())].map(|value| RecordHeader { key: "h".into(), value }).into();
+        let record = Record { value: Some("v".into()), headers, ..record(3, 4) };
+        assert_eq!(PackedRecord::of(&record).unpack(), record);
     }
 }

@@ -1,10 +1,13 @@
 //! Converts `--from`, `--until` and `--follow` to a range of offsets in each partition.
+//!
+//! Producers set the timestamps, so these can be in any order. A start time still gives an offset before which no record
+//! is that recent. An end time gives none, and the reader must test each record with [`ReadWindow::has_time`].
 
 use std::collections::BTreeMap;
 
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
-use odradek_client::kafka::bounds::{LogBounds, ReadGaps, TopicBounds};
+use odradek_client::kafka::bounds::{LogBounds, ReadGap, ReadGaps, TopicBounds};
 use odradek_client::kafka::consumer::{ENDLESS, PartitionRanges, no_offset};
 use odradek_client::text::time;
 use odradek_terminal::output;
@@ -45,6 +48,13 @@ impl ReadWindow {
         times.reduce(|from, until| format!("{from} {until}"))
     }
 
+    /// Returns true if `timestamp` is neither before the start time nor at or after the end time.
+    #[inline]
+    pub fn has_time(&self, timestamp: i64) -> bool {
+        !matches!(self.from, StartPosition::Time(from) if timestamp < from)
+            && !matches!(self.until, Some(StartPosition::Time(until)) if timestamp >= until)
+    }
+
     /// Returns the time at which a window with `--follow --until TIME` ends.
     pub fn closes_at_ms(&self) -> Option<i64> {
         match self.until {
@@ -73,7 +83,8 @@ impl ReadWindow {
         }
         let mut ends = match self.until {
             _ if self.is_open() => each_log(&bounds, |_| ENDLESS),
-            until => locate(cluster, until.unwrap_or(StartPosition::Latest), &bounds).await?,
+            None | Some(StartPosition::Time(_)) => each_log(&bounds, |log| log.high_watermark),
+            Some(until) => locate(cluster, until, &bounds).await?,
         };
 
         let TopicBounds { logs, mut gaps } = bounds;
@@ -87,9 +98,12 @@ impl ReadWindow {
                 (Some(log), Some(StartPosition::Offset(until))) => until > log.high_watermark,
                 (Some(log), _) => ends[partition] >= log.high_watermark,
             });
-            let is_cut =
-                |partition: &&i32| logs[*partition].end < logs[*partition].high_watermark.min(ends[*partition]);
-            note_open_transactions(&cluster.topic, logs.keys().filter(is_cut).collect());
+            let behind = logs.iter().map(|(partition, log)| (*partition, log.end..log.high_watermark.min(ends[partition])));
+            let behind: PartitionRanges = behind.filter(|(_, offsets)| !offsets.is_empty()).collect();
+            for partition in cluster.hiding_transactions(behind.clone()).await? {
+                gaps.entry(partition).or_insert(ReadGap::OpenTransaction);
+            }
+            note_open_transactions(&cluster.topic, behind.keys().filter(|index| !gaps.contains_key(*index)).collect());
             ends.iter_mut().for_each(|(partition, end)| *end = logs[partition].end.min(*end));
         }
         Ok((ends.into_iter().map(|(partition, end)| (partition, starts[&partition]..end)).collect(), gaps))
