@@ -3,7 +3,7 @@
 //! A single comparison may omit quotes that the parser would require, as in `city=New York`. This fallback is never
 //! applied to text that looks like a malformed condition.
 
-use crate::sql::expression::Expression;
+use crate::sql::expression::{Expression, RecordFields};
 use crate::sql::parser::{SIGNS, is_value_letter, parse_fields};
 use crate::sql::{QueryRecord, RecordNumbers, SqlError};
 use crate::{FieldPath, number};
@@ -31,12 +31,6 @@ impl FieldCondition {
         self.doubt.as_deref()
     }
 
-    /// Returns true if the JSON `value` satisfies the condition. As in SQL, neither a comparison with a missing field
-    /// nor its negation is satisfied.
-    pub fn holds_for(&self, value: &[u8]) -> bool {
-        self.expression.truth(&BareValue(value)) == Some(true)
-    }
-
     /// Parses a single unquoted comparison: the text before the first operator is the field, and everything after it is
     /// the value.
     fn unquoted(text: &str) -> Option<Self> {
@@ -59,8 +53,30 @@ impl FieldCondition {
 
         let is_clear = is_plain && !has_join && !value.is_empty() && !name.contains([' ', '(', '+', '*', '%']);
         let doubt = (!is_clear).then(|| format!("compares the field `{name}` with the text '{value}'"));
-        let expression = Expression::FieldCompare(FieldPath::parse(name).ok()?, comparison, value.to_owned());
+        let expression = Expression::FieldCompare(FieldPath::parse(name).ok()?.into(), comparison, value.to_owned());
         Some(Self { expression, doubt })
+    }
+}
+
+/// Conditions that must all hold. A value is parsed once for all of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FieldConditions {
+    expressions: Vec<Expression>,
+    fields: RecordFields,
+}
+
+impl FieldConditions {
+    pub fn new(conditions: &[FieldCondition]) -> Self {
+        let mut expressions = Vec::from_iter(conditions.iter().map(|condition| condition.expression.clone()));
+        Self { fields: RecordFields::of(&mut expressions), expressions }
+    }
+
+    /// Returns true if the JSON `value` satisfies the conditions. As in SQL, neither a comparison with a missing field
+    /// nor its negation is satisfied.
+    pub fn hold_for(&self, value: &[u8]) -> bool {
+        let record = BareValue(value);
+        let parsed = self.fields.in_record(&record);
+        self.expressions.iter().all(|expression| expression.truth(&parsed) == Some(true))
     }
 }
 
@@ -117,6 +133,12 @@ mod tests {
         "shop": "New York", "by": "O'Brien", "url": "/a?b=c&d", "team": "salt and pepper", "first name": "A\"B", "empty": "",
         "key": "k", "not-before": 5, "not": true, "region": "OR", "@at": "2026-01-31 12:00", "price (usd)": 3}"#;
 
+    impl FieldCondition {
+        fn holds_for(&self, value: &[u8]) -> bool {
+            FieldConditions::new(std::slice::from_ref(self)).hold_for(value)
+        }
+    }
+
     fn check(cases: &[(&str, bool)]) {
         for (condition, holds) in cases {
             let parsed = FieldCondition::parse(condition).expect(condition);
@@ -167,6 +189,8 @@ mod tests {
             ("not (n=1 or state=new)", true),
             ("not absent=1", false),
             ("state in (new, 'paid') and zip not in (1067)", true),
+            ("n in (1, 6.0) and note in (null) and to.city in (Köln) and not total in (59.9)", true),
+            ("absent not in (1)", false),
             ("$.n between 6 and 7 and total not between 1 and 9", true),
             ("to.city ilike 'kö%' and shop not like 'York'", true),
             ("absent is null and note is null and n is not null", true),

@@ -4,6 +4,7 @@
 //! queries and `--where` conditions share one parser. The decoders of `odradek-schemas` build on this crate.
 
 mod condition;
+mod escapes;
 pub mod field;
 mod header;
 pub mod number;
@@ -11,6 +12,7 @@ mod record;
 pub mod sql;
 
 pub use condition::FieldCondition;
-pub use field::{FieldError, FieldPath};
+pub use escapes::readable_json;
+pub use field::{FieldError, FieldPath, FieldSet, FieldSlot};
 pub use header::HeaderNumber;
 pub use record::{FilterTerms, PatternError, RecordFilter};

@@ -2,38 +2,80 @@
 
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
 /// A number such as `-12.50` or `1e3`, normalised to 0.DIGITS times ten to the power of `exponent`.
 struct DecimalNumber<'a> {
     /// -1, 0 or 1.
     sign: i8,
     exponent: i64,
     /// The digits before and after the point, without leading and trailing zeros.
-    digits: [&'a str; 2],
+    digits: [&'a [u8]; 2],
 }
 
 impl<'a> DecimalNumber<'a> {
+    #[inline]
     fn parse(text: &'a str) -> Option<Self> {
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let has_digits = !whole.is_empty() || !fraction.is_empty();
-        if !has_digits || !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        let whole = whole.trim_start_matches('0');
-        let fraction = fraction.trim_end_matches('0');
-        let significant = fraction.trim_start_matches('0');
-        let (shift, digits) = match (whole, fraction) {
-            ("", _) => (significant.len() as i64 - fraction.len() as i64, ["", significant]),
-            (_, "") => (whole.len() as i64, [whole.trim_end_matches('0'), ""]),
-            _ => (whole.len() as i64, [whole, fraction]),
+        let (sign, unsigned) = match text.as_bytes() {
+            [b'-', rest @ ..] => (-1, rest),
+            [b'+', rest @ ..] => (1, rest),
+            all => (1, all),
         };
-        let sign = i8::from(digits != ["", ""]) * if text.starts_with('-') { -1 } else { 1 };
-        Some(Self { sign, exponent: i64::from(exponent.parse::<i32>().ok()?) + shift, digits })
+        let (whole, rest) = split_digits(unsigned);
+        let (fraction, rest) = rest.strip_prefix(b".").map_or((&rest[..0], rest), split_digits);
+        let exponent: i32 = match rest {
+            _ if whole.is_empty() && fraction.is_empty() => return None,
+            [] => 0,
+            [b'e' | b'E', digits @ ..] => std::str::from_utf8(digits).ok()?.parse().ok()?,
+            _ => return None,
+        };
+
+        let none = &rest[..0];
+        let (shift, digits) = match (without_leading_zeros(whole), without_trailing_zeros(fraction)) {
+            ([], []) => return Some(Self { sign: 0, exponent: 0, digits: [none, none] }),
+            ([], fraction) => {
+                let significant = without_leading_zeros(fraction);
+                (significant.len() as i64 - fraction.len() as i64, [significant, none])
+            }
+            (whole, []) => (whole.len() as i64, [without_trailing_zeros(whole), none]),
+            (whole, fraction) => (whole.len() as i64, [whole, fraction]),
+        };
+        Some(Self { sign, exponent: i64::from(exponent) + shift, digits })
     }
 
+    #[inline]
     fn digits(&self) -> impl Iterator<Item = u8> {
-        self.digits.iter().flat_map(|part| part.bytes())
+        self.digits[0].iter().chain(self.digits[1]).copied()
+    }
+}
+
+#[inline]
+fn split_digits(text: &[u8]) -> (&[u8], &[u8]) {
+    text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
+}
+
+#[inline]
+fn without_leading_zeros(digits: &[u8]) -> &[u8] {
+    &digits[digits.iter().take_while(|digit| **digit == b'0').count()..]
+}
+
+#[inline]
+fn without_trailing_zeros(digits: &[u8]) -> &[u8] {
+    &digits[..digits.iter().rposition(|digit| *digit != b'0').map_or(0, |last| last + 1)]
+}
+
+/// A number in a form that is the same for all ways to write it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct NumberKey {
+    sign: i8,
+    exponent: i64,
+    digits: SmallVec<u8, 24>,
+}
+
+impl NumberKey {
+    pub fn of(text: &str) -> Option<Self> {
+        let number = DecimalNumber::parse(text)?;
+        Some(Self { sign: number.sign, exponent: number.exponent, digits: number.digits().collect() })
     }
 }
 
@@ -73,6 +115,7 @@ mod tests {
         let ranked = || ascending.iter().enumerate().flat_map(|(rank, same)| same.iter().map(move |text| (rank, text)));
         for (left, right) in ranked().flat_map(|left| ranked().map(move |right| (left, right))) {
             assert_eq!(compare(left.1, right.1), Some(left.0.cmp(&right.0)), "{left:?} {right:?}");
+            assert_eq!(NumberKey::of(left.1) == NumberKey::of(right.1), left.0 == right.0, "{left:?} {right:?}");
         }
         assert!(!["", ".", "-", "1e", "e1", "1.2.3", "--1", "NaN", " 1"].into_iter().any(is_number));
     }

@@ -2,7 +2,8 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::{FieldCondition, HeaderNumber};
+use crate::condition::FieldConditions;
+use crate::{FieldCondition, HeaderNumber, escapes};
 
 /// The terms of a filter, which must all match.
 #[derive(Clone, Debug, Default)]
@@ -10,7 +11,8 @@ pub struct FilterTerms {
     pub key: Option<Vec<u8>>,
     /// The required headers, each written as NAME or NAME=VALUE.
     pub headers: Vec<String>,
-    /// Patterns that must each occur in the key, the value or a header's value.
+    /// Patterns that must each occur in the key, the value or a header's value. JSON is also searched without its
+    /// escape sequences.
     pub patterns: Vec<String>,
     /// True if the patterns are plain text rather than regular expressions.
     pub is_literal: bool,
@@ -30,6 +32,7 @@ pub struct PatternError {
 pub struct RecordFilter {
     terms: FilterTerms,
     patterns: Vec<Regex>,
+    conditions: FieldConditions,
 }
 
 impl RecordFilter {
@@ -43,7 +46,8 @@ impl RecordFilter {
                 PatternError { pattern: typed.clone(), reason: reason.to_owned() }
             })
         };
-        Ok(Self { patterns: terms.patterns.iter().map(compile).collect::<Result<_, _>>()?, terms })
+        let patterns = terms.patterns.iter().map(compile).collect::<Result<_, _>>()?;
+        Ok(Self { patterns, conditions: FieldConditions::new(&terms.conditions), terms })
     }
 
     pub fn terms(&self) -> &FilterTerms {
@@ -74,13 +78,13 @@ impl RecordFilter {
             })
         };
         let contains = |pattern: &Regex| {
-            let is_in = |content: Option<&[u8]>| content.is_some_and(|content| pattern.is_match(content));
+            let is_in = |content: Option<&[u8]>| content.is_some_and(|content| escapes::is_match(pattern, content));
             is_in(value) || is_in(key) || headers.clone().any(|(_, value)| is_in(value))
         };
         self.terms.key.as_deref().is_none_or(|wanted| key == Some(wanted))
             && self.terms.headers.iter().all(has_header)
             && self.patterns.iter().all(contains)
-            && self.terms.conditions.iter().all(|condition| condition.holds_for(value.unwrap_or_default()))
+            && (self.terms.conditions.is_empty() || self.conditions.hold_for(value.unwrap_or_default()))
     }
 }
 

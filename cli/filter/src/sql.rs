@@ -6,6 +6,7 @@
 
 mod bounds;
 pub(crate) mod expression;
+mod list;
 pub(crate) mod parser;
 mod scanner;
 #[cfg(test)]
@@ -15,7 +16,7 @@ mod value;
 use std::ops::Range;
 
 pub use self::bounds::QueryBounds;
-use self::expression::{Column, Comparison, Expression};
+use self::expression::{Column, Comparison, Expression, RecordFields};
 pub use self::value::SqlValue;
 
 /// The maximum length of a query's text.
@@ -75,10 +76,25 @@ pub struct Query {
     pub counts: bool,
     /// The direction of `order by`, if there is one.
     pub is_descending: Option<bool>,
+    /// True for `order by offset`.
+    pub orders_by_offset: bool,
     pub limit: Option<u64>,
     /// The selected columns with their names. Empty for `*` and `count(*)`.
     columns: Vec<(String, Expression)>,
     condition: Option<Expression>,
+    column_fields: RecordFields,
+    condition_fields: RecordFields,
+}
+
+/// How the selected columns of a query use a record's key or value.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum ContentUse {
+    Unused,
+    /// It is a column of its own, which can show undecoded bytes too.
+    #[default]
+    Whole,
+    /// A column is computed from it.
+    Inspected,
 }
 
 /// A part of a SQL condition, expressed as the equivalent flag of `odradek consume`.
@@ -104,7 +120,10 @@ impl Query {
 
     /// Parses a `select`, or a condition with or without `where`.
     pub fn parse(text: &str, parse_time: TimeParser<'_>) -> Result<Self, SqlError> {
-        parser::parse(text, parse_time)
+        let mut query = parser::parse(text, parse_time)?;
+        query.column_fields = RecordFields::of(query.columns.iter_mut().map(|(_, column)| column));
+        query.condition_fields = RecordFields::of(&mut query.condition);
+        Ok(query)
     }
 
     /// Returns a query that explicitly selects the columns that `*` stands for.
@@ -112,6 +131,13 @@ impl Query {
         let columns = Column::ALL.iter().filter(|(_, column)| *column != Column::Size);
         let columns = columns.map(|(name, column)| ((*name).to_owned(), Expression::Column(*column)));
         Self { columns: columns.collect(), ..Self::default() }
+    }
+
+    /// Returns a query whose columns need neither the key nor the value to be decoded.
+    pub fn undecoded_columns() -> Self {
+        let mut query = Self::all_columns();
+        query.columns.retain(|(_, column)| !column.reads(Column::Key) && !column.reads(Column::Value));
+        query
     }
 
     pub fn has_condition(&self) -> bool {
@@ -124,12 +150,31 @@ impl Query {
     }
 
     /// Returns the values of the selected columns for `record`.
-    pub fn row<'a>(&'a self, record: &'a impl QueryRecord) -> Vec<SqlValue<'a>> {
-        self.columns.iter().map(|(_, expression)| expression.value(record)).collect()
+    pub fn row<'a>(&'a self, record: &'a impl QueryRecord) -> impl Iterator<Item = SqlValue<'a>> {
+        let parsed = self.column_fields.in_record(record);
+        self.columns.iter().map(move |(_, expression)| expression.value(&parsed))
     }
 
     pub fn matches(&self, record: &impl QueryRecord) -> bool {
-        self.condition.as_ref().is_none_or(|condition| condition.truth(record) == Some(true))
+        let Some(condition) = &self.condition else { return true };
+        condition.truth(&self.condition_fields.in_record(record)) == Some(true)
+    }
+
+    pub fn key_use(&self) -> ContentUse {
+        self.use_of(Column::Key)
+    }
+
+    pub fn value_use(&self) -> ContentUse {
+        self.use_of(Column::Value)
+    }
+
+    fn use_of(&self, part: Column) -> ContentUse {
+        let uses = self.columns.iter().map(|(_, column)| match column {
+            _ if !column.reads(part) => ContentUse::Unused,
+            Expression::Column(_) => ContentUse::Whole,
+            _ => ContentUse::Inspected,
+        });
+        uses.max().unwrap_or_default()
     }
 
     /// Returns offset and time ranges that contain every match in `partition`, or `None` if no record there can match.
@@ -164,7 +209,7 @@ fn consume_term(expression: &Expression) -> Option<ConsumeTerm> {
     let is_partition = |expression: &Expression| matches!(expression, Expression::Column(Column::Partition));
     let (left, comparison, literal) = match expression {
         Expression::In(operand, list) if is_partition(operand) => {
-            return list.iter().all(|item| item.integer().is_some()).then_some(ConsumeTerm::Bound);
+            return list.literals.iter().all(|item| item.integer().is_some()).then_some(ConsumeTerm::Bound);
         }
         Expression::Compare(left, comparison, right) => match &**right {
             Expression::Literal(literal) => (&**left, *comparison, literal),
@@ -185,7 +230,8 @@ fn consume_term(expression: &Expression) -> Option<ConsumeTerm> {
         Expression::Header(name) if is_equal_text && !name.contains('=') => {
             Some(ConsumeTerm::Header(format!("{name}={text}")))
         }
-        Expression::Field { of, path, .. } if matches!(**of, Expression::Column(Column::Value)) => {
+        Expression::Field { of, field, .. } if matches!(**of, Expression::Column(Column::Value)) => {
+            let path = &field.path;
             let is_name = |step: &String| !step.is_empty() && step.chars().all(|c| c.is_alphanumeric() || c == '_');
             let operand = match literal {
                 SqlValue::Integer(_) | SqlValue::Number(_) | SqlValue::Boolean(_) => text.into_owned(),

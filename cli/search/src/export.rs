@@ -1,18 +1,99 @@
-//! Writes rows as JSON Lines.
+//! Writes rows as CSV or JSON Lines.
 
-use crate::sql::SqlValue;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odradek_common::Offset;
+use odradek_common::time::Timestamp;
+use odradek_filter::readable_json;
+use odradek_records::{Record, RecordHeader};
+use odradek_terminal::csv::{CsvCell, write_row};
+
+use crate::sql::{Query, SqlValue};
+use crate::{RecordView, RowWriter};
+
+/// The initial capacity of a row, which saves most rows from growing.
+const ROW_BYTES: usize = 96;
+
+/// Returns the CSV header row, preceded by a byte order mark, without which Excel does not detect UTF-8.
+pub fn csv_head(query: &Query) -> Vec<u8> {
+    let row = write_row(query.column_names().iter().map(|name| CsvCell::Text(name)), "\r\n");
+    format!("\u{feff}{row}").into_bytes()
+}
+
+pub fn csv_writer(query: Arc<Query>) -> RowWriter {
+    Box::new(move |record| csv_line(query.row(record)))
+}
+
+/// Writes the selected columns of each record as a JSON object.
+pub fn json_writer(query: Arc<Query>) -> RowWriter {
+    let names = query.column_names();
+    Box::new(move |record| json_line(&names, query.row(record)))
+}
+
+/// Writes each record as a line of `odradek consume --output json`.
+pub fn stored_writer(topic: String) -> RowWriter {
+    Box::new(move |record| stored_line(&topic, &record.view))
+}
+
+/// Appends rows to a chunk of the file. The console would do this without optimisation.
+pub fn append(chunk: &mut Vec<u8>, rows: Vec<Vec<u8>>) {
+    rows.into_iter().for_each(|row| chunk.extend_from_slice(&row));
+}
+
+/// Formats a row whose cells have the types of their values: a JSON string is text, whatever it looks like.
+fn csv_line<'a>(cells: impl Iterator<Item = SqlValue<'a>>) -> Vec<u8> {
+    let mut line = String::with_capacity(ROW_BYTES);
+    for value in cells {
+        match &value {
+            SqlValue::Null => {}
+            SqlValue::Integer(_) | SqlValue::Number(_) => CsvCell::Number(&value.text()).write(&mut line),
+            SqlValue::Json(json) => CsvCell::Text(&readable_json(json)).write(&mut line),
+            _ => CsvCell::Text(&value.text()).write(&mut line),
+        }
+        line.push(',');
+    }
+    line.pop();
+    (line + "\r\n").into_bytes()
+}
 
 /// Formats a row as one line with a JSON object. Bytes are written in hexadecimal under `NAME_hex`, as
 /// `odradek produce --format json` expects for a binary key or value.
-pub fn json_line(names: &[String], cells: &[SqlValue<'_>]) -> Vec<u8> {
-    let string = |text: &str| serde_json::Value::from(text).to_string();
-    let member = |(name, value): (&String, &SqlValue<'_>)| match value {
-        SqlValue::Bytes(bytes) => format!("{}:\"{}\"", string(&format!("{name}_hex")), hex::encode(bytes)),
-        SqlValue::Text(_) | SqlValue::Time(_) => format!("{}:{}", string(name), string(&value.text())),
-        // Replacing line breaks is safe, because in valid JSON a raw line break is never inside a string.
-        _ => format!("{}:{}", string(name), value.text().replace(['\n', '\r'], " ")),
+fn json_line<'a>(names: &[String], cells: impl Iterator<Item = SqlValue<'a>>) -> Vec<u8> {
+    let string = |line: &mut Vec<u8>, text: &str| serde_json::to_writer(line, text).expect("memory can be written");
+    let mut line = Vec::with_capacity(ROW_BYTES);
+    for (name, value) in names.iter().zip(cells) {
+        line.push(if line.is_empty() { b'{' } else { b',' });
+        match value {
+            SqlValue::Bytes(_) => string(&mut line, &format!("{name}_hex")),
+            _ => string(&mut line, name),
+        }
+        line.push(b':');
+        match &value {
+            SqlValue::Bytes(bytes) => string(&mut line, &hex::encode(bytes)),
+            SqlValue::Text(_) | SqlValue::Time(_) => string(&mut line, &value.text()),
+            // Replacing line breaks is safe, because in valid JSON a raw line break is never inside a string.
+            _ => line.extend(value.text().bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte })),
+        }
+    }
+    line.extend_from_slice(b"}\n");
+    line
+}
+
+fn stored_line(topic: &str, view: &RecordView<'_>) -> Vec<u8> {
+    let owned = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
+    let header = |(name, value)| RecordHeader { key: Bytes::copy_from_slice(name), value: owned(value) };
+    let record = Record {
+        offset: Offset(view.offset),
+        timestamp: Timestamp(view.timestamp),
+        sequence: -1,
+        key: owned(view.key),
+        value: owned(view.value),
+        headers: view.headers.map(header).collect(),
     };
-    format!("{{{}}}\n", names.iter().zip(cells).map(member).collect::<Vec<_>>().join(",")).into_bytes()
+    let mut line = Vec::with_capacity(2 * ROW_BYTES + view.size());
+    odradek_client::text::json::write(&mut line, topic, view.partition, &record).expect("memory accepts every write");
+    line
 }
 
 #[cfg(test)]
@@ -29,6 +110,18 @@ mod tests {
             SqlValue::Null,
         ];
         let expected = r#"{"a":{ "id": 123456789012345678901234567890.10},"b\"":"x\ny","key_hex":"00ff","d":null}"#;
-        assert_eq!(json_line(&names, &cells), format!("{expected}\n").as_bytes());
+        assert_eq!(json_line(&names, cells.into_iter()), format!("{expected}\n").as_bytes());
+    }
+
+    #[test]
+    fn a_csv_cell_has_the_type_of_its_field() {
+        let query = Query::parse("select value->>'text', value->>'number', value->'to', key from t", &|_| None);
+        let write = csv_writer(Arc::new(query.unwrap()));
+        for amount in ["59.90", "81.32", "0.30000000000000004"] {
+            let value = format!(r#"{{"text": "{amount}", "number": {amount}, "to": ["K\u00f6ln"]}}"#);
+            let value = Some(odradek_schemas::Content::plain(value.as_bytes()));
+            let line = write(&crate::DecodedRecord { value, ..Default::default() });
+            assert_eq!(String::from_utf8(line).unwrap(), format!("\"'{amount}\",{amount},\"[\"\"Köln\"\"]\",\r\n"));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Searches several partitions forwards or backwards, and merges their matches by time.
+//! Searches several partitions forwards or backwards, and merges their matches by time or by offset.
 //!
 //! A search proceeds in rounds. Each round reads a window of offsets from the partitions that might contain the next
 //! row. Windows grow while they yield few matches, so a first page reads little, and a rare text is searched at full
@@ -91,6 +91,8 @@ pub struct Search {
     /// Converts each match to a row. If `None`, the search only counts the matches.
     writer: Option<RowWriter>,
     order: SearchOrder,
+    /// True if the partitions are merged by offset rather than by time.
+    pub merges_by_offset: bool,
     /// The number of rows that may still be returned.
     rows_left: usize,
     partitions: BTreeMap<i32, PartitionSearch>,
@@ -112,7 +114,15 @@ impl Search {
         let is_backward = order == SearchOrder::NewestFirst;
         let partition = |(index, unread)| (index, PartitionSearch::new(unread, is_backward, step));
         let partitions = ranges.into_iter().map(partition).collect();
-        Self { matcher, counts: SearchCounts::default(), writer, order, rows_left: limit, partitions }
+        Self {
+            matcher,
+            counts: SearchCounts::default(),
+            writer,
+            order,
+            merges_by_offset: false,
+            rows_left: limit,
+            partitions,
+        }
     }
 
     /// Sets the number of rows that a live tail may return from now on.
@@ -255,14 +265,15 @@ impl Search {
                 Ok(found) => found,
                 Err(MissingSchema(id)) => return Ok(ScanOutcome::NeedsSchema(id)),
             };
-            partition.note_record(view.offset, view.timestamp, raw.bytes.len());
+            let sort_key = if self.merges_by_offset { view.offset } else { view.timestamp };
+            partition.note_record(view.offset, sort_key, raw.bytes.len());
             self.counts.reached = Some(view.timestamp);
             unchecked_bytes += raw.bytes.len() as u64;
 
             match (found, writer) {
                 (None, _) => {}
                 (Some(record), Some(writer)) => {
-                    let row = PendingRow { offset: view.offset, timestamp: view.timestamp, bytes: writer(&record) };
+                    let row = PendingRow { offset: view.offset, sort_key, bytes: writer(&record) };
                     unchecked_bytes += row.bytes.len() as u64;
                     if self.order == SearchOrder::Arrival {
                         self.rows_left -= 1;

@@ -6,7 +6,6 @@
 
 use std::ops::RangeInclusive;
 
-use csv::{QuoteStyle, WriterBuilder};
 use odradek_client::text::counted;
 
 pub const SEPARATORS: [u8; 3] = *b",;\t";
@@ -15,8 +14,21 @@ const ROW_BYTES_MAX: usize = 64 << 20;
 const AMBIGUOUS_ROWS_MAX: usize = 1000;
 /// The number of significant digits that a spreadsheet keeps of a number.
 const EXACT_DIGITS_MAX: usize = 15;
-/// The number of digits above which Excel shows an integer as `1.23457E+11`, and saves it that way.
-const SHOWN_DIGITS_MAX: usize = 11;
+const NUMERIC_SIGNS: [char; 13] = ['.', ',', '-', '+', '/', ':', '%', '(', ')', '$', '€', '£', '¥'];
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
 
 pub type CsvRow = Vec<Vec<u8>>;
 
@@ -254,70 +266,73 @@ impl SeparatorReading {
 }
 
 /// A cell to write.
-pub enum CsvCell {
+pub enum CsvCell<'a> {
     /// An empty cell, without even quotes.
     Null,
     /// Text for a program to read. It is quoted only if it is empty or contains a comma, a quote or a line break.
-    Exact(String),
-    /// A number for a spreadsheet. One that a spreadsheet would round is prefixed with an apostrophe.
-    Number(String),
-    /// Text for a spreadsheet. Unless it is a short number, it is quoted, because spreadsheets in many locales also
-    /// split at semicolons. Quotes do not keep a spreadsheet from evaluating or converting it, so text that is at risk
-    /// is prefixed with an apostrophe.
-    Text(String),
+    Exact(&'a str),
+    /// A JSON number for a spreadsheet. An integer whose last digits a spreadsheet would lose, such as an ID, is prefixed
+    /// with an apostrophe.
+    Number(&'a str),
+    /// Text for a spreadsheet. It is quoted, because spreadsheets in many locales also split at semicolons. Quotes do
+    /// not keep a spreadsheet from evaluating or converting it, so text that is at risk is prefixed with an apostrophe.
+    /// That includes harmless digits such as `81.32`: as a number among texts such as `59.90`, they would give their
+    /// column a wrong sum.
+    Text(&'a str),
 }
 
-/// Formats one row according to RFC 4180, with commas and the given line ending.
-pub fn write_row(cells: impl IntoIterator<Item = CsvCell>, ending: &str) -> String {
-    cells.into_iter().map(written).collect::<Vec<_>>().join(",") + ending
+impl CsvCell<'_> {
+    /// Appends the cell according to RFC 4180.
+    pub fn write(self, out: &mut String) {
+        match self {
+            Self::Null => {}
+            Self::Exact(text) if text.is_empty() || text.contains([',', '"', '\r', '\n']) => quote(out, "", text),
+            Self::Number(digits) if is_long_integer(digits) => quote(out, "'", digits),
+            Self::Exact(text) | Self::Number(text) => out.push_str(text),
+            Self::Text(text) if is_formula(text) || is_convertible(text) => quote(out, "'", text),
+            Self::Text(text) => quote(out, "", text),
+        }
+    }
 }
 
-/// Formats one cell. Each cell needs its own `csv` writer, because a writer uses one quoting style for all cells.
-fn written(cell: CsvCell) -> String {
-    let (text, style) = match cell {
-        CsvCell::Null => return String::new(),
-        CsvCell::Exact(text) => (text, QuoteStyle::Necessary),
-        CsvCell::Number(text) if is_exact_number(&text) => (text, QuoteStyle::Necessary),
-        CsvCell::Number(text) => (format!("'{text}"), QuoteStyle::Always),
-        CsvCell::Text(text) if is_short_number(&text) => (text, QuoteStyle::Necessary),
-        CsvCell::Text(text) if is_formula(&text) || is_convertible(&text) => (format!("'{text}"), QuoteStyle::Always),
-        CsvCell::Text(text) => (text, QuoteStyle::Always),
-    };
-    let mut writer = WriterBuilder::new().quote_style(style).buffer_capacity(text.len() + 8).from_writer(Vec::new());
-    writer.write_record([text]).expect("memory can be written");
-    let mut bytes = writer.into_inner().expect("memory can be written");
-    bytes.pop();
-    String::from_utf8(bytes).expect("quotes keep text valid")
+/// Formats one row, with commas and the given line ending.
+pub fn write_row<'a>(cells: impl IntoIterator<Item = CsvCell<'a>>, ending: &str) -> String {
+    let mut row = String::new();
+    for (index, cell) in cells.into_iter().enumerate() {
+        row.extend((index > 0).then_some(','));
+        cell.write(&mut row);
+    }
+    row + ending
 }
 
-/// Returns true if a spreadsheet keeps the value of a JSON number.
-fn is_exact_number(number: &str) -> bool {
-    let mantissa = number.split(['e', 'E']).next().unwrap_or(number);
-    let significant = mantissa.trim_start_matches(['-', '0', '.']);
-    significant.bytes().filter(u8::is_ascii_digit).count() <= EXACT_DIGITS_MAX
+fn quote(out: &mut String, prefix: &str, text: &str) {
+    out.push('"');
+    out.push_str(prefix);
+    for piece in text.split_inclusive('"') {
+        out.push_str(piece);
+        out.extend(piece.ends_with('"').then_some('"'));
+    }
+    out.push('"');
 }
 
-/// Returns true if `text` is a number that a spreadsheet shows and saves with the same characters.
-fn is_short_number(text: &str) -> bool {
-    let is_short = text.bytes().filter(u8::is_ascii_digit).count() <= SHOWN_DIGITS_MAX;
-    let is_same = |number: f64| number.is_finite() && number.to_string() == text;
-    is_short && text != "-0" && text.parse().is_ok_and(is_same)
+fn is_long_integer(number: &str) -> bool {
+    let digits = number.trim_start_matches('-');
+    digits.len() > EXACT_DIGITS_MAX && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Returns true if a spreadsheet in some locale may take `text` for a number, an amount, a date, a time or a Boolean.
 /// Only English words are recognized.
 fn is_convertible(text: &str) -> bool {
-    const MONTHS: &str = "january february march april may june july august september october november december";
-    let is_date_word = |word: &str| {
-        let word = word.to_lowercase();
-        ["", "e", "am", "pm"].contains(&word.as_str())
-            || word.len() >= 3 && MONTHS.split(' ').any(|month| month.starts_with(&word))
-    };
     let is_numeric =
-        |letter: char| letter.is_ascii_digit() || letter.is_whitespace() || ".,-+/:%()$€£¥".contains(letter);
-
+        |letter: char| letter.is_ascii_digit() || letter.is_whitespace() || NUMERIC_SIGNS.contains(&letter);
     ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word))
-        || text.contains(|letter: char| letter.is_ascii_digit()) && text.split(is_numeric).all(is_date_word)
+        || text.bytes().any(|byte| byte.is_ascii_digit()) && text.split(is_numeric).all(is_date_word)
+}
+
+fn is_date_word(word: &str) -> bool {
+    let begins = |month: &&str| month.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
+    ["", "e", "am", "pm"].iter().any(|known| known.eq_ignore_ascii_case(word))
+        || word.len() >= 3 && MONTHS.iter().any(begins)
 }
 
 fn is_formula(text: &str) -> bool {
@@ -406,13 +421,17 @@ mod tests {
             "10:30 AM",
             "true",
         ] {
-            assert_eq!(write_row([CsvCell::Text(text.into())], ""), format!("\"'{text}\""));
+            assert_eq!(write_row([CsvCell::Text(text)], ""), format!("\"'{text}\""));
         }
-        for text in ["0", "7", "-12", "1.5"] {
-            assert_eq!(write_row([CsvCell::Text(text.into())], ""), text);
-        }
-        let numbers = ["-12.50", "1e3", "1797602400000", "9007199254740993"].map(|text| CsvCell::Number(text.into()));
+        let numbers = ["-12.50", "1e3", "1797602400000", "9007199254740993"].map(CsvCell::Number);
         assert_eq!(write_row(numbers, ""), "-12.50,1e3,1797602400000,\"'9007199254740993\"");
+    }
+
+    #[test]
+    fn the_digits_of_a_cell_do_not_change_its_type() {
+        let amounts = ["59.90", "81.32", "7", "-0.30000000000000004"];
+        assert_eq!(write_row(amounts.map(CsvCell::Number), ""), amounts.join(","));
+        assert_eq!(write_row(amounts.map(CsvCell::Text), ""), amounts.map(|text| format!("\"'{text}\"")).join(","));
     }
 
     #[test]
@@ -426,11 +445,10 @@ mod tests {
             ("＝1", "'＝1"),
             ("北京, \"a\";=b\nc", "北京, \"a\";=b\nc"),
         ] {
-            let row = write_row([CsvCell::Exact("-12.50".into()), CsvCell::Text(text.into())], "\r\n");
+            let row = write_row([CsvCell::Exact("-12.50"), CsvCell::Text(text)], "\r\n");
             assert_eq!(read(&row), Ok(vec![format!("-12.50={expected}")]));
         }
-        let cells =
-            [CsvCell::Null, CsvCell::Text(String::new()), CsvCell::Text("a".into()), CsvCell::Exact("=,".into())];
+        let cells = [CsvCell::Null, CsvCell::Text(""), CsvCell::Text("a"), CsvCell::Exact("=,")];
         assert_eq!(write_row(cells, "\n"), ",\"\",\"a\",\"=,\"\n");
     }
 }

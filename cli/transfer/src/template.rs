@@ -1,12 +1,13 @@
 //! Templates that format records for `consume --format` and `--print`.
 
+use std::cell::LazyCell;
 use std::io;
 use std::io::Write;
 
 use clap::ValueEnum;
 use odradek_client::text::time;
-use odradek_filter::HeaderNumber;
-use odradek_filter::field::FieldPath;
+use odradek_filter::field::unquoted;
+use odradek_filter::{FieldPath, FieldSet, FieldSlot, HeaderNumber, readable_json};
 use odradek_records::{Record, RecordHeader};
 
 /// Fields for `--print`, in the order in which they are printed, which is that of Kafka's console consumer.
@@ -37,7 +38,7 @@ enum TemplatePart {
     ValueBytes,
     /// The value's size as four big-endian bytes, or -1 for a null value.
     ValueLengthPrefix,
-    Field(FieldPath),
+    Field(FieldSlot),
     /// The value of the last header with this name.
     Header(String),
     /// All headers, with `between` separating each name from its value: `:` for `--print`, and `=` in a template.
@@ -48,7 +49,10 @@ enum TemplatePart {
 
 /// The sequence of parts that is printed for each record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Template(Vec<TemplatePart>);
+pub struct Template {
+    parts: Vec<TemplatePart>,
+    fields: FieldSet,
+}
 
 /// The reason why a text is not a valid template.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +82,7 @@ pub struct ContentStyle {
     /// The text printed for a null or absent key, value or header.
     pub null: String,
     /// True if the output is a terminal. Control characters other than LF and tab are then escaped, because the
-    /// terminal would interpret them.
+    /// terminal would interpret them, and JSON is shown without needless escapes.
     pub is_terminal: bool,
 }
 
@@ -97,7 +101,7 @@ impl ContentStyle {
             return out.write_all(content);
         }
         for chunk in content.utf8_chunks() {
-            for character in chunk.valid().chars() {
+            for character in readable_json(chunk.valid()).chars() {
                 let mut buffer = [0; 4];
                 let bytes = character.encode_utf8(&mut buffer).as_bytes();
                 if character.is_control() && !matches!(character, '\n' | '\t') {
@@ -126,7 +130,7 @@ impl Template {
             parts.extend([TemplatePart::Key, text(separator)]);
         }
         parts.extend([TemplatePart::Value, text("\n")]);
-        Self(parts)
+        Self { parts, fields: FieldSet::default() }
     }
 
     /// Returns a template that prints `fields` on one line, with the labels and separators of Kafka's console consumer.
@@ -152,12 +156,13 @@ impl Template {
         }
 
         parts.push(text("\n"));
-        Self(parts)
+        Self { parts, fields: FieldSet::default() }
     }
 
     /// Parses a template such as `%k: %v\n`.
     pub fn parse(format: &str) -> Result<Self, TemplateError> {
         let mut parts = Vec::new();
+        let mut fields = FieldSet::default();
         let mut plain = Vec::new();
         let mut rest = format.chars();
 
@@ -172,7 +177,7 @@ impl Template {
                         plain.push(b'%');
                         continue;
                     }
-                    Some('{') => named_part(&mut rest)?,
+                    Some('{') => named_part(&mut rest, &mut fields)?,
                     Some(letter) => directive(letter)?,
                     None => return Err(TemplateError::OpenPercent),
                 },
@@ -191,11 +196,11 @@ impl Template {
         if !plain.is_empty() {
             parts.push(TemplatePart::Text(plain));
         }
-        Ok(Self(parts))
+        Ok(Self { parts, fields })
     }
 
     pub fn ends_line(&self) -> bool {
-        matches!(self.0.last(), Some(TemplatePart::Text(text)) if text.ends_with(b"\n"))
+        matches!(self.parts.last(), Some(TemplatePart::Text(text)) if text.ends_with(b"\n"))
     }
 
     /// Writes `record`. `place` is its topic and partition.
@@ -207,7 +212,8 @@ impl Template {
         style: &ContentStyle,
     ) -> io::Result<()> {
         let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(-1, |bytes| bytes.len() as i64);
-        for part in &self.0 {
+        let found = LazyCell::new(|| self.fields.find(record.value.as_deref().unwrap_or_default()));
+        for part in &self.parts {
             match part {
                 TemplatePart::Text(text) => out.write_all(text)?,
                 TemplatePart::Topic => out.write_all(place.0.as_bytes())?,
@@ -221,8 +227,8 @@ impl Template {
                 TemplatePart::Value => style.write(out, record.value.as_deref())?,
                 TemplatePart::ValueBytes => write!(out, "{}", len(&record.value))?,
                 TemplatePart::ValueLengthPrefix => out.write_all(&(len(&record.value) as i32).to_be_bytes())?,
-                TemplatePart::Field(path) => {
-                    let field = record.value.as_deref().and_then(|value| path.text_in(value));
+                TemplatePart::Field(slot) => {
+                    let field = found.json(*slot).map(unquoted);
                     style.write(out, field.as_deref().map(str::as_bytes))?;
                 }
                 TemplatePart::Header(name) => {
@@ -241,12 +247,15 @@ fn text(text: impl AsRef<[u8]>) -> TemplatePart {
 }
 
 /// Parses the rest of `%{.FIELD}` or `%{header:NAME}`.
-fn named_part(rest: &mut std::str::Chars<'_>) -> Result<TemplatePart, TemplateError> {
+fn named_part(rest: &mut std::str::Chars<'_>, fields: &mut FieldSet) -> Result<TemplatePart, TemplateError> {
     let (name, after) = rest.as_str().split_once('}').ok_or(TemplateError::OpenBrace)?;
     *rest = after.chars();
     match name.strip_prefix("header:") {
         Some(header) => Ok(TemplatePart::Header(header.to_owned())),
-        None => FieldPath::parse(name).map(TemplatePart::Field).map_err(|error| TemplateError::FieldPath(error.into())),
+        None => {
+            let path = FieldPath::parse(name).map_err(|error| TemplateError::FieldPath(error.into()))?;
+            Ok(TemplatePart::Field(fields.add(&path)))
+        }
     }
 }
 
@@ -388,6 +397,17 @@ mod tests {
         );
         assert_eq!(printed(&Template::line(Some(b":")), &full), "k:värde\n");
         assert_eq!(printed(&Template::line(None), &full), "värde\n");
+    }
+
+    #[test]
+    fn only_a_terminal_shows_escaped_json_as_letters() {
+        let stored = r#"{"city": "K\u00f6ln"}"#;
+        for (is_terminal, expected) in [(true, r#"{"city": "Köln"}"#), (false, stored)] {
+            let mut out: Vec<u8> = Vec::new();
+            let style = ContentStyle { null: String::new(), is_terminal };
+            style.write(&mut out, Some(stored.as_bytes())).expect("written");
+            assert_eq!(out, expected.as_bytes());
+        }
     }
 
     #[test]

@@ -70,6 +70,11 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Creates the field with the time zone of a form's times; see [`Visit::time_parser`].
+    pub fn zone(visit: &'a Visit) -> Self {
+        Self::text(visit, "zone", visit.t("Time zone", "时区")).value(visit.zone_name())
+    }
+
     pub fn number(visit: &'a Visit, name: &str, label: impl ToHtml) -> Self {
         Self { kind: FieldKind::Number, ..Self::text(visit, name, label) }
     }

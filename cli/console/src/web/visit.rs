@@ -184,12 +184,31 @@ impl Visit {
         })
     }
 
-    /// Parses a parameter as a time, in any format that the command line accepts, in the user's time zone.
+    /// Parses a parameter as a time, in any format that the command line accepts. See [`Self::time_parser`].
     pub fn time_param(&self, name: &str) -> PageResult<i64> {
         let examples = "-1h, 14:00, 2026-01-31 12:00, 2026-01-31T12:00:00Z";
         let problem =
             tr!(self, "Give a time after 1970, such as {examples}.", "请输入 1970 年之后的时间，例如 {examples}。");
-        self.parse_time(self.param(name).trim()).ok_or_else(|| PageError::field(name, problem))
+        self.time_parser()?.parse_time(self.param(name).trim()).ok_or_else(|| PageError::field(name, problem))
+    }
+
+    /// Returns the reader that parses the times of this request. Its zone is the parameter `zone`, with which a link
+    /// means the same to everyone, or else the user's.
+    pub fn time_parser(&self) -> PageResult<Reader> {
+        let zone = match self.param("zone").trim() {
+            "" => self.reader.zone.clone(),
+            "UTC" => jiff::tz::TimeZone::UTC,
+            name => jiff::tz::TimeZone::get(name).map_err(|_| {
+                let english = "Give a time zone such as UTC or Europe/Berlin.";
+                PageError::field("zone", self.t(english, "请输入时区，例如 UTC 或 Asia/Shanghai。"))
+            })?,
+        };
+        Ok(Reader { zone, ..self.reader.clone() })
+    }
+
+    /// Returns this request as if it had arrived at `now_ms`, from which times such as `-1h` count.
+    pub fn arrived_at(&self, now_ms: i64) -> Self {
+        Self { reader: Reader { now_ms, ..self.reader.clone() }, ..self.clone() }
     }
 
     /// Returns the URL of the current page, including its query.

@@ -59,7 +59,7 @@ pub fn of(condition: &Expression, partition: i32, is_negated: bool) -> Option<Qu
             _ => Some(QueryBounds::ALL),
         },
         Expression::In(operand, list) => {
-            combine(is_negated, list.iter().map(|literal| compared(operand, Comparison::Equal, literal)))
+            combine(is_negated, list.literals.iter().map(|literal| compared(operand, Comparison::Equal, literal)))
         }
         Expression::Not(operand) => of(operand, partition, !is_negated),
         Expression::All(parts) => combine(!is_negated, parts.iter().map(of_part)),

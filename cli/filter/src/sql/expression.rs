@@ -1,13 +1,15 @@
 //! The expressions of a query, and their values for a record.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::cmp::Ordering;
 
 use regex::bytes::Regex;
 
+use super::list::LiteralList;
 use super::{QueryRecord, SqlValue};
-use crate::field::unquoted;
-use crate::{FieldPath, HeaderNumber, number};
+use crate::field::{FoundFields, unquoted};
+use crate::{FieldPath, FieldSet, FieldSlot, HeaderNumber, escapes, number};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Column {
@@ -90,15 +92,17 @@ pub enum Expression {
     /// A JSON field access: `->`, or `->>` if `unquotes` is true.
     Field {
         of: Box<Self>,
-        path: FieldPath,
+        field: JsonField,
         unquotes: bool,
     },
     /// A comparison. If only one operand is a literal, it is the right one.
     Compare(Box<Self>, Comparison, Box<Self>),
     /// Compares a JSON field of the value with untyped text, as in `zip=01067`. `compare_field` decides whether they
     /// are compared as numbers or as text.
-    FieldCompare(FieldPath, Comparison, String),
-    In(Box<Self>, Vec<SqlValue<'static>>),
+    FieldCompare(JsonField, Comparison, String),
+    /// Like `FieldCompare` for equality, with any text of a list.
+    FieldIn(JsonField, Box<LiteralList>),
+    In(Box<Self>, Box<LiteralList>),
     Like(Box<Self>, Regex),
     IsNull(Box<Self>),
     Not(Box<Self>),
@@ -106,8 +110,87 @@ pub enum Expression {
     Any(Vec<Self>),
 }
 
+/// A path in an expression, with the slot that [`RecordFields::of`] gives it.
+#[derive(Clone, Debug)]
+pub struct JsonField {
+    pub path: FieldPath,
+    slot: FieldSlot,
+}
+
+impl From<FieldPath> for JsonField {
+    fn from(path: FieldPath) -> Self {
+        Self { path, slot: FieldSlot::default() }
+    }
+}
+
+/// The paths that some expressions look up in each part of a record.
+#[derive(Clone, Debug, Default)]
+pub struct RecordFields {
+    key: FieldSet,
+    value: FieldSet,
+    headers: FieldSet,
+}
+
+impl RecordFields {
+    /// Collects the paths of `expressions`, which must from then on be evaluated with the result.
+    pub fn of<'e>(expressions: impl IntoIterator<Item = &'e mut Expression>) -> Self {
+        let mut fields = Self::default();
+        expressions.into_iter().for_each(|expression| fields.add(expression));
+        fields
+    }
+
+    fn add(&mut self, expression: &mut Expression) {
+        match expression {
+            Expression::Column(_) | Expression::Header(_) | Expression::Literal(_) => {}
+            Expression::Field { of, field, .. } => {
+                field.slot = match **of {
+                    Expression::Column(Column::Key) => self.key.add(&field.path),
+                    Expression::Column(Column::Value) => self.value.add(&field.path),
+                    _ => self.headers.add(&field.path),
+                }
+            }
+            Expression::FieldCompare(field, ..) | Expression::FieldIn(field, _) => {
+                field.slot = self.value.add(&field.path)
+            }
+            Expression::Compare(left, _, right) => {
+                self.add(left);
+                self.add(right);
+            }
+            Expression::In(of, _) | Expression::Like(of, _) | Expression::IsNull(of) | Expression::Not(of) => {
+                self.add(of)
+            }
+            Expression::All(parts) | Expression::Any(parts) => parts.iter_mut().for_each(|part| self.add(part)),
+        }
+    }
+
+    #[inline]
+    pub fn in_record<'a, R: QueryRecord>(&'a self, record: &'a R) -> ParsedRecord<'a, R> {
+        ParsedRecord { record, fields: self, key: OnceCell::new(), value: OnceCell::new() }
+    }
+}
+
+/// A record whose key and value are each parsed once, when an expression first needs one of their fields.
+pub struct ParsedRecord<'a, R> {
+    record: &'a R,
+    fields: &'a RecordFields,
+    key: OnceCell<FoundFields<'a>>,
+    value: OnceCell<FoundFields<'a>>,
+}
+
+impl<'a, R: QueryRecord> ParsedRecord<'a, R> {
+    fn key_field(&self, field: &JsonField) -> Option<&'a str> {
+        self.key.get_or_init(|| self.fields.key.find(self.record.key().unwrap_or_default())).json(field.slot)
+    }
+
+    #[inline]
+    fn value_field(&self, field: &JsonField) -> Option<&'a str> {
+        self.value.get_or_init(|| self.fields.value.find(self.record.value().unwrap_or_default())).json(field.slot)
+    }
+}
+
 impl Expression {
-    pub fn value<'a>(&'a self, record: &'a impl QueryRecord) -> SqlValue<'a> {
+    pub fn value<'a>(&'a self, parsed: &ParsedRecord<'a, impl QueryRecord>) -> SqlValue<'a> {
+        let record = parsed.record;
         match self {
             Self::Column(Column::Timestamp) => SqlValue::Time(record.numbers().timestamp),
             Self::Column(Column::Partition) => SqlValue::Integer(record.numbers().partition.into()),
@@ -117,46 +200,52 @@ impl Expression {
             Self::Column(Column::Key | Column::Value) => SqlValue::of_bytes(self.bytes(record)),
             Self::Header(name) => header_value(name.as_bytes(), self.bytes(record)),
             Self::Literal(literal) => literal.borrowed(),
-            Self::Field { of, path, unquotes } => {
-                fn field<'v>(path: &FieldPath, json: &'v [u8], unquotes: bool) -> SqlValue<'v> {
-                    path.json_in(json).map_or(SqlValue::Null, |json| SqlValue::of_json(json, unquotes))
-                }
-                match **of {
+            Self::Field { of, field, unquotes } => {
+                let headers = &parsed.fields.headers;
+                let json = match **of {
+                    Self::Column(Column::Value) => parsed.value_field(field),
+                    Self::Column(Column::Key) => parsed.key_field(field),
                     Self::Column(Column::Headers) => {
-                        field(path, headers_json(record).as_bytes(), *unquotes).into_owned()
+                        let all = headers_json(record);
+                        let json = headers.find(all.as_bytes()).json(field.slot);
+                        return SqlValue::of_json(json.unwrap_or_default(), *unquotes).into_owned();
                     }
-                    _ => field(path, of.bytes(record).unwrap_or_default(), *unquotes),
-                }
+                    _ => headers.find(of.bytes(record).unwrap_or_default()).json(field.slot),
+                };
+                SqlValue::of_json(json.unwrap_or_default(), *unquotes)
             }
-            _ => self.truth(record).map_or(SqlValue::Null, SqlValue::Boolean),
+            _ => self.truth(parsed).map_or(SqlValue::Null, SqlValue::Boolean),
         }
     }
 
     /// Evaluates the expression as a condition. `None` is SQL's UNKNOWN.
-    pub fn truth(&self, record: &impl QueryRecord) -> Option<bool> {
+    pub fn truth<'a>(&'a self, parsed: &ParsedRecord<'a, impl QueryRecord>) -> Option<bool> {
+        let record = parsed.record;
         match self {
             Self::Compare(left, comparison, right) => {
-                let right = right.value(record);
-                let ordering = left.stored(record, &right).unwrap_or_else(|| left.value(record)).compare(&right);
+                let right = right.value(parsed);
+                let stored = if matches!(right, SqlValue::Bytes(_)) { left.stored(record) } else { None };
+                let ordering = stored.unwrap_or_else(|| left.value(parsed)).compare(&right);
                 ordering.map(|ordering| comparison.accepts(ordering))
             }
-            Self::FieldCompare(path, comparison, operand) => {
-                compare_field(path.json_in(record.value()?)?, *comparison, operand)
+            Self::FieldCompare(field, comparison, operand) => {
+                compare_field(parsed.value_field(field)?, *comparison, operand)
             }
+            Self::FieldIn(field, list) => Some(list.has_field(parsed.value_field(field)?)),
             Self::In(operand, list) => {
-                let value = operand.value(record);
-                let compare = |item| operand.stored(record, item).as_ref().unwrap_or(&value).compare(item);
-                decided_by(true, list.iter().map(|item| compare(item).map(Ordering::is_eq)))
+                let value = operand.value(parsed);
+                let stored = if list.has_byte_strings() { operand.stored(record) } else { None };
+                decided_by(true, list.truths(&value, stored.as_ref().unwrap_or(&value)).into_iter())
             }
             Self::Like(operand, pattern) => match operand.bytes(record) {
-                Some(bytes) => Some(pattern.is_match(bytes)),
-                None => Some(pattern.is_match(&operand.value(record).comparable()?)),
+                Some(bytes) => Some(escapes::is_match(pattern, bytes)),
+                None => Some(escapes::is_match(pattern, &operand.value(parsed).comparable()?)),
             },
-            Self::IsNull(operand) => Some(matches!(operand.value(record), SqlValue::Null)),
-            Self::Not(operand) => operand.truth(record).map(|truth| !truth),
-            Self::All(parts) => decided_by(false, parts.iter().map(|part| part.truth(record))),
-            Self::Any(parts) => decided_by(true, parts.iter().map(|part| part.truth(record))),
-            Self::Column(_) | Self::Header(_) | Self::Literal(_) | Self::Field { .. } => match self.value(record) {
+            Self::IsNull(operand) => Some(matches!(operand.value(parsed), SqlValue::Null)),
+            Self::Not(operand) => operand.truth(parsed).map(|truth| !truth),
+            Self::All(parts) => decided_by(false, parts.iter().map(|part| part.truth(parsed))),
+            Self::Any(parts) => decided_by(true, parts.iter().map(|part| part.truth(parsed))),
+            Self::Column(_) | Self::Header(_) | Self::Literal(_) | Self::Field { .. } => match self.value(parsed) {
                 SqlValue::Boolean(truth) => Some(truth),
                 _ => None,
             },
@@ -167,7 +256,7 @@ impl Expression {
         match self {
             Self::Column(own) => *own == column,
             Self::Header(_) | Self::Literal(_) => false,
-            Self::FieldCompare(..) => column == Column::Value,
+            Self::FieldCompare(..) | Self::FieldIn(..) => column == Column::Value,
             Self::Compare(left, _, right) => left.reads(column) || right.reads(column),
             Self::Field { of, .. } | Self::In(of, _) | Self::Like(of, _) | Self::IsNull(of) | Self::Not(of) => {
                 of.reads(column)
@@ -176,13 +265,13 @@ impl Expression {
         }
     }
 
-    /// Returns the undecoded bytes of a key, value or header if `other` is a byte string, so that `key = x'0000002a'`
-    /// also matches a key that is decoded for display.
-    fn stored<'a>(&self, record: &'a impl QueryRecord, other: &SqlValue<'_>) -> Option<SqlValue<'a>> {
-        match (self, other) {
-            (Self::Column(Column::Key), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(record.stored_key())),
-            (Self::Column(Column::Value), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(record.stored_value())),
-            (Self::Header(_), SqlValue::Bytes(_)) => Some(SqlValue::of_bytes(self.bytes(record))),
+    /// Returns the undecoded bytes of a key, value or header. A byte string is compared with these, so that
+    /// `key = x'0000002a'` also matches a key that is decoded for display.
+    fn stored<'a>(&self, record: &'a impl QueryRecord) -> Option<SqlValue<'a>> {
+        match self {
+            Self::Column(Column::Key) => Some(SqlValue::of_bytes(record.stored_key())),
+            Self::Column(Column::Value) => Some(SqlValue::of_bytes(record.stored_value())),
+            Self::Header(_) => Some(SqlValue::of_bytes(self.bytes(record))),
             _ => None,
         }
     }
@@ -201,14 +290,15 @@ impl Expression {
 /// Compares a JSON field with untyped text. Returns `None` for an ordering comparison between a number and text.
 fn compare_field(json: &str, comparison: Comparison, operand: &str) -> Option<bool> {
     let field = unquoted(json);
-    let as_text = (*field).cmp(operand);
+    // Strings are tested for equality as text but ordered as numbers: the postcode "01067" is not 1067, but the price
+    // "59.90" is above 50.
+    if comparison.is_equality() && json.starts_with('"') {
+        return Some((field == operand) == (comparison == Comparison::Equal));
+    }
     let ordering = match number::compare(&field, operand) {
-        // Strings are tested for equality as text but ordered as numbers: the postcode "01067" is not 1067, but the
-        // price "59.90" is above 50.
-        _ if comparison.is_equality() && json.starts_with('"') => as_text,
         Some(ordering) => ordering,
         None if !comparison.is_equality() && (number::is_number(operand) || number::is_number(json)) => return None,
-        None => as_text,
+        None => (*field).cmp(operand),
     };
     Some(comparison.accepts(ordering))
 }

@@ -15,6 +15,7 @@ use regex::bytes::Regex;
 
 pub use self::fields::is_value_letter;
 use super::expression::{Column, Comparison, Expression};
+use super::list::LiteralList;
 use super::scanner::{SqlScanner, error};
 use super::{COLUMNS_MAX, DEPTH_MAX, QUERY_BYTES_MAX, Query, SqlError, SqlValue, TimeParser};
 use crate::FieldPath;
@@ -84,7 +85,7 @@ impl SqlParser<'_> {
         }
 
         if self.input.keyword("order") {
-            query.is_descending = Some(self.order()?);
+            self.order(&mut query)?;
         }
 
         if self.input.keyword("limit") {
@@ -167,18 +168,20 @@ impl SqlParser<'_> {
         if name.is_empty() { Err(missing) } else { Ok(name) }
     }
 
-    /// Parses the rest of an `order by` clause, and returns true if the order is descending.
-    fn order(&mut self) -> Parsed<bool> {
+    /// Parses the rest of an `order by` clause.
+    fn order(&mut self, query: &mut Query) -> Parsed<()> {
         self.input.expect("by")?;
         let start = self.input.position;
-        if !matches!(self.operand(), Ok((Expression::Column(Column::Timestamp | Column::Offset), _))) {
+        let Ok((Expression::Column(column @ (Column::Timestamp | Column::Offset)), _)) = self.operand() else {
             return Err(error(
                 self.input.since(start),
-                "Rows follow the order of the log. Write “order by timestamp”, with or without “desc”.",
-                "结果按日志顺序排列。请写“order by timestamp”，可加“desc”。",
+                "Rows follow the order of the log. Write “order by timestamp” or “order by offset”, with or without “desc”.",
+                "结果按日志顺序排列。请写“order by timestamp”或“order by offset”，可加“desc”。",
             ));
-        }
-        Ok(!self.input.keyword("asc") && self.input.keyword("desc"))
+        };
+        query.orders_by_offset = column == Column::Offset;
+        query.is_descending = Some(!self.input.keyword("asc") && self.input.keyword("desc"));
+        Ok(())
     }
 
     /// Parses predicates joined by `or` and `and`. `needs_truth` is true for a filter, which must be boolean, and false
@@ -234,7 +237,7 @@ impl SqlParser<'_> {
             Expression::IsNull(Box::new(left.0))
         } else if self.input.keyword("in") {
             let list = self.list(&left.0)?;
-            Expression::In(Box::new(left.0), list)
+            Expression::In(Box::new(left.0), Box::new(LiteralList::new(list)))
         } else if self.input.keyword("between") {
             let low = self.operand()?;
             self.input.expect("and")?;
@@ -395,7 +398,7 @@ impl SqlParser<'_> {
         }
 
         if let Some(unquotes) = unquotes {
-            operand = Expression::Field { of: Box::new(operand), path: FieldPath::of_steps(steps), unquotes };
+            operand = Expression::Field { of: Box::new(operand), field: FieldPath::of_steps(steps).into(), unquotes };
         }
         Ok((operand, self.input.since(start)))
     }
@@ -415,6 +418,13 @@ impl SqlParser<'_> {
             }
             None => self.input.take(word.len()).to_owned(),
         };
+        if self.input.rest().starts_with('(') {
+            return Err(error(
+                self.input.since(start),
+                format!("This SQL has no function {name}(), only count(*). Export the rows to process them further."),
+                format!("此 SQL 不支持 {name}() 函数，仅支持 count(*)。请导出结果后再处理。"),
+            ));
+        }
 
         let known = Column::ALL.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
         known.map(|(_, column)| *column).ok_or_else(|| {

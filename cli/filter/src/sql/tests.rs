@@ -56,7 +56,7 @@ fn rows(text: &str) -> Vec<String> {
     let query = parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let row = |record: NumberedRecord| {
         let RecordNumbers { partition, offset, timestamp } = record.numbers();
-        let cells = query.matches(&record).then_some(query.row(&record))?;
+        let cells = query.matches(&record).then_some(Vec::from_iter(query.row(&record)))?;
         let bounds = query.bounds(partition).unwrap_or_else(|| panic!("{text} excludes a match's partition"));
         assert!(bounds.offsets.contains(&offset) && bounds.times.contains(&timestamp), "{text}: {bounds:?}");
         Some(cells.iter().map(SqlValue::text).collect::<Vec<_>>().join("|"))
@@ -127,6 +127,8 @@ fn errors_point_at_the_place_and_name_the_remedy() {
     let long = format!("{}中", " ".repeat(QUERY_BYTES_MAX - 1));
     for (text, place, words) in [
         ("select city from t", "city", "value->'$.city'"),
+        ("select sum(value->'$.total') from t", "sum", "no function sum()"),
+        ("where lower (key) = 'a'", "lower", "no function lower()"),
         ("select key form t", "form", "“from”"),
         ("select key, from t", "from", "a column"),
         ("select * from t where", "", "ends too early"),
@@ -193,6 +195,16 @@ proptest! {
     fn generated_conditions_match_their_model_within_their_bounds((condition, holds) in conditions()) {
         let expected: Vec<String> = (0..4).filter(|offset| holds[*offset]).map(|offset| offset.to_string()).collect();
         prop_assert_eq!(rows(&format!("select offset from t where {condition}")), expected);
+    }
+
+    #[test]
+    fn a_list_is_the_same_as_its_comparisons(
+        operand in "key|value|headers\\['source'\\]|value->>?'(city|total|id|paid|note|items|a b)'",
+        list in prop::collection::vec("1|5|1\\.1|59\\.9|9007199254740993|true|x'6b31'|'(5|59\\.90|1\\.1|k0|Köln|web)'", 1..5),
+    ) {
+        let comparisons = Vec::from_iter(list.iter().map(|literal| format!("{operand} = {literal}"))).join(" or ");
+        let listed = rows(&format!("select {operand} in ({}) from t", list.join(", ")));
+        prop_assert_eq!(listed, rows(&format!("select {comparisons} from t")));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use crate::field::unquoted;
-use crate::number;
+use crate::number::{self, NumberKey};
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum SqlValue<'a> {
@@ -36,6 +36,8 @@ impl<'a> SqlValue<'a> {
             Some(b't' | b'f') => Self::Boolean(json == "true"),
             Some(b'"') if unquotes => Self::Text(unquoted(json)),
             Some(b'"' | b'{' | b'[') => Self::Json(json.into()),
+            // `NaN`, `Infinity` and `-Infinity` are not numbers in JSON.
+            Some(_) if json.ends_with(['N', 'y']) => Self::Text(json.into()),
             Some(_) => Self::Number(json.into()),
         }
     }
@@ -110,10 +112,19 @@ impl<'a> SqlValue<'a> {
         if !self.is_number() && !other.is_number() {
             return Some(self.comparable()?.cmp(&other.comparable()?));
         }
+        if let (Self::Number(digits), Some(right)) = (self, other.integer())
+            && let Ok(left) = digits.parse::<i64>()
+        {
+            return Some(left.cmp(&right));
+        }
         number::compare(&self.digits()?, &other.digits()?)
     }
 
-    fn is_number(&self) -> bool {
+    pub(super) fn number_key(&self) -> Option<NumberKey> {
+        NumberKey::of(&self.digits()?)
+    }
+
+    pub(super) fn is_number(&self) -> bool {
         matches!(self, Self::Integer(_) | Self::Time(_) | Self::Number(_))
     }
 

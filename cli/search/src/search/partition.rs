@@ -2,8 +2,8 @@
 //! to be merged.
 //!
 //! Brokers read only forwards. A backward search therefore scans each window forwards, and releases its rows once the
-//! window is complete. A *rank* is a timestamp ordered in the direction of the search: the row with the highest rank
-//! comes first.
+//! window is complete. A *sort key* is a timestamp or an offset, and a *rank* is a sort key ordered in the direction
+//! of the search: the row with the highest rank comes first.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,7 +12,7 @@ const STEP_GROWTH: i64 = 4;
 
 pub struct PendingRow {
     pub offset: i64,
-    pub timestamp: i64,
+    pub sort_key: i64,
     pub bytes: Vec<u8>,
 }
 
@@ -25,9 +25,9 @@ pub struct PartitionSearch {
     /// The estimated size of the next window.
     pub expected_bytes: u64,
     pub has_advanced: bool,
-    /// The timestamp of the scanned record that is adjacent to `unread`. It serves as an estimate for the unread
+    /// The sort key of the scanned record that is adjacent to `unread`. It serves as an estimate for the unread
     /// records.
-    edge_timestamp: Option<i64>,
+    edge_key: Option<i64>,
     /// The rows that wait to be merged, in the order of the search.
     rows: VecDeque<PendingRow>,
     /// The total size of `rows` and of the current window's rows.
@@ -42,10 +42,10 @@ struct ScanWindow {
     position: i64,
     scanned_bytes: u64,
     is_full: bool,
-    /// In a backward search, the window's matches, oldest first. `first_timestamp` is then the timestamp at the start
+    /// In a backward search, the window's matches, oldest first. `first_key` is then the sort key at the start
     /// of `offsets`.
     rows: VecDeque<PendingRow>,
-    first_timestamp: Option<i64>,
+    first_key: Option<i64>,
 }
 
 impl PartitionSearch {
@@ -57,7 +57,7 @@ impl PartitionSearch {
             step,
             expected_bytes: 0,
             has_advanced: false,
-            edge_timestamp: None,
+            edge_key: None,
             rows: VecDeque::new(),
             row_bytes: 0,
         }
@@ -76,7 +76,7 @@ impl PartitionSearch {
             scanned_bytes: 0,
             is_full: false,
             rows: VecDeque::new(),
-            first_timestamp: None,
+            first_key: None,
         });
         offsets
     }
@@ -105,14 +105,14 @@ impl PartitionSearch {
     }
 
     #[inline]
-    pub fn note_record(&mut self, offset: i64, timestamp: i64, bytes: usize) {
+    pub fn note_record(&mut self, offset: i64, sort_key: i64, bytes: usize) {
         self.advance(offset.saturating_add(1));
         let Some(window) = &mut self.window else { return };
         window.scanned_bytes += bytes as u64;
         if self.is_backward {
-            window.first_timestamp = window.first_timestamp.or(Some(timestamp));
+            window.first_key = window.first_key.or(Some(sort_key));
         } else {
-            self.edge_timestamp = Some(timestamp);
+            self.edge_key = Some(sort_key);
         }
     }
 
@@ -135,7 +135,7 @@ impl PartitionSearch {
             let Some(dropped) = window.rows.pop_front() else { break };
             self.row_bytes -= dropped.bytes.len();
             (window.offsets.start, window.is_full) = (dropped.offset + 1, true);
-            window.first_timestamp = Some(dropped.timestamp);
+            window.first_key = Some(dropped.sort_key);
         }
 
         // At this density of matches, only rows near the window's end will be kept. Skip ahead, so that earlier ones
@@ -143,7 +143,7 @@ impl PartitionSearch {
         let near_end = window.offsets.end.saturating_sub((window.position - window.offsets.start).saturating_mul(2));
         if window.is_full && near_end > window.position {
             self.row_bytes -= window.rows.drain(..).map(|row| row.bytes.len()).sum::<usize>();
-            (window.offsets.start, window.position, window.first_timestamp) = (near_end, near_end, None);
+            (window.offsets.start, window.position, window.first_key) = (near_end, near_end, None);
         }
     }
 
@@ -154,7 +154,7 @@ impl PartitionSearch {
         self.has_advanced = true;
         if self.is_backward {
             self.unread.end = window.offsets.start;
-            self.edge_timestamp = window.first_timestamp.or(self.edge_timestamp);
+            self.edge_key = window.first_key.or(self.edge_key);
             self.rows.extend(window.rows.into_iter().rev());
         } else {
             self.unread.start = window.offsets.end;
@@ -176,13 +176,13 @@ impl PartitionSearch {
     }
 
     pub fn next_rank(&self) -> Option<i64> {
-        self.rows.front().map(|row| self.rank(row.timestamp))
+        self.rows.front().map(|row| self.rank(row.sort_key))
     }
 
     /// Returns the highest rank that an unread record is expected to have. Returns `None` if this partition already has
     /// a row waiting, or has nothing left to read.
     pub fn unread_rank(&self) -> Option<i64> {
-        let rank = self.edge_timestamp.map_or(i64::MAX, |timestamp| self.rank(timestamp));
+        let rank = self.edge_key.map_or(i64::MAX, |sort_key| self.rank(sort_key));
         (self.rows.is_empty() && !self.unread.is_empty()).then_some(rank)
     }
 
@@ -194,7 +194,7 @@ impl PartitionSearch {
         }
     }
 
-    fn rank(&self, timestamp: i64) -> i64 {
-        if self.is_backward { timestamp } else { timestamp.saturating_neg() }
+    fn rank(&self, sort_key: i64) -> i64 {
+        if self.is_backward { sort_key } else { sort_key.saturating_neg() }
     }
 }

@@ -224,8 +224,8 @@ fn whole_number(cell: &[u8]) -> Option<i64> {
 pub fn write<'a>(group: Option<&str>, rows: impl Iterator<Item = (&'a str, i32, i64)>) -> String {
     let mut text = String::new();
     for (topic, partition, offset) in rows {
-        let cells =
-            group.map(str::to_owned).into_iter().chain([topic.to_owned(), partition.to_string(), offset.to_string()]);
+        let numbers = [partition.to_string(), offset.to_string()];
+        let cells = group.into_iter().chain([topic]).chain(numbers.iter().map(String::as_str));
         text.push_str(&write_row(cells.map(CsvCell::Exact), "\n"));
     }
     text

@@ -53,12 +53,18 @@ pub fn select(
 }
 
 /// Verifies the checksums of `batches`, and returns their records that lie in `wanted`.
+///
+/// This is inlined so that the optimised crate of its caller compiles the loop.
+#[inline]
 pub fn decode(batches: &[Batch], wanted: &Range<i64>) -> Result<Vec<Record>, Box<dyn Error>> {
     let mut records = Vec::new();
     for batch in batches {
         batch.check_crc()?;
         for record in batch.records(DECOMPRESSED_BYTES_MAX)? {
-            records.extend(Some(record?).filter(|record| wanted.contains(&record.offset.0)));
+            let record = record?;
+            if wanted.contains(&record.offset.0) {
+                records.push(record);
+            }
         }
     }
     Ok(records)

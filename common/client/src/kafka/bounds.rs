@@ -142,8 +142,8 @@ impl TopicClient {
             for FetchedBatches { partition, batches, offsets, .. } in found {
                 let headers = batches.iter().map(|batch| batch.header);
                 let open = headers.filter(|header| header.attributes.is_transactional());
-                let lengths =
-                    open.map(|header| header.next_offset().0.min(offsets.end) - header.base_offset.0.max(offsets.start));
+                let lengths = open
+                    .map(|header| header.next_offset().0.min(offsets.end) - header.base_offset.0.max(offsets.start));
                 if lengths.sum::<i64>() < offsets.end - offsets.start {
                     hiding.insert(partition);
                     consumer.stop_reading(partition);

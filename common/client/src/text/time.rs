@@ -4,6 +4,7 @@
 //! JSON, as in Kafka's tools, so that scripts mean the same on every machine. A ten-digit number is taken as seconds,
 //! in flags and in data alike, except in the JSON field `timestamp_ms`.
 
+use std::fmt::Write;
 use std::ops::Range;
 
 use jiff::civil::{Date, Time};
@@ -173,7 +174,18 @@ pub fn format(milliseconds: i64) -> String {
     let in_cycle = Timestamp::from_millisecond(milliseconds.rem_euclid(CYCLE_MS)).unwrap_or_default();
     let civil = TimeZone::UTC.to_datetime(in_cycle);
     let year = i64::from(civil.year()) + milliseconds.div_euclid(CYCLE_MS) * 400;
-    format!("{year:04}-{}Z", civil.strftime("%m-%dT%H:%M:%S%.3f"))
+    // This runs for each exported record, where `strftime` would take as long as all the rest.
+    let mut text = String::with_capacity(24);
+    let _ = write!(text, "{year:04}");
+    let parts =
+        [('-', civil.month()), ('-', civil.day()), ('T', civil.hour()), (':', civil.minute()), (':', civil.second())];
+    for (sign, number) in parts {
+        text.push(sign);
+        text.push(char::from(b'0' + number.unsigned_abs() / 10));
+        text.push(char::from(b'0' + number.unsigned_abs() % 10));
+    }
+    let _ = write!(text, ".{:03}Z", civil.millisecond());
+    text
 }
 
 /// Formats a timestamp in local time, as in `2026-12-18 15:00:00`.

@@ -20,8 +20,9 @@ pub struct ConsumeCommand {
 impl ConsumeCommand {
     pub fn of(v: &Visit, request: &SearchRequest, range: &SearchRange) -> Self {
         let mut command = Self { topic: request.topic.clone(), flags: Vec::new(), is_exact: true };
-        let has_partitions = command.add_range(request, range);
-        let is_filtered = command.add_filters(v, request, has_partitions);
+        command.add_range(request, range);
+        let is_filtered = command.add_filters(v, request);
+        command.is_exact &= !request.orders_by_offset() || range.wanted.len() == 1;
 
         let rows = request.limit().unwrap_or(request.page_rows as u64).to_string();
         match request.order {
@@ -73,8 +74,8 @@ impl ConsumeCommand {
         }
     }
 
-    /// Adds the flags for partitions, offsets and times. Returns true if it added `--partition`.
-    fn add_range(&mut self, request: &SearchRequest, range: &SearchRange) -> bool {
+    /// Adds the flags for partitions, offsets and times.
+    fn add_range(&mut self, request: &SearchRequest, range: &SearchRange) {
         let offsets = &range.bounds.offsets;
         let times = &range.bounds.times;
         let has_start = offsets.start > 0 && !request.follows();
@@ -88,12 +89,12 @@ impl ConsumeCommand {
         }
         self.is_exact &= !read.is_empty();
         if request.follows() {
-            return is_subset;
+            return;
         }
 
         match read.iter().map(|(_, wanted)| wanted.start).max().filter(|_| has_start) {
             Some(start) => {
-                self.is_exact &= read.iter().all(|(_, wanted)| wanted.start == start);
+                self.is_exact &= read.iter().all(|(_, wanted)| wanted.start == start) && times.start <= 0;
                 self.flag("--from", &start.to_string());
             }
             None if times.start > 0 => self.flag("--from", &time::format(times.start)),
@@ -108,11 +109,10 @@ impl ConsumeCommand {
                 self.flag("--until", &offset.max(0).to_string());
             }
         }
-        is_subset
     }
 
     /// Adds the flags for the search's filters. Returns true if it added any.
-    fn add_filters(&mut self, v: &Visit, request: &SearchRequest, has_partitions: bool) -> bool {
+    fn add_filters(&mut self, v: &Visit, request: &SearchRequest) -> bool {
         let before = self.flags.len();
         let filter = request.filter.terms();
         for pattern in &filter.patterns {
@@ -134,7 +134,6 @@ impl ConsumeCommand {
             match term {
                 Some(ConsumeTerm::Key(key)) if !has_key => {
                     self.flag("--key", &key);
-                    self.flags.extend((!has_partitions).then(|| "--all-partitions".to_owned()));
                     has_key = true;
                 }
                 Some(ConsumeTerm::Header(header)) => self.flag("--header", &header),

@@ -1,21 +1,22 @@
-//! Streams all matches of a search as a file. An export fails if it cannot search its whole range, so that no file is
-//! silently cut short. Values that cannot be decoded do not fail it, although they may hide a match.
+//! Streams all matches of a search as a file. An export fails if it cannot read or decode its whole range, so that no
+//! file silently lacks rows or cells.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use odradek_common::Offset;
-use odradek_common::time::Timestamp;
-use odradek_records::{Record, RecordHeader};
-use odradek_search::export::json_line;
-use odradek_search::sql::{Query, SqlValue};
-use odradek_search::{RecordView, RowWriter, SearchOrder};
-use odradek_terminal::csv::{CsvCell, write_row};
+use odradek_client::kafka::bounds::ReadGap;
+use odradek_search::sql::Query;
+use odradek_search::{SearchOrder, SkippedBatch, export};
 
 use super::list::send_in_time;
 use super::request::{SearchRequest, choice};
+use super::rows::explain;
 use super::run::{RunEnd, SearchRun};
 use crate::prelude::*;
+
+/// The download begins after this time, or when this many bytes are ready.
+const EXPLAINED_TIME: Duration = Duration::from_secs(1);
+const EXPLAINED_BYTES: usize = 1 << 20;
 
 pub async fn export(v: &Visit) -> PageResult<Reply> {
     let is_csv = choice(v, "as", &[("csv", true), ("jsonl", false)])?;
@@ -31,80 +32,75 @@ pub async fn export(v: &Visit) -> PageResult<Reply> {
     }
 
     let selection = request.query.clone().filter(|_| !request.columns().is_empty());
-    let query = selection.clone().unwrap_or_else(|| Arc::new(Query::all_columns()));
-    let names = query.column_names();
-    let topic = request.topic.clone();
-    let head = if is_csv { csv_head(&names) } else { Vec::new() };
-    let writer: RowWriter = match (is_csv, selection) {
-        (true, _) => Box::new(move |record| csv_line(&query.row(record))),
-        (false, Some(_)) => Box::new(move |record| json_line(&names, &query.row(record))),
-        (false, None) => Box::new(move |record| stored_line(&topic, &record.view)),
+    let (columns, writer) = match selection.or_else(|| is_csv.then(|| Arc::new(Query::all_columns()))) {
+        Some(query) if is_csv => (query.clone(), export::csv_writer(query)),
+        Some(query) => (query.clone(), export::json_writer(query)),
+        None => (Arc::new(Query::undecoded_columns()), export::stored_writer(request.topic.clone())),
     };
+    let mut chunk = if is_csv { export::csv_head(&columns) } else { Vec::new() };
+    request.exported = Some(columns);
 
     let mut run = SearchRun::open(v, &request, usize::MAX, |_| writer).await?;
-    if let Some(partition) = run.range.gaps.keys().next() {
-        return Err(PageError::failed(tr!(
-            v,
-            "Partition {partition} cannot be read completely, so the file would lack records. Leave it out, or wait.",
-            "分区 {partition} 无法完整读取，导出的文件将缺少记录。请选择其他分区，或稍后重试。"
-        )));
+    if let Some((partition, gap)) = run.range.gaps.first_key_value() {
+        return Err(PageError::failed(match gap {
+            ReadGap::OpenTransaction => tr!(
+                v,
+                "An open transaction hides other records of partition {partition}, so the file would lack them. Wait \
+                 until it ends, or leave the partition out.",
+                "未结束的事务遮住了分区 {partition} 的其他记录，导出的文件将缺少这些记录。请等待事务结束，或选择其他分区。"
+            ),
+            _ => tr!(
+                v,
+                "Partition {partition} cannot be read completely, so the file would lack records. Leave it out, or wait.",
+                "分区 {partition} 无法完整读取，导出的文件将缺少记录。请选择其他分区，或稍后重试。"
+            ),
+        }));
+    }
+
+    // Once the download has begun, a failure can only abort it. Before that, a page can explain it.
+    let explains_until = Instant::now() + EXPLAINED_TIME;
+    let mut is_running = true;
+    while is_running && chunk.len() < EXPLAINED_BYTES && Instant::now() < explains_until {
+        is_running = step(v, &mut run, &mut chunk).await?;
     }
 
     let (content_type, extension) =
         if is_csv { ("text/csv; charset=utf-8", "csv") } else { ("application/jsonl", "jsonl") };
+    let v = v.clone();
     let reply = Reply::stream(content_type, async move |sink| {
-        let mut bytes = head;
-        let mut is_running = true;
-        while is_running {
-            is_running = run.step().await;
-            run.take_rows().iter().for_each(|row| bytes.extend_from_slice(row));
-            if !bytes.is_empty() {
-                send_in_time(&sink, std::mem::take(&mut bytes), run.deadline()).await?;
+        loop {
+            if !chunk.is_empty() {
+                send_in_time(&sink, std::mem::take(&mut chunk), run.deadline()).await?;
             }
-        }
-        let report = run.report();
-        match (report.end, report.counts.skipped_batches) {
-            (Some(RunEnd::Complete), 0) => Ok(()),
-            (end, skipped) => {
-                Err(PageError::failed(format!("the export ended with {end:?}, {skipped} batches skipped")))
+            if !is_running {
+                return Ok(());
             }
+            is_running = step(&v, &mut run, &mut chunk).await?;
         }
     });
     Ok(reply.download(format!("{}.{extension}", request.topic)))
 }
 
-/// Formats a record as one line of `odradek consume --output json`.
-fn stored_line(topic: &str, view: &RecordView<'_>) -> Vec<u8> {
-    let owned = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
-    let header = |(name, value)| RecordHeader { key: Bytes::copy_from_slice(name), value: owned(value) };
-    let record = Record {
-        offset: Offset(view.offset),
-        timestamp: Timestamp(view.timestamp),
-        sequence: -1,
-        key: owned(view.key),
-        value: owned(view.value),
-        headers: view.headers.map(header).collect(),
+/// Appends the next rows to `chunk`, and returns true if more may follow. Fails as soon as the file cannot be complete.
+async fn step(v: &Visit, run: &mut SearchRun, chunk: &mut Vec<u8>) -> PageResult<bool> {
+    let is_running = run.step().await;
+    export::append(chunk, run.take_rows());
+
+    let report = run.report();
+    let reason = if let Some(problem) = &report.first_problem {
+        let remedy = v.t(
+            " To export undecoded data, choose the format “bytes” for keys or values.",
+            "如需导出未解码的数据，请将键或值的格式设为“字节”。",
+        );
+        explain(v, problem) + remedy
+    } else if let Some(SkippedBatch { partition, offset, reason }) = &report.counts.first_skipped {
+        tr!(v, "Partition {partition}, offset {offset}: {reason}.", "分区 {partition}，偏移量 {offset}：{reason}。")
+    } else {
+        match report.end {
+            None | Some(RunEnd::Complete) => return Ok(is_running),
+            Some(RunEnd::Failed(reason)) => reason,
+            Some(_) => v.t("It exceeds the budget of a search.", "已超出单次搜索的额度。").to_owned(),
+        }
     };
-    let mut line = Vec::new();
-    odradek_client::text::json::write(&mut line, topic, view.partition, &record).expect("memory accepts every write");
-    line
-}
-
-/// Returns the CSV header row, preceded by a byte order mark, without which Excel does not detect UTF-8.
-fn csv_head(names: &[String]) -> Vec<u8> {
-    let cells: Vec<_> = names.iter().map(|name| SqlValue::Text(name.into())).collect();
-    ["\u{feff}".as_bytes(), &csv_line(&cells)].concat()
-}
-
-fn csv_line(values: &[SqlValue<'_>]) -> Vec<u8> {
-    write_row(values.iter().map(csv_cell), "\r\n").into_bytes()
-}
-
-fn csv_cell(value: &SqlValue<'_>) -> CsvCell {
-    let text = value.text().into_owned();
-    match value {
-        SqlValue::Null => CsvCell::Null,
-        SqlValue::Integer(_) | SqlValue::Number(_) => CsvCell::Number(text),
-        _ => CsvCell::Text(text),
-    }
+    Err(PageError::failed(tr!(v, "The export would be incomplete. {reason}", "导出的文件将不完整。{reason}")))
 }

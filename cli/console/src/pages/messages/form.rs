@@ -52,15 +52,17 @@ fn more_filters(v: &Visit) -> Html {
     let formats = || ContentFormat::ALL.map(|format| (format.name(), format_name(v, format)));
     let has_reading = RecordReading::of(v).map_or(true, |reading| !reading.add_to(Url::new("")).query().is_empty());
     let has_text = ["header", "field", "until", "rows"].iter().any(|name| !v.param(name).is_empty());
+    let has_other_zone = !["", v.zone_name()].contains(&v.param("zone"));
 
     html! {
-        details.more open[has_reading || has_text || !matches!(v.param("match"), "" | "auto")] {
+        details.more open[has_reading || has_other_zone || has_text || !matches!(v.param("match"), "" | "auto")] {
             summary { (v.t("More filters and formats", "更多过滤条件和格式")) }
             div.filters {
                 (Field::select(v, "match", v.t("Match", "匹配方式"), matches))
                 (Field::text(v, "header", v.t("Header", "消息头")).placeholder("source=web"))
                 (Field::text(v, "field", v.t("JSON field", "JSON 字段")).placeholder("to.city=Köln"))
                 (Field::text(v, "until", v.t("Until", "截止时间")).placeholder("2026-01-31 12:00"))
+                (Field::zone(v))
                 (Field::select(v, "values", v.t("Values as", "值的格式"), formats()))
                 (Field::select(v, "keys", v.t("Keys as", "键的格式"), formats()))
                 (Field::select(v, "txn", v.t("Transactions", "事务"), transactions))

@@ -1,21 +1,23 @@
 //! Resolves a search's start, end and query to an offset range in each partition.
+//!
+//! Producers set the timestamps, so these can be in any order. An end time therefore does not shorten a range.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
-use odradek_client::kafka::TopicClient;
-use odradek_client::kafka::bounds::{LEADER_CHANGE_TIMEOUT, ReadGaps};
+use odradek_client::kafka::bounds::{LEADER_CHANGE_TIMEOUT, ReadGap, ReadGaps, TopicBounds};
 use odradek_client::kafka::consumer::ENDLESS;
+use odradek_client::kafka::{Isolation, TopicClient};
 use odradek_search::OffsetRanges;
 use odradek_search::sql::QueryBounds;
 
 use super::request::{SearchCursor, SearchRequest, SearchStart};
 use crate::prelude::*;
 
-/// How far out of order record timestamps are assumed to be, when the upper time bound of an SQL query is converted to
-/// an offset. Concurrent producers interleave their timestamps, and Kafka's producer retries a record for up to two
-/// minutes. The form's `until` gets no such margin.
-const DISORDER_MS: i64 = 5 * 60_000;
+/// How long an export waits for the transactions that hide committed records, and how often it looks.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(5);
+const TRANSACTION_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct SearchRange {
     /// For each selected partition whose bounds are known, the offset range that is readable at the search's isolation
@@ -30,24 +32,24 @@ pub struct SearchRange {
     pub cursor: SearchCursor,
     /// The selected partitions that cannot be read, or whose newest records in the range cannot.
     pub gaps: ReadGaps,
-    /// The selected partitions whose newest records are hidden by an open transaction.
-    pub in_transaction: Vec<i32>,
 }
 
 impl SearchRange {
     pub async fn resolve(v: &Visit, request: &SearchRequest, cluster: &mut TopicClient) -> PageResult<Self> {
         let mut by_partition = chosen(v, request, cluster)?;
         let partitions = Vec::from_iter(by_partition.keys().copied());
-        let found = cluster.bounds(request.reading.isolation, &partitions, LEADER_CHANGE_TIMEOUT).await?;
+        let mut found = cluster.bounds(request.reading.isolation, &partitions, LEADER_CHANGE_TIMEOUT).await?;
         by_partition.retain(|index, _| found.logs.contains_key(index));
-        let open = found.logs.iter().filter(|(_, log)| log.end < log.high_watermark);
-        let in_transaction = open.map(|(index, _)| *index).collect();
+        let hiding = if request.exported.is_some() {
+            await_transactions(v, cluster, &mut found, &by_partition).await?
+        } else {
+            behind_transactions(&found, &by_partition).into_keys().collect()
+        };
         let logs: OffsetRanges = found.logs.iter().map(|(index, log)| (*index, log.start..log.end)).collect();
         let mut gaps = found.gaps.clone();
 
         let mut bounds = by_partition.values().cloned().reduce(QueryBounds::hull).unwrap_or(QueryBounds::ALL);
-        let until_ms = bounds.times.end.saturating_add(DISORDER_MS).min(request.until_ms.unwrap_or(i64::MAX));
-        bounds.times.end = bounds.times.end.min(until_ms);
+        bounds.times.end = bounds.times.end.min(request.until_ms.unwrap_or(i64::MAX));
         match request.start {
             SearchStart::Time(time) => bounds.times.start = bounds.times.start.max(time),
             SearchStart::Offset(offset) if !request.follows() => {
@@ -68,34 +70,67 @@ impl SearchRange {
                 ..=0 => BTreeMap::new(),
                 time => cluster.offsets_within(&found, time).await?,
             };
-            let lasts = match until_ms {
-                i64::MAX => BTreeMap::new(),
-                time => cluster.offsets_within(&found, time.max(0)).await?,
-            };
             for (index, own) in &by_partition {
                 let log = &logs[index];
                 let first = firsts.get(index).map_or(log.start, |first| log.end.min(*first));
-                let last = lasts.get(index).map_or(log.end, |last| log.end.min(*last));
-                wanted
-                    .insert(*index, first.max(own.offsets.start).max(bounds.offsets.start)..last.min(own.offsets.end));
+                let start = first.max(own.offsets.start).max(bounds.offsets.start);
+                wanted.insert(*index, start..log.end.min(own.offsets.end));
                 // An unconfirmed end hides nothing from a search that ends before it.
-                if last < log.end || own.offsets.end <= log.end {
+                if own.offsets.end <= log.end {
                     gaps.remove(index);
                 }
             }
         }
+        for index in hiding {
+            gaps.entry(index).or_insert(ReadGap::OpenTransaction);
+        }
 
-        let cursor = match &request.cursor {
+        let mut cursor = match &request.cursor {
             Some(cursor) => resumed(v, request, cluster, cursor, &logs)?,
             None => SearchCursor {
                 topic_id: cluster.topic_id.to_string(),
                 partition_count: cluster.partitions.len() as u64,
                 offsets: if request.follows() { 0 } else { offset_count(&wanted) },
                 rest: wanted.clone().into_iter().filter(|(_, range)| !range.is_empty()).collect(),
+                started_ms: Some(v.now_ms),
                 ..Default::default()
             },
         };
-        Ok(Self { logs, wanted, bounds, cursor, gaps, in_transaction })
+        // A transaction that began after the search hides none of its records.
+        cursor.has_gaps |= gaps.values().any(|gap| request.cursor.is_none() || *gap != ReadGap::OpenTransaction);
+        Ok(Self { logs, wanted, bounds, cursor, gaps })
+    }
+}
+
+/// Returns the offsets that the query allows, but that lie at or after the first record of an open transaction.
+fn behind_transactions(found: &TopicBounds, by_partition: &BTreeMap<i32, QueryBounds>) -> OffsetRanges {
+    let behind = found
+        .logs
+        .iter()
+        .map(|(index, log)| (*index, log.end..log.high_watermark.min(by_partition[index].offsets.end)));
+    behind.filter(|(_, offsets)| !offsets.is_empty()).collect()
+}
+
+/// Waits for the transactions that hide committed records, and advances the ends in `found` up to its high watermarks.
+/// Returns the partitions that still have such a transaction.
+async fn await_transactions(
+    v: &Visit,
+    cluster: &mut TopicClient,
+    found: &mut TopicBounds,
+    by_partition: &BTreeMap<i32, QueryBounds>,
+) -> PageResult<BTreeSet<i32>> {
+    let deadline = Instant::now() + TRANSACTION_TIMEOUT;
+    loop {
+        let hiding = cluster.hiding_transactions(behind_transactions(found, by_partition)).await?;
+        if hiding.is_empty() || Instant::now() >= deadline {
+            return Ok(hiding);
+        }
+        v.console.world.sleep(TRANSACTION_INTERVAL).await;
+        let partitions = Vec::from_iter(hiding);
+        let later = cluster.bounds(Isolation::ReadCommitted, &partitions, LEADER_CHANGE_TIMEOUT).await?;
+        for (index, log) in &mut found.logs {
+            log.end = later.logs.get(index).map_or(log.end, |later| later.end.min(log.high_watermark));
+        }
     }
 }
 

@@ -17,12 +17,13 @@ pub const ROWS_DEFAULT: usize = 50;
 pub const ROWS_MAX: usize = 500;
 /// The query parameters that define which records a search finds and how it shows them. `follow`, which makes it a live
 /// tail, and `rest`, its cursor, are not among them.
-const SEARCH_PARAMETERS: [&str; 14] = [
+const SEARCH_PARAMETERS: [&str; 15] = [
     "topic",
     "from",
     "at",
     "partition",
     "until",
+    "zone",
     "q",
     "match",
     "key",
@@ -54,6 +55,8 @@ pub struct SearchRequest {
     pub order: SearchOrder,
     pub page_rows: usize,
     pub cursor: Option<SearchCursor>,
+    /// The query whose columns an export writes. `None` for a page.
+    pub exported: Option<Arc<Query>>,
 }
 
 /// The isolation level and display formats of a search, which links pass on to the page of a single record.
@@ -107,8 +110,12 @@ impl RequestError {
 impl SearchRequest {
     /// Parses the search from the request. `topic` is empty if neither the form nor the SQL query names one.
     pub fn of(v: &Visit) -> Result<Self, RequestError> {
+        // Times such as `-1h` must mean the same in all requests of a search.
+        let cursor: Option<SearchCursor> = v.parsed("rest")?;
+        let v = &v.arrived_at(cursor.as_ref().and_then(|cursor| cursor.started_ms).unwrap_or(v.now_ms));
+        let times = v.time_parser()?;
         let is_query = matches!(v.param("match"), "" | "auto") && Query::is_meant(v.param("q").trim());
-        let query = is_query.then(|| Query::parse(v.param("q"), &|text| v.parse_time(text)));
+        let query = is_query.then(|| Query::parse(v.param("q"), &|text| times.parse_time(text)));
         let query = query.transpose().map_err(RequestError::Sql)?;
         if let Some(name) = SEARCH_PARAMETERS.into_iter().find(|name| v.param(name).len() > QUERY_BYTES_MAX) {
             let limit = v.bytes(QUERY_BYTES_MAX);
@@ -148,12 +155,17 @@ impl SearchRequest {
             reading: RecordReading::of(v)?,
             order,
             page_rows,
-            cursor: v.parsed("rest")?,
+            cursor,
+            exported: None,
         })
     }
 
     pub fn follows(&self) -> bool {
         self.order == SearchOrder::Arrival
+    }
+
+    pub fn orders_by_offset(&self) -> bool {
+        self.query.as_ref().is_some_and(|query| query.orders_by_offset) && !self.follows() && !self.counts()
     }
 
     pub fn counts(&self) -> bool {
@@ -181,7 +193,11 @@ impl SearchRequest {
 /// from the beginning and is not a live tail.
 pub fn search_url(v: &Visit, path: &str) -> Url {
     let given = SEARCH_PARAMETERS.into_iter().filter(|name| !v.param(name).is_empty());
-    given.fold(Url::new(path), |url, name| url.and(name, v.param(name)))
+    let url = given.fold(Url::new(path), |url, name| url.and(name, v.param(name)));
+    let has_times = v.param("from") == "time"
+        || !v.param("until").is_empty()
+        || v.param("q").to_ascii_lowercase().contains("timestamp");
+    if has_times && v.param("zone").is_empty() { url.with("zone", v.zone_name()) } else { url }
 }
 
 /// Parses the parameter `name` as one of `choices`. An absent or empty parameter selects the first choice.
@@ -252,16 +268,33 @@ pub struct SearchCursor {
     pub offsets: u64,
     pub found: u64,
     pub bytes: u64,
-    /// The number of values that could not be decoded. Like `skipped_batches`, they may have hidden a match.
+    /// The number of records that could not be decoded. Like `skipped_batches`, they may have hidden a match.
     pub undecoded: u64,
     pub skipped_batches: u64,
     pub rest: OffsetRanges,
+    /// The time of the search's first request.
+    pub started_ms: Option<i64>,
+    /// True if the search has left out records that could not be read in one of its requests.
+    pub has_gaps: bool,
+}
+
+impl SearchCursor {
+    /// Returns true if the search may have missed matches in the offsets that it has passed or left out.
+    pub fn is_in_doubt(&self) -> bool {
+        self.has_gaps || self.undecoded > 0 || self.skipped_batches > 0
+    }
 }
 
 impl fmt::Display for SearchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:x}.{:x}.{:x}.{:x}", self.topic_id, self.partition_count, self.offsets, self.found, self.bytes)?;
         write!(f, ".{:x}.{:x}", self.undecoded, self.skipped_batches)?;
+        if let Some(started_ms) = self.started_ms {
+            write!(f, ".t{started_ms:x}")?;
+        }
+        if self.has_gaps {
+            f.write_str(".g")?;
+        }
         self.rest.iter().try_for_each(|(partition, range)| match range.end {
             i64::MAX => write!(f, ".{partition:x}-{:x}-", range.start),
             end => write!(f, ".{partition:x}-{:x}-{end:x}", range.start),
@@ -274,7 +307,7 @@ impl FromStr for SearchCursor {
 
     fn from_str(text: &str) -> Result<Self, ()> {
         let number = |text: &str| i64::from_str_radix(text, 16).ok().filter(|number| *number >= 0).ok_or(());
-        let mut parts = text.split('.');
+        let mut parts = text.split('.').peekable();
         let topic_id = parts.next().filter(|id| !id.is_empty()).ok_or(())?.to_owned();
         let mut count = || number(parts.next().unwrap_or_default()).map(i64::unsigned_abs);
         let partition_count = count()?;
@@ -283,13 +316,26 @@ impl FromStr for SearchCursor {
         let bytes = count()?;
         let undecoded = count()?;
         let skipped_batches = count()?;
+        let started_ms = parts.next_if(|part| part.starts_with('t')).map(|part| number(&part[1..])).transpose()?;
+        let has_gaps = parts.next_if_eq(&"g").is_some();
         let range = |part: &str| {
             let [partition, start, end] = part.split('-').collect::<Vec<_>>()[..] else { return Err(()) };
             let end = if end.is_empty() { i64::MAX } else { number(end)? };
             Ok((i32::try_from(number(partition)?).map_err(drop)?, number(start)?..end))
         };
         let rest = parts.map(range).collect::<Result<_, _>>()?;
-        Ok(Self { topic_id, partition_count, offsets, found, bytes, undecoded, skipped_batches, rest })
+        Ok(Self {
+            topic_id,
+            partition_count,
+            offsets,
+            found,
+            bytes,
+            undecoded,
+            skipped_batches,
+            rest,
+            started_ms,
+            has_gaps,
+        })
     }
 }
 
@@ -309,8 +355,10 @@ mod tests {
             undecoded: 4,
             skipped_batches: 5,
             rest,
+            started_ms: Some(255),
+            has_gaps: true,
         };
-        assert_eq!(cursor.to_string(), "a-_b.12.1.2.3.4.5.0-5-ff.11-3-");
+        assert_eq!(cursor.to_string(), "a-_b.12.1.2.3.4.5.tff.g.0-5-ff.11-3-");
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
         for damaged in ["", ".-1", ".1.0-5", ".1.ffffffff-1-2", ".1.0-x-2"].map(|end| format!("a.1.1.1.1.1{end}")) {
             assert_eq!(damaged.parse::<SearchCursor>(), Err(()), "{damaged}");

@@ -3,7 +3,7 @@
 
 use odradek_schemas::{Content, ContentFormat, DecodeProblem, SchemaId, indented};
 use odradek_search::sql::SqlValue;
-use odradek_search::{DecodedRecord, HeaderNumber, RowWriter};
+use odradek_search::{DecodedRecord, HeaderNumber, RowWriter, readable_json};
 
 use super::DOWNLOAD_PATH;
 use super::produce::SendAgain;
@@ -59,7 +59,7 @@ pub fn writer(v: &Visit, request: &SearchRequest, topic_id: String) -> RowWriter
     let query = request.query.clone().filter(|_| !request.columns().is_empty());
     Box::new(move |record| {
         let row = match &query {
-            Some(query) => selected_row(&reader, &links, record, &query.row(record)),
+            Some(query) => selected_row(&reader, &links, record, &Vec::from_iter(query.row(record))),
             None => record_row(&reader, &links, record, may_write),
         };
         row.into_string().into_bytes()
@@ -76,7 +76,7 @@ fn selected_row(v: &Reader, links: &RecordLinks, record: &DecodedRecord<'_>, cel
                     SqlValue::Null => td.faint { "null" },
                     SqlValue::Time(at) => td.soft.mono { (time(v, *at)) },
                     SqlValue::Bytes(bytes) => td.mono { (hex_line(bytes, KEY_CHARS)) },
-                    other => td.mono.cell { (ui::text_up_to(other.text(), LINE_CHARS)) },
+                    other => td.mono.cell { (ui::text_up_to(readable_json(&other.text()), LINE_CHARS)) },
                 }
             }
             td.num { a href=(links.page(partition, offset)) { (partition) " / " (v.number(offset)) } }
@@ -135,7 +135,7 @@ pub fn line(v: &Reader, content: Option<&Content<'_>>, chars_max: usize, absent:
         @if content.problem.is_some() { (ui::tag(Tone::Plain, v.t("not decoded", "未解码"))) " " }
         @match content.display().1 {
             _ if content.readable().is_empty() => (ui::tag(Tone::Plain, v.t("empty", "空"))),
-            Some(text) => (ui::text_up_to(text, chars_max)),
+            Some(text) => (ui::text_up_to(readable_json(&text), chars_max)),
             None => (hex_line(content.raw, chars_max)),
         }
     }
@@ -164,7 +164,7 @@ pub fn block(v: &Reader, content: &Content<'_>, bytes_max: usize) -> Html {
     let (format, text) = content.display();
     let (shown, is_whole) = match text {
         Some(json) if format != ContentFormat::Text && json.trim_start().starts_with(['{', '[']) => {
-            indented(&json, bytes_max)
+            indented(&readable_json(&json), bytes_max)
         }
         Some(text) => (text[..text.floor_char_boundary(bytes_max)].to_owned(), text.len() <= bytes_max),
         None => (dump(&content.raw[..content.raw.len().min(bytes_max / 4)]), content.raw.len() <= bytes_max / 4),
@@ -203,7 +203,7 @@ fn dump(bytes: &[u8]) -> String {
     bytes.chunks(16).enumerate().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn explain(v: &Reader, problem: &DecodeProblem) -> String {
+pub fn explain(v: &Reader, problem: &DecodeProblem) -> String {
     match problem {
         DecodeProblem::NoRegistry { id } => tr!(
             v,

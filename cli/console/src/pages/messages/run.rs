@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use odradek_client::kafka::consumer::{Consumer, FetchLimits, FetchedBatches};
 use odradek_client::kafka::watcher::TopicWatcher;
-use odradek_schemas::{RecordPart, SchemaStore};
+use odradek_schemas::{DecodeProblem, RecordPart, SchemaStore};
 use odradek_search::{RecordMatcher, RowWriter, ScanOutcome, Search, SearchCounts};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -50,6 +50,8 @@ pub struct RunReport {
     pub counts: SearchCounts,
     pub elapsed: Duration,
     pub has_decoded: bool,
+    /// Why the first undecoded record of this run was not decoded.
+    pub first_problem: Option<DecodeProblem>,
 }
 
 pub struct SearchRun {
@@ -100,6 +102,13 @@ impl SearchRun {
         matcher.key_decoder = schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format);
         matcher.value_decoder = schemas.decoder(&request.topic, RecordPart::Value, request.reading.value_format);
         matcher.schemas = schemas.none_yet();
+        if !follows {
+            matcher.times = range.bounds.times.clone();
+        }
+        if let Some(columns) = &request.exported {
+            matcher.key_use = columns.key_use();
+            matcher.value_use = columns.value_use();
+        }
 
         let query_rows = request.limit().map_or(u64::MAX, |limit| limit.saturating_sub(range.cursor.found));
         let limit = match (request.counts(), follows) {
@@ -108,10 +117,12 @@ impl SearchRun {
             (false, false) => query_rows.min(rows_max as u64) as usize,
         };
         let writer = (!request.counts()).then(|| writer(range.cursor.topic_id.clone()));
+        let mut search = Search::new(matcher, writer, range.cursor.rest.clone(), request.order, limit);
+        search.merges_by_offset = request.orders_by_offset();
 
         let started = Instant::now();
         Ok(Self {
-            search: Some(Search::new(matcher, writer, range.cursor.rest.clone(), request.order, limit)),
+            search: Some(search),
             range,
             console: v.console.clone(),
             watcher: follows.then(|| TopicWatcher::start(&cluster)),
@@ -178,6 +189,7 @@ impl SearchRun {
             counts: search.counts.clone(),
             elapsed: self.started.elapsed(),
             has_decoded: search.matcher.has_decoded,
+            first_problem: search.matcher.first_problem.clone(),
         }
     }
 

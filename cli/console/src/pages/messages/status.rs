@@ -1,10 +1,12 @@
 //! Renders the state of a search: its headline, its progress, and the links that continue it.
 
 use odradek_client::kafka::bounds::ReadGap;
+use odradek_search::sql::QueryBounds;
 use odradek_search::{SearchOrder, SkippedBatch};
 
 use super::range::{SearchRange, offset_count};
 use super::request::{SearchRequest, search_url};
+use super::rows::explain;
 use super::run::{RunEnd, RunReport, time_max};
 use super::{LIST_PATH, STREAM_PATH};
 use crate::prelude::*;
@@ -14,9 +16,10 @@ pub fn headline(v: &Visit, request: &SearchRequest, range: &SearchRange, report:
     let found = report.cursor.found;
     let records = v.counted(found, "record", "条记录");
     let number = v.number(found);
-    let is_complete = report.end == Some(RunEnd::Complete) && range.gaps.is_empty();
+    let is_complete = report.end == Some(RunEnd::Complete) && !report.cursor.is_in_doubt();
     let is_all = is_complete && report.cursor.rest.is_empty();
-    let is_whole_log = range.wanted == range.logs && request.partitions.is_empty();
+    let is_whole_log =
+        range.wanted == range.logs && request.partitions.is_empty() && range.bounds.times == QueryBounds::ALL.times;
 
     if request.follows() {
         return match found {
@@ -28,6 +31,9 @@ pub fn headline(v: &Visit, request: &SearchRequest, range: &SearchRange, report:
     let verb = if found == 1 { "matches" } else { "match" };
     match (request.is_filtered(), found) {
         (true, 0) if is_complete => say!(v, { "No record of " (topic) " matches" }, { (topic) " 中没有匹配的记录" }),
+        (_, 0) if report.end == Some(RunEnd::Complete) && !is_complete => {
+            say!(v, { "The search of " (topic) " is incomplete, and found nothing" }, { "对 " (topic) " 的搜索不完整，未找到记录" })
+        }
         (true, 0) => say!(v, { "No record of " (topic) " matches so far" }, { (topic) " 中暂未找到匹配的记录" }),
         (true, _) if is_all => say!(v, { (records) " of " (topic) " " (verb) }, { (topic) " 中有 " (records) "匹配" }),
         (true, _) => {
@@ -109,14 +115,14 @@ pub fn progress(v: &Visit, request: &SearchRequest, report: &RunReport, shown: u
     }
 }
 
-/// Renders warnings about undecoded values and skipped batches, in which the search may have missed matches.
+/// Renders warnings about undecoded records and skipped batches, in which the search may have missed matches.
 fn warnings(v: &Visit, report: &RunReport) -> Html {
     html! {
         @if report.cursor.undecoded > 0 {
-            @let values = v.counted(report.cursor.undecoded, "value was|values were", "个值");
+            @let records = v.counted(report.cursor.undecoded, "record was|records were", "条记录");
             span.warn.line {
-                (tr!(v, "{values} not decoded, and searched as bytes. ", "{values}未能解码，已按字节搜索。"))
-                (v.t("Without filters, each row shows the reason.", "去掉过滤条件后，各行会显示原因。"))
+                (tr!(v, "{records} not decoded, so the result may be incomplete. ", "{records}未能解码，结果可能不完整。"))
+                @if let Some(problem) = &report.first_problem { (ui::message(explain(v, problem))) }
             }
         }
         @if report.cursor.skipped_batches > 0 {
@@ -149,7 +155,6 @@ pub fn notices(v: &Visit, range: &SearchRange) -> Html {
         let partitions = Vec::from_iter(range.gaps.iter().filter(|(_, gap)| is_chosen(gap)).map(|(index, _)| *index));
         (!partitions.is_empty()).then(|| list(&partitions))
     };
-    let hidden = list(&range.in_transaction);
     let all = search_url(v, LIST_PATH).with("txn", "all");
     let why = links::overview();
     html! {
@@ -169,8 +174,8 @@ pub fn notices(v: &Visit, range: &SearchRange) -> Html {
                     a href=(why) { "See why" } },
                 { "在足够多的副本同步之前，无法读取分区 " (unconfirmed) " 的最新记录。" a href=(why) { "查看原因" } })))
         }
-        @if !range.in_transaction.is_empty() {
-            (ui::notice(Tone::Plain, say!(v,
+        @if let Some(hidden) = with_gap(|gap| *gap == ReadGap::OpenTransaction) {
+            (ui::notice(Tone::Warn, say!(v,
                 { "An open transaction hides the newest records of partition " (hidden) ". "
                     a href=(all) { "Show them" } },
                 { "未结束的事务遮住了分区 " (hidden) " 的最新记录。" a href=(all) { "显示这些记录" } })))

@@ -261,6 +261,7 @@ fn filters(v: &Visit) -> Html {
         (Field::select(v, "kind", v.t("Kind", "类别"), kinds))
         (Field::text(v, "since", v.t("From", "从")).placeholder("-2h"))
         (Field::text(v, "until", v.t("Until", "到")).placeholder("2026-01-31 12:00"))
+        (Field::zone(v))
         (ui::submit(v.t("Filter", "筛选")))
     };
     ui::filters(&links::timeline(), fields)

@@ -10,9 +10,10 @@
 //! `and`, `or`, `not`, parentheses and `value->'$.name'` work as in a full query.
 
 use super::{Parsed, SIGNS, SqlParser, TEXT_QUOTES};
-use crate::sql::SqlError;
 use crate::sql::expression::{Column, Comparison, Expression};
+use crate::sql::list::LiteralList;
 use crate::sql::scanner::error;
+use crate::sql::{SqlError, SqlValue};
 use crate::{FieldPath, number};
 
 /// The characters that end an unquoted value, as whitespace does.
@@ -50,7 +51,7 @@ impl SqlParser<'_> {
     pub(super) fn field_predicate(&mut self) -> Parsed<Expression> {
         let start = self.input.position;
         let path = self.field()?;
-        let compare = |comparison, value| Expression::FieldCompare(path.clone(), comparison, value);
+        let compare = |comparison, value| Expression::FieldCompare(path.clone().into(), comparison, value);
 
         if let Some((_, comparison)) = SIGNS.iter().find(|(sign, _)| self.input.sign(sign)) {
             let value = self.field_value()?;
@@ -69,7 +70,7 @@ impl SqlParser<'_> {
         }
 
         let of = Box::new(Expression::Column(Column::Value));
-        let field = Box::new(Expression::Field { of, path: path.clone(), unquotes: true });
+        let field = Box::new(Expression::Field { of, field: path.clone().into(), unquotes: true });
         let is_null_test = self.input.keyword("is");
         let is_negated = self.input.keyword("not");
         let ignores_case = self.input.word().eq_ignore_ascii_case("ilike");
@@ -81,10 +82,10 @@ impl SqlParser<'_> {
             self.input.expect("(")?;
             let mut any = Vec::new();
             while any.is_empty() || self.input.sign(",") {
-                any.push(compare(Comparison::Equal, self.field_value()?));
+                any.push(SqlValue::Text(self.field_value()?.into()));
             }
             self.input.expect(")")?;
-            Expression::Any(any)
+            Expression::FieldIn(path.clone().into(), Box::new(LiteralList::new(any)))
         } else if self.input.keyword("between") {
             let low = compare(Comparison::AtLeast, self.field_value()?);
             self.input.expect("and")?;

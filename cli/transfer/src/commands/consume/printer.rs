@@ -13,6 +13,8 @@ use serde_json::json;
 use crate::args::ConsumeArgs;
 use crate::template::{ContentStyle, Template};
 
+const BUFFER_BYTES: usize = 64 << 10;
+
 pub struct RecordPrinter {
     topics: Vec<String>,
     format: OutputFormat,
@@ -51,7 +53,7 @@ impl RecordPrinter {
     /// Prints or counts the records. Standard output is flushed before this returns, so their offsets may then be
     /// committed.
     pub fn print(&mut self, topic: &str, found: &[FetchedRecords]) -> io::Result<()> {
-        let mut out = io::BufWriter::new(io::stdout().lock());
+        let mut out = io::BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock());
         for FetchedRecords { partition, records, .. } in found {
             match &mut self.counts {
                 Some(counts) => *counts.entry((topic.to_owned(), *partition)).or_default() += records.len(),

@@ -98,7 +98,8 @@ impl ReadWindow {
                 (Some(log), Some(StartPosition::Offset(until))) => until > log.high_watermark,
                 (Some(log), _) => ends[partition] >= log.high_watermark,
             });
-            let behind = logs.iter().map(|(partition, log)| (*partition, log.end..log.high_watermark.min(ends[partition])));
+            let behind =
+                logs.iter().map(|(partition, log)| (*partition, log.end..log.high_watermark.min(ends[partition])));
             let behind: PartitionRanges = behind.filter(|(_, offsets)| !offsets.is_empty()).collect();
             for partition in cluster.hiding_transactions(behind.clone()).await? {
                 gaps.entry(partition).or_insert(ReadGap::OpenTransaction);
