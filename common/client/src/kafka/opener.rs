@@ -47,10 +47,14 @@ impl BrokerOpener {
         if self.awaits_metadata {
             await_metadata(&mut link.connection).await?;
         }
-        if let Some(operator) = self.operator.as_ref().filter(|operator| must_name(world, operator)) {
+        if let Some(operator) = self.named_operator(world) {
             name_operator(&mut link.connection, operator).await?;
         }
         Ok(link)
+    }
+
+    pub(crate) fn named_operator(&self, world: &World) -> Option<&CallRights> {
+        self.operator.as_ref().filter(|operator| must_name(world, operator))
     }
 
     /// Fetches the broker's API versions. A node, which has a route, also checks that it has reached the right broker.

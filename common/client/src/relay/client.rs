@@ -83,6 +83,11 @@ impl Relay {
         self.client.opener.operator.as_ref()
     }
 
+    /// Returns the operator as whom the brokers authorize the requests, or `None` if they see the process's own identity.
+    pub fn named_operator(&self) -> Option<&CallRights> {
+        self.client.opener.named_operator(&self.client.world)
+    }
+
     /// Returns true if the relay acts for an operator. It then runs in a controller, whose image has the complete
     /// metadata.
     pub(crate) fn acts_for_operator(&self) -> bool {

@@ -2,26 +2,20 @@
 //! changes to the controller's process log and audit trail. Offset resets are added to the history here.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use odradek_client::relay::Relay;
-use odradek_client::relay::groups::list_groups;
-use odradek_node::World;
 use odradek_node::log::audit;
 use odradek_proto::admin::{self as proto, Change, ChangeKind, GroupListing, WatchResponse};
 use prost::Message;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use super::call::RELAY_TIMEOUT;
+use super::group_polls::GroupSubscription;
 use super::lists::{chunks, while_in_quorum};
 use super::visibility::HistoryView;
 use super::{AdminApi, Call};
 use crate::history::{ChangeFilter, ChangePage, reversible};
 
-/// How often a watch polls the list of groups, which is not in the metadata log.
-const GROUPS_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of one request's changes that are listed in its log line.
 const LOGGED_CHANGES_MAX: usize = 4;
 
@@ -138,13 +132,12 @@ pub async fn watch(mut call: Call, request: proto::WatchRequest) -> Result<BoxSt
     );
 
     let watcher = (request.groups || selects_all(&request)).then(|| GroupWatcher {
-        world: api.world.clone(),
-        relay: call.relay(),
+        lists: api.group_polls.subscribe(&api.world, call.relay()),
         known: BTreeMap::new(),
         is_synced: false,
         unsent: VecDeque::new(),
     });
-    let groups = stream::unfold(watcher, |mut watcher| async { Some((Ok(watcher.as_mut()?.next().await), watcher)) });
+    let groups = stream::unfold(watcher, |mut watcher| async { Some((Ok(watcher.as_mut()?.next().await?), watcher)) });
 
     // Every response, including those about groups, carries the latest metadata offset that the stream has reached.
     let mut reached = start;
@@ -167,36 +160,29 @@ fn is_selected(request: &proto::WatchRequest, change: &Change) -> bool {
         || request.groups && change.resource.starts_with("group/")
 }
 
-/// Polls the brokers' groups for a Watch stream, and reports the differences from what the stream has already sent.
+/// Reports how the brokers' groups differ from what a Watch stream has already sent.
 struct GroupWatcher {
-    world: World,
-    /// Reused between polls, because each new connection may cost a TLS handshake and authentication.
-    relay: Relay,
+    lists: GroupSubscription,
     known: BTreeMap<String, GroupListing>,
     is_synced: bool,
     unsent: VecDeque<WatchResponse>,
 }
 
 impl GroupWatcher {
-    async fn next(&mut self) -> WatchResponse {
-        loop {
-            if let Some(response) = self.unsent.pop_front() {
-                return response;
-            }
-            self.world.sleep(GROUPS_INTERVAL).await;
-            self.relay.renew(RELAY_TIMEOUT);
-            if let Ok(listed) = list_groups(&self.relay, Default::default()).await {
-                self.compare(listed);
-            }
+    async fn next(&mut self) -> Option<WatchResponse> {
+        while self.unsent.is_empty() {
+            let listed = self.lists.changed().await?;
+            self.compare(&listed);
         }
+        self.unsent.pop_front()
     }
 
-    fn compare(&mut self, listed: proto::ListGroupsResponse) {
+    fn compare(&mut self, listed: &proto::ListGroupsResponse) {
         let mut missing = std::mem::take(&mut self.known);
         let changed =
             listed.groups.iter().filter(|group| missing.remove(&group.group).as_ref() != Some(group)).cloned();
         self.unsent.extend(chunks(changed).map(|groups| WatchResponse { groups, ..Default::default() }));
-        self.known.extend(listed.groups.into_iter().map(|group| (group.group.clone(), group)));
+        self.known.extend(listed.groups.iter().map(|group| (group.group.clone(), group.clone())));
         if listed.failures.is_empty() {
             self.unsent.extend(
                 chunks(missing.into_keys())

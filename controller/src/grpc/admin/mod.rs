@@ -20,6 +20,7 @@ mod cutover;
 mod deleted_topics;
 mod features;
 mod fields;
+mod group_polls;
 pub(super) mod lists;
 mod losses;
 mod mirrors;
@@ -50,6 +51,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 use self::call::Call;
+use self::group_polls::GroupPolls;
 use self::once::RunningRequests;
 use self::peers::PeerControllers;
 use self::routing::{AdminRouter, MethodHandler};
@@ -79,6 +81,7 @@ pub struct AdminApi {
     cluster_id: Arc<str>,
     peers: Arc<PeerControllers>,
     running: RunningRequests,
+    group_polls: GroupPolls,
     health: HealthReporter,
 }
 
@@ -102,6 +105,7 @@ impl AdminApi {
             cluster_id,
             peers,
             running: RunningRequests::default(),
+            group_polls: GroupPolls::default(),
             health: HealthReporter::new(),
         }
     }
