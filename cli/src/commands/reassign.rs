@@ -46,6 +46,7 @@ pub async fn execute(context: &Context, command: ReassignCommand) -> Result<(), 
 /// `emptied_brokers` has an effect when the plan is run.
 #[derive(Serialize, Deserialize)]
 struct ReassignmentPlan {
+    #[serde(default = "first_version")]
     version: i32,
     partitions: Vec<PlanEntry>,
     /// The total bytes that the new replicas have to fetch. `None` if unknown.
@@ -59,6 +60,11 @@ struct ReassignmentPlan {
     emptied_brokers: Vec<i32>,
     #[serde(flatten)]
     unknown: UnknownFields,
+}
+
+/// As in Kafka, a plan need not state its version.
+fn first_version() -> i32 {
+    1
 }
 
 type UnknownFields = BTreeMap<String, serde_json::Value>;
@@ -218,6 +224,15 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), ClientEr
         None => command.moves.into_iter().map(|one| reassignment(one.topic, one.partition, one.replicas)).collect(),
     };
     let topics: Vec<String> = reassignments.iter().map(|one| one.topic.clone()).collect();
+
+    let mut named = BTreeSet::new();
+    if let Some(twice) = reassignments.iter().find(|one| !named.insert((one.topic.clone(), one.partition()))) {
+        return Err(ClientError::usage(format!(
+            "{}:{} is named twice, so nothing is started; give each partition one list of replicas",
+            twice.topic,
+            twice.partition()
+        )));
+    }
 
     disk_moves::check_directories(context, &mut to_disks).await?;
     if command.throttle.is_some() && !to_disks.is_empty() {
