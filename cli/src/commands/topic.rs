@@ -13,9 +13,10 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_metadata::is_under_replicated;
 use odradek_operations::cluster::selection;
 use odradek_operations::cluster::topics::changes;
+use odradek_operations::cluster::topics::descriptions::describe_each;
 use odradek_operations::cluster::topics::tiers::{PartitionTiers, TierSurvey};
 use odradek_operations::insight::lag::command;
-use odradek_proto::admin::{CreateTopicRequest, DescribeTopicRequest, DescribeTopicResponse, ReplicaAssignment};
+use odradek_proto::admin::{CreateTopicRequest, DescribeTopicResponse, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, Table, id, ids};
 use serde::Serialize;
 
@@ -184,10 +185,12 @@ impl TopicReport {
 
 async fn describe(context: &Context, typed: Vec<String>) -> Result<(), ClientError> {
     let mut admin = context.admin()?;
-    let mut survey = TierSurvey::default();
-    for (position, topic) in selection::topic_names(&mut admin, typed).await?.into_iter().enumerate() {
-        let answer = admin.call(&topic, DescribeTopicRequest { name: topic.clone(), ..Default::default() }).await?;
-        let tiers = survey.read(context, &answer).await;
+    let names = selection::topic_names(&mut admin, typed).await?;
+    let outcomes = describe_each(&mut admin, &names).await?;
+    let survey = TierSurvey::read(context, outcomes.iter().flatten()).await;
+    for (position, outcome) in outcomes.into_iter().enumerate() {
+        let answer = outcome?;
+        let tiers = survey.of(&answer);
         let report = TopicReport::new(answer, &tiers);
         let format = context.output;
         output::print(format, &report, |report| page(report, format).apart(position > 0))?;

@@ -121,15 +121,15 @@ impl CallExchange for SingleResponse {
 }
 
 /// Reads a stream of `M` to its end.
-struct WholeStream<M, P> {
+struct WholeStream<M, P, const ACCEPTS_STALE: bool> {
     part_timeout: Duration,
     progress: P,
     part: PhantomData<M>,
 }
 
-impl<M: AdminMessage, P: Fn(&[M])> CallExchange for WholeStream<M, P> {
+impl<M: AdminMessage, P: Fn(&[M]), const STALE: bool> CallExchange for WholeStream<M, P, STALE> {
     type Output = Vec<M>;
-    const ACCEPTS_STALE: bool = false;
+    const ACCEPTS_STALE: bool = STALE;
     const IS_STREAM: bool = true;
 
     async fn attempt(
@@ -214,8 +214,21 @@ impl Admin {
         progress: impl Fn(&[R::Response]),
     ) -> Result<Vec<R::Response>, ClientError> {
         self.prepare(work).await?;
-        let stream = WholeStream { part_timeout: self.timeout + work, progress, part: PhantomData };
+        let stream = WholeStream::<_, _, false> { part_timeout: self.timeout + work, progress, part: PhantomData };
         self.repeat(subject, &mut request, self.timeout, work, &stream).await
+    }
+
+    /// Like [`Self::call`] with a restarted timeout, for a read whose response is a stream of parts.
+    pub async fn call_stream<R: AdminCall>(
+        &mut self,
+        subject: &str,
+        mut request: R,
+    ) -> Result<Vec<R::Response>, ClientError> {
+        self.renew();
+        // A stream has no deadline, so the controller may spend its usual time on a broker that does not respond.
+        let part_timeout = self.timeout + ATTEMPT_MAX;
+        let stream = WholeStream::<_, _, true> { part_timeout, progress: |_: &[R::Response]| {}, part: PhantomData };
+        self.repeat(subject, &mut request, ATTEMPT_MAX, Duration::ZERO, &stream).await
     }
 
     /// Restarts the timeout. Before a call with long `work`, it also finds a responsive controller, since a hanging one

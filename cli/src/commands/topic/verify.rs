@@ -45,9 +45,11 @@ pub async fn verify(context: &Context, typed: Vec<String>, only: &[i32]) -> Resu
     let image = brokers.read_image().await?;
     let mut partitions = Vec::new();
     for name in &topics {
-        // Looking the topic up by name distinguishes a missing permission from a missing topic.
-        context.topic(name).await?;
-        let topic = image.topic_by_name(name).ok_or_else(|| ClientError::no_topic(name))?;
+        let Some(topic) = image.topic_by_name(name) else {
+            // Looking the topic up by name distinguishes a missing permission from a missing topic.
+            context.topic(name).await?;
+            return Err(ClientError::no_topic(name));
+        };
         let count = topic.partitions().count();
         if let Some(missing) = only.iter().find(|index| **index as usize >= count) {
             return Err(no_partition(name, count, *missing));
@@ -56,25 +58,26 @@ pub async fn verify(context: &Context, typed: Vec<String>, only: &[i32]) -> Resu
         partitions.extend(chosen.map(|(index, partition)| (&**topic, index.0, &**partition)));
     }
 
-    // The directories and sizes are only for the report and the progress line, so a failure is ignored.
+    // The directories and sizes are only for the report, the progress line and the pace, so a failure is ignored.
     let directories = DiskUsage::read(&mut brokers).await.map(|usage| usage.directories).unwrap_or_default();
     let mut places = BTreeMap::new();
-    let mut total_bytes = 0;
+    let mut sizes = BTreeMap::<(&str, i32), u64>::new();
     for directory in &directories {
         for replica in &directory.replicas {
             if topics.binary_search(&replica.topic).is_ok() && (only.is_empty() || only.contains(&replica.partition)) {
                 places.insert((replica.topic.clone(), replica.partition, directory.broker), &directory.path);
-                total_bytes += replica.bytes;
+                *sizes.entry((&replica.topic, replica.partition)).or_default() += replica.bytes;
             }
         }
     }
 
+    let total_bytes = sizes.values().sum();
     let count = partitions.len();
     let progress = Cell::default();
     let verifier = TopicVerifier { brokers: &brokers, progress: &progress };
     let verified = tokio::select! {
         biased;
-        verified = verifier.verify(partitions) => verified,
+        verified = verifier.verify(partitions, &sizes) => verified,
         never = show_progress(context, &progress, count, total_bytes) => match never {},
     };
     output::progress("");

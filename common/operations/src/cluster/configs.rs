@@ -136,28 +136,33 @@ pub async fn own(
 ) -> Result<Vec<proto::ConfiguredResource>, ClientError> {
     let mut found = Vec::new();
     for result in describe(brokers, &resources, &[]).await? {
-        // A topic may have been deleted since it was listed.
-        if ErrorCode::from_code(result.error_code) != ErrorCode::UnknownTopicOrPartition {
-            check(&result.resource_name, result.error_code, result.error_message)?;
-        }
-
-        let resource =
-            proto::ConfigResource { r#type: result.resource_type.into(), name: Some(result.resource_name.into()) };
-        let source = match (resource.r#type(), resource.name()) {
-            (ConfigResourceType::Broker, "") => ConfigSource::DynamicDefaultBrokerConfig,
-            (ConfigResourceType::Broker, _) => ConfigSource::DynamicBrokerConfig,
-            (ConfigResourceType::Group, _) => ConfigSource::DynamicGroupConfig,
-            (ConfigResourceType::ClientMetrics, _) => ConfigSource::DynamicClientMetricsConfig,
-            _ => ConfigSource::DynamicTopicConfig,
-        };
-
-        let configs = result.configs.into_iter().filter(|config| config.config_source == source as i8);
-        let configs =
-            configs.map(|config| (config.name.into(), config.value.map_or_else(|| "[hidden]".into(), String::from)));
-        found.push(proto::ConfiguredResource { resource: Some(resource), configs: configs.collect() });
+        found.push(own_in(result)?);
     }
     found.retain(|resource| !resource.configs.is_empty());
     Ok(found)
+}
+
+/// Returns the configs of a described resource that are set on the resource itself.
+pub(super) fn own_in(result: DescribeConfigsResult) -> Result<proto::ConfiguredResource, ClientError> {
+    // A topic may have been deleted since it was listed.
+    if ErrorCode::from_code(result.error_code) != ErrorCode::UnknownTopicOrPartition {
+        check(&result.resource_name, result.error_code, result.error_message)?;
+    }
+
+    let resource =
+        proto::ConfigResource { r#type: result.resource_type.into(), name: Some(result.resource_name.into()) };
+    let source = match (resource.r#type(), resource.name()) {
+        (ConfigResourceType::Broker, "") => ConfigSource::DynamicDefaultBrokerConfig,
+        (ConfigResourceType::Broker, _) => ConfigSource::DynamicBrokerConfig,
+        (ConfigResourceType::Group, _) => ConfigSource::DynamicGroupConfig,
+        (ConfigResourceType::ClientMetrics, _) => ConfigSource::DynamicClientMetricsConfig,
+        _ => ConfigSource::DynamicTopicConfig,
+    };
+
+    let configs = result.configs.into_iter().filter(|config| config.config_source == source as i8);
+    let configs =
+        configs.map(|config| (config.name.into(), config.value.map_or_else(|| "[hidden]".into(), String::from)));
+    Ok(proto::ConfiguredResource { resource: Some(resource), configs: configs.collect() })
 }
 
 /// Lists the dynamic configs of all resources of a type, or of all types if `kind` is `Unspecified`. Also returns an

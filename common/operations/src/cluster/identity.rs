@@ -193,13 +193,14 @@ pub(crate) async fn at_controllers<R: AdminCall>(
     let result = admin.call(subject, request.clone()).await;
     brokers.known.lacks_active_controller = admin.lacks_active;
     match result {
-        Err(error)
-            if !admin.in_doubt && (error.lacks_permission() || error.code == Some(ErrorCode::SecurityDisabled)) =>
-        {
-            Ok(None)
-        }
+        Err(error) if !admin.in_doubt && is_for_brokers(&error) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Returns true if a call that the controllers have refused with `error` may still succeed at the brokers.
+pub(crate) fn is_for_brokers(error: &ClientError) -> bool {
+    error.lacks_permission() || error.code == Some(ErrorCode::SecurityDisabled)
 }
 
 /// Returns a client for the controllers that respond within `limit` and report the broker's cluster ID. The ID is

@@ -55,6 +55,9 @@ use crate::cluster::identity::at_controllers;
 /// drop packets silently.
 const DETOUR_MAX: Duration = Duration::from_millis(500);
 
+/// The most topics or groups that one request names.
+const NAMES_AT_ONCE: usize = 1_000;
+
 /// An admin API call that can also be made through the Kafka protocol.
 #[allow(async_fn_in_trait, reason = "no caller needs a future that is `Send`")]
 pub trait ClusterCall: AdminCall {

@@ -2,6 +2,7 @@
 
 pub mod changes;
 pub mod deleted;
+pub mod descriptions;
 pub mod logs;
 pub mod tiers;
 pub mod verification;
@@ -9,17 +10,14 @@ pub mod verification;
 use std::collections::BTreeMap;
 
 use odradek_client::error::ClientError;
-use odradek_client::kafka::relaying::{check, check_outcome, only, outcome};
+use odradek_client::kafka::relaying::{check_outcome, only, outcome};
 use odradek_common::{ErrorCode, Uuid};
 use odradek_metadata::is_under_replicated;
-use odradek_proto::admin::{self as proto, ConfigResourceType};
+use odradek_proto::admin as proto;
 use odradek_wire::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
 use odradek_wire::create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
 use odradek_wire::delete_topics_request::DeleteTopicState;
-use odradek_wire::describe_topic_partitions_request::{Cursor, TopicRequest};
-use odradek_wire::{
-    ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest, own,
-};
+use odradek_wire::{CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, own};
 use prost::Message;
 
 use super::{BrokerClient, ClusterCall};
@@ -93,18 +91,8 @@ fn creatable(request: &proto::CreateTopicRequest) -> CreatableTopic {
 
 impl ClusterCall for proto::CreatePartitionsRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        let assignments = self
-            .assignments
-            .iter()
-            .map(|one| CreatePartitionsAssignment { broker_ids: one.brokers.clone(), ..Default::default() });
-        let topic = CreatePartitionsTopic {
-            name: self.name.as_str().into(),
-            count: self.partitions,
-            assignments: (!self.assignments.is_empty()).then(|| assignments.collect()),
-            ..Default::default()
-        };
         let request = CreatePartitionsRequest {
-            topics: vec![topic],
+            topics: vec![added_partitions(&self)],
             timeout_ms: brokers.timeout_ms(),
             validate_only: self.validate_only,
             ..Default::default()
@@ -118,6 +106,46 @@ impl ClusterCall for proto::CreatePartitionsRequest {
             await_partitions(brokers, &self.name, self.partitions).await;
         }
         Ok(Default::default())
+    }
+}
+
+impl ClusterCall for proto::BatchCreatePartitionsRequest {
+    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
+        let request = CreatePartitionsRequest {
+            topics: self.topics.iter().map(added_partitions).collect(),
+            timeout_ms: brokers.timeout_ms(),
+            validate_only: self.validate_only,
+            ..Default::default()
+        };
+        let results = brokers.call((0, 3), &request).await?.results.into_iter().map(|one| {
+            let (error, message) = outcome(one.error_code, one.error_message);
+            proto::TopicOutcome { name: one.name.into(), error, message, ..Default::default() }
+        });
+        let topics = Vec::from_iter(results);
+
+        // The topics grow in one change of the metadata, so a broker that knows one of them knows all.
+        let is_grown = |name: &str| topics.iter().any(|one| one.name == name && one.error.is_empty());
+        if !self.validate_only
+            && let Some(last) = self.topics.iter().rfind(|topic| is_grown(&topic.name))
+        {
+            let in_doubt = brokers.in_doubt;
+            await_partitions(brokers, &last.name, last.partitions).await;
+            brokers.in_doubt = in_doubt;
+        }
+        Ok(proto::TopicOutcomes { topics, ..Default::default() })
+    }
+}
+
+fn added_partitions(request: &proto::CreatePartitionsRequest) -> CreatePartitionsTopic {
+    let assignments = request
+        .assignments
+        .iter()
+        .map(|one| CreatePartitionsAssignment { broker_ids: one.brokers.clone(), ..Default::default() });
+    CreatePartitionsTopic {
+        name: request.name.as_str().into(),
+        count: request.partitions,
+        assignments: (!request.assignments.is_empty()).then(|| assignments.collect()),
+        ..Default::default()
     }
 }
 
@@ -177,77 +205,6 @@ impl ClusterCall for proto::ListTopicsRequest {
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(proto::ListTopicsResponse { topics, ..Default::default() })
     }
-}
-
-impl ClusterCall for proto::DescribeTopicRequest {
-    const PREFERS_CONTROLLERS: bool = true;
-
-    async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        let topic = only(brokers.metadata(Some(&[&self.name])).await?.topics)?;
-        if ErrorCode::from_code(topic.error_code) == ErrorCode::InvalidTopicException {
-            return Err(ClientError::no_topic(&self.name));
-        }
-        check(&self.name, topic.error_code, None)?;
-
-        // A running reassignment normally has a replica outside the ISR. Skipping the query otherwise lets a topic be
-        // described without a controller.
-        let may_move = topic.partitions.iter().any(|one| one.isr_nodes.len() < one.replica_nodes.len());
-        let partitions = topic.partitions.into_iter().map(|one| proto::PartitionDescription {
-            partition: one.partition_index,
-            leader: one.leader_id,
-            leader_epoch: one.leader_epoch,
-            partition_epoch: -1,
-            replicas: one.replica_nodes,
-            isr: one.isr_nodes,
-            ..Default::default()
-        });
-        let mut partitions: BTreeMap<_, _> = partitions.map(|one| (one.partition, one)).collect();
-        add_eligible_leaders(brokers, &self.name, &mut partitions).await?;
-
-        let moves =
-            if may_move { super::partitions::ongoing_if_known(brokers).await.unwrap_or_default() } else { Vec::new() };
-        for one in moves.into_iter().filter(|one| one.topic == self.name) {
-            if let Some(partition) = partitions.get_mut(&one.partition) {
-                (partition.adding_replicas, partition.removing_replicas) = (one.adding, one.removing);
-            }
-        }
-
-        let own = match super::configs::own(brokers, vec![(ConfigResourceType::Topic, self.name.clone())]).await {
-            Err(error) if error.denial() == Some(odradek_client::error::Denial::Permission) => None,
-            own => Some(own?),
-        };
-        Ok(proto::DescribeTopicResponse {
-            name: self.name,
-            topic_id: topic.topic_id.to_string(),
-            internal: topic.is_internal,
-            partitions: partitions.into_values().collect(),
-            configs_hidden: own.is_none(),
-            configs: own.and_then(|mut own| own.pop()).map(|own| own.configs).unwrap_or_default(),
-            ..Default::default()
-        })
-    }
-}
-
-pub(super) async fn add_eligible_leaders(
-    brokers: &mut BrokerClient,
-    topic: &str,
-    partitions: &mut BTreeMap<i32, proto::PartitionDescription>,
-) -> Result<(), ClientError> {
-    let topics = vec![TopicRequest { name: topic.into(), ..Default::default() }];
-    let mut request = DescribeTopicPartitionsRequest { topics, ..Default::default() };
-    while brokers.serves(ApiKey::DescribeTopicPartitions, 0).await? {
-        let page = brokers.call((0, 0), &request).await?;
-        for one in page.topics.into_iter().flat_map(|topic| topic.partitions) {
-            if let Some(partition) = partitions.get_mut(&one.partition_index) {
-                partition.elr = one.eligible_leader_replicas.unwrap_or_default();
-                partition.last_known_elr = one.last_known_elr.unwrap_or_default();
-            }
-        }
-        let Some(next) = page.next_cursor else { break };
-        request.cursor =
-            Some(Cursor { topic_name: next.topic_name, partition_index: next.partition_index, ..Default::default() });
-    }
-    Ok(())
 }
 
 impl ClusterCall for proto::DeleteTopicRequest {

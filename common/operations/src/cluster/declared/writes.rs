@@ -19,7 +19,7 @@ use crate::cluster::acls::{self, AccessEffects, on_cluster};
 use crate::cluster::backup::diff::{ItemKind, name_of_acl};
 use crate::cluster::configs::changes::{send_each, unconditional_warning};
 use crate::cluster::partitions::moves;
-use crate::cluster::topics::changes::{add_partitions, create_each, creation_risk};
+use crate::cluster::topics::changes::{add_partitions_to_each, create_each, creation_risk};
 use crate::cluster::{BrokerClient, ClusterAdmin, quotas};
 
 pub struct PlanWriter<'a> {
@@ -99,12 +99,13 @@ impl PlanWriter<'_> {
         for (name, error) in send_each(&mut self.admin, &plan.configs, validate_only).await? {
             self.settle(&name, error.for_lack_of([on_topic(&name, Operation::AlterConfigs)]), validate_only)?;
         }
-        for (name, count) in &plan.partitions {
-            let request =
-                CreatePartitionsRequest { name: name.clone(), partitions: *count, validate_only, ..Default::default() };
-            if let Err(error) = add_partitions(&mut self.admin, request).await {
-                self.settle(name, error.for_lack_of([on_topic(name, Operation::Alter)]), validate_only)?;
-            }
+        let grown = plan.partitions.iter().map(|(name, count)| CreatePartitionsRequest {
+            name: name.clone(),
+            partitions: *count,
+            ..Default::default()
+        });
+        for (name, error) in add_partitions_to_each(&mut self.admin, grown.collect(), validate_only).await? {
+            self.settle(&name, error.for_lack_of([on_topic(&name, Operation::Alter)]), validate_only)?;
         }
         for (name, factor, deletes_replicas) in &plan.factors {
             if let Err(error) = self.reassign(name, *factor, *deletes_replicas, validate_only).await {

@@ -15,7 +15,7 @@ use odradek_proto::admin::{
 use serde::Serialize;
 
 use super::moves::with_progress;
-use crate::cluster::topics::add_eligible_leaders;
+use crate::cluster::topics::descriptions::add_eligible_leaders;
 use crate::cluster::{BrokerClient, ClusterAdmin, selection};
 
 /// The error for a partition that already has the requested leader. It does not count as a failure.
@@ -101,9 +101,7 @@ impl UncleanPreview {
             }
         }
 
-        for (topic, partitions) in &mut waiting {
-            add_eligible_leaders(brokers, topic, partitions).await?;
-        }
+        add_eligible_leaders(brokers, &mut waiting).await?;
         let calls = Vec::from_iter(serving.iter().map(|id| ends_at(brokers, *id, &leaderless)));
         let ends = ReplicaEnds::from_iter(join_all(calls).await.into_iter().flatten());
 

@@ -1,16 +1,16 @@
 //! Topic changes that need more than a single call: safety checks, batching, and recovery after a lost response.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::ErrorCode;
 use odradek_proto::admin::{
-    BatchDeleteTopicsRequest, CreatePartitionsRequest, CreateTopicRequest, CreateTopicResponse, DeleteTopicRequest,
-    DescribeTopicRequest, TopicNameClaims,
+    BatchCreatePartitionsRequest, BatchDeleteTopicsRequest, CreatePartitionsRequest, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DescribeTopicRequest, TopicNameClaims,
 };
 
-use super::{await_partitions, create_batch};
+use super::{await_partitions, create_batch, unanswered};
 use crate::cluster::configs::ConfigOwnerKind;
 use crate::cluster::configs::changes::with_near_config;
 use crate::cluster::{BrokerClient, ClusterAdmin};
@@ -19,6 +19,8 @@ const TOPICS_AT_ONCE: usize = 500;
 /// The most metadata records per CreateTopics request, counting one for each topic, partition and config. A controller
 /// rejects a change with more than 10,240.
 const RECORDS_AT_ONCE: usize = 2_000;
+/// The most partitions that one CreatePartitions request may add, as in Kafka.
+const PARTITIONS_AT_ONCE: usize = 10_000;
 /// The minimum backoff after being throttled, because a response may round a short throttle time down to 0.
 const THROTTLE_TIME_MIN: Duration = Duration::from_millis(50);
 
@@ -201,6 +203,55 @@ pub async fn add_partitions(admin: &mut ClusterAdmin, request: CreatePartitionsR
     Err(ClientError::failed(format!(
         "{topic} is an internal topic, and another number of partitions loses {contents}; leave it as it is"
     )))
+}
+
+/// Like [`add_partitions`], in batches. Returns the errors by topic name.
+///
+/// # Errors
+///
+/// Fails as a whole if the cluster cannot be reached.
+pub async fn add_partitions_to_each(
+    admin: &mut ClusterAdmin,
+    requests: Vec<CreatePartitionsRequest>,
+    validate_only: bool,
+) -> Result<BTreeMap<String, ClientError>, ClientError> {
+    let mut errors = BTreeMap::new();
+    let (mut alone, others): (Vec<_>, Vec<_>) =
+        requests.into_iter().partition(|request| internal_contents(&request.name).is_some());
+    let largest = others.iter().map(|request| request.partitions).max().unwrap_or(0).max(1) as usize;
+    for batch in others.chunks((PARTITIONS_AT_ONCE / largest).clamp(1, TOPICS_AT_ONCE)) {
+        if batch.len() == 1 {
+            alone.extend_from_slice(batch);
+            continue;
+        }
+
+        let request = BatchCreatePartitionsRequest { topics: batch.to_vec(), validate_only, ..Default::default() };
+        let outcomes = admin.call("topics", request).await?.topics;
+        let is_repeated = admin.in_doubt() && !validate_only;
+        for request in batch {
+            let name = &request.name;
+            let one = outcomes.iter().find(|one| one.name == *name).ok_or_else(|| unanswered(name))?;
+            if one.error == ErrorCode::ThrottlingQuotaExceeded.name() {
+                alone.push(request.clone());
+                continue;
+            }
+            // An earlier attempt, whose response was lost, may have succeeded.
+            if one.error.is_empty() || is_repeated && count_partitions(admin, name).await? == request.partitions {
+                continue;
+            }
+            errors.insert(name.clone(), ClientError::named(&one.error, format!("{} ({})", one.message, one.error)));
+        }
+    }
+
+    for request in alone {
+        let name = request.name.clone();
+        match add_partitions(admin, CreatePartitionsRequest { validate_only, ..request }).await {
+            Ok(()) => {}
+            Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            Err(error) => drop(errors.insert(name, error)),
+        }
+    }
+    Ok(errors)
 }
 
 pub async fn count_partitions(admin: &mut ClusterAdmin, topic: &str) -> Result<i32, ClientError> {

@@ -71,36 +71,40 @@ pub fn is_tiered(topic: &DescribeTopicResponse) -> bool {
     enables_tiering(&topic.configs) || heads.any(|head| topic.configs_hidden || head.start_offset < head.end_offset)
 }
 
-/// Adds the brokers' figures to descriptions of tiered topics. It reads the replica sizes only once for all topics.
+/// The brokers' figures for tiered topics.
 #[derive(Default)]
 pub struct TierSurvey {
+    starts: logs::TopicOffsets,
+    ends: logs::TopicOffsets,
     sizes: Option<ReplicaSizes>,
 }
 
 impl TierSurvey {
-    /// Returns the storage figures by partition. For a topic that is not tiered, it returns none and contacts no
-    /// broker.
-    pub async fn read(&mut self, client: &Client, topic: &DescribeTopicResponse) -> BTreeMap<i32, PartitionTiers> {
+    /// Reads the figures of the tiered topics among `topics`. Contacts no broker if there is none.
+    pub async fn read(client: &Client, topics: impl Iterator<Item = &DescribeTopicResponse>) -> Self {
+        let names = Vec::from_iter(topics.filter(|topic| is_tiered(topic)).map(|topic| topic.name.clone()));
+        if names.is_empty() {
+            return Self::default();
+        }
+        let Ok(mut brokers) = client.within(LEADER_TIMEOUT).each_broker().await else { return Self::default() };
+        Self {
+            starts: logs::offsets(&mut brokers, &names, OffsetPosition::LogStart, None).await.unwrap_or_default(),
+            ends: logs::offsets(&mut brokers, &names, OffsetPosition::LogEnd, None).await.unwrap_or_default(),
+            sizes: Some(ReplicaSizes::fetch(&mut brokers).await),
+        }
+    }
+
+    /// Returns a topic's storage figures by partition, which are none if it is not tiered.
+    pub fn of(&self, topic: &DescribeTopicResponse) -> BTreeMap<i32, PartitionTiers> {
         if !is_tiered(topic) {
             return BTreeMap::new();
-        }
-
-        let mut starts = BTreeMap::new();
-        let mut ends = BTreeMap::new();
-        if let Ok(mut brokers) = client.within(LEADER_TIMEOUT).each_broker().await {
-            let names = std::slice::from_ref(&topic.name);
-            starts = logs::offsets(&mut brokers, names, OffsetPosition::LogStart, None).await.unwrap_or_default();
-            ends = logs::offsets(&mut brokers, names, OffsetPosition::LogEnd, None).await.unwrap_or_default();
-            if self.sizes.is_none() {
-                self.sizes = Some(ReplicaSizes::fetch(&mut brokers).await);
-            }
         }
 
         let figures = topic.partitions.iter().map(|one| {
             let at = (topic.name.clone(), one.partition);
             let log = ReportedLog {
-                log_start: starts.get(&at).copied().flatten(),
-                high_watermark: ends.get(&at).copied().flatten(),
+                log_start: self.starts.get(&at).copied().flatten(),
+                high_watermark: self.ends.get(&at).copied().flatten(),
                 local_bytes: self
                     .sizes
                     .as_ref()

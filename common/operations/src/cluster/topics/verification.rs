@@ -5,6 +5,7 @@
 //! Valid replicas that differ are only reported, because a majority vote could not determine which one is right.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use futures::future::join_all;
@@ -25,6 +26,10 @@ use crate::cluster::BrokerClient;
 use crate::comparison::{ComparisonFailure, FetchedBatches, LogComparison, LogSide};
 
 const PARTITIONS_AT_ONCE: usize = 4;
+/// Partitions whose replicas have at most this many bytes in all cost round trips rather than disk reads, so more of
+/// them are verified at a time. Each needs a connection to its brokers.
+const SMALL_PARTITION_BYTES: u64 = 4 << 20;
+const SMALL_PARTITIONS_AT_ONCE: usize = 50;
 const FETCH_BYTES: i32 = 4 << 20;
 /// The Fetch versions that allow fetching from a follower and still identify topics by name.
 const FETCH: (i16, i16) = (11, 12);
@@ -84,10 +89,22 @@ impl VerifiedReplica {
 
 impl TopicVerifier<'_> {
     /// Verifies the replicas of these partitions, and returns them sorted by topic, partition and broker.
-    pub async fn verify(&self, partitions: Vec<(&Topic, i32, &PartitionRegistration)>) -> Vec<VerifiedReplica> {
-        let verified =
-            stream::iter(partitions).map(|(topic, index, one)| self.verify_partition(&topic.name, index, one));
-        let mut replicas = verified.buffer_unordered(PARTITIONS_AT_ONCE).concat().await;
+    /// `sizes` has the bytes of all replicas of a partition, where they are known.
+    pub async fn verify(
+        &self,
+        partitions: Vec<(&Topic, i32, &PartitionRegistration)>,
+        sizes: &BTreeMap<(&str, i32), u64>,
+    ) -> Vec<VerifiedReplica> {
+        let (small, large): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|(topic, index, _)| {
+            sizes.get(&(&*topic.name, *index)).is_some_and(|bytes| *bytes <= SMALL_PARTITION_BYTES)
+        });
+
+        let mut replicas = Vec::new();
+        for (partitions, at_once) in [(small, SMALL_PARTITIONS_AT_ONCE), (large, PARTITIONS_AT_ONCE)] {
+            let verified =
+                stream::iter(partitions).map(|(topic, index, one)| self.verify_partition(&topic.name, index, one));
+            replicas.extend(verified.buffer_unordered(at_once).concat().await);
+        }
         replicas.sort_by(|a, b| (&a.topic, a.partition, a.broker).cmp(&(&b.topic, b.partition, b.broker)));
         replicas
     }
