@@ -7,7 +7,9 @@ mod health;
 mod lag;
 mod losses;
 mod outages;
+mod plans;
 mod reported_facts;
+mod round_trips;
 mod screens;
 mod surprises;
 

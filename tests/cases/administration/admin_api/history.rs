@@ -3,6 +3,7 @@
 use odradek_tests::real;
 
 use super::*;
+use crate::monitoring::metrics::scraped;
 
 #[test]
 fn changes_name_their_authors_and_survive_a_snapshot() {
@@ -150,6 +151,52 @@ fn a_watch_follows_groups_and_refuses_an_offset_that_is_no_longer_kept() {
             assert_fails(read_all(node, async |mut client| client.watch(request).await), Code::OutOfRange, "");
         }
         assert!(ask(node, ListChangesRequest::default())?.complete_since_ms > 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn twenty_watches_share_one_poll_of_the_groups() {
+    spec(1, 1).set("odradek.metrics.listener", "127.0.0.1:0").run(|cluster| {
+        let node = cluster.active_controller()?;
+        ask(node, new_topic("orders"))?;
+        ask_any(cluster, reset("old", "orders", ResetKind::Earliest, 0))?;
+        let polls = || -> anyhow::Result<f64> {
+            let text = scraped(cluster.broker(1))?;
+            let series = "kafka_network_requestmetrics_requests_total{request=\"ListGroups\"";
+            let counts = text.lines().filter(|line| line.starts_with(series));
+            Ok(counts.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+        };
+        let has_new = |response: &WatchResponse| response.groups.iter().any(|one| one.group == "new");
+        let watch =
+            async |mut client: AdminServiceClient<_>| client.watch(message!(WatchRequest { groups: true })).await;
+
+        let before = polls()?;
+        let began = std::time::Instant::now();
+        let (synced, all_synced) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let follow = || {
+                read_until(node, watch, |response| {
+                    if response.groups_synced {
+                        synced.send(()).expect("the test waits");
+                    }
+                    has_new(response)
+                })
+            };
+            let streams = Vec::from_iter((0..20).map(|_| scope.spawn(follow)));
+            (0..20).try_for_each(|_| all_synced.recv_timeout(LIMIT))?;
+            ask_any(cluster, reset("new", "orders", ResetKind::Earliest, 0))?;
+            for stream in streams {
+                let seen = stream.join().expect("no panic")?;
+                let groups = Vec::from_iter(seen.iter().flat_map(|response| &response.groups).map(|one| &one.group));
+                ensure_eq!(groups, ["old", "new"]);
+            }
+            anyhow::Ok(())
+        })?;
+
+        // One poll lists the groups at most twice a second, and every stream has needed two lists.
+        let count = polls()? - before;
+        ensure!((2.0..=2.0 * began.elapsed().as_secs_f64() + 1.0).contains(&count), "{count} in {:?}", began.elapsed());
         Ok(())
     });
 }
